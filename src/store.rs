@@ -413,12 +413,13 @@ impl StoreBuilder {
             StoreLocation::Objects(_) => None,
         };
         // No other process has this clock, or a store in memory.
-        let in_memory = identity.is_none() && matches!(&self.location, StoreLocation::Url(_));
-        let marks_leases =
-            HostQueues::are_enabled() && self.host_handoff && self.clock.is_none() && !in_memory;
+        let is_common = self.clock.is_none() && identity.is_some();
         // In the program's runtime, a lease that was left could miss its release: the runtime may be blocked or
         // end.
-        let shared = marks_leases && self.runtime == TaskRuntime::Dedicated && identity.is_some();
+        let shared = is_common
+            && self.runtime == TaskRuntime::Dedicated
+            && self.host_handoff
+            && HostQueues::are_enabled();
         let options = OpenOptions {
             clock: self.clock.unwrap_or_else(|| Arc::new(SystemClock)),
             rng,
@@ -436,7 +437,7 @@ impl StoreBuilder {
             Some(hints) => Notifier::open(hints, closed)?,
             None => Notifier::default(),
         };
-        let context = Context::new(store, url, identity, marks_leases, tasks, notifier, closing);
+        let context = Context::new(store, url, identity, tasks, notifier, closing);
         Ok(Store { client: Arc::new(Client::new(context, shared)) })
     }
 }

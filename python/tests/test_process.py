@@ -4,7 +4,6 @@ import ctypes
 import json
 import multiprocessing
 import os
-import resource
 import signal
 import subprocess
 import sys
@@ -427,30 +426,3 @@ def test_forked_child_can_drop_a_store_before_the_fork_hook(tmp_path):
         os._exit(0)
     """
     assert python(code, f"file://{tmp_path}/locks").returncode == 0
-
-
-def test_lock_of_a_killed_process_is_free_once_its_children_have_ended(url):
-    """The TTL is an hour, so the lease does not expire."""
-    store = leaselock.open(url)
-    holder = subprocess.Popen(
-        [sys.executable, "-c", textwrap.dedent("""
-            import subprocess, sys, leaselock
-            guard = leaselock.open(sys.argv[1]).lock("x", ttl=3600).acquire()
-            child = subprocess.Popen(["sleep", "600"], start_new_session=True, env={}, stdout=subprocess.DEVNULL)
-            print(child.pid, flush=True)
-            child.wait()
-        """), url],
-        stdout=subprocess.PIPE,
-        text=True,
-        # Otherwise it would share the tag of this process, which has held locks.
-        preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_RTTIME, [resource.RLIM_INFINITY] * 2),
-    )
-    child = int(holder.stdout.readline())
-    holder.kill()
-    holder.wait()
-    try:
-        assert store.lock("x").try_acquire() is None
-    finally:
-        os.kill(child, signal.SIGKILL)
-    with store.lock("x", timeout=PATIENCE) as guard:
-        assert guard.previous["ended"] == "expired"

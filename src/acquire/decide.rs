@@ -1,13 +1,11 @@
 //! What a contender knows when it decides on a record.
 
 use crate::acquire::{Contender, ObservedRecord};
-use crate::lease::host;
 use crate::protocol::expiry::{Evidence, Observations, Sessions, StoreTime};
 use crate::protocol::lock::{Acquire, AcquireDecision};
-use crate::record::{Kind, Lease, Record};
+use crate::record::{Kind, Record};
 use crate::runtime::clock::ClockReading;
 use crate::types::error::Result;
-use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
 
 impl Contender {
@@ -21,7 +19,7 @@ impl Contender {
     ) -> (AcquireDecision, ClockReading) {
         let store = self.store_time(seen).await;
         let sessions = self.session_statuses().await;
-        let observations = self.observations(seen, |lease| lease.session.unwrap_or(lease.id));
+        let observations = self.observations(seen);
         let evidence = self.evidence(&observations, store, &sessions);
         let intent = Acquire {
             kind: self.target.kind,
@@ -49,22 +47,12 @@ impl Contender {
         Evidence { now, observations, store, max_skew, sessions }
     }
 
-    /// What this contender knows of the holders in `seen`. `id_of` returns the id by which others of this machine
-    /// know a lease.
-    pub(super) fn observations(
-        &self,
-        seen: &ObservedRecord,
-        id_of: impl Fn(&Lease) -> HolderId,
-    ) -> Observations {
+    /// What this contender knows of the holders in `seen`. Only its identity can show that one is dead (hazard H37).
+    pub(super) fn observations(&self, seen: &ObservedRecord) -> Observations {
         let mut known = seen.observations.clone();
-        if let Some(record) = &seen.found {
-            let (own, is_on_host) = (&self.config.identity, self.client().marks_leases);
+        if let Some((record, own)) = seen.found.as_ref().zip(self.config.identity.as_ref()) {
             known.note_crashes(record, |lease| {
-                let names = own.as_ref().zip(lease.identity.as_ref());
-                // An entry without a lease of its own ends with its session.
-                let has_lease = is_on_host && lease.own_ttl().is_some();
-                names.is_some_and(|(own, before)| own.replaces(before))
-                    || (has_lease && host::has_crashed(id_of(lease)))
+                lease.identity.as_ref().is_some_and(|before| own.replaces(before))
             });
         }
         known

@@ -112,7 +112,7 @@ impl Contender {
                 None => SessionStatus::Ended,
                 Some(seen) => {
                     let store = self.store_time(seen).await;
-                    let observations = self.observations(seen, |_| *id);
+                    let observations = self.observations(seen);
                     let evidence = self.evidence(&observations, store, &none);
                     session::status(seen.found.as_deref(), &evidence)
                 }

@@ -28,8 +28,6 @@ pub(crate) struct Context {
     pub(crate) url: String,
     /// Distinguishes the store from others in this process, if its URL does.
     pub(crate) identity: Option<u64>,
-    /// Whether processes of this machine learn from each other which leases they hold.
-    pub(crate) marks_leases: bool,
     tasks: Tasks,
     pub(crate) scheduler: Arc<RenewalScheduler>,
     /// Sorted, so that a simulation repeats a shutdown request by request.
@@ -53,7 +51,6 @@ impl Context {
         store: RecordStore,
         url: String,
         identity: Option<u64>,
-        marks_leases: bool,
         tasks: Tasks,
         notifier: Notifier,
         closing: watch::Sender<bool>,
@@ -64,7 +61,6 @@ impl Context {
             notifier,
             url,
             identity,
-            marks_leases,
             tasks,
             scheduler: Arc::default(),
             guards: Mutex::default(),

@@ -4,7 +4,6 @@
 //! **Invariant.** Each entry has one writer at a time.
 
 use std::fmt;
-use std::io;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Weak};
 
@@ -13,7 +12,6 @@ use tokio::sync::{Mutex, oneshot};
 use tracing::Instrument;
 
 use crate::lease::context::{Context, Registration};
-use crate::lease::host::HeldMark;
 use crate::lease::state::{LeasePhase, LeaseState, LeaseStatus, LossReason};
 use crate::lease::writer::LeaseWriter;
 use crate::protocol::lock::{OwnEntry, Renewal, renew};
@@ -148,8 +146,6 @@ struct Work {
     renew_at: Option<BootTime>,
     /// Pauses between failed renewals.
     backoff: Backoff,
-    /// Until the lease ends, or goes on without this process.
-    mark: Option<HeldMark>,
 }
 
 impl RenewedLease {
@@ -159,10 +155,6 @@ impl RenewedLease {
         let reserved = TokenRange::of(&entry.record);
         let backoff = context.store.backoff();
         let renew_at = next_renewal(&entry);
-        // Others know a session by its name. A minimum hold outlasts its process.
-        let id = if kind == Kind::Session { state.name.parse().ok() } else { Some(state.id) };
-        let is_marked = context.marks_leases && renew_at.is_some() && entry.min_hold.is_none();
-        let mark = id.filter(|_| is_marked).and_then(HeldMark::new);
         let lease = Arc::new_cyclic(|lease: &Weak<Self>| Self {
             context: Arc::clone(context),
             // A lease to hand off is registered too, so that a shutdown finds it. Its first holder replaces
@@ -171,7 +163,7 @@ impl RenewedLease {
             state,
             reserved,
             number: context.scheduler.number(),
-            work: Mutex::new(Work { entry, renew_at, backoff, mark }),
+            work: Mutex::new(Work { entry, renew_at, backoff }),
         });
         context.scheduler.schedule(&lease, renew_at);
         lease
@@ -180,15 +172,10 @@ impl RenewedLease {
     /// Stops all writes, leaves the lease on record, and returns its last status.
     ///
     /// # Errors
-    /// The lease is lost, or others would take it over after the end of this process.
+    /// The lease is lost.
     pub(crate) async fn detach(&self) -> Result<LeaseStatus> {
         // The lock waits for the end of a write under way, which may be a renewal (hazard H12).
         let mut work = self.work.lock().await;
-        work.unmark().map_err(|error| {
-            let message =
-                "cannot detach the lease: the machine's temporary folder is read-only now";
-            Error::new(ErrorKind::Unavailable, message).caused_by(error)
-        })?;
         self.state.apply_clock();
         let status = self.state.status();
         self.state.begin_release().map_err(|reason| lost(&reason))?;
@@ -212,10 +199,7 @@ impl RenewedLease {
         self.state.apply_clock();
         let is_safe = self.state.status().phase == LeasePhase::Held;
         let may_leave = is_safe && !work.entry.own.unresolved;
-        if !may_leave
-            || save(&work.entry, self.state.renewed_at_reading()).is_err()
-            || work.unmark().is_err()
-        {
+        if !may_leave || save(&work.entry, self.state.renewed_at_reading()).is_err() {
             return false;
         }
         work.renew_at = None;
@@ -252,7 +236,6 @@ impl RenewedLease {
         if self.state.is_live() && work.renew_at.is_some_and(|at| now >= at) {
             work.renew_at = match work.entry.renew(Renewal::default()).await {
                 Ok(()) => {
-                    work.mark.iter().for_each(HeldMark::refresh);
                     work.backoff.reset();
                     next_renewal(&work.entry)
                 }
@@ -260,13 +243,6 @@ impl RenewedLease {
             };
         }
         self.context.scheduler.schedule(&self, work.renew_at);
-    }
-}
-
-impl Work {
-    /// Lets the lease go on without this process.
-    fn unmark(&mut self) -> io::Result<()> {
-        self.mark.take().map_or(Ok(()), HeldMark::remove)
     }
 }
 

@@ -164,7 +164,7 @@ pub enum Rule {
     StoreClock,
     /// By the contender's wall clock, the entry has expired, even with the largest difference between clocks.
     WallClock,
-    /// The holder has certainly crashed.
+    /// The contender has the holder's identity, so the user vouches that the holder has crashed.
     Crash,
 }
 

@@ -27,11 +27,6 @@ impl HolderId {
         Self(Uuid::from_u64_pair(ours, new))
     }
 
-    /// The identity in 16 bytes, never all zero.
-    pub(crate) const fn bytes(self) -> [u8; 16] {
-        self.0.into_bytes()
-    }
-
     /// Whether both belong to one acquisition.
     pub(crate) fn is_of_same_acquisition(self, other: Self) -> bool {
         self.0.as_u64_pair().0 == other.0.as_u64_pair().0

@@ -460,7 +460,6 @@ mod tests {
     use super::*;
     use crate::acquire::LeaseSource;
     use crate::acquire::handoff::queue::{Joined, QueuedTask, Wakeup};
-    use crate::lease::host::is_marked;
     use crate::lease::options::UNHURRIED;
     use crate::lease::renewal::TokenRange;
     use crate::record::key;
@@ -625,21 +624,6 @@ mod tests {
             held.client.tasks_end().await;
             assert!(held.is_free().await);
         }
-    }
-
-    /// Otherwise, others would take the lease over when this process ends.
-    #[tokio::test]
-    async fn lease_that_goes_on_without_this_process_has_no_mark() {
-        let folder = tempfile::tempdir().unwrap();
-        let (_, target, _) = open(&folder).await;
-        let left = acquire(&target).await;
-        assert!(is_marked(left.id()));
-        assert!(left.writer().own().expect("has its own lease").hand_over(|_, _| Ok(())));
-        assert!(!is_marked(left.id()));
-        let detached = acquire(&AcquireRequest { name: "y".to_owned(), ..target }).await;
-        assert!(is_marked(detached.id()));
-        let detached = detached.detach().await.unwrap();
-        assert!(!is_marked(detached.holder));
     }
 
     #[tokio::test]

@@ -72,14 +72,14 @@ pub(super) fn of(queue: &HostQueue) -> Option<PathBuf> {
 
 /// This boot of the machine.
 #[derive(Debug)]
-pub(super) struct Machine {
+struct Machine {
     /// The private folder.
-    pub(super) folder: PathBuf,
-    pub(super) boot: String,
+    folder: PathBuf,
+    boot: String,
 }
 
 /// `None` if hand-off between processes is off or unsafe here.
-pub(super) fn machine() -> Option<&'static Machine> {
+fn machine() -> Option<&'static Machine> {
     static MACHINE: OnceLock<Option<Machine>> = OnceLock::new();
     let found = MACHINE.get_or_init(|| {
         let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;

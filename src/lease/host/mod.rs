@@ -28,13 +28,9 @@ use crate::runtime::mutex::Mutex;
 use crate::storage::Version;
 use crate::types::holder::HolderId;
 
-mod crash;
 mod folder;
 mod saved;
 
-#[cfg(all(test, target_os = "linux"))]
-pub(crate) use crate::lease::host::crash::is_marked;
-pub(crate) use crate::lease::host::crash::{HeldMark, has_crashed};
 pub(crate) use crate::lease::host::folder::HostQueues;
 pub(crate) use crate::lease::host::saved::{SavedLease, SavedState};
 

@@ -27,7 +27,7 @@ pub(crate) struct Entry<W> {
 }
 
 const STORE_CLOCK: Rules = Rules { observation: false, store_clock: true, crash: false };
-/// Contenders also know which holders have crashed.
+/// Contenders also know which holders have crashed, as by an identity.
 const CRASH: Rules = Rules { observation: true, store_clock: false, crash: true };
 /// A result that is kept forever.
 const KEPT_FOREVER: Option<Once> = Some(Once { retention: None });
@@ -399,16 +399,7 @@ pub(crate) fn lock_worlds() -> Vec<Entry<Config>> {
             Config { local_handoff: RESERVES_AT_RENEWAL, ..base.clone() },
         ),
         quick("hand-off: between processes", 3_477_477, one_host.clone()),
-        quick(
-            "hand-off: between processes, a crash",
-            4_725_043,
-            Config { crashes: 1, ..one_host.clone() },
-        ),
-        quick(
-            "hand-off: between processes, a known crash",
-            5_158_934,
-            Config { crashes: 1, rules: CRASH, ..one_host },
-        ),
+        quick("hand-off: between processes, a crash", 4_725_043, Config { crashes: 1, ..one_host }),
         deep("once: nearly expired", 3_074_053, for_a_while),
         deep("once: a crash", 1_450_598, Config { crashes: 1, ..once.clone() }),
         deep("once: a break", 3_831_398, Config { breaks: 1, ..once.clone() }),
@@ -472,10 +463,6 @@ pub(crate) fn lock_sabotages() -> Vec<(&'static str, Config)> {
         (
             "between processes: left lease kept",
             with(S::LeftLeaseKept, Config { crashes: 1, ..shared_machine() }),
-        ),
-        (
-            "between processes: known crash after leaving",
-            with(S::MarkKept, Config { rules: CRASH, ..shared_machine() }),
         ),
         ("between processes: old token", with(S::TokenNotAdvanced, shared_machine())),
         (

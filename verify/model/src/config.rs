@@ -126,8 +126,6 @@ pub(crate) enum Sabotage {
     LeaseRestartedByHandoff,
     /// A lease that a process has taken stays on offer to others of its machine.
     LeftLeaseKept,
-    /// A process leaves a lease to others of its machine, and still seems to hold it when it ends.
-    MarkKept,
 }
 
 /// The TTL of all leases in the model.

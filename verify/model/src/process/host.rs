@@ -51,9 +51,6 @@ impl World {
             left.token = token;
         }
         state.left = Some(left);
-        if self.config.has(Sabotage::MarkKept) {
-            state.past.crashed.insert(left.id);
-        }
         state.processes[process].role = Role::Idle;
     }
 
