@@ -2,14 +2,14 @@
 //! `cargo run --profile bench --example handoff`. Options are `--store URL`, `--seconds N`, `--tasks N` and
 //! `--hold MILLISECONDS`.
 //!
-//! Measures four cases: hand-offs inside this process, then through the store, then between store handles
-//! that queue as separate processes do, without and with wake-up hints.
+//! Measures three cases: hand-offs inside this process, then through the store, then between store handles
+//! that queue as separate processes do.
 //!
 //! Hold times are random, with a mean of `--hold`. The default is 0.
 
 use std::time::{Duration, Instant};
 
-use leaselock::{FencingToken, Lock, Store, WakeHints};
+use leaselock::{FencingToken, Lock};
 
 struct Options {
     store: Option<String>,
@@ -38,20 +38,14 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         report(case, contend(vec![lock; options.tasks], &options).await?);
     }
     store.shutdown().await;
-    for hints in [false, true] {
-        let mut stores = Vec::new();
-        for _ in 0..options.tasks {
-            let builder = Store::builder(&url);
-            let listen = WakeHints::listen("127.0.0.1:0".parse()?);
-            stores.push(if hints { builder.wake_hints(listen) } else { builder }.open().await?);
-        }
-        let name = if hints { "with-hints" } else { "without-hints" };
-        let locks = stores.iter().map(|store| store.lock(name).fair()).collect();
-        let case = if hints { "queued, with hints" } else { "queued, polls only" };
-        report(case, contend(locks, &options).await?);
-        for store in stores {
-            store.shutdown().await;
-        }
+    let mut stores = Vec::new();
+    for _ in 0..options.tasks {
+        stores.push(leaselock::open(&url).await?);
+    }
+    let locks = stores.iter().map(|store| store.lock("queued").fair()).collect();
+    report("through the queue ", contend(locks, &options).await?);
+    for store in stores {
+        store.shutdown().await;
     }
     Ok(())
 }

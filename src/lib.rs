@@ -20,8 +20,7 @@
 //!   send [`LockGuard::token`] along, and let it refuse a smaller token than the largest it has seen.
 //! - **Exclusion after a deletion.** If the record of a held lock is deleted, a second holder can enter.
 //!   Tokens still rise.
-//! - **A fast hand-off.** A waiter in another process notices a release at its next poll, or through
-//!   [`WakeHints`].
+//! - **A fast hand-off.** A waiter in another process notices a release at its next poll.
 //! - **Order of arrival,** except with [`Lock::fair`].
 //!
 //! `docs/GUARANTEES.md` has the conditions of these promises, and `docs/PROTOCOL.md` the reasons.
@@ -113,7 +112,6 @@ mod runtime;
 mod storage;
 mod store;
 mod types;
-mod wake;
 
 pub use acquire::client::ShutdownReport;
 pub use acquire::outcome::Attempt;
@@ -148,7 +146,6 @@ pub use store::{Store, StoreBuilder, open};
 pub use types::error::{Error, ErrorKind, Result};
 pub use types::holder::{HolderId, Owner};
 pub use types::token::FencingToken;
-pub use wake::WakeHints;
 
 /// The library's error type, and the errors of parsing ids and tokens.
 pub mod error {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::Stream;
 use object_store::ObjectStore;
 use object_store::path::Path;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
 use crate::acquire::client::{Client, ShutdownReport};
 use crate::fencing::Objects;
@@ -33,7 +33,6 @@ use crate::storage::diagnosis::Diagnosis;
 use crate::storage::identity::store_identity;
 use crate::storage::open::{self, OpenOptions, OwnCredentials};
 use crate::types::error::{Error, ErrorKind, Result};
-use crate::wake::{Notifier, WakeHints};
 
 /// Opens the store at `url`.
 ///
@@ -74,7 +73,6 @@ pub struct StoreBuilder {
     seed: Option<u64>,
     runtime: TaskRuntime,
     host_handoff: bool,
-    wake_hints: Option<WakeHints>,
     credentials: OwnCredentials,
 }
 
@@ -295,7 +293,6 @@ impl StoreBuilder {
             seed: None,
             runtime: TaskRuntime::default(),
             host_handoff: true,
-            wake_hints: None,
             credentials: OwnCredentials::default(),
         }
     }
@@ -385,19 +382,10 @@ impl StoreBuilder {
         self
     }
 
-    /// Turns on wake-up hints: datagrams that notify a waiter in a queue of its turn. Without this, the store
-    /// neither sends nor receives them.
-    pub fn wake_hints(mut self, hints: WakeHints) -> Self {
-        self.wake_hints = Some(hints);
-        self
-    }
-
     /// Opens the store. Opening a cloud store sends no request: the first use of a lock does.
     ///
     /// # Errors
     /// - [`Unavailable`](crate::ErrorKind::Unavailable): the file system did not respond within 10 s.
-    /// - [`InvalidOptions`](crate::ErrorKind::InvalidOptions): this process cannot listen for
-    ///   [wake-up hints](Self::wake_hints).
     /// - Others: the URL or an option is invalid, or the directory cannot be used.
     ///
     /// # Cancel safety
@@ -432,12 +420,7 @@ impl StoreBuilder {
             StoreLocation::Url(url) => open_with_timeout(url, options).await?,
             StoreLocation::Objects(objects) => open::object_store(objects, options)?,
         };
-        let (closing, closed) = watch::channel(false);
-        let notifier = match self.wake_hints {
-            Some(hints) => Notifier::open(hints, closed)?,
-            None => Notifier::default(),
-        };
-        let context = Context::new(store, url, identity, tasks, notifier, closing);
+        let context = Context::new(store, url, identity, tasks);
         Ok(Store { client: Arc::new(Client::new(context, shared)) })
     }
 }

@@ -47,7 +47,6 @@ from ._leaselock import (
     Shards,
     ShardWorker,
     Store,
-    WakeHints,
     __version__,
 )
 from ._once import Once
@@ -119,7 +118,6 @@ __all__ = [
     "Unconfirmed",
     "UnfitStore",
     "UnreadableRecord",
-    "WakeHints",
     "WrongKind",
     "__version__",
     "log_level",
@@ -135,7 +133,6 @@ def open(  # noqa: A001 (leaselock.open)
     prefix: Optional[str] = None,
     create: bool = False,
     check: bool = True,
-    wake_hints: Optional[WakeHints] = None,
     **options: object,
 ) -> Store:
     """Open the store at `url`. This sends no request.
@@ -160,8 +157,6 @@ def open(  # noqa: A001 (leaselock.open)
       if it is not mounted, each machine would get its own locks.
     - check: check once per process that the store supports conditional
       writes. Without them, two holders could get the same lock.
-    - wake_hints: a holder that releases a lock wakes the next waiter in the
-      queue.
 
     Raises `InvalidUrl`, `InvalidOptions` and `MissingCredentials`. For a
     directory, also `StoreAbsent` and `PermissionDenied`.
@@ -174,7 +169,7 @@ def open(  # noqa: A001 (leaselock.open)
         given, credential_provider = {**own, **given}, credential_provider or provider
     if create:
         given["create"] = True
-    return _leaselock.open(url, normalised(url, given), prefix, check, wake_hints, credential_provider)
+    return _leaselock.open(url, normalised(url, given), prefix, check, credential_provider)
 
 
 def log_level(level: int) -> None:

@@ -88,10 +88,6 @@ class Polling:
     @classmethod
     def fast(cls) -> Polling: ...
 
-@final
-class WakeHints:
-    def __new__(cls, listen: Optional[str] = None, *, advertise: Optional[str] = None) -> WakeHints: ...
-
 class Guard:
     @property
     def name(self) -> str: ...
@@ -581,7 +577,6 @@ def open(
     options: Mapping[str, str],
     prefix: Optional[str],
     check: bool,
-    wake_hints: Optional[WakeHints],
     credential_provider: Optional[Callable[[], Any]],
 ) -> Store: ...
 def forked() -> None: ...

@@ -30,10 +30,6 @@ pub(crate) fn forked(what: &str) -> PyErr {
     exception("Forked", &format!("{what} belongs to the parent of this forked process"))
 }
 
-pub(crate) fn invalid_options(message: &str) -> PyErr {
-    exception("InvalidOptions", message)
-}
-
 fn exception(class: &str, message: &str) -> PyErr {
     Python::attach(|py| {
         let made = py

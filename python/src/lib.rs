@@ -62,7 +62,7 @@ mod _leaselock {
     #[pymodule_export]
     use crate::once::{NativeOnce, Run};
     #[pymodule_export]
-    use crate::options::{Polling, WakeHints};
+    use crate::options::Polling;
     #[pymodule_export]
     use crate::rendezvous::{Barrier, Latch};
     #[pymodule_export]

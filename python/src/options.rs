@@ -1,6 +1,5 @@
 //! Options of locks and stores.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use pyo3::exceptions::PyTypeError;
@@ -8,7 +7,6 @@ use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyType};
 
 use crate::convert::{Json, Seconds};
-use crate::errors;
 use crate::pickle::{self, Recipe};
 
 /// Defines [`Options`].
@@ -137,53 +135,4 @@ impl Polling {
     fn __repr__(&self) -> String {
         format!("leaselock.{:?}", self.0).replace("PollPolicy", "Polling")
     }
-}
-
-/// Wake-up hints between machines that reach each other. A holder that
-/// releases a lock sends a UDP datagram to the next waiter in the queue.
-/// Nothing depends on a hint: a waiter also polls.
-///
-/// `listen` is an address and a port of this machine, or "0.0.0.0:0" for
-/// all addresses. Without it, the store only sends hints. `advertise` is
-/// the address that others use; it is required if `listen` is unspecified.
-/// With port 0, the system chooses a port. Processes that fork need that,
-/// because each one listens for itself.
-#[pyclass(frozen, from_py_object, module = "leaselock")]
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct WakeHints {
-    pub(crate) hints: leaselock::WakeHints,
-    listen: Option<SocketAddr>,
-    advertise: Option<SocketAddr>,
-}
-
-#[pymethods]
-impl WakeHints {
-    #[new]
-    #[pyo3(signature = (listen = None, *, advertise = None))]
-    fn new(listen: Option<&str>, advertise: Option<&str>) -> PyResult<Self> {
-        let listen = listen.map(address).transpose()?;
-        let advertise = advertise.map(address).transpose()?;
-        let hints =
-            listen.map_or_else(leaselock::WakeHints::send_only, leaselock::WakeHints::listen);
-        let hints = advertise.into_iter().fold(hints, leaselock::WakeHints::advertise);
-        Ok(Self { hints, listen, advertise })
-    }
-
-    fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<Recipe<'py>> {
-        let options = PyDict::new(py);
-        options.set_item("advertise", self.advertise.map(|address| address.to_string()))?;
-        let listen = self.listen.map(|address| address.to_string());
-        pickle::recipe(py.get_type::<Self>().into_any(), (listen,), Some(&options))
-    }
-
-    fn __repr__(&self) -> String {
-        format!("leaselock.{:?}", self.hints)
-    }
-}
-
-fn address(text: &str) -> PyResult<SocketAddr> {
-    text.parse().map_err(|_| {
-        let message = format!("{text:?} is not an address such as 10.0.3.7:0");
-        errors::invalid_options(&message)
-    })
 }

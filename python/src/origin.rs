@@ -7,7 +7,6 @@ use pyo3::prelude::*;
 
 use crate::forks::{ForkLocal, ForkLocalSlot};
 use crate::lease::Lease;
-use crate::options::WakeHints;
 use crate::{credentials, errors, wait};
 
 /// The stores in use, for the exit of the interpreter. Only threads with the GIL lock it, as a
@@ -25,7 +24,6 @@ pub(crate) struct SharedStore {
     pub(crate) options: BTreeMap<String, String>,
     pub(crate) prefix: Option<String>,
     pub(crate) check: bool,
-    pub(crate) wake_hints: Option<WakeHints>,
     pub(crate) credential_provider: Option<Arc<Py<PyAny>>>,
     pub(crate) store: ForkLocalSlot<leaselock::Store>,
 }
@@ -67,9 +65,6 @@ impl SharedStore {
             .check_preconditions(self.check);
         if let Some(prefix) = &self.prefix {
             builder = builder.prefix(prefix);
-        }
-        if let Some(WakeHints { hints, .. }) = self.wake_hints {
-            builder = builder.wake_hints(hints);
         }
         if let Some(provider) = &self.credential_provider {
             builder = credentials::provide(builder, provider);

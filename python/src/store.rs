@@ -16,7 +16,7 @@ use crate::forks::ForkLocalSlot;
 use crate::items::Items;
 use crate::lock::Lock;
 use crate::objects::Objects;
-use crate::options::{Options, WakeHints, with};
+use crate::options::{Options, with};
 use crate::origin::SharedStore;
 use crate::pickle::{self, Recipe};
 use crate::rendezvous::{Barrier, Latch};
@@ -38,12 +38,11 @@ pub(crate) fn open(
     options: BTreeMap<String, String>,
     prefix: Option<String>,
     check: bool,
-    wake_hints: Option<WakeHints>,
     credential_provider: Option<Py<PyAny>>,
 ) -> PyResult<Store> {
     let store = ForkLocalSlot::new(None);
     let credential_provider = credential_provider.map(Arc::new);
-    let store = SharedStore { url, options, prefix, check, wake_hints, credential_provider, store };
+    let store = SharedStore { url, options, prefix, check, credential_provider, store };
     store.open(py).map(Store)
 }
 
@@ -287,11 +286,10 @@ impl Store {
 
     /// The pickle contains the options that were given, with secrets.
     fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<Recipe<'py>> {
-        let SharedStore { url, options, prefix, check, wake_hints, credential_provider, .. } =
-            &*self.0;
+        let SharedStore { url, options, prefix, check, credential_provider, .. } = &*self.0;
         let provider = credential_provider.as_ref().map(|provider| provider.bind(py));
         let open = py.import("leaselock._leaselock")?.getattr("open")?;
-        pickle::recipe(open, (url, options, prefix, check, *wake_hints, provider), None)
+        pickle::recipe(open, (url, options, prefix, check, provider), None)
     }
 
     fn __repr__(&self) -> String {

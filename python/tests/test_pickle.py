@@ -32,9 +32,9 @@ def test_locks_of_all_kinds_can_be_pickled(store):
 
 
 def test_stores_and_what_they_make_can_be_pickled(store, tmp_path):
-    hinted = leaselock.open(f"file://{tmp_path}/locks", prefix="a", wake_hints=leaselock.WakeHints("127.0.0.1:0"))
-    again = copy(hinted)
-    assert again.url == hinted.url
+    prefixed = leaselock.open(f"file://{tmp_path}/locks", prefix="a")
+    again = copy(prefixed)
+    assert again.url == prefixed.url
     with again.lock("x"):
         assert store.lock("a/x").locked()
     copy(store.objects()).put_new("data/x", b"1")

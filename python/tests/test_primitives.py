@@ -206,30 +206,6 @@ def test_concurrent_updates_all_count(url):
         objects.put_new(name, b"11")
 
 
-def test_wake_hint_wakes_a_waiter_between_polls(tmp_path):
-    url = f"file://{tmp_path}/locks"
-    listening = leaselock.open(url, wake_hints=leaselock.WakeHints("127.0.0.1:0"))
-    sending = leaselock.open(url, wake_hints=leaselock.WakeHints())
-    hourly = leaselock.Polling(shortest=1800, longest=3600)
-    # The lease lasts an hour, because a waiter also polls when a lease expires.
-    held = sending.lock("x", ttl=3600).acquire()
-    got = []
-    waiting = threading.Thread(
-        target=lambda: got.append(
-            listening.lock("x", ttl=3600, fair=True, polling=hourly).acquire(PATIENCE)
-        )
-    )
-    waiting.start()
-    eventually("the waiter is in the queue", lambda: sending.lock("x").inspect()["waiters"])
-    held.release()
-    waiting.join(PATIENCE)
-    assert got and got[0].is_held
-    with pytest.raises(leaselock.InvalidOptions, match="advertise"):
-        leaselock.open(url, wake_hints=leaselock.WakeHints("0.0.0.0:0"))
-    with pytest.raises(leaselock.InvalidOptions, match="not an address"):
-        leaselock.WakeHints("nowhere")
-
-
 def test_contradictory_polling_is_refused(store):
     with pytest.raises(leaselock.InvalidOptions, match="longest pause"):
         store.lock("x", polling=leaselock.Polling(shortest=2, longest=1)).acquire()

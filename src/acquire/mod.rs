@@ -31,7 +31,6 @@ use crate::runtime::metrics;
 use crate::storage::{CasOutcome, RecordStore, RetryPolicy, Version};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
-use crate::wake::WakeWaiter;
 
 mod abandon;
 pub(crate) mod call;
@@ -125,8 +124,6 @@ pub(crate) struct Contender {
     presumed: Option<PresumedSession>,
     /// The last holder that was seen.
     rival: Option<HolderId>,
-    /// Receives a hint once the ticket is granted, if this process listens for hints.
-    wake: Option<WakeWaiter>,
     /// When it may tell the holders again that it waits.
     next_announcement: BootTime,
 }
@@ -168,7 +165,6 @@ impl Contender {
             sessions: BTreeMap::new(),
             presumed: None,
             rival: None,
-            wake: None,
             next_announcement: BootTime::default(),
         }
     }
@@ -337,7 +333,6 @@ impl Contender {
                     note_takeover(&self.target.name, rule);
                 }
                 if let Some(before) = &seen.found {
-                    self.client().notifier.notify_granted(before, &record);
                     self.delete_dead_tickets(before, &record);
                 }
                 let record = Box::new(record);
@@ -481,13 +476,13 @@ impl Contender {
         }
         let (next, target) = polls.next(now.boot);
         let wake = self.call.wait.cut(next);
-        let woken = self.sleep_until_woken(wake.min(end)).await?;
-        if end <= wake && !woken {
+        self.call.sleep_until(wake.min(end)).await?;
+        if end <= wake {
             // The lease ends before the next poll: take over without one.
             return Ok(seen);
         }
-        // A hint is about the lock, and so is the last poll of a limited wait.
-        let target = if woken || wake < next { PollTarget::Lock } else { target };
+        // The last poll of a limited wait is about the lock.
+        let target = if wake < next { PollTarget::Lock } else { target };
         polls.polled(self.clock().now().boot, target);
         if let PollTarget::Session(session) = target {
             self.check_session(session, &seen).await?;

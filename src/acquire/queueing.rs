@@ -8,8 +8,7 @@ use crate::acquire::{
 };
 use crate::lease::ticket_object::{self, TicketObject};
 use crate::protocol::queue::ListedTickets;
-use crate::record::{Kind, MAX_WAITERS, Mode, Ticket, WakeAddress, hold_times};
-use crate::runtime::clock::BootTime;
+use crate::record::{Kind, MAX_WAITERS, Mode, Ticket, hold_times};
 use crate::runtime::mutex::Mutex;
 
 /// A turn of fewer round trips is short: a ticket in the record would often conflict with other writes.
@@ -54,8 +53,7 @@ impl Contender {
         };
         let (now, owner) = (self.clock().now(), self.config.owner.clone());
         let (mode, ttl) = (Mode::Exclusive, self.config.ttl);
-        let mut ticket = Ticket::new(self.id, session.id, mode, 1, ttl, now.wall, owner);
-        ticket.wake = self.wake_address();
+        let ticket = Ticket::new(self.id, session.id, mode, 1, ttl, now.wall, owner);
         self.first_sent.get_or_insert(now);
         let object = TicketObject::create(self.stale_entry(), ticket);
         self.ticket = Some(WaitingTicket { object, holder: None, in_vain: 0 });
@@ -187,11 +185,10 @@ impl Contender {
     /// Joins the queue by writing `record`, and returns what is known then.
     pub(super) async fn enqueue(
         &mut self,
-        mut record: Record,
+        record: Record,
         seen: ObservedRecord,
         decided: ClockReading,
     ) -> Result<ObservedRecord> {
-        self.advertise_wake_address(&mut record);
         let (now, observations) = (seen.now, seen.observations.clone());
         match self.write(record, None, seen, decided).await? {
             WriteOutcome::Retry(seen) => Ok(seen),
@@ -204,40 +201,5 @@ impl Contender {
                 Ok(ObservedRecord { found, version, last_modified: None, now, observations })
             }
         }
-    }
-
-    /// Adds to the ticket where this process listens for hints, if it does.
-    fn advertise_wake_address(&mut self, record: &mut Record) {
-        let ticket = record.waiters.iter_mut().find(|ticket| ticket.id == self.id);
-        if let Some(ticket) = ticket {
-            ticket.wake = self.wake_address();
-        }
-    }
-
-    fn wake_address(&mut self) -> Option<WakeAddress> {
-        let inbox = self.target.client.notifier.inbox.as_ref()?;
-        let nonce = self.target.client.store.nonce();
-        // An earlier write of the same ticket may be the one that lands.
-        Some(self.wake.get_or_insert_with(|| inbox.register(nonce)).address())
-    }
-
-    /// Sleeps until `time` or a hint, and returns whether a hint came.
-    pub(super) async fn sleep_until_woken(&mut self, time: BootTime) -> Result<bool> {
-        let Self { call, wake, .. } = self;
-        let woken = async {
-            match wake {
-                Some(wake) => wake.woken().await,
-                None => std::future::pending().await,
-            }
-        };
-        let sleep = call.clock().sleep_until(time);
-        call.unless_cancelled(async {
-            tokio::select! {
-                biased;
-                () = woken => true,
-                () = sleep => false,
-            }
-        })
-        .await
     }
 }

@@ -168,7 +168,7 @@ impl Contender {
     fn renew_identity(&mut self) {
         if self.first_sent.take().is_some() {
             self.id = self.id.alias(self.store().rng().bits());
-            (self.wake, self.ticket, self.listed) = (None, None, None);
+            (self.ticket, self.listed) = (None, None);
         }
         self.doubt = None;
         self.queued = false;

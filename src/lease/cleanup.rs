@@ -75,7 +75,7 @@ impl StaleEntry {
         let existed = !matches!(self.late_write, Some(LateWrite::Create { .. }));
         let read = store.read_given(existed, &self.key, request).await?;
         let (nonce, now) = (store.nonce(), store.clock().now());
-        let (found, version, record) = match (&read.content, &self.late_write) {
+        let (version, record) = match (&read.content, &self.late_write) {
             (Content::Record { record, version, .. }, late_write) => {
                 // An entry that lingers for its minimum hold expires by its own time.
                 // An entry that has left its session belongs to another process of this machine.
@@ -90,22 +90,19 @@ impl StaleEntry {
                     return Ok(Some(record.holders.first().map(|lease| lease.id)));
                 }
                 let without = void_entry(record, self.id, nonce, now.wall);
-                (Some(record), Some(version), without)
+                (Some(version), without)
             }
             (Content::Absent, Some(LateWrite::Create { kind, limit })) => {
                 let start = token_start(store, read.now, request).await?;
                 let mut free = Record::free_of(*kind, start, nonce);
                 free.limit = *limit;
-                (None, None, free)
+                (None, free)
             }
             (Content::Absent | Content::Unreadable { .. }, _) => return Ok(Some(None)),
         };
         let patience = RetryPolicy { request, until: now.boot.plus(request), attempts: 1 };
         let swapped = store.swap(&self.key, version, &record, patience).await?;
         let applied = matches!(swapped, CasOutcome::Applied { .. });
-        if let Some(found) = found.filter(|_| applied) {
-            self.context.notifier.notify_granted(found, &record);
-        }
         Ok(applied.then(|| record.holders.first().map(|lease| lease.id)))
     }
 }

@@ -17,14 +17,12 @@ use crate::runtime::tasks::Tasks;
 use crate::storage::RecordStore;
 use crate::types::error::{Error, ErrorKind, Result, shut_down};
 use crate::types::holder::HolderId;
-use crate::wake::Notifier;
 
 /// What the leases of one opened store share.
 #[derive(Debug)]
 pub(crate) struct Context {
     pub(crate) store: Arc<RecordStore>,
     pub(crate) cache: RecordCache,
-    pub(crate) notifier: Notifier,
     pub(crate) url: String,
     /// Distinguishes the store from others in this process, if its URL does.
     pub(crate) identity: Option<u64>,
@@ -46,25 +44,21 @@ struct Registered {
 }
 
 impl Context {
-    /// [`closing`](Self::closing) subscribes to `closing`.
     pub(crate) fn new(
         store: RecordStore,
         url: String,
         identity: Option<u64>,
         tasks: Tasks,
-        notifier: Notifier,
-        closing: watch::Sender<bool>,
     ) -> Self {
         Self {
             store: Arc::new(store),
             cache: RecordCache::default(),
-            notifier,
             url,
             identity,
             tasks,
             scheduler: Arc::default(),
             guards: Mutex::default(),
-            closing,
+            closing: watch::Sender::default(),
             running: watch::Sender::default(),
         }
     }

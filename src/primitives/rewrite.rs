@@ -116,12 +116,7 @@ pub(super) async fn replace(
     let until = decided.boot.plus(limits.total);
     let policy = RetryPolicy { request: limits.request, until, attempts: 5 };
     match client.store.swap(key, version(read), record, policy).await? {
-        CasOutcome::Applied { version } => {
-            if let Content::Record { record: before, .. } = &read.content {
-                client.notifier.notify_granted(before, record);
-            }
-            Ok(Ok(version))
-        }
+        CasOutcome::Applied { version } => Ok(Ok(version)),
         CasOutcome::Conflict(other) => Ok(Err(other)),
         CasOutcome::Unknown(error) => Err(error),
     }

@@ -187,11 +187,6 @@ pub(super) fn grant_waiters(record: &mut Record, now: WallTime) {
     }
 }
 
-/// The waiters to which a write has granted the lock.
-pub fn granted<'a>(before: &'a Record, after: &'a Record) -> impl Iterator<Item = &'a Ticket> {
-    before.waiters.iter().filter(|ticket| after.lease(ticket.id).is_some())
-}
-
 impl Record {
     /// Whether another holder of this mode and these permits can join the present ones.
     pub fn has_room(&self, mode: Mode, permits: u32) -> bool {
@@ -281,25 +276,6 @@ mod tests {
 
     fn ids<const N: usize>(numbers: [u128; N]) -> Vec<HolderId> {
         numbers.map(id).into()
-    }
-
-    #[test]
-    fn granted_waiters_are_found_by_comparing_two_records() {
-        let served =
-            |before, after| granted(before, after).map(|ticket| ticket.id).collect::<Vec<_>>();
-        let all = [shared(0, 2, 3), shared(1, 3, 3), shared(2, 1, 3), shared(3, 2, 3)];
-        let full = asked(Kind::Semaphore, 3, &all);
-        assert_eq!(waiters(&full), ids([1, 2, 3]));
-        // The first release lets in the first waiter, which takes all permits. The next release lets in the
-        // other two.
-        let first = released(&full, 0);
-        assert_eq!(served(&full, &first), ids([1]));
-        let others = released(&first, 1);
-        assert_eq!(served(&first, &others), ids([2, 3]));
-        // A waiter that left the queue was not granted the lock, nor was an earlier holder.
-        let gone = void_entry(&full, id(1), NONCE, NOW.wall);
-        assert_eq!((served(&full, &gone), waiters(&gone)), (ids([2]), ids([3])));
-        assert_eq!(served(&others, &others), ids([]));
     }
 
     fn listed(numbers: impl IntoIterator<Item = u128>) -> ListedTickets {

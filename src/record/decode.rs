@@ -12,7 +12,7 @@ use crate::record::{
     Arrival, Done, EPOCHS, Ended, FORMAT, Fault, Kind, Lease, MAX_HISTORY, MAX_HOLDERS, MAX_MEMBER,
     MAX_MEMBERS, MAX_PERMITS, MAX_RETENTION, MAX_TTL, MAX_WAITERS, MIN_RETENTION, MIN_TTL, Mode,
     Payload, Record, RecordError, RendezvousState, TOKENS, Tenure, Ticket, UnknownFields,
-    WakeAddress, clamp_to_rfc3339,
+    clamp_to_rfc3339,
 };
 use crate::types::holder::{HolderId, Identity, Nonce, Owner};
 use crate::types::time::WallTime;
@@ -167,7 +167,6 @@ fn ticket((path, value): PathValue, kind: Kind) -> Result<Ticket, RecordError> {
     let ttl = fields.ttl("ttl_ms")?;
     let since = fields.time("since")?;
     let (owner, owner_unknown) = owner(&mut fields)?;
-    let wake = fields.lenient("wake", WakeAddress::parse);
     let first_lease = fields.lenient("first_lease", |value| value.as_bool().filter(|known| *known));
     Ok(Ticket {
         id,
@@ -177,7 +176,6 @@ fn ticket((path, value): PathValue, kind: Kind) -> Result<Ticket, RecordError> {
         ttl,
         since,
         owner,
-        wake,
         first_lease: first_lease.is_some(),
         unknown: fields.rest(),
         owner_unknown,

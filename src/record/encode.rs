@@ -1,6 +1,5 @@
 //! Encodes a [`Record`] as JSON. The fields have the order in which people read them.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde::ser::{Error as _, SerializeSeq};
@@ -10,7 +9,7 @@ use serde_json::value::to_raw_value;
 
 use crate::record::{
     Arrival, Done, EPOCHS, FORMAT, Fault, Lease, Record, RecordError, RendezvousState, Rfc3339,
-    SharedTenure, TOKENS, Tenure, Ticket, UnknownFields, WakeAddress,
+    SharedTenure, TOKENS, Tenure, Ticket, UnknownFields,
 };
 use crate::types::holder::{HolderId, Identity, Owner};
 use crate::types::token::FencingToken;
@@ -112,14 +111,9 @@ fn ticket(ticket: &Ticket) -> TicketEntry<'_> {
         ttl_ms: whole_ms(ticket.ttl),
         since: Rfc3339::of(ticket.since),
         owner: owner(&ticket.owner, &ticket.owner_unknown),
-        wake: ticket.wake.as_ref().map(wake),
         first_lease: ticket.first_lease,
         unknown: &ticket.unknown,
     }
-}
-
-fn wake(wake: &WakeAddress) -> WakeEntry<'_> {
-    WakeEntry { to: wake.to, nonce: wake.nonce.to_string(), unknown: wake.unknown() }
 }
 
 fn done(done: &Done) -> DoneEntry<'_> {
@@ -244,18 +238,8 @@ struct TicketEntry<'a> {
     ttl_ms: u64,
     since: Rfc3339,
     owner: OwnerEntry<'a>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    wake: Option<WakeEntry<'a>>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     first_lease: bool,
-    #[serde(flatten)]
-    unknown: &'a UnknownFields,
-}
-
-#[derive(Serialize)]
-struct WakeEntry<'a> {
-    to: SocketAddr,
-    nonce: String,
     #[serde(flatten)]
     unknown: &'a UnknownFields,
 }

@@ -16,7 +16,6 @@ mod rendezvous;
 mod rfc3339;
 mod tenure;
 mod ticket_name;
-mod wake_address;
 
 use std::time::Duration;
 
@@ -33,7 +32,6 @@ pub use crate::record::rendezvous::{Arrival, MAX_MEMBER, MAX_MEMBERS, Rendezvous
 pub(crate) use crate::record::rfc3339::{Rfc3339, clamp_to_rfc3339, rfc3339};
 pub use crate::record::tenure::SharedTenure;
 pub(crate) use crate::record::tenure::hold_times;
-pub use crate::record::wake_address::WakeAddress;
 pub use crate::types::holder::{Identity, Nonce};
 
 use crate::types::holder::{HolderId, Owner};
@@ -265,8 +263,6 @@ pub struct Ticket {
     pub since: WallTime,
     /// The waiter's description.
     pub owner: Owner,
-    /// The address at which to wake the waiter, if it wants that.
-    pub wake: Option<WakeAddress>,
     /// Whether the waiter renews a first lease in time. Older versions do not know first leases.
     pub first_lease: bool,
     unknown: UnknownFields,
@@ -572,7 +568,6 @@ impl Ticket {
             ttl,
             since: at,
             owner: Owner { note: None, ..owner },
-            wake: None,
             first_lease: true,
             unknown,
             owner_unknown,

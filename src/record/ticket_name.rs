@@ -2,34 +2,27 @@
 
 use std::time::Duration;
 
-use crate::record::{MAX_TTL, MIN_TTL, Mode, Ticket, WakeAddress};
+use crate::record::{MAX_TTL, MIN_TTL, Mode, Ticket};
 use crate::types::holder::Owner;
 use crate::types::time::WallTime;
 
 /// The longest escaped label and host name, in bytes. Longer ones are cut. A file name has up to 255 bytes.
 const MAX_TEXT: usize = 30;
-/// The longest escaped address for hints, in bytes. A ticket with a longer one waits without hints.
-const MAX_ADDRESS: usize = 40;
 
 impl Ticket {
-    /// The name: id, session, TTL in milliseconds, microseconds since 1970, process id, host, label, and both
-    /// parts of the address for hints.
+    /// The name: id, session, TTL in milliseconds, microseconds since 1970, process id, host and label.
     pub(crate) fn object_name(&self) -> String {
         let Self { id, session, owner, .. } = self;
         let (ttl, since) = (self.ttl.as_millis(), self.since.micros());
         let pid = owner.pid.map(|pid| pid.to_string()).unwrap_or_default();
         let (host, label) = (escape(&owner.host), escape(&owner.label));
-        let wake = self.wake.as_ref().map(|wake| (escape_all(&wake.to.to_string()), wake.nonce));
-        let wake = wake.filter(|(to, _)| to.len() <= MAX_ADDRESS);
-        let wake =
-            wake.map(|(to, nonce)| format!("{to}.{nonce}")).unwrap_or_else(|| ".".to_owned());
-        format!("{id}.{session}.{ttl}.{since}.{pid}.{host}.{label}.{wake}")
+        format!("{id}.{session}.{ttl}.{since}.{pid}.{host}.{label}")
     }
 
     /// The ticket with this name. `None` if another version or program named the object.
     pub(crate) fn of_object_name(name: &str) -> Option<Self> {
         let fields: Vec<_> = name.split('.').collect();
-        let [id, session, ttl, since, pid, host, label, to, nonce] = fields[..] else {
+        let [id, session, ttl, since, pid, host, label] = fields[..] else {
             return None;
         };
         let ttl = Duration::from_millis(ttl.parse().ok()?);
@@ -37,10 +30,7 @@ impl Ticket {
         let pid = if pid.is_empty() { None } else { Some(pid.parse().ok()?) };
         let owner = Owner { label: unescape(label)?, host: unescape(host)?, pid, note: None };
         let (id, session) = (id.parse().ok()?, session.parse().ok()?);
-        let mut ticket = Self::new(id, session, Mode::Exclusive, 1, ttl, since, owner);
-        if !to.is_empty() {
-            ticket.wake = Some(WakeAddress::new(unescape(to)?.parse().ok()?, nonce.parse().ok()?));
-        }
+        let ticket = Self::new(id, session, Mode::Exclusive, 1, ttl, since, owner);
         // A name that reads otherwise than it is written could not be deleted.
         let is_valid = (MIN_TTL..=MAX_TTL).contains(&ttl) && ticket.object_name() == name;
         is_valid.then_some(ticket)
@@ -48,11 +38,7 @@ impl Ticket {
 }
 
 /// The text in letters, digits and hyphens. Each other byte becomes `_` and two hexadecimal digits.
-fn escape_all(text: &str) -> String {
-    text.chars().map(escape_char).collect()
-}
-
-/// The same, cut to [`MAX_TEXT`] bytes.
+/// The result is cut to [`MAX_TEXT`] bytes.
 fn escape(text: &str) -> String {
     let mut escaped = String::new();
     for char in text.chars().map(escape_char) {
@@ -85,7 +71,7 @@ fn unescape(text: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::holder::{HolderId, Nonce};
+    use crate::types::holder::HolderId;
 
     fn ticket(label: &str, host: &str) -> Ticket {
         let [id, session] = [1, 2].map(HolderId::from_random);
@@ -99,9 +85,6 @@ mod tests {
     fn name_has_the_whole_ticket() {
         let mut ticket = ticket("nightly etl", "worker-7.example");
         assert_eq!(Ticket::of_object_name(&ticket.object_name()), Some(ticket.clone()));
-        let to = "10.0.3.7:4600".parse().unwrap();
-        ticket.wake = Some(WakeAddress::new(to, Nonce::from_random(u128::MAX)));
-        assert_eq!(Ticket::of_object_name(&ticket.object_name()), Some(ticket.clone()));
         ticket.owner = Owner::default();
         assert_eq!(Ticket::of_object_name(&ticket.object_name()), Some(ticket));
     }
@@ -110,8 +93,6 @@ mod tests {
     fn long_name_is_cut_and_keeps_its_meaning() {
         for text in ["x", "é", "日", ".", "_"] {
             let mut long = ticket(&text.repeat(40), &text.repeat(80));
-            let to = "[2001:db8::7]:655".parse().unwrap();
-            long.wake = Some(WakeAddress::new(to, Nonce::from_random(u128::MAX)));
             long.ttl = MAX_TTL;
             let name = long.object_name();
             assert!(name.len() <= 250, "{} bytes: {name}", name.len());

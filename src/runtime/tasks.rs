@@ -123,7 +123,7 @@ impl Dedicated {
 
 /// The library's own runtime, which always supports sockets and timers. A forked process gets a new one
 /// (hazard H22) and can open stores in it, but cannot use the stores of its parent.
-pub(crate) fn dedicated() -> Result<Handle> {
+fn dedicated() -> Result<Handle> {
     static DEDICATED: OnceLock<Dedicated> = OnceLock::new();
     let mut dedicated = DEDICATED.get_or_init(Dedicated::start);
     let process = std::process::id();

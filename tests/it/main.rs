@@ -41,4 +41,3 @@ mod store;
 mod takeover;
 mod tidy;
 mod waiting;
-mod wake_hints;

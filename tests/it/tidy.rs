@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The modules of `src/`, from the top. Each imports only modules further down.
-const FLOORS: [&str; 17] = [
+const FLOORS: [&str; 16] = [
     "lib", // the public interface
     "blocking",
     "fuzzing",
@@ -17,7 +17,6 @@ const FLOORS: [&str; 17] = [
     "inspect",     // what a record says, for readers
     "fencing",     // writes of objects that carry a token
     "lease",       // a lease that this process holds: renewal, loss, release
-    "wake",        // hints from one process to another
     "storage",     // everything that is sent to a store
     "protocol",    // decisions, as pure functions
     "record",      // the format of records
@@ -214,9 +213,9 @@ fn clocks_and_random_numbers_have_one_source() {
 }
 
 #[test]
-fn only_wake_hints_open_sockets() {
+fn only_clients_of_stores_open_sockets() {
     let banned = ["UdpSocket", "TcpStream", "TcpListener", "UnixStream", "UnixDatagram"];
-    assert_eq!(offenders("src", &banned, &["src/wake/"]), [""; 0]);
+    assert_eq!(offenders("src", &banned, &[]), [""; 0]);
 }
 
 #[test]

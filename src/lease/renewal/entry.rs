@@ -191,10 +191,9 @@ impl LeaseEntry {
                 CasOutcome::Applied { version } => {
                     self.own = self.own.having_written(record.lease(self.own.id));
                     self.version = version;
-                    let before = std::mem::replace(&mut self.record, *record);
+                    self.record = *record;
                     self.state.note_waiters(self.record.waited_for_since());
                     self.context.cache.issued(&self.key, self.record.token);
-                    self.context.notifier.notify_granted(&before, &self.record);
                     return Ok(decided);
                 }
                 CasOutcome::Conflict(read) => {
@@ -256,7 +255,6 @@ impl LeaseEntry {
             let store = &self.context.store;
             match store.swap(&self.key, Some(&self.version), &record, patience).await? {
                 CasOutcome::Applied { version } => {
-                    self.context.notifier.notify_granted(&self.record, &record);
                     // The next acquisition of this process then needs no read.
                     let is_free = record.holders.is_empty() && record.done.is_none();
                     let is_granted =

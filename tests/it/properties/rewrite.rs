@@ -25,11 +25,10 @@ use serde_json::Value;
 
 use super::record::pointers;
 
-const GOLDEN: [&str; 14] = [
+const GOLDEN: [&str; 13] = [
     include_str!("../golden/barrier.json"),
     include_str!("../golden/free.json"),
     include_str!("../golden/held.json"),
-    include_str!("../golden/hinted.json"),
     include_str!("../golden/latch.json"),
     include_str!("../golden/latch_open.json"),
     include_str!("../golden/lingering.json"),
