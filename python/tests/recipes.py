@@ -40,7 +40,8 @@ def frame(*ids):
 def work(code, writer):
     """Runs a recipe in a process of its own, as a job does."""
     for number in range(writer, len(ALL), WRITERS):
-        exec(compile(code, "recipe", "exec"), {"orders": frame(number, COMMON), "day": number, "visits": 1})
+        orders = frame(number, COMMON) if "polars" in code else None
+        exec(compile(code, "recipe", "exec"), {"orders": orders, "day": number, "visits": 1})
 
 
 def refused(late):
@@ -90,6 +91,25 @@ def written(lake, share, title):
         zarr.create_array(f"{lake}/visits.zarr", shape=len(ALL), chunks=len(ALL), dtype="int64", fill_value=0)
         yield
         found, expected = zarr.open_array(f"{lake}/visits.zarr")[:], [1] * len(ALL)
+        for old in [zarr.open_array(f"{lake}/visits.zarr") for _ in range(2)]:
+            old.append([1])
+        assert zarr.open_array(f"{lake}/visits.zarr").shape == (len(ALL) + 1,), "an old handle of Zarr is safe by now"
+    elif title == "Icechunk":
+        import icechunk
+        import zarr
+
+        storage = icechunk.s3_storage(bucket=urlsplit(lake).netloc, prefix="visits", from_env=True)
+        repository = icechunk.Repository.create(storage)
+        session = repository.writable_session("main")
+        zarr.create_array(session.store, name="days", shape=0, chunks=len(ALL), dtype="int64")
+        session.commit("empty")
+        old = repository.writable_session("main")
+        yield
+        zarr.open_array(old.store, path="days").append([7])
+        with contextlib.suppress(icechunk.ConflictError):
+            old.commit("late")
+            raise AssertionError("Icechunk no longer refuses old sessions")
+        found, expected = zarr.open_array(repository.readonly_session("main").store, path="days", mode="r")[:], ALL
     elif title == "pyarrow":
         from pyarrow import dataset
 
@@ -186,6 +206,7 @@ def main(titles):
                 run = scheduler if title in ("Airflow", "Dagster", "Prefect") else table
                 code = (BEGINNING if run is table else "") + RECIPES[title]
                 code = code.replace("s3://lake", f"s3://{bucket}").replace("/mnt/share", share)
+                code = code.replace('bucket="lake"', f'bucket="{bucket}"')
                 run(title, code, f"s3://{bucket}", share, writers)
                 print(f"-- recipe for {title}")
 
