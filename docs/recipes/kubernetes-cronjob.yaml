@@ -4,7 +4,8 @@ metadata:
   name: nightly
 spec:
   schedule: "0 3 * * *"
-  # This covers the jobs of one cluster. The lock also covers other clusters and hosts.
+  # Forbid is no lock, even in one cluster. A job started by hand, or a pod on a silent node, can run beside the next.
+  # The lock covers these cases, and other clusters and hosts.
   concurrencyPolicy: Forbid
   startingDeadlineSeconds: 600
   jobTemplate:
