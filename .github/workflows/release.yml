@@ -1,0 +1,67 @@
+# Publishes the packages of a tag. A run by hand only builds them. See docs/RELEASING.md.
+name: release
+on:
+  push:
+    tags: ["v[0-9]*"]
+  workflow_dispatch:
+permissions:
+  contents: read
+defaults:
+  run:
+    shell: bash
+jobs:
+  build:
+    strategy:
+      fail-fast: false
+      matrix:
+        # The wheel needs the glibc of its runner, so these are old ones.
+        include:
+          - { runner: ubuntu-22.04, target: x86_64-unknown-linux-musl }
+          - { runner: ubuntu-22.04-arm, target: aarch64-unknown-linux-musl }
+          - { runner: macos-15, target: aarch64-apple-darwin }
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    env:
+      TARGET: ${{ matrix.target }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - if: runner.os == 'Linux'
+        run: sudo apt-get update && sudo apt-get install -y dpkg-dev musl-tools python3-venv
+      - run: rustup target add "$TARGET"
+      - run: packaging/build "$TARGET"
+      - uses: actions/upload-artifact@v6
+        with:
+          name: ${{ matrix.target }}
+          path: |
+            target/packages/leaselock*
+            target/packages/SHA256SUMS
+          if-no-files-found: error
+
+  publish:
+    if: github.event_name == 'push'
+    needs: build
+    runs-on: ubuntu-latest
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v7
+        with:
+          path: built
+      - name: Check the version, its notes and the checksums
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          ls built/*/"leaselock-$version"-*.tar.gz || { echo "Cargo.toml does not have version $version"; exit 1; }
+          awk -v version="$version" '/^## / { inside = $2 == version; next } inside' CHANGELOG.md >notes.md
+          test -s notes.md || { echo "CHANGELOG.md has no section $version"; exit 1; }
+          mkdir release
+          cp built/*/leaselock* release
+          cat built/*/SHA256SUMS >release/SHA256SUMS
+          cd release && sha256sum --check SHA256SUMS
+      - run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file notes.md release/*
+        env:
+          GH_TOKEN: ${{ github.token }}
