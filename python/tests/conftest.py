@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import signal
 import time
 import uuid
 from pathlib import Path
@@ -16,6 +17,9 @@ EMULATORS = ["ministack", "azurite", "gcs"]
 
 #: Seconds. Machines can be slow and busy.
 PATIENCE = 60
+
+# Background jobs ignore Ctrl-C, and the processes of the tests would inherit that.
+signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 @pytest.fixture
