@@ -181,9 +181,26 @@ def log_level(level: int) -> None:
     _leaselock.log_to_python(max(0, min(level, 50)))
 
 
+class _Exit:
+    """Releases all locks after the last exit handler.
+
+    `atexit` calls the handlers that were registered earlier after this one.
+    It drops them only when all have run, and the interpreter still works then.
+    """
+
+    has_begun = False
+
+    def __call__(self) -> None:
+        self.has_begun = True
+
+    def __del__(self) -> None:
+        if self.has_begun:
+            _leaselock.end()
+
+
 # help() would show them as quoted texts.
 open.__annotations__ = log_level.__annotations__ = {}
-atexit.register(_leaselock.end)
+atexit.register(_Exit())
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_leaselock.forked)
 log_level(30)

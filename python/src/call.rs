@@ -68,10 +68,10 @@ impl Call {
     /// Waits on the calling thread, at most `limit`. Returns whether the call has ended. [`wait`](Self::wait)
     /// continues it.
     pub(crate) fn wait_at_most(&self, py: Python<'_>, limit: Duration) -> PyResult<bool> {
-        let mut work = self.begin()?;
-        let reply = wait::wait_at_most(py, &mut work, limit)?;
-        let has_ended = reply.is_some();
-        let rest = reply.map_or(work, |reply| future::ready(reply).boxed());
+        let (has_ended, rest) = match wait::wait_at_most(py, self.begin()?, limit)? {
+            Ok(reply) => (true, future::ready(reply).boxed()),
+            Err(work) => (false, work),
+        };
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(rest);
         Ok(has_ended)
     }

@@ -42,6 +42,11 @@ impl<T> ForkLocal<T> {
         self.value.as_ref().filter(|_| self.is_ours())
     }
 
+    /// The same, to change it.
+    pub(crate) fn get_mut(&mut self) -> Option<&mut T> {
+        if self.is_ours() { self.value.as_mut() } else { None }
+    }
+
     /// Takes the value out, in the process that made it.
     pub(crate) fn take(&mut self) -> Option<T> {
         if self.is_ours() { self.value.take() } else { None }

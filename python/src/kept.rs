@@ -5,12 +5,13 @@ use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
+use crate::greenlets::Greenlet;
 use crate::guard::Guard;
 use crate::lease::Lease;
 use crate::origin::SharedStore;
 use crate::request::Request;
 
-/// A thread, and its asyncio task or 0. Both are numbers that Python's `id` and `get_ident` return.
+/// A thread or greenlet, and its asyncio task or 0. Both are numbers that Python's `id` and `get_ident` return.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Owner {
     pub(crate) thread: usize,
@@ -20,7 +21,10 @@ pub(crate) struct Owner {
 impl Owner {
     /// The thread and the task that run now.
     pub(crate) fn present(py: Python<'_>) -> PyResult<Self> {
-        let thread = py.import("threading")?.call_method0("get_ident")?.extract()?;
+        let thread = match Greenlet::present(py).and_then(|greenlet| greenlet.id()) {
+            Some(greenlet) => greenlet,
+            None => py.import("threading")?.call_method0("get_ident")?.extract()?,
+        };
         // An import of asyncio would take longer than the acquisition.
         let modules = py.import("sys")?.getattr("modules")?;
         let task = match modules.cast::<PyDict>()?.get_item("asyncio")? {

@@ -13,6 +13,7 @@ mod errors;
 mod fence;
 mod forks;
 mod gil;
+mod greenlets;
 mod guard;
 mod held;
 mod items;

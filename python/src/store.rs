@@ -52,7 +52,8 @@ pub(crate) fn open(
 pub(crate) fn end(py: Python<'_>) -> PyResult<()> {
     let stores = SharedStore::all_present();
     let shutdowns = join_all(stores.iter().map(leaselock::Store::shutdown));
-    let ended = wait::wait_at_most(py, shutdowns, EXIT_LIMIT).map(drop);
+    // No other greenlet may work on after the release of its lock.
+    let ended = wait::block_at_most(py, shutdowns, EXIT_LIMIT).map(drop);
     gil::close(py, EXIT_LIMIT);
     ended
 }

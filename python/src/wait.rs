@@ -1,14 +1,21 @@
-//! Waits on the calling thread, without the GIL. Ctrl-C interrupts them.
+//! Waits on the calling thread, without the GIL. Ctrl-C interrupts them. A greenlet lets others run meanwhile.
 
 use std::pin::pin;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
+use futures::future::{BoxFuture, FutureExt};
 use pyo3::prelude::*;
+
+use crate::errors;
+use crate::forks::ForkLocal;
+use crate::greenlets::Greenlet;
 
 /// How often a waiting thread lets Python handle signals.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a waiting greenlet sleeps: a tenth of its wait so far, within these bounds.
+const GREENLET_PAUSE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(20));
 
 /// Set when the future wants to be polled again.
 #[derive(Debug, Default)]
@@ -25,6 +32,11 @@ impl Wake for WakeSignal {
 }
 
 impl WakeSignal {
+    /// Whether the signal has come.
+    fn take(&self) -> bool {
+        std::mem::take(&mut *self.is_set.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
     /// Waits for the signal, at most [`SIGNAL_INTERVAL`]. Returns whether it came.
     fn wait(&self) -> bool {
         let is_set = self.is_set.lock().unwrap_or_else(PoisonError::into_inner);
@@ -42,15 +54,49 @@ impl WakeSignal {
 /// # Errors
 /// The exception of the signal handler, such as `KeyboardInterrupt`.
 pub(crate) fn wait<T: Send>(py: Python<'_>, work: impl Future<Output = T> + Send) -> PyResult<T> {
-    let output = wait_at_most(py, work, Duration::MAX)?;
+    let output = wait_at_most(py, work.boxed(), Duration::MAX)?.ok();
     Ok(output.expect("no wait takes 500 billion years"))
 }
 
-/// Waits for `work`, at most `limit`, give or take [`SIGNAL_INTERVAL`].
+/// Waits for `work`, and returns it unfinished after about `limit`. It is boxed because other threads refer to
+/// it, and a switch of greenlets overwrites the stack.
+///
+/// # Errors
+/// Those of [`wait`], or the exception that ends a greenlet.
+pub(crate) fn wait_at_most<'a, T: Send>(
+    py: Python<'_>,
+    mut work: BoxFuture<'a, T>,
+    limit: Duration,
+) -> PyResult<Result<T, BoxFuture<'a, T>>> {
+    let Some(greenlet) = Greenlet::present(py) else {
+        return Ok(block_at_most(py, &mut work, limit)?.ok_or(work));
+    };
+    let signal = Arc::new(WakeSignal::default());
+    let waker = Waker::from(Arc::clone(&signal));
+    // Unlike threads, greenlets live on in a forked child.
+    let (mut work, forked) =
+        (ForkLocal::<BoxFuture<'a, T>>::new(work), || errors::forked("this call"));
+    let mut waited = Duration::ZERO;
+    while waited < limit {
+        let work = work.get_mut().ok_or_else(forked)?;
+        // This keeps the GIL. The work may call Python and switch greenlets, which `detach` does not support.
+        if (waited.is_zero() || signal.take())
+            && let Poll::Ready(output) = work.poll_unpin(&mut Context::from_waker(&waker))
+        {
+            return Ok(Ok(output));
+        }
+        let pause = (waited / 10).clamp(GREENLET_PAUSE.0, GREENLET_PAUSE.1);
+        greenlet.sleep.call1((pause.as_secs_f64(),))?;
+        waited += pause;
+    }
+    work.take().map(Err).ok_or_else(forked)
+}
+
+/// Blocks the thread for `work`, at most `limit`, give or take [`SIGNAL_INTERVAL`].
 ///
 /// # Errors
 /// Those of [`wait`].
-pub(crate) fn wait_at_most<T: Send>(
+pub(crate) fn block_at_most<T: Send>(
     py: Python<'_>,
     work: impl Future<Output = T> + Send,
     limit: Duration,

@@ -231,6 +231,24 @@ def test_exit_of_the_interpreter_releases_the_lock(tmp_path, ending):
     assert leaselock.open(url).lock("x").inspect()["state"] == "free"
 
 
+@pytest.mark.parametrize("register", ["atexit.register(work)", "weakref.finalize(sys, work)"])
+def test_exit_handlers_work_before_the_release(store, register):
+    code = f"""
+        import atexit, sys, weakref
+        def work():
+            with store.lock("another"):
+                print(guard.is_held, store.lock("x").locked())
+        {register}
+        import leaselock
+        store = leaselock.open(sys.argv[1])
+        guard = store.lock("x", ttl=600).acquire()
+        {register}
+    """
+    done = python(code, store.url)
+    assert (done.stdout, done.stderr) == ("True True\n" * 2, "")
+    assert not store.lock("x").locked()
+
+
 BUSY = {
     "clients on a daemon thread": """
         def serve():
