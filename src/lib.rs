@@ -20,7 +20,7 @@
 //!   send [`LockGuard::token`] along, and let it refuse a smaller token than the largest it has seen.
 //! - **Exclusion after a deletion.** If the record of a held lock is deleted, a second holder can enter.
 //!   Tokens still rise.
-//! - **A fast hand-off.** A waiter in another process notices a release at its next poll.
+//! - **A fast hand-off.** A waiter on another machine notices a release at its next poll.
 //! - **Order of arrival,** except with [`Lock::fair`].
 //!
 //! `docs/GUARANTEES.md` has the conditions of these promises, and `docs/PROTOCOL.md` the reasons.

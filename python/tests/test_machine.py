@@ -4,6 +4,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 
 import pytest
 
@@ -14,10 +15,12 @@ PROGRAM = """
 import os, signal, sys, time, leaselock
 signal.alarm(int(sys.argv[3]))
 store = leaselock.open(sys.argv[1])
-lock = store.lock("x", ttl=int(sys.argv[2]))
+lock = store.lock("x", **eval(sys.argv[2]))
 for line in sys.stdin:
     print(eval(line), flush=True)
 """
+# Such a waiter enters in time only if a release wakes it.
+RARELY = "polling=leaselock.Polling(shortest=1800, longest=3600)"
 
 
 class Process(subprocess.Popen):
@@ -39,8 +42,9 @@ def start(tmp_path):
     for name in ["store", "relative"]:
         (tmp_path / name).mkdir(mode=0o700)
 
-    def start(ttl=3600):
-        command = [sys.executable, "-c", PROGRAM, f"file://{tmp_path}/store", str(ttl), str(int(PATIENCE))]
+    def start(ttl=3600, options=""):
+        options = f"dict(ttl={ttl}, {options})"
+        command = [sys.executable, "-c", PROGRAM, f"file://{tmp_path}/store", options, str(int(PATIENCE))]
         environment = {**os.environ, "TMPDIR": "relative", "XDG_RUNTIME_DIR": ""}
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
         started.append(Process(command, cwd=tmp_path, env=environment, **pipes))
@@ -81,3 +85,66 @@ def test_h37_lease_outlives_the_process_that_handed_it_off(start, tmp_path):
     second.ask("os.chdir('/'), lock.release(), sys.exit()")
     assert second.wait() == 0 and third.result() == "True"
     assert start().ask("lock.try_acquire()") == "None"
+
+
+@pytest.mark.parametrize("options", ["", "note='other'", "max_hold=7200", "fair=True"])
+def test_release_wakes_a_single_waiter(start, tmp_path, options):
+    holder, waiter = start(), start(options=f"{RARELY}, {options}")
+    holder.ask("lock.acquire()")
+    waiter.begin("lock.acquire().is_held")
+    eventually("a waiter", lambda: list(tmp_path.glob("relative/*/bell-*")))
+    holder.ask("lock.release()")
+    assert waiter.result() == "True"
+    waiter.ask("lock.release()")
+    eventually("no file is left", lambda: not list(tmp_path.glob("relative/*/*")))
+
+
+@pytest.mark.parametrize("options", [RARELY, "polling=leaselock.Polling.fast()"], ids=["rarely", "often"])
+def test_waiters_enter_in_their_order_of_arrival(start, tmp_path, options):
+    holder, *waiters = [start(options=options) for _ in range(6)]
+    holder.ask("lock.acquire()")
+    # Each hold is too long for a hand-off, so the lock passes through the store.
+    work = "[lock.acquire().token, time.sleep(0.6), lock.release()][0]"
+    waiters[0].begin(work)
+    eventually("a queue", lambda: list(tmp_path.glob("relative/*/*/holder")))
+    for waiter in waiters[1:]:
+        waiter.begin(work)
+        eventually("the next one waits", lambda: waits_in_kernel(waiter))
+    # After 3 s, all of them also poll.
+    time.sleep(3.5)
+    holder.begin(f"[lock.release(), {work}][1]")
+    tokens = [int(process.result()) for process in [*waiters, holder]]
+    assert tokens == sorted(tokens)
+
+
+def test_newcomer_queues_behind_a_waiter_and_passes_it_only_if_it_is_frozen(start, tmp_path):
+    holder, waiter, newcomer = start(), start(), start()
+    holder.ask("lock.acquire()")
+    waiter.begin("lock.acquire().is_held")
+    eventually("a queue", lambda: list(tmp_path.glob("relative/*/*.????????????????/holder")))
+    waiter.send_signal(signal.SIGSTOP)
+    os.waitpid(waiter.pid, os.WUNTRACED)
+    holder.ask("lock.release()")
+    assert newcomer.ask("lock.acquire().is_held") == "True"
+    assert waits_in_kernel(newcomer)
+    waiter.send_signal(signal.SIGCONT)
+    newcomer.ask("lock.release()")
+    assert waiter.result() == "True"
+
+
+def test_h53_forked_child_of_a_dead_holder_delays_one_turn(start, tmp_path):
+    first, holder, successor, later = [start(ttl=5) for _ in range(4)]
+    first.ask("lock.acquire()")
+    holder.begin("lock.acquire()")
+    eventually("a queue", lambda: list(tmp_path.glob("relative/*/*/holder")))
+    first.ask("lock.release()")
+    holder.result()
+    # The child ends with its input.
+    holder.ask("os.fork() or os._exit(len(sys.stdin.read()))")
+    holder.kill()
+    assert successor.ask("lock.acquire().previous['ended']") == "expired"
+    assert waits_in_kernel(successor), "the child has the queue"
+    successor.ask("lock.release()")
+    for _ in range(3):
+        assert later.ask("[lock.acquire().is_held, lock.release()][0]") == "True"
+    assert not waits_in_kernel(later)

@@ -17,6 +17,7 @@ use crate::acquire::queueing::WaitingTicket;
 use crate::acquire::sessions::PresumedSession;
 use crate::lease::cache::TicketList;
 use crate::lease::guard::LockGuard;
+use crate::lease::host::Bell;
 use crate::lease::options::{LeaseConfig, LockOptions};
 use crate::lease::renewal::until_renewal;
 use crate::lease::under_session::SessionHandle;
@@ -39,6 +40,7 @@ mod decide;
 mod forecast;
 mod grant;
 pub(crate) mod handoff;
+mod neighbours;
 pub(crate) mod outcome;
 pub(crate) mod polling;
 mod queueing;
@@ -53,7 +55,9 @@ pub(crate) mod vote;
 pub(crate) use crate::acquire::call::RecordCall;
 pub(crate) use crate::acquire::outcome::{AcquireOutcome, Wait, waiting_methods};
 pub(crate) use crate::acquire::read::ObservedRecord;
-pub(crate) use crate::acquire::request::{AcquireRequest, HandoffPlan, LeaseSource, wrong_kind};
+pub(crate) use crate::acquire::request::{
+    AcquireRequest, HandoffPlan, HostLink, LeaseSource, wrong_kind,
+};
 
 /// The largest number of attempts of one write.
 const WRITES: u32 = 3;
@@ -124,6 +128,9 @@ pub(crate) struct Contender {
     presumed: Option<PresumedSession>,
     /// The last holder that was seen.
     rival: Option<HolderId>,
+    bell: Option<Bell>,
+    /// How often a bell has rung.
+    wakeups: u32,
     /// When it may tell the holders again that it waits.
     next_announcement: BootTime,
 }
@@ -165,6 +172,8 @@ impl Contender {
             sessions: BTreeMap::new(),
             presumed: None,
             rival: None,
+            bell: None,
+            wakeups: 0,
             next_announcement: BootTime::default(),
         }
     }
@@ -219,6 +228,12 @@ impl Contender {
         }
         let mut polls = PollSchedule::new(self.config.polling, Arc::clone(self.store().rng()));
         let mut conflicts = ConflictBackoff::new(QUEUEING, Arc::clone(self.store().rng()));
+        if self.target.host.as_ref().is_some_and(|host| host.has_turn) {
+            // The last holder may have been killed, and its watchdog be about to free the lock.
+            self.listen();
+        }
+        // The version of the free record that was left to another process of this machine.
+        let mut left = None;
         let mut seen = self.first_read().await?;
         loop {
             self.leave_lost_session()?;
@@ -251,6 +266,14 @@ impl Contender {
                         }
                         Err(next) => seen = next,
                     }
+                }
+                AcquireDecision::Write { takeover: None, .. }
+                    if left != seen.version
+                        && !self.call.wait.is_over(decided.boot)
+                        && self.is_behind_neighbour(&seen) =>
+                {
+                    left.clone_from(&seen.version);
+                    seen = self.give_precedence(seen).await?;
                 }
                 // The check of the store and a new session take time, so decide again.
                 AcquireDecision::Write { .. } | AcquireDecision::Queue(_)
@@ -333,6 +356,7 @@ impl Contender {
                     note_takeover(&self.target.name, rule);
                 }
                 if let Some(before) = &seen.found {
+                    Bell::ring(self.client(), &self.call.key, before, &record);
                     self.delete_dead_tickets(before, &record);
                 }
                 let record = Box::new(record);
@@ -455,15 +479,16 @@ impl Contender {
         now: ClockReading,
         polls: &mut PollSchedule,
     ) -> Result<ObservedRecord> {
-        if let Some((holders, record)) = self.target.holders.as_ref().zip(seen.found.as_ref()) {
-            let past = record.history.iter().rev().map(|tenure| tenure.id);
-            holders.send_replace(record.holders.iter().map(|lease| lease.id).chain(past).collect());
-        }
+        let is_behind = self.is_behind_neighbour(&seen);
+        self.report_holders(&seen);
         if let Some((forecast, since)) = self.forecast(&seen) {
             let holder = forecast.holder;
             self.follow_queue(&seen, holder);
             polls.expect(forecast, since, now);
-            if self.lost_race(holder) {
+            if is_behind {
+                // A ticket would pass earlier processes of this machine.
+                self.rival = None;
+            } else if self.lost_race(holder) {
                 self.switch_to_queue();
                 return Ok(seen);
             }
@@ -475,14 +500,15 @@ impl Contender {
             return self.announce(seen).await;
         }
         let (next, target) = polls.next(now.boot);
+        let next = if is_behind { next.max(self.end_of_precedence()) } else { next };
         let wake = self.call.wait.cut(next);
-        self.call.sleep_until(wake.min(end)).await?;
-        if end <= wake {
+        let woken = self.sleep_until_woken(wake.min(end), is_behind).await?;
+        if end <= wake && !woken {
             // The lease ends before the next poll: take over without one.
             return Ok(seen);
         }
-        // The last poll of a limited wait is about the lock.
-        let target = if wake < next { PollTarget::Lock } else { target };
+        // An early poll is about the lock, and so is the last one of a limited wait.
+        let target = if woken || wake < next { PollTarget::Lock } else { target };
         polls.polled(self.clock().now().boot, target);
         if let PollTarget::Session(session) = target {
             self.check_session(session, &seen).await?;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use crate::acquire::client::Client;
+use crate::lease::host::HostQueues;
 use crate::lease::options::{LeaseConfig, LockOptions};
 use crate::lease::under_session::SessionHandle;
 use crate::protocol::queue::Share;
@@ -25,8 +26,19 @@ pub(crate) struct AcquireRequest {
     pub(crate) may_queue: bool,
     /// Set if other tasks of this process will hold by the same lease.
     pub(crate) sharing: Option<HandoffPlan>,
+    /// Set if the caller also waits in the queue of this machine.
+    pub(crate) host: Option<HostLink>,
+}
+
+/// Connects a contender at the store with its caller in the queue of this machine.
+#[derive(Clone, Debug)]
+pub(crate) struct HostLink {
+    /// Whether this process had its turn from the start.
+    pub(crate) has_turn: bool,
+    /// The queues in which other processes may be ahead. `None` once it is the turn of this one.
+    pub(crate) ahead: watch::Receiver<Option<HostQueues>>,
     /// Learns whom the acquisition waits for: the holder, and those before it, the last one first.
-    pub(crate) holders: Option<watch::Sender<Vec<HolderId>>>,
+    pub(crate) holders: watch::Sender<Vec<HolderId>>,
 }
 
 /// How to acquire a lease for several tasks of this process.
@@ -53,7 +65,7 @@ impl AcquireRequest {
     /// Beside no other holder, under a lease of its own, and without a ticket.
     pub(crate) fn alone(client: Arc<Client>, kind: Kind, name: String) -> Self {
         let (want, under) = (Share::ALONE, LeaseSource::Itself);
-        Self { client, kind, name, want, under, may_queue: false, sharing: None, holders: None }
+        Self { client, kind, name, want, under, may_queue: false, sharing: None, host: None }
     }
 
     /// The same, which may join the queue if the options allow it. The queue has no room for a payload or a

@@ -7,6 +7,7 @@ use object_store::path::Path;
 
 use crate::lease::context::Context;
 use crate::lease::first_token::token_start;
+use crate::lease::host::Bell;
 use crate::lease::options::UNHURRIED;
 use crate::lease::state::LeaseState;
 use crate::protocol::expiry::contender_wait;
@@ -103,6 +104,9 @@ impl StaleEntry {
         let patience = RetryPolicy { request, until: now.boot.plus(request), attempts: 1 };
         let swapped = store.swap(&self.key, version, &record, patience).await?;
         let applied = matches!(swapped, CasOutcome::Applied { .. });
+        if applied && let Content::Record { record: before, .. } = &read.content {
+            Bell::ring(&self.context, &self.key, before, &record);
+        }
         Ok(applied.then(|| record.holders.first().map(|lease| lease.id)))
     }
 }

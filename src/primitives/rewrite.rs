@@ -8,6 +8,7 @@ use object_store::path::Path;
 
 use crate::acquire::client::Client;
 use crate::acquire::{AcquireRequest, unreadable};
+use crate::lease::host::Bell;
 use crate::lease::options::{DEFAULT_TTL, UNHURRIED};
 use crate::record::key;
 use crate::record::{Record, RecordError};
@@ -116,7 +117,12 @@ pub(super) async fn replace(
     let until = decided.boot.plus(limits.total);
     let policy = RetryPolicy { request: limits.request, until, attempts: 5 };
     match client.store.swap(key, version(read), record, policy).await? {
-        CasOutcome::Applied { version } => Ok(Ok(version)),
+        CasOutcome::Applied { version } => {
+            if let Content::Record { record: before, .. } = &read.content {
+                Bell::ring(client, key, before, record);
+            }
+            Ok(Ok(version))
+        }
         CasOutcome::Conflict(other) => Ok(Err(other)),
         CasOutcome::Unknown(error) => Err(error),
     }

@@ -15,7 +15,7 @@ use tokio::sync::{oneshot, watch};
 use crate::acquire::client::Client;
 use crate::acquire::handoff::ShareKey;
 use crate::acquire::handoff::queue::{QueueLeader, ReleaseReply};
-use crate::acquire::{AcquireOutcome, AcquireRequest, HandoffPlan, Wait, contend_for};
+use crate::acquire::{AcquireOutcome, AcquireRequest, HandoffPlan, HostLink, Wait, contend_for};
 use crate::lease::guard::LockGuard;
 use crate::lease::host::{HolderLock, HostQueue, HostQueues, LeftLease, SavedLease, SavedState};
 use crate::lease::options::{LeaseConfig, LockOptions};
@@ -361,7 +361,7 @@ pub(super) async fn contend(
 ) -> Result<AcquireOutcome> {
     let (client, mut plan) = (&target.client, leader.plan());
     let request =
-        |plan, holders| AcquireRequest { sharing: Some(plan), holders, ..target.queueing(options) };
+        |plan, host| AcquireRequest { sharing: Some(plan), host, ..target.queueing(options) };
     if !client.handoffs.between_processes || wait == Wait::No {
         return contend_for(&request(plan, None), options, wait).await;
     }
@@ -370,7 +370,8 @@ pub(super) async fn contend(
     let target_key = share_key.key.clone();
     // An acquisition without a rival needs none of it.
     let host = LazyLock::new(|| HostLock::new(target, options, share_key));
-    if queue.is_none() && HostQueues::exist() {
+    let mut may_be_behind = queue.is_some() || HostQueues::exist();
+    if queue.is_none() && may_be_behind {
         // A process that acquires the lock again and again reads no record, and would never see a waiter.
         let past = client.cache.past_holders(&target_key);
         let host = host.as_ref();
@@ -381,6 +382,7 @@ pub(super) async fn contend(
     let mut closing = client.closing();
     loop {
         let mut number = queue.as_ref().and_then(HostQueue::number);
+        let remove_queue = queue.as_ref().map(HostQueue::remover);
         let (mut waits, mut turn) = (None, None);
         if let Some((host, queue)) = queue.take().and_then(|queue| Some((host.as_ref()?, queue))) {
             let mut waiting = host.wait(queue);
@@ -397,6 +399,9 @@ pub(super) async fn contend(
             }
         }
         let (report, mut holders) = watch::channel(Vec::new());
+        let queues = may_be_behind.then(|| host.as_ref().map(|host| host.queues));
+        let ahead = watch::Sender::new(queues.flatten());
+        may_be_behind = true;
         let mut at_store = None;
         queue = loop {
             let left = turn.as_mut().and_then(|turn: &mut HostTurn| turn.begin(&mut plan));
@@ -407,16 +412,33 @@ pub(super) async fn contend(
                 leader.begin(turn, Some(batch));
                 return Ok(AcquireOutcome::Acquired(guard));
             }
+            if turn.is_some() {
+                ahead.send_replace(None);
+            }
             let at_store = at_store.get_or_insert_with(|| {
-                let request = request(plan, Some(report.clone()));
+                let link = HostLink {
+                    has_turn: turn.is_some(),
+                    ahead: ahead.subscribe(),
+                    holders: report.clone(),
+                };
+                let request = request(plan, Some(link));
                 Box::pin(async move { contend_for(&request, options, wait).await })
             });
             tokio::select! {
                 biased;
-                own = next_turn(&mut waits), if waits.is_some() => (waits, turn) = (None, own),
+                own = next_turn(&mut waits), if waits.is_some() => {
+                    (waits, turn) = (None, own);
+                    if turn.is_none() {
+                        ahead.send_replace(None);
+                    }
+                }
                 outcome = at_store => {
                     let outcome = outcome?;
                     if let AcquireOutcome::Acquired(guard) = &outcome {
+                        if let Some(remove) = remove_queue.filter(|_| waits.is_some()) {
+                            // Hazard H53: the queue has stalled, and would delay each later process too.
+                            remove();
+                        }
                         if turn.is_some() || waits.is_some() {
                             turn = host.as_ref().and_then(|host| host.publish(turn, guard.id()));
                         }

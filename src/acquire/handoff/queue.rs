@@ -295,7 +295,8 @@ impl QueueHandle {
             }
             HandoffDecision::Release => {}
         }
-        let pauses = !waiters.is_empty() || leaves;
+        // Waiters of other machines see each single hold on record, and queue.
+        let pauses = !waiters.is_empty() || (leaves && batch.was_handed_off());
         shared.take().map_or(Transition::Ended(None), |shared| Transition::Release(shared, pauses))
     }
 

@@ -1,14 +1,13 @@
 //! Where the queues of this machine are: in a private folder of the user, on a local file system.
 
 use std::fmt::Debug;
-use std::fs::DirBuilder;
+use std::fs::{DirBuilder, File};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use crate::lease::host::HostQueue;
 use crate::storage::directory::is_local;
 use crate::types::holder::HolderId;
 
@@ -18,7 +17,7 @@ const SWITCH: &str = "LEASELOCK_HOST_HANDOFF";
 /// The version of the holder's file.
 const FORMAT: u32 = 1;
 
-fn path() -> &'static Path {
+pub(super) fn path() -> &'static Path {
     static PATH: OnceLock<PathBuf> = OnceLock::new();
     PATH.get_or_init(|| {
         let runtime = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
@@ -27,6 +26,11 @@ fn path() -> &'static Path {
         let parent = runtime.unwrap_or_else(std::env::temp_dir);
         parent.join(format!("leaselock-{}", rustix::process::geteuid().as_raw()))
     })
+}
+
+/// Whether [`path`] is private, and may be used.
+pub(super) fn is_usable() -> bool {
+    machine().is_some()
 }
 
 /// Whether no other user but root can rename what this user creates in the folder `parent`.
@@ -62,11 +66,9 @@ fn private_folder(folder: PathBuf) -> Option<PathBuf> {
 }
 
 /// The present path of an open queue. `None` if it was deleted: another queue may have its name now.
-pub(super) fn of(queue: &HostQueue) -> Option<PathBuf> {
-    if !queue.exists() {
-        return None;
-    }
-    let link = format!("/proc/self/fd/{}", queue.holder.as_raw_fd());
+pub(super) fn of(holder: &File) -> Option<PathBuf> {
+    holder.metadata().ok().filter(|file| file.nlink() > 0)?;
+    let link = format!("/proc/self/fd/{}", holder.as_raw_fd());
     std::fs::read_link(link).ok()?.parent().map(Path::to_owned)
 }
 

@@ -28,9 +28,11 @@ use crate::runtime::mutex::Mutex;
 use crate::storage::Version;
 use crate::types::holder::HolderId;
 
+mod bell;
 mod folder;
 mod saved;
 
+pub(crate) use crate::lease::host::bell::Bell;
 pub(crate) use crate::lease::host::folder::HostQueues;
 pub(crate) use crate::lease::host::saved::{SavedLease, SavedState};
 
@@ -158,7 +160,7 @@ impl HostQueue {
     /// Waits in the kernel for the holder lock. `None`: the queue was removed, or the system has no locks.
     pub(crate) fn lock(self) -> Option<HolderLock> {
         let lock = |file| retry_on_intr(|| flock(file, FlockOperation::LockExclusive));
-        if !self.is_own() {
+        if !self.is_own() || !self.exists() {
             return None;
         }
         lock(&self.next).ok()?;
@@ -171,6 +173,12 @@ impl HostQueue {
     fn locked(self) -> Option<HolderLock> {
         let lock = HolderLock { queue: Some(self) };
         lock.files()?.exists().then_some(lock)
+    }
+
+    /// A function that removes the queue, whichever process has its locks.
+    pub(crate) fn remover(&self) -> impl FnOnce() + use<> {
+        let holder = self.is_own().then(|| Arc::clone(&self.holder));
+        move || holder.and_then(|holder| folder::of(&holder)).into_iter().for_each(remove)
     }
 
     /// Takes the place of a process that is next, and that was suspended.
@@ -280,7 +288,7 @@ impl HolderLock {
 
     /// Notes that the lease `holder` is now the one of this queue.
     pub(crate) fn rename(&self, queues: &HostQueues, holder: HolderId) {
-        if let Some(old) = self.files().and_then(folder::of) {
+        if let Some(old) = self.files().and_then(|files| folder::of(&files.holder)) {
             // Without the new name, other processes find no queue, and contend at the store.
             let _ = std::fs::rename(old, queues.folder(holder));
         }
@@ -319,7 +327,7 @@ impl Drop for HolderLock {
         let Some(files) = self.files() else { return };
         if try_lock(&files.next) {
             if mark(&files.holder) == Some(HELD)
-                && let Some(folder) = folder::of(files)
+                && let Some(folder) = folder::of(&files.holder)
             {
                 remove(folder);
             }

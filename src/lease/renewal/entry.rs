@@ -9,6 +9,7 @@ use std::time::Duration;
 use object_store::path::Path;
 
 use crate::lease::context::Context;
+use crate::lease::host::Bell;
 use crate::lease::options::LeaseConfig;
 use crate::lease::renewal::lost;
 use crate::lease::state::{LeaseState, LossReason};
@@ -255,6 +256,7 @@ impl LeaseEntry {
             let store = &self.context.store;
             match store.swap(&self.key, Some(&self.version), &record, patience).await? {
                 CasOutcome::Applied { version } => {
+                    Bell::ring(&self.context, &self.key, &self.record, &record);
                     // The next acquisition of this process then needs no read.
                     let is_free = record.holders.is_empty() && record.done.is_none();
                     let is_granted =
