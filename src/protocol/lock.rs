@@ -386,6 +386,14 @@ pub fn break_lease(
     record
 }
 
+/// The record after a witness has seen the end of a holder and of all its work (hazard H42). The same write grants
+/// the lock to the first waiters.
+pub fn expire(found: &Record, id: HolderId, nonce: Nonce, now: WallTime) -> Record {
+    let mut record = found.clone();
+    record.retire_holder(id, Ended::Expired, now);
+    void_entry(&record, id, nonce, now)
+}
+
 /// The record of a semaphore with a new limit. All holders keep their permits. If they hold more than the
 /// limit, the next waiter enters after enough releases.
 pub fn resize(found: &Record, limit: u32, nonce: Nonce, now: WallTime) -> Record {

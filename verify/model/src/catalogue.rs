@@ -238,8 +238,15 @@ pub(crate) fn session_lock_sabotages() -> Vec<(&'static str, SessionLockWorld)> 
     ]
 }
 
-const TWO_CONTEND: QuorumWorld =
-    QuorumWorld { members: 3, rounds: &[2, 1], joins: 1, outages: 0, sabotage: None };
+const TWO_CONTEND: QuorumWorld = QuorumWorld {
+    members: 3,
+    rounds: &[2, 1],
+    joins: 1,
+    outages: 0,
+    late_renewals: false,
+    sabotage: None,
+};
+const ASLEEP: QuorumWorld = QuorumWorld { rounds: &[1, 1], late_renewals: true, ..TWO_CONTEND };
 const IN_AN_OUTAGE: QuorumWorld =
     QuorumWorld { rounds: &[1, 1], joins: 3, outages: 1, ..TWO_CONTEND };
 
@@ -252,6 +259,7 @@ pub(crate) fn quorum_worlds() -> Vec<Entry<QuorumWorld>> {
     vec![
         entry("quorum: two contend", 789_155, TWO_CONTEND, false),
         entry("quorum: an outage", 187_582, IN_AN_OUTAGE, false),
+        entry("quorum: sleep", 49_161, ASLEEP, false),
         entry("quorum: an outage, two rounds", 3_225_398, again, true),
         entry("quorum: three contend", 6_705_192, three, true),
         entry("quorum: five members", 1_965_209, of_five, true),
@@ -272,6 +280,7 @@ pub(crate) fn quorum_sabotages() -> Vec<(&'static str, QuorumWorld)> {
         ("quorum: repair issues a token", with(S::RepairIssuesToken)),
         ("quorum: repair lowers a counter", with(S::RepairLowersCounter)),
         ("quorum: repair revives", with(S::RepairRevives)),
+        ("quorum: repair ends a sleep", QuorumWorld { sabotage: Some(S::RepairRevives), ..ASLEEP }),
     ]
 }
 
@@ -374,6 +383,8 @@ pub(crate) fn lock_worlds() -> Vec<Entry<Config>> {
         quick("a crash", 1_310_808, Config { crashes: 1, ..base.clone() }),
         quick("a known crash", 1_335_277, Config { crashes: 1, rules: CRASH, ..base.clone() }),
         quick("a break", 3_471_627, Config { breaks: 1, ..base.clone() }),
+        quick("sleep: late renewals", 1_272_120, Config { late_renewals: true, ..base.clone() }),
+        quick("watchdog: a crash", 1_381_444, Config { crashes: 1, witness: true, ..base.clone() }),
         quick("a deletion", 2_575_190, Config { deletions: 1, ..base.clone() }),
         quick("slow reads", 2_390_369, Config { slow_reads: true, ..base.clone() }),
         quick("three processes", 1_597_224, third),
@@ -444,6 +455,11 @@ pub(crate) fn lock_sabotages() -> Vec<(&'static str, Config)> {
             "trusted until release acknowledged",
             with(S::TrustedUntilReleaseAcknowledged, base.clone()),
         ),
+        (
+            "sleep: a read revives",
+            with(S::ReadRevives, Config { late_renewals: true, ..base.clone() }),
+        ),
+        ("watchdog: frees a lease that was left", with(S::WitnessAfterLeaving, shared_machine())),
         ("token reset", with(S::TokenReset, Config { deletions: 1, ..base.clone() })),
         ("ETag reused", with(S::ETagReused, Config { writes: 3, ..base.clone() })),
         ("If-Match ignored", with(S::IfMatchIgnored, base.clone())),

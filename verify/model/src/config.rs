@@ -31,6 +31,10 @@ pub(crate) struct Config {
     pub(crate) local_handoff: Option<LocalHandoff>,
     /// How often the first two processes, which share a machine, leave a lease to each other.
     pub(crate) host_handoffs: u8,
+    /// Whether a holder renews its lease after the deadline too, as `leaselock run` does.
+    pub(crate) late_renewals: bool,
+    /// Whether a watchdog frees the lease of a crashed holder.
+    pub(crate) witness: bool,
     /// The deliberate mistake.
     pub(crate) sabotage: Option<Sabotage>,
 }
@@ -100,6 +104,10 @@ pub(crate) enum Sabotage {
     UnclearWriteIgnored,
     /// A late answer to a renewal revives a lost lease.
     LateAnswerRevives,
+    /// An overdue holder continues because a read shows its entry.
+    ReadRevives,
+    /// The watchdog frees a lease that its holder has left to another process.
+    WitnessAfterLeaving,
     /// A renewal without an answer extends the lease.
     ExtendedWithoutAnswer,
     /// A contender forgets the time of its first write when the store refuses a later one.
@@ -163,6 +171,8 @@ impl Default for Config {
             once: None,
             local_handoff: None,
             host_handoffs: 0,
+            late_renewals: false,
+            witness: false,
             sabotage: None,
         }
     }

@@ -12,6 +12,8 @@ pub(crate) enum Event {
     TakenOver,
     Lost,
     RenewedTooLate,
+    Continued,
+    Witnessed,
     AcquiredTooLate,
     FoundLanded,
     FoundRefused,
@@ -54,7 +56,7 @@ pub(crate) enum Event {
 
 impl Event {
     /// All events, with a description.
-    pub(crate) const ALL: [(Self, &'static str); 45] = [
+    pub(crate) const ALL: [(Self, &'static str); 47] = [
         (Self::Acquired, "acquired"),
         (Self::Released, "released"),
         (Self::Renewed, "renewed"),
@@ -62,6 +64,8 @@ impl Event {
         (Self::TakenOver, "taken over"),
         (Self::Lost, "lost"),
         (Self::RenewedTooLate, "renewed too late"),
+        (Self::Continued, "continued after a late renewal"),
+        (Self::Witnessed, "freed by a watchdog"),
         (Self::AcquiredTooLate, "acquired too late, released"),
         (Self::FoundLanded, "unclear write had landed"),
         (Self::FoundRefused, "unclear write was refused"),

@@ -285,6 +285,12 @@ pub(crate) fn break_lease(found: Rec, nonce: crate::state::Nonce) -> Rec {
     rec(&lock::break_lease(&record(found), None, None, None, nonce_of, WALL), nonce, &[])
 }
 
+/// Calls [`lock::expire`] for the holder.
+pub(crate) fn expire(found: Rec, nonce: crate::state::Nonce) -> Rec {
+    let (found, nonce_of) = (record(found), Nonce::from_random(u128::from(nonce)));
+    rec(&lock::expire(&found, found.holders[0].id, nonce_of, WALL), nonce, &[])
+}
+
 /// Converts a record for the protocol.
 fn record(rec: Rec) -> Record {
     let mut record = match rec.entry {

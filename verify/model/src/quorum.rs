@@ -42,6 +42,8 @@ pub(crate) struct QuorumWorld {
     pub(crate) joins: u8,
     /// Outages of members.
     pub(crate) outages: u8,
+    /// Whether a holder renews its entries after their end too, as `leaselock run` does.
+    pub(crate) late_renewals: bool,
     /// The deliberate mistake.
     pub(crate) sabotage: Option<QuorumSabotage>,
 }
@@ -86,6 +88,8 @@ pub(crate) enum Step {
     Join(usize, usize),
     /// Its lease at a member ends, as far as it knows.
     End(usize, usize),
+    /// A late renewal of its entry at a member is acknowledged.
+    Renew(usize, usize),
     /// It gives up its round, releases the lock, or crashes.
     GiveUp(usize),
     /// A process voids orphaned writes that may still land.
@@ -236,12 +240,24 @@ impl QuorumWorld {
             return;
         }
         member.orphan(contender);
-        member.votes[contender] = MemberVote::Unused;
         let won = matches!(state.contenders[contender].phase, Phase::Won(_));
-        let revives = self.has(QuorumSabotage::RepairRevives);
+        let is_overdue = self.late_renewals && won && member.votes[contender].has_landed();
+        member.votes[contender] = if is_overdue { MemberVote::Overdue } else { MemberVote::Unused };
+        let revives = self.late_renewals || self.has(QuorumSabotage::RepairRevives);
         if won && !revives && self.held(state, contender) < self.needed() {
             self.give_up(state, contender);
         }
+    }
+
+    fn renew(&self, state: &mut State, contender: usize, number: usize) {
+        let member = &mut state.members[number];
+        let (Some(token), Some(rec)) = (state.contenders[contender].phase.token(), member.rec)
+        else {
+            return;
+        };
+        let entry = Some(Entry { of: decisions::small(contender), orphaned: false, token });
+        member.write(Rec { entry, ..rec });
+        member.votes[contender] = MemberVote::Landed { joined: false };
     }
 
     fn give_up(&self, state: &mut State, contender: usize) {
@@ -266,8 +282,18 @@ impl QuorumWorld {
         self.write(state, number, rec);
     }
 
-    fn land(&self, state: &mut State, number: usize, pending: PendingWrite) {
+    fn land(&self, state: &mut State, number: usize, mut pending: PendingWrite) {
+        let by = usize::from(pending.by);
+        let is_overdue =
+            matches!(state.contenders[by].phase, Phase::Won(_)) && !self.is_holder(state, by);
         let member = &mut state.members[number];
+        // An overdue lease takes no new member (hazard H43).
+        if is_overdue && !pending.orphaned && !self.has(QuorumSabotage::RepairRevives) {
+            (pending.orphaned, member.votes[by]) = (true, MemberVote::Unused);
+        }
+        for vote in member.votes.iter_mut().filter(|vote| **vote == MemberVote::Overdue) {
+            *vote = MemberVote::Unused;
+        }
         let rec = member.landed(self, &pending);
         let late = self.has(QuorumSabotage::LateVoteCounts);
         let vote = member.votes[usize::from(pending.by)];
@@ -348,6 +374,9 @@ impl QuorumWorld {
             if vote == MemberVote::Unread {
                 steps.push(Step::Read(number, at));
             }
+            if member.up && vote == MemberVote::Overdue {
+                steps.push(Step::Renew(number, at));
+            }
             if vote.has_landed() || vote.is_sent() {
                 steps.push(Step::End(number, at));
             }
@@ -418,6 +447,7 @@ impl Model for QuorumWorld {
             Step::Win(contender) => self.win(&mut state, contender),
             Step::Join(contender, member) => self.join(&mut state, contender, member),
             Step::End(contender, member) => self.end(&mut state, contender, member),
+            Step::Renew(contender, member) => self.renew(&mut state, contender, member),
             Step::GiveUp(contender) => self.give_up(&mut state, contender),
             Step::VoidOrphans(member) => self.void_orphans(&mut state, member),
             Step::Land(member, pending) => {

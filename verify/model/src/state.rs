@@ -228,6 +228,8 @@ pub(crate) struct State {
 /// Past events that properties need.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct PastEvents {
+    /// The holder whose lease a watchdog is about to free.
+    pub(crate) witnessed: Option<Id>,
     /// The largest token ever written.
     pub(crate) highest: Token,
     /// The token of the last new holder.

@@ -139,6 +139,20 @@ impl World {
         self.reach_store(state, Request { process: usize::MAX, put });
     }
 
+    /// The write of a watchdog lands. It has decided again after each conflict.
+    pub(crate) fn expire(&self, state: &mut State) {
+        let (Some(id), Some(Object { rec, .. })) = (state.past.witnessed.take(), state.object)
+        else {
+            return;
+        };
+        if rec.entry.is_some_and(|entry| entry.id == id) {
+            self.coverage.note(Event::Witnessed);
+            let (expected, rec) = (Some(self.version(&rec)), decisions::expire(rec, OPERATOR | 8));
+            let put = Put { expected, rec, delete: false };
+            self.reach_store(state, Request { process: usize::MAX, put });
+        }
+    }
+
     pub(crate) fn delete(&self, state: &mut State) {
         let Some(object) = state.object.take() else { return };
         self.coverage.note(Event::Deleted);

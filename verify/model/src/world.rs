@@ -64,6 +64,8 @@ pub(crate) enum Step {
     Deny(usize),
     /// A process crashes and restarts without its memory.
     Crash(usize),
+    /// A watchdog frees the lease of its crashed holder.
+    Expire,
     /// An operator breaks the lease.
     Break,
     /// A person deletes the record.
@@ -95,6 +97,11 @@ impl World {
             && self.config.rules.crash
         {
             state.past.crashed.insert(held.id);
+        }
+        if let Role::Holding(held) = &this.role
+            && self.config.witness
+        {
+            state.past.witnessed = Some(held.id);
         }
         this.role = Role::Idle;
         this.cache = RecordCache::default();
@@ -302,6 +309,9 @@ impl Model for World {
         if state.deletions > 0 && state.object.is_some() && !self.creates_under_way(state) {
             steps.push(Step::Delete);
         }
+        if state.past.witnessed.is_some() {
+            steps.push(Step::Expire);
+        }
         steps.push(Step::Tick);
     }
 
@@ -337,6 +347,7 @@ impl Model for World {
             Step::Crash(process) => self.crash(&mut state, process),
             Step::Break => self.break_lease(&mut state),
             Step::Delete => self.delete(&mut state),
+            Step::Expire => self.expire(&mut state),
             Step::Tick => self.tick(&mut state),
         }
         (state != *before).then_some(state)
@@ -362,6 +373,21 @@ impl Model for World {
             Property::always("a process recognises its own writes", |_, state: &State| {
                 state.past.violation != Some(Violation::UnexplainedEntry)
             }),
+            Property::always(
+                "no holder continues after another",
+                |world: &World, state: &State| {
+                    !(0..state.processes.len()).any(|number| match &state.processes[number].role {
+                        Role::Holding(Holding { id, .. }) => {
+                            let has_left =
+                                state.past.left.has(*id) && !state.past.overridden.has(*id);
+                            world.config.late_renewals
+                                && has_left
+                                && world.trusts_lease(state, number)
+                        }
+                        _ => false,
+                    })
+                },
+            ),
             Property::always("a lost lease stays lost", |world: &World, state: &State| {
                 !(0..state.processes.len()).any(|number| match &state.processes[number].role {
                     Role::Holding(this) => {

@@ -51,6 +51,9 @@ impl World {
             left.token = token;
         }
         state.left = Some(left);
+        if self.config.has(Sabotage::WitnessAfterLeaving) {
+            state.past.witnessed = Some(left.id);
+        }
         state.processes[process].role = Role::Idle;
     }
 

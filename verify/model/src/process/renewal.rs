@@ -11,6 +11,13 @@ impl World {
     /// The holder renews its lease and reserves `reserve` tokens.
     pub(crate) fn renew(&self, state: &mut State, process: usize, reserve: u8) {
         let this = *holding(state, process);
+        let is_unchanged = state.object.is_some_and(|object| object.rec == this.rec);
+        if self.config.has(Sabotage::ReadRevives)
+            && is_unchanged
+            && !self.trusts_lease(state, process)
+        {
+            return holding(state, process).age = 0;
+        }
         let nonce = self.nonce(process, state.processes[process].written, this.id);
         match decisions::renew(&this, reserve, nonce) {
             HolderOutcome::Write(rec) => {
@@ -36,6 +43,10 @@ impl World {
                 this.renewals += 1;
                 this.unresolved = false;
                 if this.live || self.config.has(Sabotage::LateAnswerRevives) {
+                    let is_alive = |age| decisions::is_alive(&self.config, process, age);
+                    if !is_alive(this.age) && is_alive(write.age) {
+                        self.coverage.note(Event::Continued);
+                    }
                     this.live = true;
                     this.age =
                         if self.config.has(Sabotage::DeadlineFromResponse) { 0 } else { write.age };
@@ -53,6 +64,8 @@ impl World {
             }
             CasOutcome::Conflict(None) => return self.lose(state, process),
             CasOutcome::Conflict(Some(object)) => {
+                // The renewal landed unheard, and another process has rewritten the record (hazard H27).
+                this.unresolved |= object.rec.entry == write.put.rec.entry;
                 self.rebase(state, process, object.rec);
                 match decisions::renew(holding(state, process), 0, 0) {
                     // An expired lease needs no further decision.
@@ -214,10 +227,14 @@ impl World {
         state.processes[process].role = Role::Idle;
     }
 
-    /// Ends a lease that has expired by the holder's own clock. It stays ended.
+    /// Ends a lease that has expired by the holder's own clock. It stays ended. With late renewals, it is
+    /// only overdue.
     pub(crate) fn apply_clock(&self, state: &mut State, process: usize) {
         let Role::Holding(this) = &mut state.processes[process].role else { return };
-        if this.live && !decisions::is_alive(&self.config, process, this.age) {
+        if this.live
+            && !self.config.late_renewals
+            && !decisions::is_alive(&self.config, process, this.age)
+        {
             this.live = false;
             state.past.lost.insert(this.id);
             self.coverage.note(Event::Lost);

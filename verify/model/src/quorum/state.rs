@@ -69,6 +69,8 @@ pub(crate) enum MemberVote {
     Sent { joins: bool },
     /// It has the contender's entry, whose lease has not ended.
     Landed { joined: bool },
+    /// It still has the entry, but its lease has ended. A late renewal can land.
+    Overdue,
 }
 
 impl MemberVote {
