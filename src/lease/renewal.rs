@@ -233,7 +233,9 @@ impl RenewedLease {
     async fn renew_if_due(self: Arc<Self>) {
         let mut work = self.work.lock().await;
         let now = self.context.store.clock().now().boot;
-        if self.state.is_live() && work.renew_at.is_some_and(|at| now >= at) {
+        if self.state.is_live()
+            && work.renew_at.is_some_and(|at| now >= at || self.state.has_overslept())
+        {
             work.renew_at = match work.entry.renew(Renewal::default()).await {
                 Ok(()) => {
                     work.backoff.reset();

@@ -3,6 +3,7 @@
 //! **Invariant.** A lease that was reported as ended, to any caller, never comes back: a late answer to a
 //! renewal does not revive it. Only this module judges time, by both clocks.
 
+mod late;
 mod members;
 mod phase;
 mod watched;
@@ -104,6 +105,8 @@ struct LeaseFacts {
     /// A reading before the write was sent that established or last renewed the lease.
     sent: ClockReading,
     heartbeat: ClockReading,
+    /// Whether the lease outlasts its deadline, and waits for a [late renewal](late).
+    renews_late: bool,
     /// The duration of the first lease, which counts from `sent`: [`Lease::first_ttl`].
     ///
     /// [`Lease::first_ttl`]: crate::record::Lease::first_ttl
@@ -115,10 +118,23 @@ struct LeaseFacts {
 }
 
 impl LeaseFacts {
+    fn reason_of_expiry(&self) -> LossReason {
+        self.failure.as_deref().cloned().unwrap_or(LossReason::Expired)
+    }
+
     fn new(sent: ClockReading, now: ClockReading) -> Self {
         let phase = LeasePhase::Held;
         let (first_ttl, wanted_since, failure) = (None, None, None);
-        Self { phase, renewals: 0, sent, heartbeat: now, first_ttl, wanted_since, failure }
+        Self {
+            phase,
+            renewals: 0,
+            sent,
+            heartbeat: now,
+            renews_late: false,
+            first_ttl,
+            wanted_since,
+            failure,
+        }
     }
 }
 
@@ -238,6 +254,9 @@ impl LeaseState {
     /// Adds a member to a composite lease.
     pub(crate) fn add_member(&self, member: Arc<Self>) {
         if let Some(members) = &self.members {
+            if self.facts.borrow().renews_late {
+                member.allow_late_renewals();
+            }
             members.add(member);
         }
         self.apply_clock();
@@ -245,7 +264,8 @@ impl LeaseState {
 
     pub(crate) fn is_held(&self) -> bool {
         self.apply_clock();
-        self.is_live()
+        let facts = self.facts.borrow();
+        facts.phase.is_live() && !self.is_overdue_by(&facts)
     }
 
     /// Whether the acquisition has limits of its own, beside those of its session.
@@ -328,9 +348,10 @@ impl LeaseState {
                 LeasePhase::Held | LeasePhase::AtRisk => {}
             }
         }
-        let ttl = if self.session.is_some() { facts.first_ttl } else { Some(self.ttl) };
+        let own = (!facts.renews_late).then_some(self.ttl);
+        let ttl = if self.session.is_some() { facts.first_ttl } else { own };
         if ttl.is_some_and(|ttl| remaining(ttl, facts.sent, now).is_zero()) {
-            return Some(facts.failure.as_deref().cloned().unwrap_or(LossReason::Expired));
+            return Some(facts.reason_of_expiry());
         }
         if self.max_hold.is_some_and(|max| now.since(self.acquired) >= max) {
             return Some(LossReason::MaxHold);
@@ -351,6 +372,7 @@ impl LeaseState {
                 return false;
             }
             *facts = LeaseFacts {
+                renews_late: facts.renews_late,
                 renewals: facts.renewals + 1,
                 wanted_since: facts.wanted_since,
                 ..LeaseFacts::new(sent, facts.heartbeat)
@@ -425,6 +447,9 @@ impl LeaseState {
     pub(crate) fn begin_release(&self) -> Result<(), LossReason> {
         self.apply_clock();
         self.change_if_live(|facts, now| {
+            if self.is_overdue_by(facts) {
+                return self.lose(facts, facts.reason_of_expiry(), now);
+            }
             facts.phase = LeasePhase::Released;
             self.held_until(now);
         });
@@ -448,7 +473,8 @@ impl LeaseState {
     /// late (hazard H7).
     pub(crate) fn next_event(&self) -> BootTime {
         let (facts, now) = (self.facts.borrow(), self.clock.now());
-        let mut left = self.time_left(&facts, now);
+        let is_overdue = self.is_overdue_by(&facts);
+        let mut left = if is_overdue { CLOCK_CHECK_INTERVAL } else { self.time_left(&facts, now) };
         if facts.phase == LeasePhase::Held {
             let at_risk_after =
                 self.session.as_ref().map_or(self.at_risk_after, |session| session.at_risk_after);
@@ -501,7 +527,9 @@ impl LeaseState {
             Some(session) => renewal(&session.facts.borrow()),
             None => renewal(&facts),
         };
+        let is_renewable = boot == Some(self.sent(&facts).boot.plus(holder_validity(self.ttl)));
         LeaseStatus {
+            renews_late: facts.renews_late && facts.phase.is_live() && is_renewable,
             phase: facts.phase.clone(),
             renewals,
             boot_deadline: boot.unwrap_or_default().since_origin(),

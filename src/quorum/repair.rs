@@ -93,7 +93,9 @@ impl Repair {
 
     fn retry_missing(&mut self) {
         for (number, member) in self.members.iter_mut().enumerate() {
-            let is_done = |lease: &Arc<LeaseState>| lease.is_held() || is_broken(lease);
+            let is_done = |lease: &Arc<LeaseState>| {
+                lease.watch().status().phase.is_live() || is_broken(lease)
+            };
             if member.busy || member.lease.as_ref().is_some_and(is_done) {
                 continue;
             }
@@ -111,6 +113,8 @@ impl Repair {
         match report {
             // Its attempt continues.
             MemberReport::Open(_) => {}
+            // Another holder may have had this member since the deadline (hazard H43).
+            MemberReport::Landed(_) if self.lease.is_overdue() => member.busy = false,
             MemberReport::Landed(guard) => {
                 tracing::info!(lock = %self.lease.name, member = number, "acquired one more member");
                 (member.busy, member.rest, member.next_rest) = (false, 0, 0);

@@ -23,6 +23,7 @@ mod handoff;
 mod hazards;
 mod holder_knowledge;
 mod identity;
+mod late_renewals;
 mod lease_store;
 mod lock_all;
 mod once;

@@ -793,3 +793,21 @@ async fn lock_works_over_different_servers() {
     assert!(guard.is_held());
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
 }
+
+/// Another holder may have had the second and the third member meanwhile.
+#[tokio::test]
+async fn h43_new_member_does_not_make_an_overdue_lease_held() {
+    let world = World::of(3);
+    world.set(&[(2, Line::Down)]);
+    let guard = world.acquire().await;
+    guard.watch().allow_late_renewals();
+    world.set(&[(1, Line::Down)]);
+    world.pass(2 * TTL).await;
+    world.set(&[(2, Line::Up)]);
+    world.pass(2 * TTL).await;
+    assert!(world.members[2].record().is_some(), "the repair has reached it");
+    assert!(!guard.is_held());
+    world.set(&[(1, Line::Up)]);
+    world.pass(TTL).await;
+    assert!(guard.is_held());
+}

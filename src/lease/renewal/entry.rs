@@ -303,7 +303,7 @@ impl LeaseEntry {
     }
 
     fn patience(&self, attempts: u32) -> RetryPolicy {
-        let (request, until) = (self.request_timeout, self.state.last_write());
+        let (request, until) = (self.request_timeout, self.state.last_renewal());
         RetryPolicy { request, until, attempts }
     }
 

@@ -105,7 +105,8 @@ impl Schedule {
             self.remove(number);
             return None;
         }
-        let renew = scheduled.renew_at.is_some_and(|at| at <= now);
+        let renew =
+            scheduled.renew_at.is_some_and(|at| at <= now || scheduled.state.has_overslept());
         // The renewal schedules the next one. This time counts only if the renewal panics.
         let again = now.plus(scheduled.state.ttl / 8);
         let renew_at = if renew { Some(again) } else { scheduled.renew_at };

@@ -53,6 +53,10 @@ impl Members {
         self.live.lock().states.push(member);
     }
 
+    pub(super) fn states(&self) -> Vec<Arc<LeaseState>> {
+        self.live.lock().states.clone()
+    }
+
     /// Since when another process has waited for a member.
     pub(super) fn wanted_since(&self) -> Option<SystemTime> {
         self.live.lock().states.iter().filter_map(|state| state.wanted_since()).min()
@@ -60,8 +64,7 @@ impl Members {
 
     /// The hold before that of a member: if one did not end well, that one.
     pub(super) fn previous(&self) -> Option<SharedTenure> {
-        let states = self.live.lock().states.clone();
-        let all = states.iter().filter_map(|state| state.previous());
+        let all = self.states().into_iter().filter_map(|state| state.previous());
         all.max_by_key(|tenure| matches!(tenure.ended, Ended::Expired | Ended::Broken))
     }
 

@@ -154,4 +154,7 @@ pub struct LeaseStatus {
     pub wanted_since: Option<SystemTime>,
     /// The error of the last renewal, as text; `None` after a success.
     pub trouble: Option<String>,
+    /// Whether a renewal after this deadline still counts: see `LeaseWatch::allow_late_renewals`.
+    #[doc(hidden)]
+    pub renews_late: bool,
 }

@@ -139,7 +139,7 @@ impl WorkerTask {
         let mut closing = self.client.closing();
         let mut renewals = self.session.state.watch();
         let (mut leaving, mut batch, mut unconfirmed) = (None, Vec::new(), Vec::new());
-        while self.session.state.is_held() {
+        while renewals.status().phase.is_live() {
             let check = self.watched.map_or(self.next_read, |watched| watched.check.again);
             tokio::select! {
                 biased;

@@ -1,0 +1,77 @@
+//! Renewals after the deadline, for a supervisor that has stopped the work.
+
+use std::time::Duration;
+
+use leaselock::{LeasePhase, Lock, LockGuard, LossReason, ReleaseOutcome};
+use leaselock_test_support::clock::ManualClock;
+use leaselock_test_support::counting::CountingStore;
+
+const TTL: Duration = Duration::from_secs(30);
+const SECOND: Duration = Duration::from_secs(1);
+
+async fn lock(objects: &CountingStore, clock: &ManualClock) -> Lock {
+    let store = clock.process(objects.as_store()).open().await.expect("opens");
+    store.lock("x").ttl(TTL).store_clock(false)
+}
+
+async fn holder(with: impl Fn(Lock) -> Lock) -> (CountingStore, ManualClock, LockGuard) {
+    let (objects, clock) = (CountingStore::in_memory(), ManualClock::new());
+    let guard = with(lock(&objects, &clock).await).acquire().await.expect("acquires");
+    guard.watch().allow_late_renewals();
+    (objects, clock, guard)
+}
+
+#[tokio::test]
+async fn h41_only_an_acknowledged_renewal_makes_an_overdue_lease_held() {
+    for kind in [std::convert::identity, Lock::fair] {
+        let (objects, clock, guard) = holder(kind).await;
+        objects.hold_puts();
+        clock.advance(100 * TTL);
+        clock.pass(TTL).await;
+        assert!(!guard.is_held() && guard.remaining().is_zero());
+        objects.release_puts();
+        clock.pass(10 * SECOND).await;
+        assert!(guard.is_held());
+        assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
+    }
+}
+
+#[tokio::test]
+async fn h41_lease_is_lost_if_another_holder_came_and_went() {
+    for kind in [std::convert::identity, Lock::fair] {
+        let (objects, clock, guard) = holder(kind).await;
+        let awake = ManualClock::new();
+        let other = awake.passing(lock(&objects, &awake).await.acquire()).await.expect("acquires");
+        other.release().await.expect("releases");
+        clock.advance(3 * TTL);
+        clock.pass(SECOND).await;
+        assert!(matches!(guard.watch().status().phase, LeasePhase::Lost(_)));
+    }
+}
+
+#[tokio::test]
+async fn sleep_that_only_the_wall_clock_counts_is_followed_by_a_renewal() {
+    let (_objects, clock, guard) = holder(|lock| lock).await;
+    clock.move_wall(3_600_000_000);
+    assert!(!guard.is_held());
+    clock.pass(2 * SECOND).await;
+    assert!(guard.is_held());
+}
+
+#[tokio::test]
+async fn release_of_an_overdue_lease_reports_its_loss() {
+    let (_objects, clock, guard) = holder(|lock| lock).await;
+    clock.advance(TTL);
+    let released = guard.release().await.expect("answers");
+    assert_eq!(released, ReleaseOutcome::AlreadyLost(LossReason::Expired));
+}
+
+#[tokio::test]
+async fn maximum_hold_stays_final() {
+    let (_objects, clock, guard) = holder(|lock| lock.max_hold(TTL)).await;
+    assert!(guard.watch().status().renews_late);
+    clock.pass(TTL / 2).await;
+    assert!(!guard.watch().status().renews_late);
+    clock.pass(TTL).await;
+    assert_eq!(guard.watch().status().phase, LeasePhase::Lost(LossReason::MaxHold));
+}
