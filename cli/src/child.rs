@@ -1,92 +1,81 @@
-//! CMD and its process group.
+//! The start of CMD, as a child of the watchdog.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::Path;
 use std::process::Command;
 
-use nix::errno::Errno;
-use nix::sys::signal::{Signal, killpg};
-use nix::sys::wait::waitpid;
-use nix::unistd::Pid;
+use nix::sys::signal::SigSet;
+use nix::unistd::{Pid, getpid, getppid, setpgid};
 
 use crate::exit::{self, Failure};
-use crate::process::{self, ChildSetup, ChildStatus};
+use crate::process::{self, Environment};
+use crate::terminal::Terminal;
 
-/// After its end, the child stays a zombie until [`reap`](Self::reap).
+/// systemd names the process that it starts in these variables. A program ignores its sockets or its watchdog
+/// if they name another process: see sd_listen_fds(3), sd_watchdog_enabled(3) and systemd.exec(5).
+const OWN_PROCESS: [&str; 3] = ["LISTEN_PID", "WATCHDOG_PID", "SYSTEMD_EXEC_PID"];
+
 #[derive(Debug)]
-pub(crate) struct Child {
-    /// The number of the child and of its group.
-    group: Pid,
+pub(crate) struct ChildSetup {
+    pub(crate) environment: Environment,
+    pub(crate) gets_terminal: bool,
+    /// Whether CMD gets TERM when the watchdog dies. This also works if `leaselock` dies at the same time.
+    pub(crate) dies_with_parent: bool,
 }
 
-impl Child {
-    /// Starts `command` without a shell. Call it on the main thread: the child dies with the thread that
-    /// forked it.
-    pub(crate) fn start(
-        command: &[OsString],
-        environment: Vec<(&str, Option<OsString>)>,
-        setup: ChildSetup,
-    ) -> Result<Self, Failure> {
-        let Some((program, arguments)) = command.split_first() else {
-            return Err(Failure::new(exit::USAGE, "CMD is missing"));
-        };
-        let mut command = Command::new(program);
-        command.args(arguments);
-        for (name, value) in environment {
-            match value {
-                Some(value) => command.env(name, value),
-                None => command.env_remove(name),
-            };
+/// Starts `command` without a shell, in a process group of its own. The new process calls `announce` before CMD
+/// can run. Call it in a process with one thread.
+pub(crate) fn start(
+    command: &[OsString],
+    setup: ChildSetup,
+    announce: impl Fn(Pid) + Send + Sync + 'static,
+) -> Result<Pid, Failure> {
+    let Some((program, arguments)) = command.split_first() else {
+        return Err(Failure::new(exit::USAGE, "CMD is missing"));
+    };
+    let mut command = Command::new(program);
+    command.args(arguments);
+    let (watchdog, wrapper) = (getpid(), getppid().to_string());
+    let names_wrapper = |name: &&str| std::env::var(name).is_ok_and(|value| value == wrapper);
+    let renamed: Vec<_> = OWN_PROCESS.into_iter().filter(names_wrapper).collect();
+    process::before_exec(&mut command, move || {
+        let own = getpid();
+        setpgid(own, own)?;
+        if setup.dies_with_parent {
+            die_with(watchdog)?;
         }
-        process::prepare(&mut command, setup);
-        let child = command.spawn().map_err(|error| not_started(program, &error))?;
-        let group = i32::try_from(child.id())
-            .map_err(|error| Failure::new(exit::INTERNAL, error.to_string()))?;
-        Ok(Self { group: Pid::from_raw(group) })
-    }
-
-    pub(crate) fn group(&self) -> Pid {
-        self.group
-    }
-
-    /// Returns a change since the last call. After the end, every call returns the end.
-    pub(crate) fn poll(&self) -> Option<ChildStatus> {
-        match process::poll(self.group) {
-            Ok(status) => status,
-            // Other code has reaped the child, so its exit code is unknown.
-            Err(_) => Some(ChildStatus::Exited(i32::from(exit::INTERNAL))),
+        announce(own);
+        if setup.gets_terminal {
+            Terminal::find().give(own);
         }
-    }
-
-    /// # Errors
-    /// The group runs as another user.
-    pub(crate) fn signal(&self, signal: Signal) -> nix::Result<()> {
-        match killpg(self.group, signal) {
-            Err(Errno::ESRCH) => Ok(()),
-            other => other,
+        SigSet::empty().thread_set_mask()?;
+        let mut environment = setup.environment.clone();
+        for name in &renamed {
+            environment.push((name.to_string(), Some(own.to_string().into())));
         }
-    }
+        if renamed.contains(&"LISTEN_PID") {
+            // An optional second name of the same process.
+            environment.push(("LISTEN_PIDFDID".to_owned(), None));
+        }
+        Ok(environment)
+    });
+    let child = command.spawn().map_err(|error| not_started(program, &error))?;
+    Ok(Pid::from_raw(child.id().cast_signed()))
+}
 
-    /// Whether the whole group runs as another user.
-    pub(crate) fn signal_is_refused(&self) -> bool {
-        killpg(self.group, None) == Err(Errno::EPERM)
-    }
-
-    /// Reaps a child that has ended. Do not signal its group afterwards, unless other processes live in it:
-    /// another process may get its number.
-    pub(crate) fn reap(&self) {
-        while waitpid(self.group, None) == Err(Errno::EINTR) {}
-    }
+fn die_with(parent: Pid) -> nix::Result<()> {
+    #[cfg(target_os = "linux")]
+    nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGTERM)?;
+    // The parent may have died before the call above.
+    if getppid() == parent { Ok(()) } else { Err(nix::errno::Errno::ESRCH) }
 }
 
 fn not_started(program: &OsStr, error: &io::Error) -> Failure {
     let code = match error.kind() {
         io::ErrorKind::NotFound => exit::NOT_FOUND,
-        // The watchdog did not answer, or the machine has no resources left.
-        io::ErrorKind::BrokenPipe | io::ErrorKind::WouldBlock | io::ErrorKind::OutOfMemory => {
-            exit::INTERNAL
-        }
+        // The machine has no resources left.
+        io::ErrorKind::WouldBlock | io::ErrorKind::OutOfMemory => exit::INTERNAL,
         _ => exit::NOT_EXECUTABLE,
     };
     Failure::new(code, format!("cannot start {}: {error}", Path::new(program).display()))

@@ -4,6 +4,7 @@ use std::future::Future;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use nix::time::{ClockId, clock_gettime};
+use serde::{Deserialize, Serialize};
 
 /// Counts during suspend. Deadlines of the library are readings of it.
 #[cfg(any(target_os = "linux", target_os = "android"))]
@@ -16,7 +17,7 @@ const BOOT: ClockId = ClockId::CLOCK_MONOTONIC;
 ///
 /// A moment is reached when *either* clock reaches it. The wall clock reveals a frozen virtual machine, and the
 /// boot clock is safe from a wall clock that was set back.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Moment {
     pub(crate) boot: Duration,
     pub(crate) wall: Duration,
@@ -25,7 +26,6 @@ pub(crate) struct Moment {
 impl Moment {
     pub(crate) const NEVER: Self = Self { boot: Duration::MAX, wall: Duration::MAX };
 
-    /// Does not allocate, for the watchdog.
     #[allow(clippy::disallowed_methods, reason = "this is the file that may")]
     pub(crate) fn now() -> Self {
         // An unreadable boot clock ends every lease at once.

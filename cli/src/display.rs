@@ -1,6 +1,5 @@
 //! Text for people.
 
-use std::io::{self, Write};
 use std::time::{Duration, SystemTime};
 
 use leaselock::record::{Kind, Mode};
@@ -8,13 +7,11 @@ use leaselock::{HolderInfo, LockInfo, LockState, Owner, QuorumInfo, WaiterInfo};
 use nix::unistd::{User, gethostname, getuid};
 
 use crate::clock;
+use crate::stderr;
 
-/// Prints a line to stderr.
-///
-/// Unlike `eprintln!` it does not panic if nobody reads stderr (`leaselock … 2>&1 | head`): a panic would end the
-/// lease.
+/// Prints a line to stderr. Unlike `eprintln!` it neither waits nor panics if nobody reads it.
 pub(crate) fn say(text: &str) {
-    let _ = writeln!(io::stderr(), "leaselock: {text}");
+    stderr::write(format!("leaselock: {text}\n"));
 }
 
 /// `3m 20s`; below a second `0s`.

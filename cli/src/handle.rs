@@ -25,7 +25,7 @@ pub(crate) async fn acquire(global: &GlobalArgs, args: &AcquireArgs) -> Result<u
     let mut signals = Signals::listen()?;
     let store = tokio::select! {
         biased;
-        signal = signals.request() => return Ok(exit::of_signal(signal as i32)),
+        signal = signals.request() => return Ok(exit::of_signal(signal)),
         store = stores::open(global) => store?,
     };
     let mut lock = store.lock(&args.lock).ttl(args.ttl).owner(args.owner.label()).auto_renew(false);
@@ -39,7 +39,7 @@ pub(crate) async fn acquire(global: &GlobalArgs, args: &AcquireArgs) -> Result<u
             detach(&store, guard, args, draft).await
         }
         AcquireOutcome::Busy(_) => Ok(args.busy.exit_code()),
-        AcquireOutcome::Interrupted(signal) => Ok(exit::of_signal(signal as i32)),
+        AcquireOutcome::Interrupted(signal) => Ok(exit::of_signal(signal)),
         AcquireOutcome::Acquired(_) | AcquireOutcome::Done(_) => {
             Err(Failure::new(exit::INTERNAL, "another kind of lock was acquired"))
         }

@@ -3,26 +3,23 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-use leaselock::Store;
-use nix::unistd::getpgrp;
+use futures::future::{BoxFuture, join_all};
+use leaselock::{HolderId, Store};
 
 use crate::args::{GlobalArgs, RunArgs};
-use crate::child::Child;
 use crate::clock::{self, Moment};
 use crate::display;
 use crate::exit::{self, Failure};
 use crate::held::{HeldGuard, Tokens};
-use crate::outer::{self, OuterStopTimes};
-use crate::process::ChildSetup;
+use crate::outer;
 use crate::request::AcquireRequest;
+use crate::secrets;
 use crate::signals::Signals;
 use crate::status_file::{StatusDirectory, StatusFile};
 use crate::stop_times::StopPolicy;
-use crate::supervise::{Supervisor, SupervisorState};
+use crate::supervise::{Outcome, Supervisor, SupervisorState};
 use crate::terminal::Terminal;
-use crate::unstoppable::UnstoppableProcesses;
-use crate::watchdog::Watchdog;
+use crate::watchdog::{self, WatchdogHandle};
 
 /// Completes when another process waits for the lock, but not before `after`.
 fn yields(after: Duration, wanted: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
@@ -63,35 +60,30 @@ impl Job<'_> {
         }
     }
 
-    /// Starts CMD under a lock that is held.
-    pub(crate) fn start<'a>(
-        &'a self,
+    /// Runs CMD under a lock that is held.
+    ///
+    /// # Errors
+    /// CMD was not started.
+    pub(crate) async fn run(
+        &self,
         stores: &[Store],
         request: &AcquireRequest,
         held: &HeldGuard,
-        signals: &'a mut Signals,
-        mut watchdog: Option<&'a mut Watchdog>,
-    ) -> Result<Supervisor<'a>, Failure> {
+        signals: &mut Signals,
+        watchdog: &WatchdogHandle,
+    ) -> Result<Outcome, Failure> {
         let watch = held.watch();
-        let status = watch.status();
-        let deadline = Moment::at(status.boot_deadline, status.wall_deadline);
-        let outer = OuterStopTimes::find();
-        let times = self.policy.times(deadline).earlier(outer.times);
-        if !held.is_held() {
-            let message = "the lease was lost before the command could be started";
-            return Err(Failure::new(exit::LOST, message));
+        if !self.policy.max_pause.is_zero() {
+            watch.allow_late_renewals();
         }
-        if let Some(watchdog) = &mut watchdog {
-            // It may still search for processes of an earlier CMD.
-            if watchdog.tree.group().is_some() {
-                watchdog.rest();
-            }
-            watchdog.set_times(self.policy.for_watchdog(times));
+        let (status, now) = (watch.status(), Moment::now());
+        let times = self.policy.times(&status, now);
+        if !held.is_held() {
+            return Err(Failure::new(exit::LOST, watchdog::TOO_LATE));
         }
         let yield_after = self.args.yield_after.or(self.args.shards.map(|_| Duration::ZERO));
         let tokens = held.tokens(&self.name);
-        let shown = self.policy.stops().then_some(times);
-        let status_file = StatusFile::create(self.directory, &self.name, &tokens, &status, shown)
+        let status_file = StatusFile::create(self.directory, &self.name, &tokens, &status, times)
             .inspect_err(|error| {
                 display::say(&format!(
                     "{}: CMD has no status file ({error}); hint: set TMPDIR to a writable directory",
@@ -99,47 +91,42 @@ impl Job<'_> {
                 ));
             })
             .ok();
-        let terminal = Terminal::find();
-        let handed_over = terminal.to_hand_over();
-        let setup = ChildSetup {
-            watchdog: watchdog.as_ref().map(|watchdog| watchdog.fd()),
-            terminal: handed_over,
-            die_with_parent: self.policy.stops(),
-            tag: watchdog.as_ref().map(|watchdog| watchdog.tree.tag()),
-        };
         let mut environment = self.environment(stores, request, &tokens, status_file.as_ref());
         environment.extend(previous(held));
         environment.push(("LEASELOCK_SHARDS", held.shards().map(Into::into)));
-        let child = Child::start(&self.args.command, environment, setup).inspect_err(|_| {
-            // Watchdog and terminal may already have moved to the child.
-            if let Some(watchdog) = &mut watchdog {
-                watchdog.rest();
-            }
-            if handed_over.is_some() && !terminal.is_ours() {
-                terminal.give(getpgrp());
-            }
-        })?;
-        signals.reaper.exclude(child.group());
-        if let Some(watchdog) = &mut watchdog {
-            watchdog.tree.begin(child.group());
-        }
-        Ok(Supervisor {
+        let supervisor = Supervisor {
             name: &self.name,
             policy: self.policy,
-            child,
-            terminal,
+            terminal: Terminal::find(),
             watch,
-            deadline,
-            outer,
             times,
-            unstoppable: UnstoppableProcesses::new(Moment::now()),
+            kept_until: now.plus(self.args.min_hold.unwrap_or_default()),
             watchdog,
             signals,
             yields: yield_after.map(|after| yields(after, held.wanted())),
             status_file,
             quiet: self.global.quiet,
             state: SupervisorState::default(),
-        })
+        };
+        let environment = environment.into_iter().map(|(name, value)| (name.to_owned(), value));
+        supervisor.run(environment.collect()).await
+    }
+
+    /// Frees the entries of `holders` after a crash. All processes of CMD have ended.
+    pub(crate) async fn expire(&self, stores: &[Store], holders: &[HolderId]) {
+        let expire = async |store: &Store, name: &String| match self.args.once {
+            true => store.once(name).expire(holders).await,
+            false => store.lock(name).expire(holders).await,
+        };
+        let each =
+            stores.iter().flat_map(|store| self.locks.iter().map(|name| expire(store, name)));
+        let all = clock::within(self.args.ttl, join_all(each)).await;
+        if let Some(error) = all.into_iter().flatten().find_map(Result::err) {
+            let cause = secrets::redact(&format!("{error:#}"));
+            self.say(&format!(
+                "cannot free the lock after a crash: it expires by itself ({cause})"
+            ));
+        }
     }
 
     /// `None` removes a variable that an outer `run` has set for its own CMD.

@@ -9,6 +9,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use crate::args::GlobalArgs;
 use crate::display;
 use crate::secrets;
+use crate::stderr;
 
 /// Starts the log if `-v` or `LEASELOCK_LOG` asks for it: it costs start-up time. The variable is a level, or a list
 /// such as `leaselock=debug,object_store=info`.
@@ -38,11 +39,11 @@ struct Redacted;
 impl Write for Redacted {
     // Each call has a whole event.
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
-        io::stderr().write_all(secrets::redact(&String::from_utf8_lossy(event)).as_bytes())?;
+        stderr::write(secrets::redact(&String::from_utf8_lossy(event)));
         Ok(event.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        io::stderr().flush()
+        Ok(())
     }
 }

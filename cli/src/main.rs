@@ -14,10 +14,12 @@ mod config;
 mod cost;
 mod display;
 mod doctor;
+mod enforce;
 mod exit;
 mod handle;
 mod held;
 mod history;
+mod identity;
 mod init;
 mod job;
 mod log;
@@ -27,7 +29,6 @@ mod outer;
 mod output;
 mod owned_file;
 mod process;
-mod reaper;
 mod rendezvous;
 mod report;
 mod request;
@@ -39,6 +40,7 @@ mod show;
 mod show_config;
 mod signals;
 mod status_file;
+mod stderr;
 mod stop_times;
 mod store_settings;
 mod stores;
@@ -82,7 +84,9 @@ fn main() -> ExitCode {
         Command::Completions(args) => manual::completions(&args),
         Command::Man(args) => manual::manual(&args),
     };
-    ExitCode::from(ended.unwrap_or_else(|failure| failure.print()))
+    let code = ended.unwrap_or_else(|failure| failure.print());
+    stderr::flush();
+    ExitCode::from(code)
 }
 
 /// clap's own exit code 2 could also come from CMD.

@@ -1,20 +1,15 @@
-//! The `leaselock run` that this process runs under: its locks, and when it stops its CMD.
+//! The locks of the `leaselock run` that this process runs under.
 
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
 use std::{env, fs};
 
 use leaselock::record::Mode;
 use leaselock::{FencingToken, HolderInfo, LockInfo, LockState};
 use nix::unistd::getppid;
-use serde_json::Value;
 
-use crate::clock::Moment;
 use crate::held::Tokens;
 use crate::process::stat::{self, Stat};
 use crate::request::AcquireRequest;
-use crate::stop_times::StopTimes;
 
 /// A line NAME=TOKEN for each lock.
 pub(crate) const HELD: &str = "LEASELOCK_HELD";
@@ -119,46 +114,4 @@ fn conflict(
         _ => (true, false),
     };
     (now || later).then_some(now)
-}
-
-/// When the outer run stops its whole process tree, which includes this process.
-#[derive(Debug)]
-pub(crate) struct OuterStopTimes {
-    status_file: Option<PathBuf>,
-    pub(crate) times: StopTimes,
-}
-
-impl OuterStopTimes {
-    pub(crate) fn find() -> Self {
-        let status_file = env::var_os("LEASELOCK_STATUS_FILE").map(PathBuf::from);
-        let mut outer = Self { status_file, times: StopTimes::NEVER };
-        outer.refresh();
-        outer
-    }
-
-    /// Returns whether the times have changed.
-    pub(crate) fn refresh(&mut self) -> bool {
-        // The outer run removes the file at its end. This process is then independent of it.
-        let times = self.status_file.as_deref().and_then(read_times).unwrap_or(StopTimes::NEVER);
-        let changed = times != self.times;
-        self.times = times;
-        changed
-    }
-}
-
-fn read_times(status_file: &Path) -> Option<StopTimes> {
-    // Reading a pipe or a device could block.
-    let text = fs::metadata(status_file).ok()?.is_file().then(|| fs::read(status_file))?.ok()?;
-    let status: Value = serde_json::from_slice(&text).ok()?;
-    let moment = |name: &str| {
-        let boot = Duration::try_from_secs_f64(status[name].as_f64()?).ok()?;
-        Some(Moment { boot, ..Moment::NEVER })
-    };
-    let kill = moment("boot_kill_at")?;
-    let Some(term) = moment("boot_term_at") else {
-        return Some(StopTimes { term: Moment::NEVER, kill });
-    };
-    // The outer TERM comes first, and is passed on. Time for the release remains before the outer KILL.
-    let grace = kill.left(term);
-    Some(StopTimes { term: term.plus(grace / 4), kill: kill.minus(grace / 2) })
 }

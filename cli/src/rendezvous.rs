@@ -95,7 +95,7 @@ async fn wait_for(
     let mut signals = Signals::listen()?;
     let waited = tokio::select! {
         biased;
-        signal = signals.request() => return Ok(exit::of_signal(signal as i32)),
+        signal = signals.request() => return Ok(exit::of_signal(signal)),
         waited = waiting => waited?,
     };
     match waited {

@@ -1,12 +1,12 @@
 //! The object that `run --json` and `elect --json` print at the end.
 
-use std::io::{self, Write};
 use std::time::Duration;
 
-use nix::sys::signal::Signal;
+use nix::libc::SIGINT;
 use serde_json::{Value, json};
 
 use crate::exit;
+use crate::stderr;
 use crate::terminal::{CtrlC, Terminal};
 
 #[derive(Debug)]
@@ -37,12 +37,12 @@ impl Default for Report {
 
 impl Report {
     /// Notes that a signal ended the wait. Returns the exit code.
-    pub(crate) fn interrupted(&mut self, signal: Signal) -> u8 {
-        if signal == Signal::SIGINT && Terminal::find().is_ours() {
+    pub(crate) fn interrupted(&mut self, signal: i32) -> u8 {
+        if signal == SIGINT && Terminal::find().is_ours() {
             self.ctrl_c = Some(CtrlC::ToJob);
         }
         self.outcome = "interrupted";
-        exit::of_signal(signal as i32)
+        exit::of_signal(signal)
     }
 
     pub(crate) fn print(&self, code: u8) {
@@ -56,8 +56,7 @@ impl Report {
         if let Some(tokens) = &self.tokens {
             object["tokens"] = tokens.clone();
         }
-        // An error means that nobody reads stderr.
-        let _ = writeln!(io::stderr(), "{object}");
+        stderr::write(format!("{object}\n"));
     }
 }
 

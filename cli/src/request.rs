@@ -9,7 +9,6 @@ use leaselock::{
     Attempt, Lock, LockInfo, LockState, MultiLock, Once, Quorum, QuorumLock, RwLock,
     RwLockWriteGuard, Semaphore, Store,
 };
-use nix::sys::signal::Signal;
 
 use crate::args::RunArgs;
 use crate::display;
@@ -42,7 +41,7 @@ pub(crate) enum AcquireOutcome {
     /// The work of `--once` has succeeded before.
     Done(Box<Completed>),
     /// A signal ended the wait.
-    Interrupted(Signal),
+    Interrupted(i32),
 }
 
 /// The LOCKs, sorted and without duplicates.
@@ -143,13 +142,16 @@ impl AcquireRequest {
             (false, false) if args.fair => Self::FairLock(with_min_hold!(store.lock(name)).fair()),
             // Waiting commands are often killed. A dead waiter in the queue delays the others by a TTL.
             (false, false) => {
-                let lock = with_min_hold!(store.lock(name)).queue_after_lost_race(false);
-                Self::Lock(match &args.identity {
-                    Some(identity) => lock.identity(identity),
-                    None => lock,
-                })
+                Self::Lock(with_min_hold!(store.lock(name)).queue_after_lost_race(false))
             }
         })
+    }
+
+    /// Only a plain lock has an identity.
+    pub(crate) fn set_identity(&mut self, identity: &str) {
+        if let Self::Lock(lock) = self {
+            *lock = lock.clone().identity(identity);
+        }
     }
 
     pub(crate) fn names(&self) -> Vec<&str> {

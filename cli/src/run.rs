@@ -1,7 +1,9 @@
 //! `leaselock run` and `elect`: hold a lock while CMD runs.
 
+use std::io;
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use leaselock::once::Run;
 use leaselock::{ErrorKind, FencingToken, ReleaseOutcome, Store};
 
@@ -10,18 +12,20 @@ use crate::clock::Moment;
 use crate::display;
 use crate::exit::{self, Failure};
 use crate::held::HeldGuard;
+use crate::identity::IdentityClaim;
 use crate::job::Job;
 use crate::process::ChildStatus;
 use crate::report::Report;
 use crate::request::{self, AcquireOutcome, AcquireRequest};
 use crate::runtime::block_on;
-use crate::signals::Signals;
+use crate::signals::{self, Signals};
 use crate::status_file::StatusDirectory;
 use crate::stop_times::StopPolicy;
 use crate::stores;
+use crate::supervise::Outcome;
 use crate::terminal::{self, CtrlC};
 use crate::waiting;
-use crate::watchdog::Watchdog;
+use crate::watchdog::{self, Role, Watchdog, WatchdogHandle};
 
 pub(crate) fn run(global: &GlobalArgs, args: &RunArgs) -> Result<u8, Failure> {
     run_job(global, args, false)
@@ -54,20 +58,20 @@ fn run_job(global: &GlobalArgs, args: &RunArgs, is_election: bool) -> Result<u8,
         Failure::new(exit::USAGE, message).hint("`leaselock config` shows the source of each")
     })?;
     let directory = StatusDirectory::choose();
-    // The fork comes first, while this process has one thread.
-    let mut watchdog = match policy.stops() {
-        true => Some(Watchdog::start(policy, &directory).map_err(|error| {
-            Failure::new(exit::INTERNAL, format!("cannot start the watchdog: {error}"))
-        })?),
-        false => None,
-    };
-    let name = locks.join(", ");
+    let (name, policy) = (locks.join(", "), policy.pausing(args.max_pause));
     let job = Job { global, args, locks, name, policy, directory: &directory, is_election };
+    let claim = args.identity.as_ref().map(|identity| IdentityClaim::new(&job.name, identity));
+    let claim = claim.transpose().map_err(|error| {
+        Failure::new(exit::INTERNAL, format!("cannot claim the identity: {error}"))
+    })?;
+    // The fork comes first, while this process has one thread.
+    let watchdog = match watchdog::fork().map_err(no_watchdog)? {
+        Role::Wrapper(watchdog) => watchdog,
+        Role::Watchdog(watchdog) => return block_on(witness(&job, &watchdog, claim)),
+    };
     let mut report = Report::default();
-    let ended = block_on(run_terms(&job, watchdog.as_mut(), &mut report));
-    if let Some(watchdog) = watchdog {
-        watchdog.dismiss();
-    }
+    let ended = block_on(run_terms(&job, &watchdog, claim.as_ref(), &mut report));
+    watchdog.end();
     let code = ended.unwrap_or_else(|failure| failure.print());
     if args.json {
         report.print(code);
@@ -78,19 +82,34 @@ fn run_job(global: &GlobalArgs, args: &RunArgs, is_election: bool) -> Result<u8,
     Ok(code)
 }
 
+fn no_watchdog(error: io::Error) -> Failure {
+    Failure::new(exit::INTERNAL, format!("cannot start the watchdog: {error}"))
+}
+
+/// The life of the watchdog. It only returns after a crash of `leaselock`.
+async fn witness(
+    job: &Job<'_>,
+    watchdog: &Watchdog,
+    claim: Option<IdentityClaim>,
+) -> Result<u8, Failure> {
+    let holders = watchdog.serve(&job.args.command, job.policy).await.map_err(no_watchdog)?;
+    job.directory.remove();
+    drop(claim);
+    if !holders.is_empty() {
+        job.expire(&stores::open_all(job.global).await?, &holders).await;
+    }
+    Ok(0)
+}
+
 /// Runs CMD once, or in an election until a term ends without a loss.
 async fn run_terms(
     job: &Job<'_>,
-    watchdog: Option<&mut Watchdog>,
+    watchdog: &WatchdogHandle,
+    claim: Option<&IdentityClaim>,
     report: &mut Report,
 ) -> Result<u8, Failure> {
     let mut signals = Signals::listen()?;
-    if let Some(watchdog) = &watchdog {
-        signals.reaper.exclude(watchdog.pid());
-        // A shell may have started them before it executed this program.
-        watchdog.tree.inherited().for_each(|child| signals.reaper.exclude(child));
-    }
-    signals.reaper.reap();
+    signals.tend_children(watchdog.pid);
     let begun = Moment::now();
     let opened = tokio::select! {
         biased;
@@ -100,12 +119,25 @@ async fn run_terms(
     let stores = opened?;
     report.waited = since(begun);
     let request = AcquireRequest::new(job.args, &job.locks, &stores)?;
-    let has_other_shards = false;
-    let mut terms = Terms { job, stores, request, signals, watchdog, report, has_other_shards };
+    let (has_other_shards, has_crashed) = (false, false);
+    let mut terms = Terms {
+        job,
+        stores,
+        request,
+        signals,
+        watchdog,
+        claim,
+        report,
+        has_other_shards,
+        has_crashed,
+    };
     loop {
         let ended = terms.run_next().await;
         if !terms.campaigns_again(&ended) {
-            if terms.request.needs_cleanup() {
+            if terms.has_crashed {
+                // It has the guards of shards.
+                std::mem::forget(terms.request);
+            } else if terms.request.needs_cleanup() {
                 waiting::shut_down(&terms.stores, &mut terms.signals, waiting::CLEANUP).await;
             }
             return ended;
@@ -123,10 +155,14 @@ struct Terms<'a> {
     stores: Vec<Store>,
     request: AcquireRequest,
     signals: Signals,
-    watchdog: Option<&'a mut Watchdog>,
+    watchdog: &'a WatchdogHandle,
+    /// The claim of `--identity`, until this run has it.
+    claim: Option<&'a IdentityClaim>,
     report: &'a mut Report,
     /// CMD has ended because this worker should have other shards.
     has_other_shards: bool,
+    /// The watchdog died while CMD ran. Nothing may be released: a process of CMD may have survived.
+    has_crashed: bool,
 }
 
 impl Terms<'_> {
@@ -143,7 +179,7 @@ impl Terms<'_> {
         if !self.job.is_election || !was_lost || asked_to_end {
             return false;
         }
-        let is_unwatched = self.watchdog.as_mut().is_some_and(|watchdog| watchdog.is_gone());
+        let is_unwatched = !self.watchdog.lives();
         if is_unwatched {
             // CMD could not start in the next term.
             display::say(&format!("{}: not campaigning again without a watchdog", self.job.name));
@@ -179,9 +215,21 @@ impl Terms<'_> {
         let args = self.job.args;
         let limit = if args.skip_if_busy { Some(Duration::ZERO) } else { args.busy.limit() };
         let quiet = self.job.global.quiet;
+        let mut left = limit;
         loop {
-            let (stores, signals) = (&self.stores, &mut self.signals);
-            match waiting::acquire(stores, &self.request, limit, signals, quiet).await? {
+            let (stores, signals, begun) = (&self.stores, &mut self.signals, Moment::now());
+            let claimed = OptionFuture::from(self.claim.map(IdentityClaim::acquire));
+            let outcome = tokio::select! {
+                biased;
+                Some(()) = claimed => {
+                    self.claim = None;
+                    self.request.set_identity(args.identity.as_deref().unwrap_or_default());
+                    left = left.map(|left| left.saturating_sub(since(begun)));
+                    continue;
+                }
+                outcome = waiting::acquire(stores, &self.request, left, signals, quiet) => outcome?,
+            };
+            match outcome {
                 // This process was frozen after the acquisition, and the lease has expired.
                 AcquireOutcome::Acquired(late) if !late.is_held() => {
                     self.release(late).await;
@@ -208,11 +256,19 @@ impl Terms<'_> {
         let tokens = held.tokens(&self.job.name);
         self.report.token = tokens.one().map(FencingToken::get);
         self.report.tokens = tokens.to_json();
-        let watchdog = self.watchdog.as_deref_mut();
-        let signals = &mut self.signals;
-        let started = self.job.start(&self.stores, &self.request, &held, signals, watchdog);
-        let ended = match started {
-            Ok(supervisor) => supervisor.until_end().await,
+        let (stores, signals) = (&self.stores, &mut self.signals);
+        let ended = match self.job.run(stores, &self.request, &held, signals, self.watchdog).await {
+            Ok(Outcome::Ended(ended)) => ended,
+            Ok(Outcome::Crashed(holders)) => {
+                // A release could hand the entry on, although it is no longer on record (hazard H42).
+                std::mem::forget(held);
+                (self.has_crashed, self.report.outcome) = (true, "lost");
+                tokio::select! {
+                    () = self.job.expire(&self.stores, &holders) => {}
+                    _ = self.signals.repeated_request() => {}
+                }
+                return Ok(exit::LOST);
+            }
             Err(failure) => {
                 self.report.outcome = "not_started";
                 self.release(held).await;
@@ -253,7 +309,7 @@ impl Terms<'_> {
                 Err(error) => Err(error.into()),
             },
             signal = self.signals.repeated_request() => {
-                let name = &self.job.name;
+                let (name, signal) = (&self.job.name, signals::name(signal));
                 let message = format!("{name}: {signal}: the success may not have been recorded");
                 Err(Failure::new(exit::UNAVAILABLE, message))
             }
@@ -273,7 +329,7 @@ impl Terms<'_> {
             },
             // CMD has ended, so a second request need not wait for the store.
             signal = self.signals.repeated_request() => {
-                self.job.say(&format!("{signal}: {unconfirmed}"));
+                self.job.say(&format!("{}: {unconfirmed}", signals::name(signal)));
             }
         }
         None

@@ -6,79 +6,104 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::FutureExt;
-use nix::sys::signal::{SigSet, Signal};
+use nix::libc::{SIGABRT, SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
+use nix::sys::signal::{SigSet, Signal, kill};
+use nix::unistd::Pid;
 use tokio::signal::unix::{self, SignalKind, signal};
 
 use crate::clock::Moment;
 use crate::exit::{self, Failure};
-use crate::process;
-use crate::reaper::Reaper;
+use crate::process::{self, ChildStatus};
 
-/// They end the wait for a lock, and go to CMD while it runs.
-const PASSED_ON: [Signal; 6] = [
-    Signal::SIGINT,
-    Signal::SIGTERM,
-    Signal::SIGHUP,
-    Signal::SIGQUIT,
-    Signal::SIGUSR1,
-    Signal::SIGUSR2,
-];
+/// They end the wait for a lock, and go to CMD while it runs. systemd sends ABRT to a service that hangs.
+const PASSED_ON: [i32; 8] = [SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2, SIGALRM, SIGABRT];
 
-/// Requests to end. HUP is not among them: it may ask CMD to read its configuration again.
-const ENDING: [Signal; 3] = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGQUIT];
+/// The same on Linux. Container managers stop an init with PWR or RTMIN+3.
+fn passed_on_by_linux() -> impl Iterator<Item = i32> {
+    #[cfg(target_os = "linux")]
+    return (nix::libc::SIGRTMIN()..=nix::libc::SIGRTMAX()).chain([nix::libc::SIGPWR]);
+    #[cfg(not(target_os = "linux"))]
+    std::iter::empty()
+}
+
+/// HUP is no request to end: it may ask CMD to read its configuration again.
+pub(crate) fn asks_to_end(signal: i32) -> bool {
+    #[cfg(target_os = "linux")]
+    if [nix::libc::SIGPWR, nix::libc::SIGRTMIN() + 3].contains(&signal) {
+        return true;
+    }
+    [SIGINT, SIGTERM, SIGQUIT].contains(&signal)
+}
+
+pub(crate) fn name(signal: i32) -> String {
+    Signal::try_from(signal).map_or_else(|_| format!("signal {signal}"), |name| name.to_string())
+}
 
 /// Signals within this time are one request. `timeout` signals its command and then its whole group. A
 /// service manager signals every process, and a program that is told to end often tells its children too.
-const ONE_REQUEST: Duration = Duration::from_secs(1);
+pub(crate) const ONE_REQUEST: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct Signals {
-    requests: Vec<(Signal, unix::Signal)>,
+    requests: Vec<(i32, unix::Signal)>,
     children: unix::Signal,
     continued: unix::Signal,
+    resized: unix::Signal,
     asked_to_end: bool,
     interrupted: bool,
     /// When the last request began.
     last_request: Option<Moment>,
-    pub(crate) reaper: Reaper,
+    watchdog: Option<Pid>,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum SignalEvent {
-    /// The state of a child has changed.
-    Child,
+    /// WINCH, which ends no wait.
+    Resized,
     /// This process was stopped, and continues.
     Continued,
-    Request(Signal),
+    Request(i32),
 }
 
 impl Signals {
     /// Call this before other threads exist: they inherit the mask.
     pub(crate) fn listen() -> Result<Self, Failure> {
         let listen = || -> io::Result<Self> {
-            // The parent may have blocked signals. Without SIGCHLD this process would miss the end of CMD, and
-            // renew forever. CMD always starts with an empty mask.
+            // The parent may have blocked signals. CMD always starts with an empty mask.
             SigSet::empty().thread_set_mask()?;
-            let mut requests = Vec::with_capacity(PASSED_ON.len());
-            for wanted in PASSED_ON {
+            let mut requests = Vec::new();
+            for wanted in PASSED_ON.into_iter().chain(passed_on_by_linux()) {
                 // `nohup leaselock run …`: an ignored signal stays ignored, for CMD too.
                 if !process::is_ignored(wanted) {
-                    requests.push((wanted, signal(SignalKind::from_raw(wanted as i32))?));
+                    // Emulators and debuggers keep some real-time signals for themselves.
+                    let stream = signal(SignalKind::from_raw(wanted));
+                    requests.extend(stream.map(|stream| (wanted, stream)));
                 }
             }
             Ok(Self {
                 requests,
                 children: signal(SignalKind::child())?,
                 continued: signal(SignalKind::from_raw(Signal::SIGCONT as i32))?,
+                resized: signal(SignalKind::window_change())?,
                 asked_to_end: false,
                 interrupted: false,
                 last_request: None,
-                reaper: Reaper::new(),
+                watchdog: None,
             })
         };
         listen().map_err(|error| {
             Failure::new(exit::INTERNAL, format!("cannot handle signals: {error}"))
         })
+    }
+
+    /// From now on, this process reaps the orphans that it adopts, and continues a stopped watchdog.
+    pub(crate) fn tend_children(&mut self, watchdog: Pid) {
+        self.watchdog = Some(watchdog);
+        while let Some((child, status)) = process::next_change() {
+            if child == watchdog && matches!(status, ChildStatus::Stopped(_)) {
+                let _ = kill(watchdog, Signal::SIGCONT);
+            }
+        }
     }
 
     /// Whether any request so far asked this program to end.
@@ -92,17 +117,17 @@ impl Signals {
     }
 
     /// The next request while CMD does not run. Cancel safe.
-    pub(crate) async fn request(&mut self) -> Signal {
-        let signal = poll_fn(|context| self.poll_without_cmd(context)).await;
+    pub(crate) async fn request(&mut self) -> i32 {
+        let signal = poll_fn(|context| self.poll_request(context)).await;
         self.last_request = Some(Moment::now());
         signal
     }
 
     /// The next request that is not part of the last one: its sender does not want to wait any longer.
     /// Cancel safe.
-    pub(crate) async fn repeated_request(&mut self) -> Signal {
+    pub(crate) async fn repeated_request(&mut self) -> i32 {
         loop {
-            let signal = poll_fn(|context| self.poll_without_cmd(context)).await;
+            let signal = poll_fn(|context| self.poll_request(context)).await;
             let now = Moment::now();
             if self.last_request.is_none_or(|last| last.plus(ONE_REQUEST).reached(now)) {
                 self.last_request = Some(now);
@@ -119,8 +144,8 @@ impl Signals {
     /// The next event while CMD runs. Cancel safe.
     pub(crate) async fn next(&mut self) -> SignalEvent {
         let event = poll_fn(|context| {
-            if self.children.poll_recv(context).is_ready() {
-                return Poll::Ready(SignalEvent::Child);
+            if self.resized.poll_recv(context).is_ready() {
+                return Poll::Ready(SignalEvent::Resized);
             }
             if self.continued.poll_recv(context).is_ready() {
                 return Poll::Ready(SignalEvent::Continued);
@@ -134,20 +159,16 @@ impl Signals {
         event
     }
 
-    fn poll_without_cmd(&mut self, context: &mut Context<'_>) -> Poll<Signal> {
-        if self.reaper.adopts_orphans() {
+    fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<i32> {
+        if let Some(watchdog) = self.watchdog {
             while self.children.poll_recv(context).is_ready() {
-                self.reaper.reap();
+                self.tend_children(watchdog);
             }
         }
-        self.poll_request(context)
-    }
-
-    fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Signal> {
         for (name, stream) in &mut self.requests {
             if stream.poll_recv(context).is_ready() {
-                self.asked_to_end |= ENDING.contains(name);
-                self.interrupted |= *name == Signal::SIGINT;
+                self.asked_to_end |= asks_to_end(*name);
+                self.interrupted |= *name == SIGINT;
                 return Poll::Ready(*name);
             }
         }

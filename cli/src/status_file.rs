@@ -70,7 +70,7 @@ impl StatusFile {
         name: &str,
         tokens: &Tokens,
         status: &LeaseStatus,
-        times: Option<StopTimes>,
+        times: StopTimes,
     ) -> io::Result<Self> {
         let create_in = |path: &Path| -> io::Result<Self> {
             // Fails if the path exists, even as a link.
@@ -100,7 +100,7 @@ impl StatusFile {
     }
 
     /// `times` say when CMD gets TERM and KILL without another renewal.
-    pub(crate) fn write(&self, status: &LeaseStatus, times: Option<StopTimes>) -> io::Result<()> {
+    pub(crate) fn write(&self, status: &LeaseStatus, times: StopTimes) -> io::Result<()> {
         let mut text = json!({
             "name": self.name,
             "token": self.tokens.one().map(FencingToken::get),
@@ -111,8 +111,8 @@ impl StatusFile {
                 humantime::format_rfc3339_millis(at).to_string()
             }),
             "boot_deadline": status.boot_deadline.as_secs_f64(),
-            "boot_term_at": times.and_then(|times| boot_seconds(times.term)),
-            "boot_kill_at": times.and_then(|times| boot_seconds(times.kill)),
+            "boot_term_at": boot_seconds(times.term),
+            "boot_kill_at": boot_seconds(times.kill),
         });
         if let Some(tokens) = self.tokens.to_json() {
             text["tokens"] = tokens;

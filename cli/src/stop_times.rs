@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use leaselock::{LeasePhase, LeaseStatus};
+use serde::{Deserialize, Serialize};
+
 use crate::args::OnLost;
 use crate::clock::Moment;
 
@@ -12,19 +15,22 @@ pub(crate) struct StopPolicy {
     pub(crate) grace: Duration,
     /// Between KILL and the end of the lease. A busy machine needs time to deliver the signal.
     margin: Duration,
+    /// How long CMD may be paused for a late renewal.
+    pub(crate) max_pause: Duration,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StopTimes {
     pub(crate) term: Moment,
     pub(crate) kill: Moment,
+    /// Whether CMD is paused instead, because a late renewal can move these times.
+    pub(crate) pauses: bool,
 }
 
 impl StopTimes {
-    pub(crate) const NEVER: Self = Self { term: Moment::NEVER, kill: Moment::NEVER };
-
-    pub(crate) fn earlier(self, other: Self) -> Self {
-        Self { term: self.term.earlier(other.term), kill: self.kill.earlier(other.kill) }
+    /// When CMD gets its first signal.
+    pub(crate) fn first(self) -> Moment {
+        self.term.earlier(self.kill)
     }
 }
 
@@ -50,7 +56,11 @@ impl StopPolicy {
             ));
         }
         let margin = Duration::from_millis(500).min(shortest / 20);
-        Ok(Self { on_lost, grace, margin })
+        Ok(Self { on_lost, grace, margin, max_pause: Duration::ZERO })
+    }
+
+    pub(crate) fn pausing(self, limit: Duration) -> Self {
+        Self { max_pause: if self.stops() { limit } else { Duration::ZERO }, ..self }
     }
 
     /// Whether CMD is stopped at all.
@@ -58,28 +68,36 @@ impl StopPolicy {
         self.on_lost != OnLost::Warn
     }
 
-    /// The times for a lease that ends at `deadline`.
-    pub(crate) fn times(&self, deadline: Moment) -> StopTimes {
-        let kill = deadline.minus(self.margin);
-        let term = match self.on_lost {
-            OnLost::Term => kill.minus(self.grace),
-            OnLost::Kill | OnLost::Warn => Moment::NEVER,
-        };
-        StopTimes { term, kill }
+    /// The times for a lease in this state.
+    pub(crate) fn times(&self, lease: &LeaseStatus, now: Moment) -> StopTimes {
+        let times = self.before(Moment::at(lease.boot_deadline, lease.wall_deadline));
+        match lease.phase {
+            LeasePhase::Held | LeasePhase::AtRisk => {
+                StopTimes { pauses: lease.renews_late, ..times }
+            }
+            _ => self.stop_now(times, now),
+        }
     }
 
-    /// The watchdog sends TERM a little later than `leaselock`, so that CMD gets only one.
-    pub(crate) fn for_watchdog(&self, times: StopTimes) -> StopTimes {
-        StopTimes { term: times.term.plus(self.margin / 2), kill: times.kill }
+    fn before(&self, deadline: Moment) -> StopTimes {
+        let kill = deadline.minus(self.margin);
+        self.allowed(kill.minus(self.grace), kill)
     }
 
     /// The times after a loss of the lease: at once, and no later than before.
     pub(crate) fn stop_now(&self, times: StopTimes, now: Moment) -> StopTimes {
-        match self.on_lost {
-            OnLost::Term => StopTimes { term: now, kill: times.kill.earlier(now.plus(self.grace)) },
-            OnLost::Kill => StopTimes { term: Moment::NEVER, kill: now },
-            OnLost::Warn => times,
-        }
+        let grace = if self.on_lost == OnLost::Term { self.grace } else { Duration::ZERO };
+        self.allowed(now, times.kill.earlier(now.plus(grace)))
+    }
+
+    /// Leaves out the signals that `--on-lost` excludes.
+    fn allowed(&self, term: Moment, kill: Moment) -> StopTimes {
+        let (term, kill) = match self.on_lost {
+            OnLost::Term => (term, kill),
+            OnLost::Kill => (Moment::NEVER, kill),
+            OnLost::Warn => (Moment::NEVER, Moment::NEVER),
+        };
+        StopTimes { term, kill, pauses: false }
     }
 }
 
@@ -96,10 +114,10 @@ mod tests {
     fn term_and_kill_come_before_the_deadline() {
         let ttl = Duration::from_secs(30);
         let policy = StopPolicy::new(OnLost::Term, ttl, None).unwrap();
-        let times = policy.times(moment(27.0));
-        assert_eq!(times, StopTimes { term: moment(21.5), kill: moment(26.5) });
+        let times = policy.before(moment(27.0));
+        assert_eq!(times, StopTimes { term: moment(21.5), kill: moment(26.5), pauses: false });
         let lost = policy.stop_now(times, moment(10.0));
-        assert_eq!(lost, StopTimes { term: moment(10.0), kill: moment(15.0) });
+        assert_eq!(lost, StopTimes { term: moment(10.0), kill: moment(15.0), pauses: false });
         let late = policy.stop_now(times, moment(25.0));
         assert_eq!(late.kill, moment(26.5), "never later than the lease allows");
     }
@@ -114,8 +132,8 @@ mod tests {
     #[test]
     fn on_lost_kill_sends_no_term() {
         let policy = StopPolicy::new(OnLost::Kill, Duration::from_secs(30), None).unwrap();
-        let times = policy.times(moment(27.0));
-        assert_eq!(times, StopTimes { term: Moment::NEVER, kill: moment(26.5) });
+        let times = policy.before(moment(27.0));
+        assert_eq!(times, StopTimes { term: Moment::NEVER, kill: moment(26.5), pauses: false });
         assert_eq!(policy.stop_now(times, moment(3.0)).kill, moment(3.0));
     }
 

@@ -1,47 +1,36 @@
-//! Keeps CMD within its lease, passes signals on, and waits for its end.
+//! `leaselock` while CMD runs. It reports the lease and signals to the watchdog, and events to the user.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use leaselock::{LeasePhase, LeaseStatus, LeaseWatch};
+use leaselock::{HolderId, LeasePhase, LeaseStatus, LeaseWatch};
+use nix::libc::{SIGCONT, SIGTERM};
 use nix::sys::signal::Signal;
+use nix::unistd::{Pid, getpid};
 
-use crate::child::Child;
 use crate::clock::{self, Moment};
 use crate::display;
-use crate::outer::OuterStopTimes;
-use crate::process::ChildStatus;
+use crate::enforce::{Enforcer, SLICE};
+use crate::exit::{self, Failure};
+use crate::process::{ChildStatus, Environment, stat};
 use crate::secrets;
 use crate::signals::{SignalEvent, Signals};
 use crate::status_file::StatusFile;
 use crate::stop_times::{StopPolicy, StopTimes};
 use crate::terminal::{self, Terminal};
-use crate::tree::{self, Tree, end_group};
-use crate::unstoppable::UnstoppableProcesses;
-use crate::watchdog::Watchdog;
-
-/// The longest sleep between two readings of the clocks: timers pause during suspend.
-const SLICE: Duration = Duration::from_millis(250);
-/// A process that survives KILL for this long is stuck in the kernel, where it does nothing.
-const STUCK: Duration = Duration::from_secs(1);
-/// The longest pause between two checks of processes that were told to end.
-const RECHECK: Duration = Duration::from_millis(50);
-/// How many process names a message contains.
-const NAMES: usize = 3;
+use crate::tree::Tree;
+use crate::watchdog::WatchdogHandle;
+use crate::watchdog_message::{Event, Order};
 
 pub(crate) struct Supervisor<'a> {
     pub(crate) name: &'a str,
     pub(crate) policy: StopPolicy,
-    pub(crate) child: Child,
     pub(crate) terminal: Terminal,
     pub(crate) watch: LeaseWatch,
-    /// The end of the lease without another renewal.
-    pub(crate) deadline: Moment,
-    pub(crate) outer: OuterStopTimes,
     pub(crate) times: StopTimes,
-    pub(crate) unstoppable: UnstoppableProcesses,
-    pub(crate) watchdog: Option<&'a mut Watchdog>,
+    /// The end of `--min-hold`. A crash does not free the lock before.
+    pub(crate) kept_until: Moment,
+    pub(crate) watchdog: &'a WatchdogHandle,
     pub(crate) signals: &'a mut Signals,
     /// Completes when CMD should end because another process waits.
     pub(crate) yields: Option<BoxFuture<'static, ()>>,
@@ -52,19 +41,28 @@ pub(crate) struct Supervisor<'a> {
 
 #[derive(Debug, Default)]
 pub(crate) struct SupervisorState {
+    /// The number of CMD and of its group.
+    cmd: Option<Pid>,
+    /// The children of this process while the watchdog lived. They do not belong to CMD.
+    strangers: Vec<i32>,
     /// The lease has ended, and its status no longer changes.
     lease_ended: bool,
     at_risk: bool,
-    /// A message has said that the command is stopped because of the lease.
-    reported: bool,
-    /// The last signal to CMD because of the lease.
-    sent: Option<Signal>,
-    /// When CMD's group got TERM, for any reason.
-    term_sent: Option<Moment>,
+    /// CMD was told to end because of the lease.
+    stopped: bool,
     /// CMD was asked to end because another process waits.
     yielded: bool,
+    /// This process has CMD's terminal during a pause, so that ^C works.
+    borrows_terminal: bool,
     /// The terminal stopped CMD, so this process stops too.
-    suspended: Option<Moment>,
+    suspended: bool,
+}
+
+#[derive(Debug)]
+pub(crate) enum Outcome {
+    Ended(Ended),
+    /// The watchdog died. The work of these holders is over.
+    Crashed(Vec<HolderId>),
 }
 
 /// How CMD ended.
@@ -79,21 +77,36 @@ pub(crate) struct Ended {
 }
 
 impl Supervisor<'_> {
-    pub(crate) async fn until_end(mut self) -> Ended {
-        loop {
-            let now = Moment::now();
-            self.enforce(now);
-            self.warn_of_unstoppable(now);
-            let idle = self.idle();
+    /// # Errors
+    /// CMD was not started.
+    pub(crate) async fn run(mut self, environment: Environment) -> Result<Outcome, Failure> {
+        let mut events = self.watchdog.events().map_err(|error| {
+            Failure::new(exit::INTERNAL, format!("cannot reach the watchdog: {error}"))
+        })?;
+        self.note_strangers();
+        self.watchdog.send(&Order::Holders(self.holders()));
+        let gets_terminal = self.terminal.is_for_cmd();
+        self.watchdog.send(&Order::Start { environment, gets_terminal, times: self.times });
+        let outcome = loop {
             tokio::select! {
                 biased;
-                event = self.signals.next() => match event {
-                    SignalEvent::Child => {
-                        if let Some(status) = self.child_changed() {
-                            return self.finish(status).await;
-                        }
+                event = events.next() => match event {
+                    Some(Event::Forked(cmd)) => self.state.cmd = Some(Pid::from_raw(cmd)),
+                    Some(Event::NotStarted { code, message }) => break Err(Failure::new(code, message)),
+                    Some(Event::Suspended(signal)) => self.suspend(signal),
+                    Some(Event::Paused) => self.paused(),
+                    Some(Event::Resumed) => {
+                        self.return_terminal();
+                        self.say("the lease was renewed: the command continues");
                     }
+                    Some(Event::Stopping) => self.stopping(),
+                    Some(Event::Warning(text)) => self.say(&text),
+                    Some(Event::Ended(status)) => break Ok(self.finish(status).await),
+                    None => break self.replace_watchdog().await,
+                },
+                event = self.signals.next() => match event {
                     SignalEvent::Continued => self.resume(),
+                    SignalEvent::Resized => self.pass_on(nix::libc::SIGWINCH),
                     SignalEvent::Request(signal) => self.pass_on(signal),
                 },
                 status = self.watch.changed(), if !self.state.lease_ended => {
@@ -103,124 +116,83 @@ impl Supervisor<'_> {
                     self.yields = None;
                     self.state.yielded = true;
                     self.say("another process waits: asking the command to end");
-                    self.pass_on(Signal::SIGTERM);
+                    self.pass_on(SIGTERM);
                 }
-                () = clock::sleep(idle) => {}
+                () = clock::sleep(SLICE) => {
+                    self.note_strangers();
+                    // This process was not stopped: terminal signals do not stop an orphaned group.
+                    self.resume();
+                }
             }
-        }
-    }
-
-    /// Sends the signals that are due.
-    fn enforce(&mut self, now: Moment) {
-        if self.state.suspended.is_some_and(|since| since.plus(SLICE).reached(now)) {
-            // This process was not stopped: terminal signals do not stop an orphaned group.
-            self.resume();
-        }
-        if !self.policy.stops() {
-            return;
-        }
-        if self.outer.refresh() {
-            self.update_times();
-        }
-        if self.times.kill.reached(now) {
-            if self.state.sent != Some(Signal::SIGKILL) {
-                self.end(Signal::SIGKILL);
-            }
-        } else if self.times.term.reached(now) && self.state.sent.is_none() {
-            self.ask_to_end(now);
-        }
-        if let Some(watchdog) = &mut self.watchdog {
-            watchdog.send_pending();
-        }
-    }
-
-    fn ask_to_end(&mut self, now: Moment) {
-        if self.got_term(now) {
-            self.state.sent = Some(Signal::SIGTERM);
-        } else {
-            self.end(Signal::SIGTERM);
-            self.state.term_sent = Some(now);
-        }
-        self.times = self.policy.stop_now(self.times, now);
-        let kill = self.times.kill;
-        if let Some(watchdog) = &mut self.watchdog {
-            // Without TERM: CMD must not get a second one from the watchdog either.
-            watchdog.set_times(StopTimes { term: Moment::NEVER, kill });
-        }
-        // Last, because readers of the file and of stderr may be slow.
-        let status = self.watch.status();
-        self.write(&status);
-        if !self.state.lease_ended {
-            let is_own = self.policy.times(self.deadline).term.reached(now);
-            let lease = if is_own { "the lease" } else { "the outer lease" };
-            let why = status.trouble.as_deref().map(secrets::redact);
-            let why = why.map(|why| format!(" ({why})")).unwrap_or_default();
-            self.say(&format!("{lease} is about to end{why}: stopping the command"));
-            self.state.reported = true;
-        }
-    }
-
-    /// Whether CMD got a TERM a moment ago. Many programs take a second TERM as "at once".
-    fn got_term(&self, now: Moment) -> bool {
-        self.state.term_sent.is_some_and(|sent| !sent.plus(self.policy.grace).reached(now))
-    }
-
-    fn end(&mut self, signal: Signal) {
-        self.state.sent = Some(signal);
-        match &mut self.watchdog {
-            Some(watchdog) if signal == Signal::SIGKILL => watchdog.tree.kill(),
-            _ => drop(end_group(self.child.group(), signal)),
-        }
-        if self.child.signal_is_refused() {
-            self.say(
-                "the command runs as another user and cannot be stopped: it may outlive the lease",
-            );
-        }
-    }
-
-    fn warn_of_unstoppable(&mut self, now: Moment) {
-        if let Some(watchdog) = &mut self.watchdog {
-            for warning in self.unstoppable.check(&mut watchdog.tree, now) {
-                self.say(&warning);
-            }
-        }
-    }
-
-    fn idle(&self) -> Duration {
-        let next = match self.state.sent {
-            None => self.times.term.earlier(self.times.kill),
-            Some(Signal::SIGKILL) => Moment::NEVER,
-            Some(_) => self.times.kill,
         };
-        next.left(Moment::now()).min(SLICE)
+        self.take_terminal();
+        // The release may hand the entry on to another process, so a crash must not free it (hazard H42).
+        self.watchdog.send(&Order::Holders(Vec::new()));
+        outcome
+    }
+
+    fn holders(&self) -> Vec<HolderId> {
+        if self.kept_until.reached(Moment::now()) { self.watch.holders() } else { Vec::new() }
+    }
+
+    fn pass_on(&self, signal: i32) {
+        self.watchdog.send(&Order::Signal(signal));
     }
 
     fn lease_changed(&mut self, status: &LeaseStatus) {
+        let now = Moment::now();
+        if !self.state.stopped {
+            self.times = self.policy.times(status, now);
+            if !self.times.first().reached(now) {
+                self.return_terminal();
+            }
+            self.watchdog.send(&Order::Times(self.times));
+        }
+        self.watchdog.send(&Order::Holders(self.holders()));
         match &status.phase {
-            LeasePhase::Held | LeasePhase::AtRisk => self.lease_is_held(status),
+            LeasePhase::AtRisk if !self.state.at_risk => {
+                self.say(&format!("the lease is at risk: {}", trouble(status)));
+            }
+            LeasePhase::Held | LeasePhase::AtRisk => {}
             LeasePhase::Lost(reason) => {
                 self.state.lease_ended = true;
-                let now = Moment::now();
-                self.times = self.policy.stop_now(self.times, now);
-                self.enforce(now);
-                let action = if self.policy.stops() {
-                    "stopping the command"
-                } else {
-                    "the command runs on"
+                let action = match self.policy.stops() {
+                    true => "stopping the command",
+                    false => "the command runs on",
                 };
                 let reason = secrets::redact(&reason.to_string());
                 self.say(&format!("the lease was lost ({reason}): {action}"));
-                self.state.reported = true;
             }
-            // Released, or a phase of a later library. No renewal will come, so the times stay.
             _ => self.state.lease_ended = true,
         }
+        self.state.at_risk = status.phase == LeasePhase::AtRisk;
         self.write(status);
     }
 
+    fn paused(&mut self) {
+        self.state.borrows_terminal |= self.take_terminal();
+        let limit = humantime::format_duration(self.policy.max_pause);
+        self.say(&format!(
+            "the lease was not renewed in time: pausing the command for up to {limit}"
+        ));
+    }
+
+    fn stopping(&mut self) {
+        self.state.stopped = true;
+        self.times = self.policy.stop_now(self.times, Moment::now());
+        let status = self.watch.status();
+        self.write(&status);
+        if !self.state.lease_ended {
+            let why = match status.phase {
+                LeasePhase::Held => String::new(),
+                _ => format!(" ({})", trouble(&status)),
+            };
+            self.say(&format!("the lease ends{why}: stopping the command"));
+        }
+    }
+
     fn write(&mut self, status: &LeaseStatus) {
-        let times = self.policy.stops().then_some(self.times);
-        let written = self.status_file.as_ref().map(|file| file.write(status, times));
+        let written = self.status_file.as_ref().map(|file| file.write(status, self.times));
         if let Some(Err(error)) = written {
             self.say(&format!("cannot update the status file: {error}"));
             // Dropping it deletes the outdated file.
@@ -228,170 +200,91 @@ impl Supervisor<'_> {
         }
     }
 
-    fn lease_is_held(&mut self, status: &LeaseStatus) {
-        let at_risk = status.phase == LeasePhase::AtRisk;
-        if at_risk && !self.state.at_risk {
-            let why = status.trouble.as_deref().map(secrets::redact);
-            let why = why.as_deref().unwrap_or("the store has not confirmed a renewal in time");
-            self.say(&format!("the lease is at risk: {why}"));
-        }
-        self.state.at_risk = at_risk;
-        self.deadline = Moment::at(status.boot_deadline, status.wall_deadline);
-        self.update_times();
-    }
-
-    fn update_times(&mut self) {
-        // A CMD that was told to end must end, even if a renewal succeeds meanwhile.
-        if self.state.sent.is_none() && !self.state.lease_ended {
-            self.times = self.policy.times(self.deadline).earlier(self.outer.times);
-            if let Some(watchdog) = &mut self.watchdog {
-                watchdog.set_times(self.policy.for_watchdog(self.times));
-            }
-        }
-    }
-
-    fn pass_on(&mut self, signal: Signal) {
-        if signal == Signal::SIGTERM {
-            self.state.term_sent = Some(Moment::now());
-        }
-        if self.child.signal(signal).is_err() {
-            self.say(&format!("cannot send {signal}: the command runs as another user"));
-        }
-    }
-
-    /// Returns how CMD ended, if it has ended.
-    fn child_changed(&mut self) -> Option<ChildStatus> {
-        let dead = self.watchdog.as_mut().and_then(|one| one.died().then(|| one.pid()));
-        if let Some(watchdog) = dead {
-            self.signals.reaper.include(watchdog);
-            self.say("the watchdog is dead: do not freeze or kill this process");
-        }
-        self.signals.reaper.reap();
-        match self.child.poll()? {
-            ChildStatus::Stopped(signal) => {
-                self.suspend(signal);
-                None
-            }
-            end => Some(end),
-        }
-    }
-
     /// Stops this process too if the terminal stopped CMD: for ^Z, or because CMD is in the background.
     fn suspend(&mut self, signal: i32) {
-        let Ok(signal) = Signal::try_from(signal) else {
-            return;
-        };
+        let Ok(signal) = Signal::try_from(signal) else { return };
         let wants_terminal = matches!(signal, Signal::SIGTTIN | Signal::SIGTTOU);
         if !self.terminal.exists() || !(wants_terminal || signal == Signal::SIGTSTP) {
             return;
         }
-        let now = Moment::now();
+        self.state.suspended = true;
         if wants_terminal && self.terminal.is_ours() {
-            self.state.suspended = Some(now);
-            self.resume();
-            return;
+            return self.resume();
         }
-        self.terminal.take_back(self.child.group());
+        self.take_terminal();
         if self.policy.stops() {
-            let left = display::duration(self.times.term.earlier(self.times.kill).left(now));
-            self.say(&format!(
-                "the lease is not renewed while stopped: the command has {left} left"
-            ));
+            let left = display::duration(self.times.first().left(Moment::now()));
+            self.say(&format!("the lease is not renewed while stopped: it has {left} left"));
         }
-        self.state.suspended = Some(Moment::now());
         terminal::signal_own_group(signal);
     }
 
     fn resume(&mut self) {
-        if self.state.suspended.take().is_none() {
-            return;
+        if std::mem::take(&mut self.state.suspended) {
+            self.give_terminal();
+            self.pass_on(SIGCONT);
         }
-        if self.terminal.is_ours() {
-            self.terminal.give(self.child.group());
-        }
-        self.pass_on(Signal::SIGCONT);
     }
 
-    async fn finish(mut self, status: ChildStatus) -> Ended {
-        let had_terminal = self.terminal.take_back(self.child.group());
-        // The watchdog comes first: after the reaping, CMD's number may belong to another process.
-        let mut stopped = self.state.sent.is_some();
-        if let Some(watchdog) = &mut self.watchdog {
-            stopped |= watchdog.child_ended();
-            if watchdog.is_gone() {
-                self.signals.reaper.include(watchdog.pid());
-            }
+    /// Returns whether CMD had it.
+    fn take_terminal(&self) -> bool {
+        self.state.cmd.is_some_and(|cmd| self.terminal.take_back(cmd))
+    }
+
+    fn give_terminal(&self) {
+        if let Some(cmd) = self.state.cmd.filter(|_| self.terminal.is_ours()) {
+            self.terminal.give(cmd);
         }
-        self.child.reap();
-        self.signals.reaper.include(self.child.group());
-        self.signals.reaper.reap();
-        if let Some(watchdog) = self.watchdog.take() {
-            if !stopped && watchdog.tree.lives() {
-                self.let_pipelines_end().await;
-            }
-            if watchdog.tree.lives() {
-                self.end_leftovers(watchdog).await;
-            }
-        } else if tree::group_lives(self.child.group()) {
-            self.say("processes that the command left in the background run on without the lock");
+    }
+
+    fn return_terminal(&mut self) {
+        if std::mem::take(&mut self.state.borrows_terminal) {
+            self.give_terminal();
         }
-        // After the watchdog has finished, because a reader of stderr may be slow.
-        if stopped && !self.state.reported {
-            self.say("leaselock was frozen too long to renew the lease: the command was stopped");
-        }
+    }
+
+    async fn finish(&mut self, status: ChildStatus) -> Outcome {
+        let had_terminal = self.take_terminal();
         self.signals.discard_pending();
-        Ended { status, stopped, had_terminal, yielded: self.state.yielded }
-    }
-
-    /// Gives the end of a pipeline some time. In `tee >(gzip > log)`, `gzip` may outlive its shell for a moment.
-    /// It is in CMD's group.
-    async fn let_pipelines_end(&mut self) {
-        let now = Moment::now();
-        let end = self.times.term.earlier(self.times.kill).earlier(now.plus(self.policy.grace));
-        let mut pause = Duration::from_millis(1);
-        while !self.got_term(now)
-            && tree::group_lives(self.child.group())
-            && !end.reached(Moment::now())
-        {
-            self.pause(&mut pause).await;
-        }
-    }
-
-    /// Ends the processes that CMD left running: they must not work after the release.
-    async fn end_leftovers(&mut self, watchdog: &mut Watchdog) {
-        let now = Moment::now();
-        let kill = self.times.kill.earlier(now.plus(self.policy.grace));
-        watchdog.set_times(StopTimes { term: Moment::NEVER, kill });
-        if !watchdog.tree.is_visible() {
-            watchdog.arm(self.child.group());
-        }
-        if self.got_term(now) {
-            watchdog.tree.group_got_term();
-        }
-        let names = process_names(&mut watchdog.tree);
-        self.say(&format!("stopping processes that the command left in the background{names}"));
-        let mut pause = Duration::from_millis(1);
-        while watchdog.tree.lives() {
-            let now = Moment::now();
-            if kill.reached(now) {
-                watchdog.tree.kill();
-            } else {
-                watchdog.tree.ask_to_end();
+        let SupervisorState { stopped, yielded, .. } = self.state;
+        // CMD may end in the instant after a sleep. Only a renewal shows that it still had the lock.
+        let limit = if stopped { Duration::ZERO } else { self.policy.max_pause };
+        let renewed = async {
+            while is_overdue(&self.watch.status()) {
+                self.watch.changed().await;
             }
-            if kill.plus(STUCK).reached(now) {
-                let names = process_names(&mut watchdog.tree);
-                self.say(&format!("cannot stop processes in the background{names}"));
-                break;
-            }
-            self.pause(&mut pause).await;
+        };
+        tokio::select! {
+            biased;
+            _ = clock::within(limit, renewed) => {}
+            _ = self.signals.request() => {}
+        }
+        Outcome::Ended(Ended { status, stopped, had_terminal, yielded })
+    }
+
+    fn note_strangers(&mut self) {
+        let mut children = stat::children(getpid().as_raw());
+        children.retain(|child| *child != self.watchdog.pid.as_raw());
+        if self.watchdog.lives() {
+            self.state.strangers = children;
         }
     }
 
-    /// Sleeps, reaps orphans, and doubles the pause.
-    async fn pause(&self, pause: &mut Duration) {
-        clock::sleep(*pause).await;
-        self.signals.reaper.reap();
-        *pause = (*pause * 2).min(RECHECK);
+    /// Ends the tree, which this process has adopted. Without a watchdog, CMD could outlive the lease.
+    async fn replace_watchdog(&mut self) -> Result<Outcome, Failure> {
+        self.watchdog.end();
+        let Some(cmd) = self.state.cmd else {
+            return Err(Failure::new(exit::INTERNAL, "cannot start CMD: the watchdog is dead"));
+        };
+        if !self.policy.stops() {
+            self.say("the watchdog is dead: the command runs on, and the lease expires");
+            return Ok(Outcome::Crashed(Vec::new()));
+        }
+        self.say("the watchdog is dead: stopping the command");
+        let tree = Tree::new(std::mem::take(&mut self.state.strangers));
+        let mut enforcer = Enforcer::new(self.policy, tree, cmd, self.times).inherited();
+        let is_over = enforcer.end_after_crash().await;
+        Ok(Outcome::Crashed(if is_over { self.holders() } else { Vec::new() }))
     }
 
     fn say(&self, text: &str) {
@@ -401,14 +294,12 @@ impl Supervisor<'_> {
     }
 }
 
-/// Some names of live processes, after a colon. Empty if none is visible.
-fn process_names(tree: &mut Tree) -> String {
-    let names: BTreeSet<_> =
-        tree.live().into_iter().map(|stat| display::printable(&stat.name)).collect();
-    if names.is_empty() {
-        return String::new();
-    }
-    let more = if names.len() > NAMES { ", …" } else { "" };
-    let names: Vec<_> = names.into_iter().take(NAMES).collect();
-    format!(": {}{more}", names.join(", "))
+fn is_overdue(status: &LeaseStatus) -> bool {
+    status.renews_late
+        && Moment::at(status.boot_deadline, status.wall_deadline).reached(Moment::now())
+}
+
+fn trouble(status: &LeaseStatus) -> String {
+    let usual = "the store has not confirmed a renewal in time";
+    secrets::redact(status.trouble.as_deref().unwrap_or(usual))
 }

@@ -2,13 +2,14 @@
 
 use std::fs::File;
 use std::io::IsTerminal;
-use std::os::fd::{AsFd, AsRawFd, RawFd};
+use std::os::fd::AsFd;
 use std::os::unix::fs::FileTypeExt;
 
 use nix::sys::signal::{Signal, killpg, raise};
 use nix::unistd::{Pid, getpgrp, tcgetpgrp, tcsetpgrp};
 
 use crate::process;
+use crate::stderr;
 
 /// The device is `None` under cron, CI and services.
 #[derive(Debug)]
@@ -21,15 +22,11 @@ impl Terminal {
         Self { device: File::options().read(true).write(true).open("/dev/tty").ok() }
     }
 
-    /// The terminal, if CMD should get it at its start: stdin is the terminal, and stdout does not go to
+    /// Whether CMD should get the terminal at its start: stdin is the terminal, and stdout does not go to
     /// another program of the same job. In `leaselock run … | less`, `less` reads the keyboard. If CMD reads
     /// it too, the system stops CMD, and CMD gets the terminal then.
-    pub(crate) fn to_hand_over(&self) -> Option<RawFd> {
-        if std::io::stdin().is_terminal() && self.is_ours() && !output_is_piped() {
-            self.device.as_ref().map(AsRawFd::as_raw_fd)
-        } else {
-            None
-        }
+    pub(crate) fn is_for_cmd(&self) -> bool {
+        std::io::stdin().is_terminal() && self.is_ours() && !output_is_piped()
     }
 
     /// Whether this process's group is in the foreground.
@@ -49,7 +46,7 @@ impl Terminal {
     pub(crate) fn give(&self, group: Pid) {
         if let Some(device) = &self.device {
             // An error means that the group or the terminal is gone.
-            let _ = process::without_stopping(|| tcsetpgrp(device.as_fd(), group));
+            let _ = stderr::without_stopping(|| tcsetpgrp(device.as_fd(), group));
         }
     }
 
@@ -95,6 +92,7 @@ pub(crate) fn signal_own_group(signal: Signal) {
 /// Dies of INT, like a program without a handler. A shell ends its loop or script only if the command died
 /// of the signal. `$?` is 130 in both cases.
 pub(crate) fn die_of(ctrl_c: CtrlC) {
+    stderr::flush();
     process::reset(Signal::SIGINT);
     match ctrl_c {
         // Without `leaselock`, the terminal would have signalled the whole job, and ended a script too.

@@ -11,7 +11,7 @@ use crate::tree::Tree;
 
 /// The time until the first check. Each pause is twice as long as the one before.
 const FIRST: Duration = Duration::from_millis(250);
-/// The longest pause: a check reads the state of every process of the machine.
+/// The longest pause: a check reads the state of every process of the tree.
 const LONGEST: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
@@ -27,13 +27,13 @@ impl UnstoppableProcesses {
     }
 
     /// Returns each warning once. Most calls do nothing, because no check is due.
-    pub(crate) fn check(&mut self, tree: &mut Tree, now: Moment) -> Vec<String> {
+    pub(crate) fn check(&mut self, tree: &Tree, now: Moment) -> Vec<String> {
         if !self.next.reached(now) {
             return Vec::new();
         }
         self.pause = (self.pause * 2).min(LONGEST);
         self.next = now.plus(self.pause);
-        let mut warnings: Vec<_> = tree.live().iter().filter_map(warning).collect();
+        let mut warnings: Vec<_> = tree.all().iter().filter_map(warning).collect();
         warnings.retain(|text| self.reported.insert(text.clone()));
         warnings
     }
@@ -50,7 +50,8 @@ fn warning(stat: &Stat) -> Option<String> {
         .then(|| format!("{name} starts processes through a service: they may outlive the lease"))
 }
 
-fn uses_a_service(stat: &Stat) -> bool {
+/// Whether the work of this process goes on without it.
+pub(crate) fn uses_a_service(stat: &Stat) -> bool {
     let has = |wanted: &[&str]| {
         // Read only for these programs: the read can hang if the disk of a process hangs.
         let arguments = fs::read(format!("/proc/{}/cmdline", stat.pid)).unwrap_or_default();

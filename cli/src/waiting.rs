@@ -1,14 +1,15 @@
 //! Waits for a lock, and shows the holder meanwhile.
 
 use std::convert::Infallible;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal};
 use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::join_all;
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 use leaselock::Store;
 use nix::unistd::{getpgrp, tcgetpgrp};
+use rustix::termios::tcgetwinsize;
+use unicode_width::UnicodeWidthStr;
 
 use crate::clock::{self, Moment};
 use crate::display;
@@ -16,6 +17,7 @@ use crate::exit::{self, Failure};
 use crate::outer::OuterConflict;
 use crate::request::{AcquireOutcome, AcquireRequest};
 use crate::signals::Signals;
+use crate::stderr;
 
 /// Shorter waits print nothing, and send no extra request to the store.
 const FIRST_MESSAGE: Duration = Duration::from_millis(500);
@@ -104,10 +106,9 @@ async fn show_holder(request: &AcquireRequest) -> Infallible {
     let begun = Moment::now();
     pause(FIRST_MESSAGE).await;
     loop {
-        let bar = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
-        // The bar is hidden without a terminal, and on one that cannot move its cursor back.
-        if !bar.is_hidden() && is_in_foreground() {
-            spin(request, bar.with_elapsed(Moment::now().boot.saturating_sub(begun.boot))).await;
+        let moves_cursor = std::env::var_os("TERM").is_some_and(|name| name != "dumb");
+        if moves_cursor && io::stderr().is_terminal() && is_in_foreground() {
+            spin(request, Spinner { begun, message: names(request), frames: 0 }).await;
         } else {
             display::say(&format!("waiting: {}", summary(request).await));
             pause(BETWEEN_LINES).await;
@@ -116,45 +117,64 @@ async fn show_holder(request: &AcquireRequest) -> Infallible {
 }
 
 /// Shows a moving line, which disappears at the end. Returns when this process leaves the foreground.
-async fn spin(request: &AcquireRequest, bar: ProgressBar) {
-    if let Ok(style) = ProgressStyle::with_template("{spinner} {elapsed} waiting: {wide_msg}") {
-        bar.set_style(style);
-    }
-    bar.set_message(names(request));
+async fn spin(request: &AcquireRequest, mut spinner: Spinner) {
     loop {
         let mut request_for_holder = pin!(summary(request));
-        // indicatif's own ticker would add a thread before the fork of CMD.
-        let message = loop {
+        spinner.message = loop {
             tokio::select! {
                 biased;
                 message = &mut request_for_holder => break message,
-                stays = tick(&bar) => if !stays {
+                stays = spinner.tick() => if !stays {
                     return;
                 },
             }
         };
-        bar.set_message(message);
         for _ in 0..TICKS_PER_REQUEST {
-            if !tick(&bar).await {
+            if !spinner.tick().await {
                 return;
             }
         }
     }
 }
 
-/// Redraws the line. Returns whether it may stay.
-async fn tick(bar: &ProgressBar) -> bool {
-    if !is_in_foreground() {
-        // The screen belongs to the shell now, so nothing is cleared.
-        bar.set_draw_target(ProgressDrawTarget::hidden());
-        return false;
+/// indicatif's spinner would wait for the terminal after Ctrl-S.
+struct Spinner {
+    begun: Moment,
+    message: String,
+    frames: usize,
+}
+
+impl Spinner {
+    const FRAMES: [char; 4] = ['⠋', '⠙', '⠴', '⠦'];
+    const CLEAR: &str = "\r\x1b[2K";
+
+    /// Redraws the line. Returns whether it may stay.
+    async fn tick(&mut self) -> bool {
+        if !is_in_foreground() {
+            return false;
+        }
+        self.frames += 1;
+        let frame = Self::FRAMES[self.frames % Self::FRAMES.len()];
+        let waited = display::duration(Moment::now().boot.saturating_sub(self.begun.boot));
+        let columns = tcgetwinsize(io::stderr()).map_or(0, |size| usize::from(size.ws_col));
+        let mut line = format!("{frame} {waited} waiting: {}", self.message);
+        while line.width() > if columns == 0 { 80 } else { columns } {
+            line.pop();
+        }
+        // The cursor goes back: at the right edge, the terminal would print ^C on a new line.
+        stderr::write(format!("{}{line}\x1b[4D", Self::CLEAR));
+        clock::sleep(TICK).await;
+        true
     }
-    bar.tick();
-    // At the right edge, the terminal would print ^C on a new line. The end would clear that line instead of
-    // this one.
-    let _ = io::stderr().write_all(b"\x1b[4D");
-    clock::sleep(TICK).await;
-    true
+}
+
+impl Drop for Spinner {
+    fn drop(&mut self) {
+        // Otherwise the screen belongs to the shell now.
+        if is_in_foreground() {
+            stderr::write(Self::CLEAR.to_owned());
+        }
+    }
 }
 
 /// Whether the terminal is free. If this process is in the background, the shell's prompt is there.

@@ -114,9 +114,9 @@ impl Session {
             tokio::select! {
                 biased;
                 event = signals.next() => match event {
-                    SignalEvent::Request(signal) => return Ok(exit::of_signal(signal as i32)),
+                    SignalEvent::Request(signal) => return Ok(exit::of_signal(signal)),
                     SignalEvent::Continued => screen.take_again()?,
-                    SignalEvent::Child => {}
+                    SignalEvent::Resized => {}
                 },
                 () = screen.resized() => {}
                 press = keyboard.recv() => match self.handle_key(press)? {

@@ -137,6 +137,11 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) kill_grace: Option<Duration>,
 
+    /// After a sleep or an outage: pause CMD for up to this long, until the store renews the lease. With 0s,
+    /// CMD ends instead
+    #[arg(long, value_name = "DUR", default_value = "1m", value_parser = duration)]
+    pub(crate) max_pause: Duration,
+
     /// Print one JSON object to stderr at the end: outcome, token (tokens of several LOCKs), exit_code,
     /// waited_ms, held_ms
     #[arg(long)]

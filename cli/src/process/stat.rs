@@ -1,6 +1,7 @@
 //! Processes as `/proc` shows them.
 
 use std::fs;
+use std::sync::OnceLock;
 
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
@@ -12,7 +13,6 @@ pub(crate) struct Stat {
     pub(crate) pid: i32,
     pub(crate) name: String,
     pub(crate) parent: i32,
-    pub(crate) group: i32,
     /// In ticks since boot. Processes with the same number differ in it.
     pub(crate) started: u64,
     /// The process is no zombie.
@@ -25,6 +25,11 @@ impl Stat {
         Self::parse(&String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/stat")).ok()?))
     }
 
+    /// A process that `/proc` hides (`hidepid`).
+    pub(crate) fn hidden(pid: i32) -> Self {
+        Self { pid, name: format!("process {pid}"), parent: 0, started: 0, lives: true }
+    }
+
     /// Parses a line of /proc/N/stat. The name, in parentheses, may contain any character.
     fn parse(line: &str) -> Option<Self> {
         let (start, fields) = line.rsplit_once(") ")?;
@@ -35,7 +40,6 @@ impl Stat {
             pid: pid.parse().ok()?,
             name: name.to_owned(),
             parent: fields.get(1)?.parse().ok()?,
-            group: fields.get(2)?.parse().ok()?,
             started: fields.get(19)?.parse().ok()?,
             // The first thread may end before the others.
             lives: !matches!(*fields.first()?, "Z" | "X") || threads > 1,
@@ -48,7 +52,7 @@ impl Stat {
 
     /// Signals this process, but never a later one with the same number.
     pub(crate) fn signal(&self, signal: Signal) -> nix::Result<()> {
-        let exists = || Self::of(self.pid).is_some_and(|now| now.started == self.started);
+        let exists = || Self::of(self.pid).map_or(0, |now| now.started) == self.started;
         #[cfg(target_os = "linux")]
         {
             use rustix::process::{self as system, PidfdFlags};
@@ -87,25 +91,31 @@ pub(crate) fn is_proc_of_this_namespace() -> bool {
     numbers("Pid:") == Some(vec![&own]) && numbers("NSpid:").is_none_or(|all| all.len() == 1)
 }
 
-/// The numbers of all processes, in order.
-pub(crate) fn numbers() -> impl Iterator<Item = i32> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+/// The children that any thread of a process has started or adopted, including zombies.
+pub(crate) fn children(parent: i32) -> Vec<i32> {
+    static HAS_LISTS: OnceLock<bool> = OnceLock::new();
+    if !HAS_LISTS.get_or_init(|| fs::metadata("/proc/thread-self/children").is_ok()) {
+        // A kernel without CONFIG_PROC_CHILDREN.
+        let all = numbers("/proc").filter_map(Stat::of);
+        return all.filter(|stat| stat.parent == parent).map(|stat| stat.pid).collect();
+    }
+    let list = |thread| fs::read_to_string(format!("/proc/{parent}/task/{thread}/children")).ok();
+    let lists: String = numbers(&format!("/proc/{parent}/task")).filter_map(list).collect();
+    lists.split(' ').filter_map(|pid| pid.parse().ok()).collect()
+}
+
+/// The addresses of this process's arguments: fields 48 and 49 in proc_pid_stat(5).
+#[cfg(target_os = "linux")]
+pub(super) fn own_arguments() -> Option<std::ops::Range<usize>> {
+    let line = fs::read_to_string("/proc/self/stat").ok()?;
+    let mut fields = line.rsplit_once(") ")?.1.split(' ').skip(45).map(str::parse);
+    let (start, end) = (fields.next()?.ok()?, fields.next()?.ok()?);
+    (0 < start && start < end).then_some(start..end)
+}
+
+fn numbers(folder: &str) -> impl Iterator<Item = i32> + use<> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
-}
-
-/// All processes, in the order of their numbers.
-pub(crate) fn all() -> impl Iterator<Item = Stat> {
-    numbers().filter_map(Stat::of)
-}
-
-/// The children that the first thread of a process has started or adopted.
-pub(crate) fn children(parent: i32) -> impl Iterator<Item = i32> {
-    let found: Vec<_> = match fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")) {
-        Ok(numbers) => numbers.split(' ').filter_map(|pid| pid.parse().ok()).collect(),
-        // The parent has ended, or the kernel has no such lists.
-        Err(_) => all().filter(|stat| stat.parent == parent).map(|stat| stat.pid).collect(),
-    };
-    found.into_iter()
 }
 
 #[cfg(test)]
@@ -116,7 +126,7 @@ mod tests {
     fn line_with_parentheses_in_the_name_is_parsed() {
         let rest = "1 77 78 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 4711 9 10";
         let stat = Stat::parse(&format!("80 (a) b (c) Z {rest}")).unwrap();
-        assert_eq!((stat.pid, stat.name.as_str(), stat.parent, stat.group), (80, "a) b (c", 1, 77));
+        assert_eq!((stat.pid, stat.name.as_str(), stat.parent), (80, "a) b (c", 1));
         assert_eq!((stat.started, stat.lives), (4711, false));
         assert!(Stat::parse(&format!("80 (sh) S {rest}")).unwrap().lives);
         assert_eq!(Stat::parse(""), None);

@@ -117,19 +117,8 @@ fn background_processes_run_on_with_warn() {
 #[test]
 fn watchdog_ends_and_the_status_file_is_deleted() {
     let sandbox = Sandbox::new();
-    let script = "for f in /proc/[0-9]*/status; do
-        awk -v p=$PPID '/^Name/ { n = $2 } /^PPid/ && $2 == p && n == \"lease-watchdog\" { f = 1 }
-            /^Pid/ { i = $2 } END { if (f) print i }' $f 2>/dev/null
-        done > watchdog; ls -l /proc/$(cat watchdog)/fd > fds; readlink /proc/$(cat watchdog)/cwd";
-    let output = sandbox.output(&["run", "a", "--", "sh", "-c", script]);
+    let output = sandbox.output(&["run", "a", "--", "sh", "-c", "echo $PPID > watchdog"]);
     assert_code(&output, 0);
-    assert_eq!(stdout(&output), "/\n", "the watchdog keeps no directory busy");
-    let files = fs::read_to_string(sandbox.file("fds")).unwrap();
-    let (devices, others): (Vec<_>, Vec<_>) = files
-        .lines()
-        .filter(|line| line.contains("->"))
-        .partition(|line| line.ends_with("/dev/null"));
-    assert_eq!((devices.len(), others.len()), (3, 1), "{files}");
     let watchdog = pid_in(&sandbox.file("watchdog"));
     wait_for("the watchdog's end", || (!lives(watchdog)).then_some(()));
     let left: Vec<_> = fs::read_dir(sandbox.files())

@@ -82,21 +82,6 @@ fn subreaper_reaps_orphans_and_keeps_the_exit_code() {
 }
 
 #[test]
-fn ordinary_process_does_not_reap() {
-    let sandbox = Sandbox::new();
-    let start = "sleep 0.01 & exec \"$@\"";
-    let script = "echo > ready; while ! [ -e done ]; do sleep 0.02; done";
-    let run = ["run", "a", "--", "sh", "-c", script];
-    let run = Running::start(&mut under(&sandbox, &["sh", "-c", start, "sh"], &run));
-    line_of(&sandbox.file("ready"));
-    wait_for("a zombie", || {
-        children_of(run.pid()).iter().find(|(_, state)| *state == 'Z').copied()
-    });
-    fs::write(sandbox.file("done"), "").unwrap();
-    assert_code(&run.output(), 0);
-}
-
-#[test]
 fn waiting_subreaper_reaps_orphans() {
     let sandbox = Sandbox::new();
     let script = "echo > held; while ! [ -e done ]; do sleep 0.02; done";
@@ -118,21 +103,18 @@ fn waiting_subreaper_reaps_orphans() {
 }
 
 #[test]
-fn subreaper_notices_a_dead_watchdog() {
+fn dead_watchdog_ends_only_the_processes_of_cmd() {
     let sandbox = Sandbox::new();
-    let script = "echo > ready; while ! [ -e done ]; do sleep 0.02; done; exit 5";
+    let start = "sleep 60 >/dev/null 2>&1 & echo $! > stranger; exec \"$@\"";
+    let script = "(setsid sleep 60 & echo $! > daemon); kill -9 $PPID; exec sleep 60";
     let run = ["run", "a", "--", "sh", "-c", script];
-    let run = Running::start(&mut adopting(sandbox.leaselock(&run)));
-    line_of(&sandbox.file("ready"));
-    let watchdog = watchdog_of(run.pid());
-    kill(watchdog, Signal::SIGKILL).unwrap();
-    wait_for("its burial", || {
-        children_of(run.pid()).iter().all(|(pid, _)| *pid != watchdog).then_some(())
-    });
-    fs::write(sandbox.file("done"), "").unwrap();
-    let output = run.output();
-    assert_code(&output, 5);
+    let output = finish(&mut adopting(under(&sandbox, &["sh", "-c", start, "sh"], &run)));
+    let [stranger, daemon] = ["stranger", "daemon"].map(|name| pid_in(&sandbox.file(name)));
+    assert!(lives(stranger) && !lives(daemon));
+    kill(stranger, Signal::SIGKILL).unwrap();
+    assert_code(&output, 120);
     assert!(stderr(&output).contains("watchdog"), "{}", stderr(&output));
+    assert_eq!(sandbox.state("a"), "free");
 }
 
 #[test]

@@ -209,7 +209,6 @@ fn dead_watchdog_prevents_another_campaign() {
     let candidate = elect(&sandbox, &["--ttl", "2s"], LEAD);
     let first = term(&sandbox, 0);
     kill(watchdog_of(candidate.pid()), Signal::SIGKILL).unwrap();
-    assert_code(&sandbox.output(&["break", "a", "--force"]), 0);
     let output = candidate.output();
     assert_code(&output, 120);
     assert!(stderr(&output).contains("not campaigning again"), "{}", stderr(&output));

@@ -24,13 +24,15 @@ use crate::support::{Sandbox, boot, leaselock, under};
 /// The mark is a link that names its process. Creating a link is atomic, and the name shows whether the process
 /// still lives.
 const INCREMENT: &str = r#"
-mark="$$:$PPID"
+read -r _ _ _ wrapper _ < /proc/$PPID/stat
+mark="$$:$wrapper"
 until ln -s "$mark" inside 2>/dev/null; do
     other=$(readlink inside) || continue
     pid=${other%%:*}
     state=$(sed 's/.*) \(.\).*/\1/' "/proc/$pid/stat" 2>/dev/null)
     case $state in
-        ''|Z|X) ;;
+        # A paused increment never continues after another one: it would lose its mark.
+        ''|Z|X|T) ;;
         *) echo "$mark beside $other ($state)" >> overlaps ;;
     esac
     rm -f inside

@@ -1,20 +1,19 @@
 //! CMD never outlives the lease.
 
-use std::fs;
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use serde_json::Value;
 
 use crate::support::{
-    HEART, Running, Sandbox, assert_code, boot, deadline, last_beat, line_of, lives, pid_in,
-    report, status, stderr, wait_for, watchdog_of,
+    HEART, Running, Sandbox, assert_code, boot, deadline, is_stopped, last_beat, line_of, lives,
+    pid_in, report, status, stderr, wait_for, watchdog_of,
 };
 
-/// Runs [`HEART`] under the lock `a`.
+/// Runs [`HEART`] under the lock `a`. It ends with the lease, without a pause.
 fn beating(sandbox: &Sandbox, options: &[&str], before: &str) -> Running {
     let script = format!("{before}\n{HEART}");
-    let mut arguments = vec!["run", "--json"];
+    let mut arguments = vec!["run", "--json", "--max-pause", "0s"];
     arguments.extend(options);
     arguments.extend(["a", "--", "sh", "-c", &script]);
     let running = Running::start(&mut sandbox.leaselock(&arguments));
@@ -113,6 +112,7 @@ fn frozen_cmd_is_killed_before_it_continues() {
         let watchdog = watchdog_of(wrapper);
         for pid in [wrapper, watchdog, child] {
             kill(pid, Signal::SIGSTOP).unwrap();
+            wait_for("the stop", || (pid == child || is_stopped(pid)).then_some(()));
         }
         let entered = enter(&sandbox);
         // Read after the next holder, because a last write may have been under way.
@@ -179,19 +179,6 @@ fn deleted_record_stops_the_child() {
 }
 
 #[test]
-fn dead_watchdog_is_reported() {
-    let sandbox = Sandbox::new();
-    let run = beating(&sandbox, &["--ttl", "2s"], "");
-    kill(watchdog_of(run.pid()), Signal::SIGKILL).unwrap();
-    quiet_deadline(&sandbox);
-    run.signal(Signal::SIGTERM);
-    let output = run.output();
-    assert_code(&output, 143);
-    assert!(stderr(&output).contains("watchdog"), "{}", stderr(&output));
-    assert_eq!(sandbox.state("a"), "free");
-}
-
-#[test]
 fn frozen_watchdog_does_not_prevent_the_end() {
     let sandbox = Sandbox::new();
     let run = beating(&sandbox, &["--ttl", "5s"], "");
@@ -205,13 +192,8 @@ fn frozen_watchdog_does_not_prevent_the_end() {
 fn loss_is_reported_with_the_cause_of_failed_renewals() {
     let sandbox = Sandbox::new();
     let run = beating(&sandbox, &["--ttl", "6s"], "");
-    // The directory becomes a file, so writes fail.
-    let store = sandbox.directory().to_owned();
-    fs::rename(&store, sandbox.file("away")).unwrap();
-    fs::write(&store, "").unwrap();
+    let _outage = sandbox.outage();
     let output = run.output();
-    fs::remove_file(&store).unwrap();
-    fs::rename(sandbox.file("away"), &store).unwrap();
     assert_code(&output, 120);
     let message = stderr(&output);
     for line in ["at risk", "stopping the command"] {

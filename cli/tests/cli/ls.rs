@@ -8,7 +8,6 @@ use std::thread;
 use std::time::Duration;
 
 use nix::pty::openpty;
-use nix::sys::signal::Signal;
 
 use crate::support::{Running, Sandbox, assert_code, line_of, stdout, wait_for};
 
@@ -37,8 +36,8 @@ fn ls_filters_by_state_and_holder() {
     }
     assert_code(&sandbox.output(&["run", "d", "--", "true"]), 0);
     assert_eq!(listed(&sandbox, &["--stale"]), [""; 0], "no lease has expired");
-    holders[1].signal(Signal::SIGKILL);
-    holders[2].signal(Signal::SIGKILL);
+    holders[1].kill_with_watchdog();
+    holders[2].kill_with_watchdog();
     for lock in ["b", "c"] {
         wait_for("the lease to run out", || Some(sandbox.state(lock)).filter(|it| it == "expired"));
     }

@@ -365,7 +365,7 @@ fn two_unreachable_stores_of_three_are_69() {
 fn lease_survives_the_failure_of_one_store_but_not_of_two() {
     let sites = Sites::new(3);
     let ttl = Duration::from_secs(2);
-    let running = sites.stay(&sites.urls(), &["--ttl", "2s"]);
+    let running = sites.stay(&sites.urls(), &["--ttl", "2s", "--max-pause", "1s"]);
     let worker = pid_in(&sites.file("pid"));
     let path = PathBuf::from(line_of(&sites.file("status")));
     sites.destroy(0);

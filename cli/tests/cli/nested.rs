@@ -1,13 +1,12 @@
 //! `leaselock` inside the CMD of another `leaselock`.
 
 use std::process::Output;
-use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 
 use crate::support::{
-    HEART, Running, Sandbox, assert_code, boot, children_of, finish, line_of, lives, pid_in,
-    stderr, wait_for, watchdog_of,
+    HEART, Running, Sandbox, assert_code, children_of, finish, line_of, lives, pid_in, stderr,
+    wait_for, watchdog_of,
 };
 
 const LEASELOCK: &str = env!("CARGO_BIN_EXE_leaselock");
@@ -130,22 +129,14 @@ fn reader_does_not_wait_behind_a_writer_that_waits_for_it() {
 fn inner_lease_ends_with_the_outer_one() {
     let sandbox = Sandbox::new();
     let worker = "trap '' TERM; echo $$ > pid; while :; do sleep 0.02; done";
-    // Wrapper and watchdog of the outer lease are frozen, so only the inner `leaselock` can stop the worker.
-    let outer = ["run", "--ttl", "2s", "outer", "--"];
-    let inner = [LEASELOCK, "run", "--ttl", "1h", "--kill-grace", "100ms", "inner", "--"];
+    let outer = ["run", "--max-hold", "4s", "outer", "--"];
+    let inner = [LEASELOCK, "run", "--ttl", "1h", "--kill-grace", "10m", "inner", "--"];
     let arguments: Vec<_> = outer.into_iter().chain(inner).chain(["sh", "-c", worker]).collect();
     let run = Running::start(&mut sandbox.leaselock(&arguments));
     let pid = pid_in(&sandbox.file("pid"));
-    let watchdog = watchdog_of(run.pid());
-    kill(watchdog, Signal::SIGSTOP).unwrap();
-    run.signal(Signal::SIGSTOP);
-    let frozen = boot();
-    wait_for("the worker's end", || (!lives(pid)).then_some(()));
-    assert!(boot() < frozen + Duration::from_secs(2));
+    assert_code(&run.output(), 120);
+    assert!(!lives(pid));
     wait_for("the inner lock", || (sandbox.state("inner") == "free").then_some(()));
-    kill(watchdog, Signal::SIGCONT).unwrap();
-    run.signal(Signal::SIGCONT);
-    run.output();
 }
 
 /// Like `killall -9 leaselock`.
@@ -158,12 +149,9 @@ fn inner_command_ends_with_the_outer_lease_after_all_wrappers_died() {
     let arguments: Vec<_> = outer.into_iter().chain(inner).collect();
     let run = Running::start(&mut sandbox.leaselock(&arguments));
     let pid = pid_in(&sandbox.file("pid"));
-    for (child, _) in children_of(run.pid()) {
-        if child != watchdog_of(run.pid()) {
-            kill(child, Signal::SIGKILL).unwrap();
-        }
-    }
+    let inner = children_of(watchdog_of(run.pid()))[0].0;
     run.signal(Signal::SIGKILL);
+    kill(inner, Signal::SIGKILL).unwrap();
     assert_code(&sandbox.output(&["run", "-w", "30s", "outer", "--", "true"]), 0);
     let lived = lives(pid);
     let _ = kill(pid, Signal::SIGKILL);

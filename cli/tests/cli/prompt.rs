@@ -161,7 +161,7 @@ fn control_z_stops_both_and_fg_continues_both() {
 }
 
 #[test]
-fn cmd_stopped_for_too_long_ends_before_the_next_holder() {
+fn cmd_stopped_for_too_long_does_not_continue_after_the_next_holder() {
     let sandbox = Sandbox::new();
     let Some(terminal) = open(&sandbox) else { return };
     type_run(&terminal, &sandbox, ["", ""], "--ttl 2s", READS);
@@ -172,14 +172,13 @@ fn cmd_stopped_for_too_long_ends_before_the_next_holder() {
     // The next holder would see a change between two writes.
     let script = "beats=$(wc -c < beats); sleep 0.2; [ $(wc -c < beats) = $beats ]";
     assert_code(&sandbox.output(&["run", "-q", "-w", "20s", "a", "--", "sh", "-c", script]), 0);
-    assert!(!lives(pid_in(&sandbox.file("pid"))));
+    let beats = std::fs::read(sandbox.file("beats")).unwrap();
     terminal.type_in("fg");
     terminal.press("Enter");
     assert_ended(&terminal, &sandbox, 120);
-    // Any of these may be noticed first.
-    let screen = terminal.screen();
-    let reasons = ["too long to renew", "was lost", "about to end"];
-    assert!(reasons.iter().any(|reason| screen.contains(reason)), "{screen}");
+    assert!(!lives(pid_in(&sandbox.file("pid"))));
+    assert_eq!(std::fs::read(sandbox.file("beats")).unwrap(), beats);
+    terminal.wait_to_see("was lost");
 }
 
 #[test]

@@ -1,103 +1,183 @@
-//! After a crash, the next process of the machine gets the lock at once. The TTL is an hour, so no lease expires.
+//! After a crash of `run`, the next process gets the lock as soon as the work is over. The TTL is an hour, so no
+//! lease expires.
 
 use std::fs;
+use std::process::Command;
 
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::Signal;
+use nix::unistd::getuid;
 
 use crate::support::{
-    HEART, Running, Sandbox, assert_code, lives, pid_in, stderr, stdout, under, wait_for,
-    watchdog_of,
+    KINDS, Running, Sandbox, assert_code, finish, line_of, lives, pid_in, stderr, stdout, there_is,
+    under, wait_for, watchdog_of,
 };
 
-/// Another machine has other files of processes.
-const ANOTHER_MACHINE: (&str, &str) = ("LEASELOCK_HOST_HANDOFF", "false");
+const WORK: &str = "echo $$ > pid; exec sleep 600";
 
-fn run(sandbox: &Sandbox, options: &[&str], script: &str) -> std::process::Command {
+/// Each run knows only the store, like one of another machine.
+fn run(sandbox: &Sandbox, options: &[&str], script: &str) -> Command {
     let all = [&["run", "--ttl", "1h"], options, &["a", "--", "sh", "-c", script]].concat();
-    sandbox.leaselock(&all)
+    let mut command = sandbox.leaselock(&all);
+    command.env("LEASELOCK_HOST_HANDOFF", "false");
+    command
 }
 
-/// A run whose wrapper was killed. Its watchdog has ended CMD.
-fn crash(sandbox: &Sandbox, running: Running) {
-    let cmd = pid_in(&sandbox.file("pid"));
-    running.signal(Signal::SIGKILL);
-    wait_for("the end of CMD", || (!lives(cmd)).then_some(()));
+fn start(sandbox: &Sandbox, options: &[&str], script: &str) -> Running {
+    let running = Running::start(&mut run(sandbox, options, script));
+    pid_in(&sandbox.file("pid"));
+    running
+}
+
+/// Kills the wrapper, and waits for the end of its watchdog.
+fn crash(running: Running) {
+    let watchdog = watchdog_of(running.pid());
     drop(running);
-    fs::remove_file(sandbox.file("pid")).unwrap();
+    wait_for("the watchdog's end", || (!lives(watchdog)).then_some(()));
 }
 
 #[test]
-fn next_run_gets_the_lock_of_a_crashed_one() {
-    let kinds: [&[&str]; 5] = [&[], &["--fair"], &["--exclusive"], &["--limit", "1"], &["--once"]];
-    for options in kinds {
+fn any_machine_gets_the_lock_of_a_crashed_run() {
+    for options in KINDS {
         let sandbox = Sandbox::new();
-        crash(&sandbox, Running::start(&mut run(&sandbox, options, HEART)));
+        crash(start(&sandbox, options, WORK));
+        let sessions = sandbox.stored().into_iter().filter(|key| key.ends_with(".session"));
+        assert_eq!(sessions.count(), 0, "{options:?}");
         let again = [&["--wait", "20s"], options].concat();
-        let output = run(&sandbox, &again, "echo $LEASELOCK_PREVIOUS").output().unwrap();
-        assert_eq!(
-            (output.status.code(), &*stdout(&output)),
-            (Some(0), "expired\n"),
-            "{options:?}"
-        );
+        let output = finish(&mut run(&sandbox, &again, "echo $LEASELOCK_PREVIOUS"));
+        assert_code(&output, 0);
+        let previous = if options.contains(&"--shards") { "none\n" } else { "expired\n" };
+        assert_eq!(stdout(&output), previous, "{options:?}");
     }
 }
 
 #[test]
-fn waiter_gets_the_lock_of_a_crashed_run() {
+fn crash_frees_a_quorum() {
+    let members = [Sandbox::new(), Sandbox::new(), Sandbox::new()];
+    let stores: Vec<_> = members.iter().flat_map(|member| ["--store", &member.url]).collect();
+    crash(start(&members[0], &stores, WORK));
+    assert_code(&finish(&mut run(&members[0], &[&stores[..], &["-w", "20s"]].concat(), "")), 0);
+}
+
+/// The second and the third run get the lease from a process of their machine, if that ends in time.
+#[test]
+fn crash_after_a_handoff_frees_the_lock() {
     let sandbox = Sandbox::new();
-    let holder = Running::start(&mut run(&sandbox, &[], HEART));
+    let script = "mkdir first || mkdir second || { echo $$ > pid; exec sleep 600; }; sleep 0.2";
+    let arguments = ["run", "--ttl", "1h", "a", "--", "sh", "-c", script];
+    let runs = [(); 3].map(|()| Running::start(&mut sandbox.leaselock(&arguments)));
     pid_in(&sandbox.file("pid"));
-    let waiter = Running::start(&mut run(&sandbox, &["--wait", "20s"], "true"));
-    // The folder of this machine has a queue once a process waits.
-    wait_for("a waiter", || {
-        let mut entries = fs::read_dir(sandbox.machine()).ok()?.flatten();
-        entries.any(|entry| entry.path().is_dir()).then_some(())
-    });
-    crash(&sandbox, holder);
+    let waiter = Running::start(&mut sandbox.leaselock(&["run", "--ttl", "1h", "a", "--", "true"]));
+    drop(runs);
     assert_code(&waiter.output(), 0);
 }
 
 #[test]
-fn lock_of_a_crashed_run_is_busy_while_a_process_of_it_lives() {
+fn lock_is_busy_until_the_last_process_has_ended() {
     let sandbox = Sandbox::new();
-    let script =
-        "(exec setsid env -i sh -c 'echo $$ > left; exec sleep 600') & echo $$ > pid; wait";
-    let running = Running::start(&mut run(&sandbox, &[], script));
-    let left = pid_in(&sandbox.file("left"));
-    kill(watchdog_of(running.pid()), Signal::SIGKILL).unwrap();
-    crash(&sandbox, running);
-    let busy = run(&sandbox, &["--no-wait"], "true").output().unwrap();
-    kill(left, Signal::SIGKILL).unwrap();
-    assert_code(&busy, 75);
-    wait_for("its end", || (!lives(left)).then_some(()));
-    assert_code(&run(&sandbox, &["--no-wait"], "true").output().unwrap(), 0);
+    let daemon = "trap 'echo > asked' TERM; echo $$ > pid; until [ -e done ]; do sleep 0.02; done";
+    fs::write(sandbox.file("daemon"), daemon).unwrap();
+    let script = "(setsid env -i sh daemon >/dev/null 2>&1 &); exec sleep 600";
+    let running = start(&sandbox, &["--kill-grace", "1m"], script);
+    running.signal(Signal::SIGKILL);
+    line_of(&sandbox.file("asked"));
+    assert_code(&finish(&mut run(&sandbox, &["-n"], "")), 75);
+    fs::write(sandbox.file("done"), "").unwrap();
+    assert_code(&finish(&mut run(&sandbox, &["-w", "20s"], "")), 0);
 }
 
-/// Such a process may work for the run, and cannot be recognised later.
+/// `su` and `runuser` reset limits and variables. The crash comes at once, so no search can have seen the daemon.
 #[test]
-fn lock_of_a_crashed_run_is_busy_if_the_run_began_with_children() {
-    let sandbox = Sandbox::new();
-    let starter = ["sh", "-c", "sleep 600 & echo $! > left; exec \"$@\"", "sh"];
-    let arguments = ["run", "--ttl", "1h", "a", "--", "sh", "-c", HEART];
-    let running = Running::start(&mut under(&sandbox, &starter, &arguments));
-    let left = pid_in(&sandbox.file("left"));
-    crash(&sandbox, running);
-    let busy = run(&sandbox, &["--no-wait"], "true").output().unwrap();
-    kill(left, Signal::SIGKILL).unwrap();
-    assert_code(&busy, 75);
+fn daemon_that_inherits_nothing_ends_before_the_next_run() {
+    let by_root = ["su nobody -s /bin/sh", "/usr/sbin/runuser -u nobody -- sh"];
+    let by_root = by_root.into_iter().filter(|_| getuid().is_root());
+    for shell in by_root.chain(["prlimit --rttime=unlimited env -i sh"]) {
+        for victim in ["$PPID", "$(ps -o ppid= -p $PPID)"] {
+            let sandbox = Sandbox::new();
+            let script = format!(
+                "{shell} -c 'setsid sleep 60 >/dev/null 2>&1 & echo $!' > pid
+                [ $(cat /proc/$PPID/comm) = lease-watchdog ] && kill -9 {victim} || kill -9 $PPID
+                exec sleep 60"
+            );
+            let _crashing = start(&sandbox, &[], &script);
+            let next = "! [ -e /proc/$(cat pid) ] && echo $LEASELOCK_PREVIOUS";
+            let output = finish(&mut run(&sandbox, &["-w", "20s"], next));
+            assert_eq!(stdout(&output), "expired\n", "{shell}, {victim}: {}", stderr(&output));
+        }
+    }
 }
 
 #[test]
-fn other_machines_need_an_identity() {
+fn pkill_finds_only_the_wrapper() {
     let sandbox = Sandbox::new();
-    let start = |identity, script| {
-        let (name, value) = ANOTHER_MACHINE;
-        let mut command = run(&sandbox, &["--no-wait", "--identity", identity], script);
-        command.env(name, value);
-        command
-    };
-    crash(&sandbox, Running::start(&mut start("worker-0", HEART)));
-    assert_code(&start("worker-1", "true").output().unwrap(), 75);
-    let output = start("worker-0", "true").output().unwrap();
-    assert_eq!((output.status.code(), &*stderr(&output)), (Some(0), ""));
+    let running = start(&sandbox, &[], WORK);
+    for options in [&["leaselock"][..], &["-f", "leaselock"], &["-f", "sleep 600"]] {
+        let found = stdout(&finish(Command::new("pgrep").args(options)));
+        let finds = |pid: nix::unistd::Pid| found.lines().any(|line| line == pid.to_string());
+        assert!(finds(running.pid()) && !finds(watchdog_of(running.pid())), "{options:?}");
+    }
+}
+
+#[test]
+fn run_does_not_list_the_processes_of_the_machine() {
+    if !there_is("strace") {
+        return;
+    }
+    let sandbox = Sandbox::new();
+    let strace = ["strace", "-f", "-o", "calls", "-e", "trace=openat"];
+    let run = ["run", "a", "--", "sh", "-c", "setsid sleep 60 & sleep 0.3"];
+    assert_code(&finish(&mut under(&sandbox, &strace, &run)), 0);
+    let calls = fs::read_to_string(sandbox.file("calls")).unwrap();
+    assert!(calls.contains("/children\"") && !calls.contains("\"/proc\""), "{calls}");
+}
+
+#[test]
+fn lock_waits_for_its_lease_without_a_witness() {
+    let sandbox = Sandbox::new();
+    start(&sandbox, &[], WORK).kill_with_watchdog();
+    let cmd = pid_in(&sandbox.file("pid"));
+    wait_for("the end of CMD", || (!lives(cmd)).then_some(()));
+    assert_code(&finish(&mut run(&sandbox, &["-n"], "")), 75);
+}
+
+#[test]
+fn crash_frees_neither_a_minimum_hold_nor_work_that_goes_on() {
+    for options in [["--min-hold", "1h"], ["--on-lost", "warn"]] {
+        let sandbox = Sandbox::new();
+        crash(start(&sandbox, &options, "echo $$ > pid; while [ -e pid ]; do sleep 0.02; done"));
+        assert_code(&finish(&mut run(&sandbox, &["-n"], "")), 75);
+    }
+}
+
+#[test]
+fn identity_replaces_a_run_without_processes() {
+    let sandbox = Sandbox::new();
+    let own = ["-n", "--identity", &sandbox.url];
+    start(&sandbox, &own, WORK).kill_with_watchdog();
+    let cmd = pid_in(&sandbox.file("pid"));
+    wait_for("the end of CMD", || (!lives(cmd)).then_some(()));
+    assert_code(&finish(&mut run(&sandbox, &["-n", "--identity", "other"], "")), 75);
+    assert_code(&finish(&mut run(&sandbox, &own, "")), 0);
+}
+
+#[test]
+fn identity_waits_for_the_processes_of_the_former_run() {
+    for both in [false, true] {
+        let sandbox = Sandbox::new();
+        let own = ["--kill-grace", "1m", "--identity", &sandbox.url];
+        let at_once = || finish(&mut run(&sandbox, &[&own[..], &["-n"]].concat(), ""));
+        let stubborn =
+            "trap '' TERM; echo $$ > pid; while [ -e pid ]; do sleep 0.02; done; : > end";
+        let former = start(&sandbox, &own, stubborn);
+        assert_code(&at_once(), 75);
+        if both {
+            former.kill_with_watchdog()
+        } else {
+            drop(former)
+        }
+        let next = Running::start(&mut run(&sandbox, &own, "[ -e end ]"));
+        next.listens();
+        assert_code(&at_once(), 75);
+        fs::remove_file(sandbox.file("pid")).unwrap();
+        assert_code(&next.output(), 0);
+    }
 }

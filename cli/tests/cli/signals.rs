@@ -4,7 +4,10 @@ use std::process::Command;
 
 use nix::sys::signal::Signal;
 
-use crate::support::{Running, Sandbox, assert_code, line_of, report, wait_for};
+use crate::support::{
+    Running, Sandbox, assert_code, finish, line_of, lives, pid_in, report, stdout, under, wait_for,
+    watchdog_of,
+};
 
 /// Starts a run whose CMD executes `script` and writes `ready`.
 fn running(sandbox: &Sandbox, script: &str) -> Running {
@@ -56,7 +59,7 @@ fn lock_is_held_until_cmd_has_handled_its_signals() {
 }
 
 #[test]
-fn signals_reach_the_whole_group() {
+fn term_reaches_the_child_of_a_shell_that_waits() {
     let sandbox = Sandbox::new();
     let script = "sh -c 'trap \"echo > grandchild; exit\" TERM; echo > inner
         while :; do sleep 0.02; done' &
@@ -91,4 +94,60 @@ fn signals_end_a_wait_and_the_lock_stays_available() {
         assert_code(&sandbox.output(&["run", "-n", "a", "--", "true"]), 0);
         assert!(!sandbox.file("ran").exists());
     }
+}
+
+/// Counts each TERM, and notes whether its child was still there.
+const COUNTS: &str = "
+import signal, subprocess
+child = subprocess.Popen(['sleep', '600'])
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+print(file=open('ready', 'w'))
+patience = 60
+while signal.sigtimedwait([signal.SIGTERM], patience):
+    print('TERM', flush=True)
+    patience = 1
+print('child', child.poll())";
+
+/// Terraform takes a second TERM as "at once". Litestream fails if its child has ended before.
+#[test]
+fn cmd_gets_one_term_before_its_child() {
+    let ends =
+        ["kill -9 $wrapper", "kill -9 $watchdog", "kill $wrapper; sleep 0.01; kill $wrapper"];
+    for (end, shell) in ends.into_iter().flat_map(|end| [(end, "exec \"$@\""), (end, "\"$@\"; :")])
+    {
+        let sandbox = Sandbox::new();
+        let run = ["run", "--ttl=1h", "--kill-grace=1m", "a", "--", "sh", "-c", shell, "sh"];
+        let run = Running::start(sandbox.leaselock(&run).args(["python3", "-c", COUNTS]));
+        line_of(&sandbox.file("ready"));
+        let (wrapper, watchdog) = (run.pid(), watchdog_of(run.pid()));
+        let script = format!("wrapper={wrapper} watchdog={watchdog}; {end}");
+        assert_code(&finish(Command::new("sh").args(["-c", &script])), 0);
+        assert_eq!(stdout(&run.output()), "TERM\nchild None\n", "{end} under {shell}");
+    }
+}
+
+#[test]
+fn signals_for_a_service_reach_cmd_alone() {
+    use nix::libc::{SIGABRT, SIGALRM, SIGHUP, SIGPWR, SIGRTMAX, SIGRTMIN, SIGUSR2, SIGWINCH};
+    let all = [SIGWINCH, SIGRTMIN() + 3, SIGRTMAX(), SIGPWR, SIGALRM, SIGABRT, SIGHUP, SIGUSR2];
+    let sandbox = Sandbox::new();
+    let traps = all.map(|signal| format!("trap 'echo > got-{signal}' {signal}")).join("\n");
+    let run = running(&sandbox, &format!("sleep 600 & echo $! > worker\n{traps}"));
+    for signal in all {
+        finish(Command::new("sh").args(["-c", &format!("kill -{signal} {}", run.pid())]));
+        line_of(&sandbox.file(&format!("got-{signal}")));
+    }
+    assert!(lives(pid_in(&sandbox.file("worker"))));
+}
+
+#[test]
+fn variables_that_name_the_wrapper_name_cmd() {
+    let sandbox = Sandbox::new();
+    let start =
+        "LISTEN_PID=$$ LISTEN_PIDFDID=7 WATCHDOG_PID=$$ SYSTEMD_EXEC_PID=1 exec \"$@\" 3>&1";
+    let script =
+        "echo $((LISTEN_PID - $$)) $((WATCHDOG_PID - $$)) $SYSTEMD_EXEC_PID $LISTEN_PIDFDID >&3";
+    let run = ["run", "a", "--", "sh", "-c", script];
+    let output = finish(&mut under(&sandbox, &["sh", "-c", start, "sh"], &run));
+    assert_eq!(stdout(&output), "0 0 1\n");
 }

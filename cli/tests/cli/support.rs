@@ -10,11 +10,38 @@ use leaselock_test_support::directory_object::DirectoryObject;
 use nix::sys::signal::{Signal, kill};
 use nix::time::{ClockId, clock_gettime};
 use nix::unistd::Pid;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde_json::Value;
 use tempfile::TempDir;
 
 /// The timeout for conditions, long enough for a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+
+/// The options for each kind of lock on one store. With `b`, a run holds two locks.
+pub(crate) const KINDS: [&[&str]; 7] = [
+    &[],
+    &["--fair"],
+    &["--exclusive"],
+    &["--limit", "1"],
+    &["--once"],
+    &["--shards", "2"],
+    &["b"],
+];
+
+/// The store fails until this is dropped.
+pub(crate) struct Outage<'a>(&'a Sandbox);
+
+impl Drop for Outage<'_> {
+    fn drop(&mut self) {
+        exchange(self.0);
+    }
+}
+
+/// Exchanges the store's directory with the file `away`.
+fn exchange(sandbox: &Sandbox) {
+    let flags = RenameFlags::EXCHANGE;
+    renameat_with(CWD, sandbox.directory(), CWD, sandbox.file("away"), flags).unwrap();
+}
 
 /// A `file://` store, and a directory for the files of a test.
 pub(crate) struct Sandbox {
@@ -64,6 +91,12 @@ impl Sandbox {
 
     pub(crate) fn directory(&self) -> &Path {
         self.store.path()
+    }
+
+    pub(crate) fn outage(&self) -> Outage<'_> {
+        fs::write(self.file("away"), "").unwrap();
+        exchange(self);
+        Outage(self)
     }
 
     /// All objects of the store.
@@ -168,6 +201,16 @@ impl Running {
         kill(self.pid(), signal).unwrap();
     }
 
+    /// Like a power failure: no process frees the lease.
+    pub(crate) fn kill_with_watchdog(&self) {
+        self.signal(Signal::SIGSTOP);
+        wait_for("the stop", || is_stopped(self.pid()).then_some(()));
+        for pid in [watchdog_of(self.pid()), self.pid()] {
+            kill(pid, Signal::SIGKILL).unwrap();
+            wait_for("its end", || (!lives(pid)).then_some(()));
+        }
+    }
+
     /// Waits until the process handles signals.
     pub(crate) fn listens(&self) {
         let caught = || {
@@ -269,6 +312,10 @@ pub(crate) fn deadline(status: &Value) -> Duration {
 /// Whether a process exists and is no zombie.
 pub(crate) fn lives(pid: Pid) -> bool {
     stat(pid).is_some_and(|(state, _)| state != 'Z')
+}
+
+pub(crate) fn is_stopped(pid: Pid) -> bool {
+    stat(pid).is_some_and(|(state, _)| state == 'T')
 }
 
 #[track_caller]

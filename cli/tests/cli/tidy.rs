@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 /// The modules of `src/`, from the top. Each imports only modules further down.
-const FLOORS: [&str; 46] = [
+const FLOORS: [&str; 48] = [
     "main",
     // commands
     "run",
@@ -28,19 +28,20 @@ const FLOORS: [&str; 46] = [
     "job",
     "report",
     "supervise",
-    "unstoppable",
     "watchdog",
+    "enforce",
+    "unstoppable",
     "tree",
     "child",
     "terminal",
     // the wait for a lock
     "waiting",
     "signals",
-    "reaper",
+    "identity",
     "outer",
     // processes, and when they are stopped
-    "process",
     "watchdog_message",
+    "process",
     "status_file",
     "stop_times",
     // locks and their stores
@@ -56,6 +57,7 @@ const FLOORS: [&str; 46] = [
     "output",
     "exit",
     "display",
+    "stderr",
     "owned_file",
     "secrets",
     "clock",

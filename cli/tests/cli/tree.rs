@@ -221,7 +221,7 @@ fn orphans_of_other_processes_survive() {
     let _worker = Worker(sandbox.files());
     let start = "(sh worker & until [ -e go ]; do sleep 0.02; done) >/dev/null 2>&1 & exec \"$@\"";
     let script = "until [ -s worker.pid ]; do sleep 0.02; done; touch go
-        until [ \"$(cut -d' ' -f4 /proc/$(cat worker.pid)/stat)\" = $PPID ]; do sleep 0.02; done";
+        until [ \"$(cut -d' ' -f4 /proc/$(cat worker.pid)/stat)\" = $(ps -o ppid= -p $PPID) ]; do sleep 0.02; done";
     let run = ["run", "a", "--", "sh", "-c", script];
     let output = finish(&mut under(&sandbox, &["sh", "-c", start, "sh"], &run));
     assert_code(&output, 0);
@@ -257,7 +257,8 @@ fn each_process_gets_one_term() {
         let script = "sh polite near & setsid sh polite far &
             while ! [ -e done ]; do sleep 0.02; done; exit 5";
         // Enough time for a busy machine.
-        let arguments = ["run", "--ttl", "6s", "--kill-grace", "2s", "a", "--", "sh", "-c", script];
+        let arguments =
+            ["run", "--ttl=6s", "--kill-grace=2s", "--max-pause=0s", "a", "--", "sh", "-c", script];
         let run = Running::start(&mut sandbox.leaselock(&arguments));
         line_of(&sandbox.file("near"));
         line_of(&sandbox.file("far"));

@@ -14,7 +14,7 @@ fn sample(sandbox: &Sandbox) -> Vec<Running> {
     let mut waiting = sandbox.leaselock(&["run", "--fair", "etl/held", "--", "true"]);
     let waiting = Running::start(&mut waiting);
     let vanished = hold(sandbox, "etl/stale", &["--ttl", "1s", "--owner", "bob"]);
-    vanished.signal(Signal::SIGKILL);
+    vanished.kill_with_watchdog();
     wait_for("a waiter", || {
         sandbox.show("etl/held")["waiters"].as_array().filter(|waiters| waiters.len() == 1).cloned()
     });

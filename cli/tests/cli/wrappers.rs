@@ -37,8 +37,9 @@ fn timeout_ends_cmd_and_the_lock_is_free() {
 #[test]
 fn two_quick_requests_to_end_count_as_one() {
     let sandbox = Sandbox::new();
-    let script =
-        format!("trap 'kill -STOP $PPID; kill -TERM $PPID; exit 3' TERM; echo $$ > pid; {ENDLESS}");
+    let script = format!(
+        "w=$(ps -o ppid= -p $PPID); trap 'kill -STOP $w; kill -TERM $w; exit 3' TERM; echo $$ > pid; {ENDLESS}"
+    );
     let run =
         Running::start(&mut under(&sandbox, &USUAL, &["run", "a", "--", "sh", "-c", &script]));
     line_of(&sandbox.file("ready"));

@@ -4,7 +4,7 @@
 //! below the largest one. Such a refusal is the purpose of fencing, not a fault of the lock.
 //!
 //! **Overlap.** A worker enters with a larger token while an earlier one is inside, *alive* and
-//! *guarded*. Alive: the kernel has not reported its end. Guarded: at each instant of the run, the
+//! *guarded*. Alive: the kernel has not reported its end, nor a stop. Guarded: at each instant of the run, the
 //! wrapper or the watchdog could run. `leaselock run` promises that each of them alone ends the
 //! child before the lease ends. It promises nothing while both are frozen or killed. A worker can
 //! then live on, and the referee refuses its work by its token.
@@ -35,7 +35,7 @@ use crate::lock_kind::LockKind;
 
 /// Facts about a run that its worker cannot report.
 pub(crate) trait RunFacts {
-    /// Whether the worker's process has ended.
+    /// Whether the worker's process has ended, or is stopped.
     fn is_dead(&self, user: usize) -> bool;
     /// Whether there was an instant at which neither wrapper nor watchdog could run.
     fn was_unguarded(&self, user: usize) -> bool;

@@ -232,7 +232,9 @@ impl StoreRun {
     /// The wrapper has ended. Returns whether its worker ends too, within `patience`.
     pub(crate) fn wrapper_ended(&self, user: usize, section: usize, patience: Duration) -> bool {
         self.section(section).wrapper_ended(user);
-        let ended = clock::wait_until(patience, || self.is_dead(user));
+        let ended = clock::wait_until(patience, || {
+            self.runs().get(&user).and_then(|run| run.worker.as_ref()).is_none_or(Process::is_dead)
+        });
         self.runs().remove(&user);
         ended
     }
@@ -384,7 +386,9 @@ impl RunFacts for StoreRun {
     fn is_dead(&self, user: usize) -> bool {
         let runs = self.runs();
         let worker = runs.get(&user).and_then(|run| run.worker.as_ref());
-        worker.is_none_or(Process::is_dead)
+        worker.is_none_or(|worker| {
+            process::stat(worker.pid()).is_some_and(|stat| stat.state == 'T') || worker.is_dead()
+        })
     }
 
     fn was_unguarded(&self, user: usize) -> bool {

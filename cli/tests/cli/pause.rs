@@ -1,0 +1,175 @@
+//! After a sleep or an outage, CMD is paused until the store says whether the lock is still its own.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use nix::sys::signal::{Signal, kill};
+
+use crate::support::{
+    KINDS, Running, Sandbox, assert_code, boot, deadline, is_stopped, line_of, lives, pid_in,
+    report, status, stderr, wait_for, watchdog_of,
+};
+
+/// Waits for a line in the pipe `go`, without any child. A daemon belongs to it.
+const WORK: &str = "\
+mkfifo go; echo $LEASELOCK_STATUS_FILE > status; echo $LEASELOCK_TOKEN > token
+(setsid sleep 600 & echo $! > daemon); trap 'echo > ran' CONT
+exec 3<> go; echo $$ > pid; until read line <&3; do :; done";
+
+fn start(sandbox: &Sandbox, options: &[&str]) -> Running {
+    let all = [&["run", "--json", "--ttl", "3s"], options, &["a", "--", "sh", "-c", WORK]].concat();
+    let running = Running::start(&mut sandbox.leaselock(&all));
+    pid_in(&sandbox.file("pid"));
+    running
+}
+
+/// Waits until the lease has ended, and the whole tree is stopped.
+fn wait_for_pause(sandbox: &Sandbox) {
+    let path = line_of(&sandbox.file("status"));
+    wait_for("the lease's end", || (boot() > deadline(&status(path.as_ref())?)).then_some(()));
+    for name in ["pid", "daemon"] {
+        wait_for("the pause", || is_stopped(pid_in(&sandbox.file(name))).then_some(()));
+    }
+    let _ = fs::remove_file(sandbox.file("ran"));
+}
+
+fn assert_completes(sandbox: &Sandbox, run: Running) {
+    line_of(&sandbox.file("ran"));
+    wait_for("the daemon", || (!is_stopped(pid_in(&sandbox.file("daemon")))).then_some(()));
+    fs::write(sandbox.file("go"), "\n").unwrap();
+    let output = run.output();
+    assert_code(&output, 0);
+    assert_eq!(report(&output)["outcome"], "completed");
+    assert!(stderr(&output).contains("the command continues"), "{}", stderr(&output));
+}
+
+fn assert_never_continues(sandbox: &Sandbox, run: Running) {
+    assert_code(&run.output(), 120);
+    assert!(!sandbox.file("ran").exists());
+    assert!(!lives(pid_in(&sandbox.file("pid"))) && !lives(pid_in(&sandbox.file("daemon"))));
+}
+
+fn with_every_kind(test: impl Fn(&Sandbox, &[&str]) + Sync) {
+    let members = [Sandbox::new(), Sandbox::new(), Sandbox::new()];
+    let quorum: Vec<_> = members.iter().flat_map(|member| ["--store", &member.url]).collect();
+    std::thread::scope(|scope| {
+        for kind in KINDS.into_iter().chain([&quorum[..]]) {
+            let thread = std::thread::Builder::new().name(format!("{kind:?}"));
+            thread.spawn_scoped(scope, || test(&Sandbox::new(), kind)).unwrap();
+        }
+    });
+}
+
+#[test]
+fn job_continues_after_a_sleep_if_nobody_took_the_lock() {
+    with_every_kind(|sandbox, kind| {
+        let run = start(sandbox, kind);
+        run.signal(Signal::SIGSTOP);
+        wait_for_pause(sandbox);
+        run.signal(Signal::SIGCONT);
+        assert_completes(sandbox, run);
+    });
+}
+
+#[test]
+fn job_never_continues_after_another_holder() {
+    with_every_kind(|sandbox, kind| {
+        let run = start(sandbox, kind);
+        run.signal(Signal::SIGSTOP);
+        wait_for_pause(sandbox);
+        let other = [&["run", "--ttl", "3s"], kind, &["a", "--", "true"]].concat();
+        assert_code(&sandbox.output(&other), 0);
+        let cmd = pid_in(&sandbox.file("pid"));
+        run.signal(Signal::SIGCONT);
+        if kind.contains(&"--shards") {
+            // A worker joins again, with a new CMD.
+            wait_for("the end of CMD", || (!lives(cmd)).then_some(()));
+            return assert!(!sandbox.file("ran").exists());
+        }
+        assert_never_continues(sandbox, run);
+    });
+}
+
+#[test]
+fn job_never_continues_after_a_break() {
+    for kind in [&[][..], &["--fair"]] {
+        let sandbox = Sandbox::new();
+        let run = start(&sandbox, kind);
+        run.signal(Signal::SIGSTOP);
+        wait_for_pause(&sandbox);
+        assert_code(&sandbox.output(&["break", "a", "--force"]), 0);
+        run.signal(Signal::SIGCONT);
+        assert_never_continues(&sandbox, run);
+    }
+}
+
+/// The network of a laptop comes back some time after its processes.
+#[test]
+fn job_keeps_its_token_over_a_sleep_and_an_outage() {
+    let sandbox = Sandbox::new();
+    let run = start(&sandbox, &[]);
+    let all = ["pid", "daemon"].map(|name| pid_in(&sandbox.file(name)));
+    let all = [run.pid(), watchdog_of(run.pid()), all[0], all[1]];
+    for pid in all {
+        kill(pid, Signal::SIGSTOP).unwrap();
+        wait_for("the stop", || is_stopped(pid).then_some(()));
+    }
+    let outage = sandbox.outage();
+    wait_for_pause(&sandbox);
+    all.into_iter().rev().for_each(|pid| kill(pid, Signal::SIGCONT).unwrap());
+    wait_for_pause(&sandbox);
+    drop(outage);
+    assert_completes(&sandbox, run);
+    let history = &sandbox.show("a")["history"];
+    assert_eq!(history.as_array().unwrap().len(), 1);
+    assert_eq!(history[0]["token"].to_string(), line_of(&sandbox.file("token")));
+}
+
+#[test]
+fn pause_ends_at_its_limit_and_on_request() {
+    for limit in ["3s", "1h"] {
+        let sandbox = Sandbox::new();
+        let run = start(&sandbox, &["--max-pause", limit]);
+        let _outage = sandbox.outage();
+        wait_for_pause(&sandbox);
+        if limit == "1h" {
+            run.signal(Signal::SIGTERM);
+        }
+        assert_never_continues(&sandbox, run);
+    }
+}
+
+/// A stopped client would leave its container at work.
+#[test]
+fn client_of_a_service_gets_term_instead() {
+    let sandbox = Sandbox::new();
+    let client = "#!/bin/sh\ntrap 'echo > asked; exit' TERM; echo > ready; sleep 600 & wait";
+    fs::write(sandbox.file("docker"), client).unwrap();
+    fs::set_permissions(sandbox.file("docker"), PermissionsExt::from_mode(0o755)).unwrap();
+    let run = ["run", "--ttl", "6s", "--max-pause", "1h", "a", "--", "./docker", "run"];
+    let run = Running::start(&mut sandbox.leaselock(&run));
+    line_of(&sandbox.file("ready"));
+    let _outage = sandbox.outage();
+    assert_code(&run.output(), 120);
+    assert!(sandbox.file("asked").exists());
+}
+
+#[test]
+fn inner_job_continues_only_under_its_own_lease() {
+    for is_taken in [false, true] {
+        let sandbox = Sandbox::new();
+        let inner = env!("CARGO_BIN_EXE_leaselock");
+        let run = start(&sandbox, &["outer", "--", inner, "run", "--ttl", "3s"]);
+        run.signal(Signal::SIGSTOP);
+        wait_for_pause(&sandbox);
+        if is_taken {
+            assert_code(&sandbox.output(&["run", "a", "--", "true"]), 0);
+        }
+        run.signal(Signal::SIGCONT);
+        if is_taken {
+            assert_never_continues(&sandbox, run)
+        } else {
+            assert_completes(&sandbox, run)
+        }
+    }
+}
