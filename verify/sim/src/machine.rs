@@ -13,7 +13,6 @@ use crate::faults::FaultKind;
 use crate::plan::Plan;
 use crate::rng::{Draw, stream};
 use crate::trace::Kind;
-use crate::wire::RECOVERY;
 use crate::world::World;
 
 /// No working program reads the clock this often within one instant.
@@ -27,6 +26,8 @@ pub(crate) struct Machine {
     pub(crate) incarnation: u32,
     /// Until this time the process may miss deadlines, because of a slow or faulty network.
     pub(crate) late_until: Time,
+    /// How long that lasts after such a request. The process may wait for its answer for a sixth of its TTL.
+    pub(crate) recovery: Duration,
     /// The last pause, clock change or freeze.
     pub(crate) disturbed_at: Option<Time>,
     /// Users that have not finished.
@@ -167,7 +168,7 @@ impl World {
         }
         machine.state = State::Paused;
         machine.disturbed_at = Some(now + length);
-        machine.late_until = machine.late_until.max(now + length + RECOVERY);
+        machine.late_until = machine.late_until.max(now + length + machine.recovery);
         if frozen {
             machine.clock.freeze(now);
             self.counts.add("freezes");
@@ -218,6 +219,9 @@ impl Machine {
             state: State::Dead,
             incarnation: 0,
             late_until: Duration::ZERO,
+            recovery: plan
+                .on_slowest_clock(process.ttl / 6 + Duration::from_secs(2))
+                .max(Duration::from_secs(8)),
             disturbed_at: None,
             users: 0,
             shutting_down: false,

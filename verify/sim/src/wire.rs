@@ -20,8 +20,6 @@ use crate::world::World;
 
 /// The store's client fails a listing after this time. The library sets no limit of its own.
 const LISTING: Duration = Duration::from_secs(30);
-/// A process may miss deadlines for this long after a faulty or slow request.
-pub(crate) const RECOVERY: Duration = Duration::from_secs(8);
 
 /// A request that was sent.
 #[derive(Debug)]
@@ -157,7 +155,7 @@ impl World {
         }
         if !route.plain || is_slow(&route, plan.ttl) {
             let machine = &mut self.machines[process];
-            machine.late_until = machine.late_until.max(self.now + RECOVERY);
+            machine.late_until = machine.late_until.max(self.now + machine.recovery);
         }
         (route, nth)
     }
@@ -275,7 +273,7 @@ impl World {
         if self.fault_windows.iter().any(muted) && !self.faults_ended() {
             self.counts.add("answers lost");
             let machine = &mut self.machines[process];
-            machine.late_until = machine.late_until.max(self.now + RECOVERY);
+            machine.late_until = machine.late_until.max(self.now + machine.recovery);
             self.note(Some(process), Kind::Lost, || format!("the answer to #{number}"));
             if lists {
                 let reply = Err(failure(Failure::Generic, &"".into()));
