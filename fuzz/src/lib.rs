@@ -181,7 +181,7 @@ pub fn http_date(input: &[u8]) {
         }
     }
     let Some(date) = date_of_answer(&headers) else { return };
-    assert!(!headers.contains_key("age") && !headers.contains_key("via"));
+    assert!(headers.get("age").is_none_or(|age| age == "0"));
     assert_eq!(date.micros() % 1_000_000, 0);
     // The years 1970 to 9999.
     assert!((0..253_402_300_800_000_000).contains(&date.micros()));

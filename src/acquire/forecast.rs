@@ -17,8 +17,7 @@ impl Contender {
         // A ticket object is added behind them.
         let place = place.or_else(|| self.waits_by_object().then_some(record.waiters.len()));
         let ahead = place.map(|place| u32::try_from(place).unwrap_or(u32::MAX));
-        // A first lease ends without its session.
-        let session = lease.session.filter(|_| lease.first_ttl.is_none());
+        let session = lease.watched_session();
         let renewed = match session {
             // Only the next waiter needs to know soon that the holder has died.
             _ if ahead.unwrap_or(0) > 0 => None,

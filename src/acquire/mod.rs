@@ -25,6 +25,7 @@ use crate::protocol::expiry::{Rule, remaining, until_first_renewal};
 use crate::protocol::lock::{
     AcquireDecision, HolderDecision, OwnEntry, Renewal, acquire, announce_wait, renew,
 };
+use crate::protocol::queue::SeenTurns;
 use crate::record::{Kind, Record, RecordError, key};
 use crate::runtime::backoff::{ConflictBackoff, QUEUEING};
 use crate::runtime::clock::{BootTime, Clock, ClockReading};
@@ -119,6 +120,7 @@ pub(crate) struct Contender {
     ticket: Option<WaitingTicket>,
     /// The ticket objects of others, listed for the release.
     listed: Option<TicketList>,
+    turns: SeenTurns,
     /// How many writes were refused because another process was faster.
     lost_races: u32,
     /// The session under which it waits and will hold, once that is open.
@@ -167,6 +169,7 @@ impl Contender {
             queued: false,
             ticket: None,
             listed: None,
+            turns: SeenTurns::default(),
             lost_races: 0,
             session: None,
             sessions: BTreeMap::new(),
@@ -237,6 +240,9 @@ impl Contender {
         let mut seen = self.first_read().await?;
         loop {
             self.leave_lost_session()?;
+            if let Some(record) = seen.found.as_ref().filter(|_| self.may_wait_in_queue()) {
+                self.turns.note(record);
+            }
             self.create_ticket_object(&seen).await?;
             // A new record needs a first token, and that needs a checked store.
             if seen.found.is_none() && self.call.check_store_once().await? {
@@ -282,7 +288,7 @@ impl Contender {
                     if self.target.kind == Kind::Lock
                         && self.client().cache.should_list(&self.call.key, decided.boot)
                     {
-                        self.list_tickets();
+                        self.list_tickets(&record);
                     }
                     let written = self.write(*record, takeover, seen, decided).await?;
                     match self.grant_or_retry(written).await? {
@@ -464,7 +470,7 @@ impl Contender {
         match self.store().swap(&self.call.key, Some(version), &record, policy).await {
             Ok(CasOutcome::Applied { version }) => {
                 let (found, version) = (Some(Box::new(record)), Some(version));
-                Ok(ObservedRecord { found, version, last_modified: None, ..seen })
+                Ok(ObservedRecord { found, version, ..seen })
             }
             Ok(CasOutcome::Conflict(read)) => self.observe(*read),
             Ok(CasOutcome::Unknown(_)) | Err(_) => Ok(seen),
@@ -497,6 +503,8 @@ impl Contender {
         let pause = self.config.ttl / 2;
         if is_news && now.since(self.started) >= pause && now.boot >= self.next_announcement {
             self.next_announcement = now.boot.plus(pause);
+            // The caller may have left during a write.
+            self.call.unless_cancelled(async {}).await?;
             return self.announce(seen).await;
         }
         let (next, target) = polls.next(now.boot);

@@ -53,7 +53,8 @@ impl Contender {
         };
         let (now, owner) = (self.clock().now(), self.config.owner.clone());
         let (mode, ttl) = (Mode::Exclusive, self.config.ttl);
-        let ticket = Ticket::new(self.id, session.id, mode, 1, ttl, now.wall, owner);
+        let mut ticket = Ticket::new(self.id, session.id, mode, 1, ttl, now.wall, owner);
+        ticket.earliest_token = seen.found.as_ref().map(|record| record.token.next());
         self.first_sent.get_or_insert(now);
         let object = TicketObject::create(self.stale_entry(), ticket);
         self.ticket = Some(WaitingTicket { object, holder: None, in_vain: 0 });
@@ -84,14 +85,19 @@ impl Contender {
     }
 
     /// Lists the ticket objects for the release, in the background.
-    pub(super) fn list_tickets(&mut self) {
+    pub(super) fn list_tickets(&mut self, record: &Record) {
+        self.turns.note(record);
+        let turns = self.turns.clone();
         let list = Arc::<Mutex<Option<ListedTickets>>>::default();
         self.listed = Some(Arc::clone(&list));
         let (context, key) = (Arc::clone(&self.client().context), self.call.key.clone());
         let limit = self.config.request_timeout;
         Arc::clone(&context).spawn_untracked(async move {
             match ticket_object::list(&context, &key, &[], limit).await {
-                Ok(tickets) => *list.lock() = Some(tickets),
+                Ok(mut listed) => {
+                    listed.tickets.retain(|ticket| turns.is_new(ticket));
+                    *list.lock() = Some(listed);
+                }
                 Err(error) => tracing::debug!(%key, %error, "ticket objects were not listed"),
             }
         });
@@ -135,7 +141,7 @@ impl Contender {
             if is_long && self.store().rng().bits() % RARELY != 0 {
                 self.listed = Some(Arc::default());
             } else {
-                self.list_tickets();
+                self.list_tickets(record);
             }
         }
     }
@@ -189,7 +195,8 @@ impl Contender {
         seen: ObservedRecord,
         decided: ClockReading,
     ) -> Result<ObservedRecord> {
-        let (now, observations) = (seen.now, seen.observations.clone());
+        let (now, last_modified, observations) =
+            (seen.now, seen.last_modified, seen.observations.clone());
         match self.write(record, None, seen, decided).await? {
             WriteOutcome::Retry(seen) => Ok(seen),
             WriteOutcome::Landed(LandedWrite { record, version, .. }) => {
@@ -198,7 +205,7 @@ impl Contender {
                     waiting.object.on_record();
                 }
                 let (found, version) = (Some(record), Some(version));
-                Ok(ObservedRecord { found, version, last_modified: None, now, observations })
+                Ok(ObservedRecord { found, version, last_modified, now, observations })
             }
         }
     }

@@ -5,7 +5,7 @@ use object_store::path::Path;
 use std::time::Duration;
 
 use crate::acquire::{Contender, Wait, unreadable};
-use crate::inspect::lock_info::LockInfo;
+use crate::inspect::lock_info::{LockInfo, time_of};
 use crate::lease::cache::RecordCache;
 use crate::protocol::expiry::{Observations, StoreTime, contender_wait};
 use crate::record::{Kind, Lease, Record};
@@ -48,26 +48,20 @@ impl ObservedRecord {
     /// The evidence of the store-clock rule.
     ///
     /// If no response showed the store's time, it costs requests to ask. They are sent only if the lease has
-    /// expired by this machine's wall clock. That clock may be wrong, and decides nothing else.
+    /// expired by this machine's wall clock.
     pub(crate) async fn store_time(
         &self,
         store: &RecordStore,
         limit: Duration,
     ) -> Option<StoreTime> {
-        let ends_after = ends_after(self.found.as_ref()?)?;
         let last_modified = self.last_modified?;
-        let margin = store.time_margin();
+        let end = first_end(self.found.as_ref()?, last_modified)?.plus(store.time_margin());
         let now = match self.now {
             Some(now) => now,
-            None => {
-                let suspected = last_modified.plus(ends_after.saturating_add(margin));
-                if store.clock().now().wall < suspected {
-                    return None;
-                }
-                store.ask_time(limit).await?
-            }
+            None if store.clock().now().wall < end => return None,
+            None => store.ask_time(limit).await?,
         };
-        Some(StoreTime { at_least: now.at_least, at: now.at, last_modified, margin })
+        Some(time_of(store, last_modified, now))
     }
 
     pub(crate) fn info(&self, name: &str) -> LockInfo {
@@ -97,7 +91,9 @@ impl Contender {
         });
         let Some((record, version, written)) = known else { return self.read().await };
         if record.holders.is_empty() && record.wanted_since.is_some() {
-            self.call.sleep_until(self.call.wait.cut(now.plus(GIVE_WAY))).await?;
+            if self.call.wait != Wait::No {
+                self.call.sleep_until(self.call.wait.cut(now.plus(GIVE_WAY))).await?;
+            }
             return self.read().await;
         }
         let mut observations = Observations::default();
@@ -188,10 +184,12 @@ fn moved_on(expected: Option<&Version>, version: Option<&Version>) -> bool {
     }
 }
 
-/// How long after its last write a record lets others in, if that depends on time alone: on a lease, or on
-/// the retention of a result.
-fn ends_after(record: &Record) -> Option<Duration> {
+/// When a record lets others in by the store's clock, if that depends on time alone: on a lease, or on the
+/// retention of a result.
+fn first_end(record: &Record, last_modified: WallTime) -> Option<WallTime> {
     // A lease under a session is renewed in the session's record, so this record's age says nothing.
-    let lease = record.holders.iter().filter_map(Lease::own_ttl).map(contender_wait).max();
-    lease.or_else(|| record.done.as_ref()?.retention)
+    let end =
+        |lease: &Lease| Some(lease.stamp(last_modified).plus(contender_wait(lease.own_ttl()?)));
+    let lease = record.holders.iter().filter_map(end).min();
+    lease.or_else(|| Some(last_modified.plus(record.done.as_ref()?.retention?)))
 }

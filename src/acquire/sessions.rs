@@ -21,7 +21,7 @@ use crate::types::holder::HolderId;
 /// The largest number of sessions that a process remembers.
 const MAX_KNOWN_SESSIONS: usize = 1024;
 
-/// How long a waiter presumes that the session before it is alive, while the queue moves.
+/// How long a waiter presumes that the session before it is alive, while the queue moves, at most.
 const PRESUMED: Duration = Duration::from_secs(20);
 
 /// A session that is presumed to be alive, because the lock has a new `holder`.
@@ -140,12 +140,17 @@ impl Contender {
         }
         let record = seen.found.as_ref().filter(|_| self.is_behind_others(seen));
         let Some(lease) = record.and_then(|record| record.holders.first()) else { return false };
-        let has_moved = self.presumed.is_none_or(|presumed| presumed.holder != lease.id);
-        if has_moved {
-            let (holder, until) = (lease.id, now.plus(PRESUMED));
+        let (holder, until) = (lease.id, now.plus(PRESUMED.min(lease.ttl)));
+        // A newcomer has not seen the queue move: all in it may have died long ago.
+        let has_moved = match self.presumed {
+            Some(presumed) => presumed.holder != holder,
+            None => self.clock().now().wall < lease.expires_at,
+        };
+        let presumes = has_moved && !self.call.wait.is_over(until);
+        if presumes {
             self.presumed = Some(PresumedSession { session, holder, until });
         }
-        has_moved
+        presumes
     }
 
     /// Forgets the sessions that were to be renewed since they were read.

@@ -93,7 +93,7 @@ pub(crate) async fn read(store: Arc<RecordStore>, listed: Listed) -> Result<Lock
     let (name, key) = listed?;
     let read = store.read(&key, UNHURRIED).await?;
     let now = store.time_for_free(read.now, UNHURRIED).await;
-    Ok(LockInfo::of_read(&name, &read, now, store.time_margin()))
+    Ok(LockInfo::of_read(&name, &read, now, &store))
 }
 
 /// Reads and sends all locks, and then the end.

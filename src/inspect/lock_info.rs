@@ -5,12 +5,12 @@ use std::time::{Duration, SystemTime};
 
 use serde::{Serialize, Serializer};
 
-use crate::protocol::expiry::{StoreTime, contender_wait, is_past};
+use crate::protocol::expiry::{StoreTime, is_past};
 use crate::record::{
     self, Kind, Mode, PastHolder, Payload, Record, rfc3339_or_null, to_pretty_json,
 };
 use crate::runtime::clock::WallTime;
-use crate::storage::{Content, Read, StoreNow};
+use crate::storage::{Content, Read, RecordStore, StoreNow};
 use crate::types::holder::{HolderId, Owner};
 use crate::types::token::FencingToken;
 
@@ -184,7 +184,7 @@ impl LockInfo {
         name: &str,
         read: &Read,
         now: Option<StoreNow>,
-        margin: Duration,
+        store: &RecordStore,
     ) -> Self {
         match &read.content {
             Content::Absent => Self::absent(name),
@@ -195,21 +195,17 @@ impl LockInfo {
             },
             Content::Record { record, last_modified, .. } => {
                 let mut info = Self::of_record(name, record, *last_modified, now);
+                let time = now.zip(*last_modified).map(|(now, stamp)| time_of(store, stamp, now));
                 // A lease under a session does not age with this record.
-                let ended = |age: Duration| {
-                    record.holders.iter().all(|lease| {
-                        lease.own_ttl().is_some_and(|ttl| age >= contender_wait(ttl) + margin)
-                    })
+                let ended = |lease: &record::Lease| {
+                    lease
+                        .own_ttl()
+                        .and(time)
+                        .is_some_and(|time| time.end_of(lease) == Some(time.at))
                 };
-                if info.state == LockState::Held && age(*last_modified, now).is_some_and(ended) {
+                if info.state == LockState::Held && record.holders.iter().all(ended) {
                     info.state = LockState::Expired;
                 }
-                let time = now.zip(*last_modified).map(|(now, last_modified)| StoreTime {
-                    at_least: now.at_least,
-                    at: now.at,
-                    last_modified,
-                    margin,
-                });
                 if record.done.as_ref().is_some_and(|done| is_past(done, time)) {
                     info.state = LockState::Free;
                 }
@@ -224,7 +220,7 @@ impl LockInfo {
         last_modified: Option<WallTime>,
         now: Option<StoreNow>,
     ) -> Self {
-        let age = age(last_modified, now);
+        let age = |lease: &record::Lease| Some(now?.at_least.since(lease.stamp(last_modified?)));
         let state = match (record.holders.is_empty(), &record.done) {
             (false, _) => LockState::Held,
             (true, Some(_)) => LockState::Done,
@@ -234,7 +230,7 @@ impl LockInfo {
             kind: Some(record.kind),
             state,
             token: Some(record.token),
-            holders: record.holders.iter().map(|lease| holder(lease, age)).collect(),
+            holders: record.holders.iter().map(|lease| holder(lease, age(lease))).collect(),
             limit: (record.kind == Kind::Semaphore).then_some(record.limit),
             waiters: record.waiters.iter().map(waiter).collect(),
             payload: record.payload.clone(),
@@ -252,9 +248,11 @@ impl LockInfo {
     }
 }
 
-/// The time since the last write, by the store's clock.
-fn age(last_modified: Option<WallTime>, now: Option<StoreNow>) -> Option<Duration> {
-    Some(now?.at_least.since(last_modified?))
+/// The facts of the store-clock rule, for a record of `last_modified`.
+pub(crate) fn time_of(store: &RecordStore, last_modified: WallTime, now: StoreNow) -> StoreTime {
+    let (own, StoreNow { at_least, at, .. }) = (store.clock().now(), now);
+    let wall = own.wall.minus(own.boot.since(at));
+    StoreTime { at_least, at, wall, last_modified, margin: store.time_margin() }
 }
 
 impl From<record::Done> for Completed {

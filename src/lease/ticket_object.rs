@@ -1,7 +1,7 @@
 //! The ticket object of one acquisition.
 //!
-//! **Invariant.** Its writer deletes it. After that, no entry of its id stays on record without a guard
-//! (hazard H33).
+//! **Invariant.** Its writer deletes it. It removes an entry of its id without a guard (hazard H33). An entry
+//! that comes later ends with its first lease (hazard H46).
 
 use std::sync::Arc;
 use std::time::Duration;

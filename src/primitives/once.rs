@@ -111,7 +111,8 @@ impl Once {
     /// How long a result that this handle records stays valid, before the work may run again: 1 s to 100
     /// years, in whole milliseconds. Default: forever. All callers use the retention on record.
     ///
-    /// The store's clock decides, with a margin of 3 s if its times are coarse. If the store's time is
+    /// The store's clock decides, with a margin of 3 s if its times are coarse. The wall clock must agree.
+    /// If the store's time is
     /// unknown, results stay forever.
     #[must_use]
     pub fn retention(mut self, time: Duration) -> Self {

@@ -103,11 +103,32 @@ pub struct StoreTime {
     pub at_least: WallTime,
     /// The reading of the contender's own clock to which `at_least` belongs.
     pub at: BootTime,
+    /// The contender's wall clock at that reading.
+    pub wall: WallTime,
     /// When the record was last written by the store's clock, rounded down to its resolution.
     pub last_modified: WallTime,
     /// How much to add to the record's age, because of the resolution of timestamps and the differences
     /// between front ends. Zero for exact timestamps.
     pub margin: Duration,
+}
+
+impl StoreTime {
+    /// When an entry that ends by time alone has expired, by the contender's clock.
+    pub(crate) fn end_of(self, lease: &Lease) -> Option<BootTime> {
+        let wait = contender_wait(lease.first_ttl.unwrap_or(lease.ttl));
+        self.after(wait, lease.stamp(self.last_modified), lease.renewed_at)
+    }
+
+    /// When `span` has passed since a write with the store's `stamp` and the writer's time `written`. The
+    /// store's time or its stamp may be wrong, so the contender's wall clock must agree (hazard H44).
+    fn after(self, span: Duration, stamp: WallTime, written: WallTime) -> Option<BootTime> {
+        let by_store = span.saturating_add(self.margin).saturating_sub(self.at_least.since(stamp));
+        // A writer whose clock is a day ahead must not keep newcomers out for a day.
+        let latest = if written.since(self.wall) > span { stamp } else { stamp.max(written) };
+        let by_wall = latest.plus(span).since(self.wall);
+        // A timestamp in the future proves nothing, now or later (hazard H23).
+        (stamp <= self.at_least).then(|| self.at.plus(by_store.max(by_wall)))
+    }
 }
 
 /// The status of a session, as far as a contender knows it.
@@ -160,7 +181,7 @@ pub struct Evidence<'a> {
 pub enum Rule {
     /// The contender has seen the entry unchanged for long enough, by its own clock.
     Observation,
-    /// By the store's clock, the record was not written for long enough.
+    /// By the store's clock and the contender's wall clock, the entry was not renewed for long enough.
     StoreClock,
     /// By the contender's wall clock, the entry has expired, even with the largest difference between clocks.
     WallClock,
@@ -192,11 +213,7 @@ pub fn judge(lease: &Lease, evidence: &Evidence<'_>) -> LeaseVerdict {
     }
     let mut ends = observed;
 
-    // A timestamp in the future proves nothing, now or later (hazard H23).
-    let store = evidence.store.filter(|store| store.last_modified <= store.at_least);
-    if let Some(store) = store {
-        let age = store.at_least.since(store.last_modified);
-        let by_store = store.at.plus((wait + store.margin).saturating_sub(age));
+    if let Some(by_store) = evidence.store.and_then(|store| store.end_of(lease)) {
         if now >= by_store {
             return LeaseVerdict::Expired(Rule::StoreClock);
         }
@@ -214,14 +231,12 @@ pub fn judge(lease: &Lease, evidence: &Evidence<'_>) -> LeaseVerdict {
     LeaseVerdict::AliveUntil(ends)
 }
 
-/// Whether the retention of a result has certainly passed. Only the store's clock decides, by the timestamp
+/// Whether the retention of a result has certainly passed. The store-clock rule decides, by the timestamp
 /// of the record: a record with a result is not written again, so its timestamp is that of the result. If the
 /// store's time is unknown, the result is still valid.
 pub fn is_past(done: &Done, store: Option<StoreTime>) -> bool {
     let (Some(retention), Some(store)) = (done.retention, store) else { return false };
-    // A timestamp in the future proves nothing (hazard H23).
-    store.last_modified <= store.at_least
-        && store.at_least.since(store.last_modified) >= retention.saturating_add(store.margin)
+    store.after(retention, store.last_modified, done.at) == Some(store.at)
 }
 
 #[cfg(test)]
@@ -347,6 +362,7 @@ mod tests {
         let store = StoreTime {
             at_least: wall(1000).plus(Duration::from_secs(20)),
             at: boot(read),
+            wall: wall(1020),
             last_modified: wall(1000),
             margin,
         };
@@ -360,6 +376,7 @@ mod tests {
         let store = StoreTime {
             at_least: wall(1000),
             at: boot(Duration::ZERO),
+            wall: wall(100_000),
             last_modified: wall(90_000),
             margin: Duration::ZERO,
         };

@@ -85,7 +85,13 @@ mod tests {
     /// The store's clock `age` after the record was written.
     fn aged(age: Duration) -> Option<StoreTime> {
         let (last_modified, at_least) = (wall(1000), wall(1000).plus(age));
-        Some(StoreTime { at_least, at: NOW.boot, last_modified, margin: MARGIN })
+        Some(StoreTime {
+            at_least,
+            at: NOW.boot,
+            wall: at_least.plus(HOUR),
+            last_modified,
+            margin: MARGIN,
+        })
     }
 
     #[test]

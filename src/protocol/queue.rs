@@ -7,11 +7,13 @@
 //! acquisition or an operator removes it, or any contender after the session has ended. A contender first ends
 //! an expired session by a write of its own record. That voids any renewal that may still land (hazard H25).
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::protocol::expiry::{Evidence, LeaseVerdict, Rule, SessionStatus, judge};
 use crate::record::{
-    Ended, Kind, Lease, MAX_HOLDERS, MAX_WAITERS, Mode, Record, TenureEnd, Ticket, hold_times,
+    Ended, Kind, Lease, MAX_HISTORY, MAX_HOLDERS, MAX_WAITERS, Mode, Record, TenureEnd, Ticket,
+    hold_times,
 };
 use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, WallTime};
@@ -84,20 +86,20 @@ pub(super) fn admit(
     }
     let (mut takeover, mut until, mut gone) = (None, None, Vec::new());
     for lease in &record.holders {
-        let alive = match lease.session {
-            // Its session may end before its first lease does, but nobody needs to ask for that.
-            Some(session) if lease.first_ttl.is_none() => match alive_until(session, evidence) {
-                Ok(alive) => alive,
-                Err(unclear) => return Admission::Unclear(unclear),
-            },
-            _ => match judge(lease, evidence) {
-                LeaseVerdict::AliveUntil(end) => Some(end),
-                LeaseVerdict::Expired(rule) => {
-                    takeover = Some(rule);
-                    None
-                }
-            },
+        let mut alive = match lease.own_ttl().map(|_| judge(lease, evidence)) {
+            None => Some(BootTime::new(Duration::MAX)),
+            Some(LeaseVerdict::AliveUntil(end)) => Some(end),
+            Some(LeaseVerdict::Expired(rule)) => {
+                takeover = Some(rule);
+                None
+            }
         };
+        if let Some((session, end)) = lease.watched_session().zip(alive) {
+            match alive_until(session, evidence) {
+                Ok(until) => alive = until.map(|until| until.min(end)),
+                Err(unclear) => return Admission::Unclear(unclear),
+            }
+        }
         match alive {
             Some(end) => until = Some(until.map_or(end, |until: BootTime| until.min(end))),
             None => gone.push(lease.id),
@@ -169,6 +171,34 @@ impl ListedTickets {
             }
         }
         record
+    }
+}
+
+/// The acquisitions that a waiter has seen on record. A late copy or an old listing can show their ticket
+/// objects after the history has forgotten them (hazard H46).
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SeenTurns {
+    /// It knows no turns with smaller tokens.
+    from: Option<FencingToken>,
+    ids: BTreeSet<HolderId>,
+}
+
+impl SeenTurns {
+    const CAPACITY: usize = 4096;
+
+    pub(crate) fn note(&mut self, record: &Record) {
+        if self.ids.is_empty() || self.ids.len() > Self::CAPACITY {
+            let oldest = record.history.first().filter(|_| record.history.len() == MAX_HISTORY);
+            *self = Self { from: oldest.map(|tenure| tenure.token), ids: BTreeSet::new() };
+        }
+        self.ids.extend(record.history.iter().map(|tenure| tenure.id));
+        self.ids.extend(record.holders.iter().map(|lease| lease.id));
+        self.ids.extend(record.waiters.iter().map(|ticket| ticket.id));
+    }
+
+    /// Whether this ticket was never on record, as far as the waiter can know.
+    pub(crate) fn is_new(&self, ticket: &Ticket) -> bool {
+        ticket.earliest_token >= self.from && !self.ids.contains(&ticket.id)
     }
 }
 

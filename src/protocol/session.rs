@@ -31,7 +31,8 @@ pub fn status(found: Option<&Record>, evidence: &Evidence<'_>) -> SessionStatus 
 pub fn substitute(session: HolderId, ttl: Duration, nonce: Nonce, now: WallTime) -> Record {
     let token = FencingToken::ZERO.next();
     let mut lease = Lease::acquired(session, token, ttl, now, Owner::default());
-    lease.expires_at = WallTime::from_micros(i64::MAX);
+    (lease.renewed_at, lease.expires_at) =
+        (WallTime::from_micros(0), WallTime::from_micros(i64::MAX));
     let mut record = Record::free_of(Kind::Session, token, nonce);
     record.holders.push(lease);
     record

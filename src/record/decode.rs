@@ -136,6 +136,8 @@ fn lease(
     let renews_at = fields.optional("renews_at", Fields::time)?;
     let expires_at = fields.time("expires_at")?;
     let released_at = fields.optional("released_at", Fields::time)?;
+    let stamped_at = fields.optional("stamped_at", Fields::time)?;
+    let stamped = fields.lenient("stamped_renewals", Value::as_u64).zip(stamped_at);
     let identity = fields.lenient("identity", |found| Identity::deserialize(found).ok());
     let (owner, owner_unknown) = owner(&mut fields)?;
     Ok(Lease {
@@ -154,6 +156,7 @@ fn lease(
         released_at,
         owner,
         identity,
+        stamped: stamped.filter(|(count, _)| *count == renewals),
         unknown: fields.rest(),
         owner_unknown,
     })
@@ -177,6 +180,7 @@ fn ticket((path, value): PathValue, kind: Kind) -> Result<Ticket, RecordError> {
         since,
         owner,
         first_lease: first_lease.is_some(),
+        earliest_token: fields.optional("earliest_token", Fields::token)?,
         unknown: fields.rest(),
         owner_unknown,
     })

@@ -96,6 +96,8 @@ fn holder(lease: &Lease) -> HolderEntry<'_> {
         renews_at: lease.renews_at.map(Rfc3339::of),
         expires_at: Rfc3339::of(lease.expires_at),
         released_at: lease.released_at.map(Rfc3339::of),
+        stamped_at: lease.stamped_at().map(Rfc3339::of),
+        stamped_renewals: lease.stamped_at().map(|_| lease.renewals),
         owner: owner(&lease.owner, &lease.owner_unknown),
         identity: lease.identity.as_ref(),
         unknown: &lease.unknown,
@@ -112,6 +114,7 @@ fn ticket(ticket: &Ticket) -> TicketEntry<'_> {
         since: Rfc3339::of(ticket.since),
         owner: owner(&ticket.owner, &ticket.owner_unknown),
         first_lease: ticket.first_lease,
+        earliest_token: ticket.earliest_token.map(FencingToken::get),
         unknown: &ticket.unknown,
     }
 }
@@ -222,6 +225,10 @@ struct HolderEntry<'a> {
     expires_at: Rfc3339,
     #[serde(skip_serializing_if = "Option::is_none")]
     released_at: Option<Rfc3339>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stamped_at: Option<Rfc3339>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stamped_renewals: Option<u64>,
     owner: OwnerEntry<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
     identity: Option<&'a Identity>,
@@ -240,6 +247,8 @@ struct TicketEntry<'a> {
     owner: OwnerEntry<'a>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     first_lease: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    earliest_token: Option<u64>,
     #[serde(flatten)]
     unknown: &'a UnknownFields,
 }

@@ -242,6 +242,8 @@ pub struct Lease {
     pub owner: Owner,
     /// The name that the holder's next process will have too, if it has one.
     pub identity: Option<Identity>,
+    /// A count of renewals, and the store's stamp of a version of the record with that count.
+    stamped: Option<(u64, WallTime)>,
     unknown: UnknownFields,
     owner_unknown: UnknownFields,
 }
@@ -265,6 +267,8 @@ pub struct Ticket {
     pub owner: Owner,
     /// Whether the waiter renews a first lease in time. Older versions do not know first leases.
     pub first_lease: bool,
+    /// Only for the ticket of an object: the smallest token that its turn can have.
+    pub earliest_token: Option<FencingToken>,
     unknown: UnknownFields,
     owner_unknown: UnknownFields,
 }
@@ -425,6 +429,14 @@ impl Record {
         self.history.iter().rev().find(|tenure| tenure.id == id).map(|tenure| &**tenure)
     }
 
+    /// Keeps the store's stamp in the entries that end by time. So a rewrite by others does not make them
+    /// younger (hazard H45).
+    pub(crate) fn keep_stamp(&mut self, last_modified: WallTime) {
+        for lease in self.holders.iter_mut().filter(|lease| lease.own_ttl().is_some()) {
+            lease.stamped = Some((lease.renewals, lease.stamp(last_modified)));
+        }
+    }
+
     /// Adds the entry of a new holder.
     pub(crate) fn admit(&mut self, lease: Lease) {
         // It was news for the holders before.
@@ -537,9 +549,29 @@ impl Lease {
             released_at: None,
             owner,
             identity: None,
+            stamped: None,
             unknown: UnknownFields::new(),
             owner_unknown: UnknownFields::new(),
         }
+    }
+
+    /// The store's earliest known stamp since the last renewal, in a record of `last_modified`.
+    pub(crate) fn stamp(&self, last_modified: WallTime) -> WallTime {
+        self.stamped_at().map_or(last_modified, |at| at.min(last_modified))
+    }
+
+    fn stamped_at(&self) -> Option<WallTime> {
+        self.stamped.filter(|(renewals, _)| *renewals == self.renewals).map(|(_, at)| at)
+    }
+
+    /// The session whose end contenders wait for. A short first lease ends soon enough without it.
+    pub(crate) fn watched_session(&self) -> Option<HolderId> {
+        self.session.filter(|_| self.first_ttl.is_none_or(|first| first >= self.ttl))
+    }
+
+    /// Whether both entries come from one write of their holder. Others only add the store's stamp.
+    pub fn is_same_write(&self, other: &Self) -> bool {
+        *other == Self { stamped: other.stamped, ..self.clone() }
     }
 
     /// The time after which the entry ends without a renewal of its own. `None` if only its session ends it.
@@ -569,6 +601,7 @@ impl Ticket {
             since: at,
             owner: Owner { note: None, ..owner },
             first_lease: true,
+            earliest_token: None,
             unknown,
             owner_unknown,
         }
@@ -577,6 +610,8 @@ impl Ticket {
     /// The lease that replaces the ticket at `at`. If holds are usually `brief`, it begins with a first lease.
     pub(crate) fn admitted(self, token: FencingToken, at: WallTime, brief: bool) -> Lease {
         let first_ttl = self.first_ttl(at).filter(|_| brief && self.first_lease);
+        // An object may outlive its acquisition, so its session alone must not keep the entry (hazard H46).
+        let first_ttl = first_ttl.or(self.earliest_token.map(|_| self.ttl));
         let own = Lease::acquired(self.id, token, first_ttl.unwrap_or(self.ttl), at, self.owner);
         Lease {
             mode: self.mode,

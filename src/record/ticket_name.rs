@@ -5,32 +5,36 @@ use std::time::Duration;
 use crate::record::{MAX_TTL, MIN_TTL, Mode, Ticket};
 use crate::types::holder::Owner;
 use crate::types::time::WallTime;
+use crate::types::token::FencingToken;
 
 /// The longest escaped label and host name, in bytes. Longer ones are cut. A file name has up to 255 bytes.
 const MAX_TEXT: usize = 30;
 
 impl Ticket {
-    /// The name: id, session, TTL in milliseconds, microseconds since 1970, process id, host and label.
+    /// The name: id, session, TTL in milliseconds, microseconds since 1970, earliest token, process id, host and label.
     pub(crate) fn object_name(&self) -> String {
         let Self { id, session, owner, .. } = self;
         let (ttl, since) = (self.ttl.as_millis(), self.since.micros());
+        let token = self.earliest_token.unwrap_or(FencingToken::ZERO);
         let pid = owner.pid.map(|pid| pid.to_string()).unwrap_or_default();
         let (host, label) = (escape(&owner.host), escape(&owner.label));
-        format!("{id}.{session}.{ttl}.{since}.{pid}.{host}.{label}")
+        format!("{id}.{session}.{ttl}.{since}.{token}.{pid}.{host}.{label}")
     }
 
     /// The ticket with this name. `None` if another version or program named the object.
     pub(crate) fn of_object_name(name: &str) -> Option<Self> {
         let fields: Vec<_> = name.split('.').collect();
-        let [id, session, ttl, since, pid, host, label] = fields[..] else {
+        let [id, session, ttl, since, token, pid, host, label] = fields[..] else {
             return None;
         };
         let ttl = Duration::from_millis(ttl.parse().ok()?);
         let since = WallTime::from_micros(since.parse().ok()?);
+        let token = token.parse().ok().filter(|token| *token <= FencingToken::LAST)?;
         let pid = if pid.is_empty() { None } else { Some(pid.parse().ok()?) };
         let owner = Owner { label: unescape(label)?, host: unescape(host)?, pid, note: None };
         let (id, session) = (id.parse().ok()?, session.parse().ok()?);
         let ticket = Self::new(id, session, Mode::Exclusive, 1, ttl, since, owner);
+        let ticket = Self { earliest_token: Some(token), ..ticket };
         // A name that reads otherwise than it is written could not be deleted.
         let is_valid = (MIN_TTL..=MAX_TTL).contains(&ttl) && ticket.object_name() == name;
         is_valid.then_some(ticket)
@@ -78,7 +82,9 @@ mod tests {
         let owner =
             Owner { label: label.to_owned(), host: host.to_owned(), pid: Some(4711), note: None };
         let since = WallTime::from_micros(1_795_000_000_000_001);
-        Ticket::new(id, session, Mode::Exclusive, 1, Duration::from_secs(30), since, owner)
+        let ticket =
+            Ticket::new(id, session, Mode::Exclusive, 1, Duration::from_secs(30), since, owner);
+        Ticket { earliest_token: Some(FencingToken::LAST), ..ticket }
     }
 
     #[test]
@@ -112,8 +118,8 @@ mod tests {
             name.replace(".30000.", ".0030000."),
             name.replace(".30000.", ".5."),
             name.replace(".30000.", ".x."),
-            name.replace(".a.", "._00."),
-            name.replace(".a.", "._é."),
+            name.replace(".b.", "._00."),
+            name.replace(".b.", "._é."),
             name.replacen("-4000-", "-", 1),
         ];
         for other in others {

@@ -223,9 +223,9 @@ impl HttpService for CredentialService {
     }
 }
 
-/// The `Date` of a response, unless a cache or a proxy may have stored it (hazard H24).
+/// The `Date` of a response, unless a cache has stored it (hazard H24).
 pub(crate) fn date_of(headers: &http::HeaderMap) -> Option<WallTime> {
-    if headers.contains_key(http::header::AGE) || headers.contains_key(http::header::VIA) {
+    if headers.get(http::header::AGE).is_some_and(|age| age != "0") {
         return None;
     }
     let text = headers.get(http::header::DATE)?.to_str().ok()?;

@@ -233,7 +233,7 @@ impl RecordStore {
             return Ok(Polled::Unchanged { now });
         }
         let content = match decode(kind, &fetched) {
-            Ok(record) => {
+            Ok(mut record) => {
                 // Only the store has records.
                 if let Some(response) = &fetched.response {
                     response.learn();
@@ -242,6 +242,9 @@ impl RecordStore {
                     self.pace.overtaken(key);
                 }
                 let last_modified = last_modified(&fetched.meta);
+                if let Some(stamp) = last_modified {
+                    record.keep_stamp(stamp);
+                }
                 Content::Record { record: Box::new(record), version, last_modified }
             }
             Err(_) if fetched.response.as_ref().is_some_and(|response| !response.is_usual()) => {

@@ -350,7 +350,7 @@ async fn ticket_object_of_a_dead_waiter_is_deleted_with_its_entry() {
     contention.pass(Duration::from_secs(3)).await;
     // The session has no record, so it has ended.
     let (id, since) = ("0b6f2f5e-6c0f-4a53-9d0e-3b0b6a1f7c21", contention.clock.now().wall);
-    let name = format!("{id}.{id}.30000.{}.4711.host.dead", since.micros());
+    let name = format!("{id}.{id}.30000.{}.4000000000000000.4711.host.dead", since.micros());
     let dead = Path::from(format!(".leaselock/queue/x.lock/{name}"));
     let on_record = Arc::<AtomicU64>::default();
     let counter = Arc::clone(&on_record);

@@ -290,7 +290,7 @@ impl LeaseEntry {
                 if let Some(lease) = record.lease(self.own.id) {
                     // The next decision distinguishes an own write from that of a clone.
                     let landed = self.own.unresolved && lease.renewals == self.own.renewals + 1;
-                    if landed || tried.is_some_and(|tried| tried == lease) {
+                    if landed || tried.is_some_and(|tried| tried.is_same_write(lease)) {
                         self.own = self.own.having_written(Some(lease));
                     }
                 }

@@ -66,7 +66,7 @@ fn leader_in(store: &RecordStore, name: &str, read: &Read) -> Result<Option<Lead
     if let Content::Unreadable { error, .. } = &read.content {
         return Err(unreadable(name, error.clone()));
     }
-    Ok(Leader::of(LockInfo::of_read(name, read, read.now, store.time_margin())))
+    Ok(Leader::of(LockInfo::of_read(name, read, read.now, store)))
 }
 
 /// Reads the record and the store's time, with one request. After a `known` read, that is a poll.

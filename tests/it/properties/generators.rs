@@ -293,7 +293,7 @@ prop_compose! {
         let last_modified = if future { at_least.plus(age) } else { at_least.minus(age) };
         let margin = Duration::from_secs(if whole { 3 } else { 0 });
         let at = BootTime::new(now.boot.since_origin().saturating_sub(ago));
-        StoreTime { at_least, at, last_modified, margin }
+        StoreTime { at_least, at, wall: WallTime::from_micros(i64::MAX), last_modified, margin }
     }
 }
 

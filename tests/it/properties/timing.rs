@@ -139,6 +139,8 @@ impl Scenario {
             let store = self.store.map(|clocks| StoreTime {
                 at_least: clocks.stamp(read.at_store, clocks.offset),
                 at: received,
+                // The worst case: this clock agrees with any age.
+                wall: WallTime::from_micros(i64::MAX),
                 last_modified: clocks.stamp(self.writes[number].landed, 0),
                 margin: clocks.margin,
             });

@@ -132,6 +132,8 @@ fn store_time(config: &Config, process: usize, observed: &ObservedRecord) -> Sto
     StoreTime {
         at_least: WALL.plus(config.tick * u32::from(observed.stamp) + exaggerated),
         at: ago(config, process, observed.age),
+        // The worst case: this clock agrees with any age.
+        wall: WallTime::from_micros(i64::MAX),
         last_modified: WALL,
         margin,
     }

@@ -260,6 +260,8 @@ impl FirstLeaseWorld {
             store: self.store_clock.then(|| StoreTime {
                 at_least: NOW.wall.plus(TICK * u32::from(state.modified)),
                 at: NOW.boot,
+                // The worst case: this clock agrees with any age.
+                wall: WallTime::from_micros(i64::MAX),
                 last_modified: NOW.wall,
                 margin: Duration::ZERO,
             }),

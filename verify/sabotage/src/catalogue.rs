@@ -63,8 +63,8 @@ pub(crate) const ALL: &[Sabotage] = &[
             "(Content::Record { record, version, .. }, _) if false && record.nonce == self.nonce => {",
         ), edit(
             "src/lease/renewal/entry.rs",
-            "if landed || tried.is_some_and(|tried| tried == lease) {",
-            "if landed || tried.is_some_and(|tried| false && tried == lease) {",
+            "if landed || tried.is_some_and(|tried| tried.is_same_write(lease)) {",
+            "if landed || tried.is_some_and(|tried| false && tried.is_same_write(lease)) {",
         )],
     ),
     library(
@@ -313,8 +313,8 @@ pub(crate) const ALL: &[Sabotage] = &[
         "a result expires without a margin for the store's clock",
         &[edit(
             "src/protocol/expiry.rs",
-            "retention.saturating_add(store.margin)",
-            "retention",
+            "store.after(retention,",
+            "store.after(retention.saturating_sub(store.margin),",
         )],
     ),
     library(
@@ -417,8 +417,8 @@ pub(crate) const ALL: &[Sabotage] = &[
         "a lease under a session expires by the time since its acquisition",
         &[edit(
             "src/protocol/queue.rs",
-            "Some(session) if lease.first_ttl.is_none() => match alive_until(session, evidence) {",
-            "Some(session) if false => match alive_until(session, evidence) {",
+            "match lease.own_ttl().map(|_| judge(lease, evidence)) {",
+            "match Some(judge(lease, evidence)) {",
         )],
     ),
     library(

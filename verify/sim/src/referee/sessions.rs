@@ -112,6 +112,8 @@ impl Referee {
         let (was_open, owner) = (std::mem::replace(&mut tracked.is_open, is_open), tracked.process);
         let (named, deleted) = (tracked.named, std::mem::take(&mut tracked.deleted));
         let lease = std::mem::replace(&mut tracked.lease, record.holders.first().cloned());
+        let is_same =
+            lease.zip(record.holders.first()).is_some_and(|(old, new)| old.is_same_write(new));
         if owner == process {
             tracked.renewed = now;
         }
@@ -123,7 +125,7 @@ impl Referee {
             }
             (true, false) if owner == process => self.counts.add("sessions released"),
             (true, false) => self.counts.add("sessions ended by contenders"),
-            (true, true) if owner != process && lease == record.holders.first().cloned() => {
+            (true, true) if owner != process && is_same => {
                 self.counts.add("sessions with news");
             }
             (true, true) if owner != process => {
