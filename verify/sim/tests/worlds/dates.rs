@@ -1,0 +1,156 @@
+//! `Date` headers. Only the library's HTTP client reads them, so these worlds have a server on the loopback
+//! interface. It shares the virtual clock.
+
+use std::collections::HashMap;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::{Arc, Mutex};
+
+use leaselock::clock::{Clock, WallTime};
+use leaselock::once::Outcome;
+use leaselock::{LockGuard, LockState, Store, block_on};
+use leaselock_test_support::clock::ManualClock;
+
+use crate::world::seconds;
+use crate::{Verdict, promise};
+
+/// The errors of `Last-Modified` and of `Date`, in seconds.
+const ERRORS: [(i64, i64); 3] = [(0, 60), (-60, 0), (-86_400, 86_400)];
+
+pub(crate) fn date_ahead_of_the_stamps_ends_no_lease() -> Verdict {
+    ERRORS.into_iter().try_for_each(|errors| {
+        block_on(async {
+            let site = Site::new(errors, "");
+            let held = site.holder().await;
+            site.clock.advance(seconds(4));
+            let lock = site.process().await.lock("x");
+            let second = lock.try_acquire().await.expect("is answered").acquired();
+            assert!(held.is_held());
+            promise(second.is_none(), format!("two holders with the errors {errors:?}"))?;
+            let state = lock.inspect().await.expect("reads").state;
+            promise(state == LockState::Held, format!("a live lease is shown as {state:?}"))?;
+            // This shows that the library reads these dates.
+            site.clock.advance(seconds(31));
+            site.newcomer_enters().await
+        })
+    })
+}
+
+pub(crate) fn date_ahead_of_the_stamps_ends_no_result() -> Verdict {
+    ERRORS.into_iter().try_for_each(|errors| {
+        block_on(async {
+            let (site, mut results) = (Site::new(errors, ""), Vec::new());
+            for call in 0..3_u32 {
+                let once = site.process().await.once("x").retention(seconds(30));
+                let work = once.run(async |_| Ok::<_, leaselock::Error>(call)).await;
+                results.push(matches!(work.expect("is answered"), Outcome::Ran(_)));
+                site.clock.advance(seconds(20));
+            }
+            promise(
+                results == [true, false, true],
+                format!("ran: {results:?} with the errors {errors:?}"),
+            )
+        })
+    })
+}
+
+pub(crate) fn newcomer_enters_the_morning_after_a_crash_behind_a_proxy() -> Verdict {
+    ["", "Via: 1.1 proxy\r\n", "Via: 1.1 proxy\r\nAge: 0\r\n"].into_iter().try_for_each(|headers| {
+        block_on(async {
+            let site = Site::new((0, 0), headers);
+            let _dead = site.holder().await;
+            site.clock.advance(seconds(8 * 3600));
+            site.newcomer_enters().await
+        })
+    })
+}
+
+/// As much of S3 as a lock without a queue needs.
+struct Site {
+    clock: ManualClock,
+    listener: TcpListener,
+    errors: (i64, i64),
+    headers: &'static str,
+    objects: Mutex<HashMap<String, Stored>>,
+}
+
+#[derive(Clone, Default)]
+struct Stored {
+    version: u64,
+    stamp: String,
+    body: Vec<u8>,
+}
+
+impl Site {
+    fn new(errors: (i64, i64), headers: &'static str) -> Arc<Self> {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("binds");
+        let (clock, objects) = (ManualClock::new(), Mutex::default());
+        let site = Arc::new(Self { clock, listener, errors, headers, objects });
+        let server = Arc::clone(&site);
+        std::thread::spawn(move || {
+            for stream in server.listener.incoming().flatten() {
+                let server = Arc::clone(&server);
+                std::thread::spawn(move || server.serve(&stream));
+            }
+        });
+        site
+    }
+
+    async fn process(&self) -> Store {
+        let url = format!(
+            "s3://locks?aws_endpoint=http://{}&aws_region=us-east-1&aws_allow_http=true\
+             &aws_access_key_id=test&aws_secret_access_key=test",
+            self.listener.local_addr().expect("is bound")
+        );
+        let builder = Store::builder(url).clock(Arc::new(self.clock.clone()));
+        builder.check_preconditions(false).open().await.expect("opens")
+    }
+
+    async fn holder(&self) -> LockGuard {
+        self.process().await.lock("x").auto_renew(false).acquire().await.expect("acquires")
+    }
+
+    async fn newcomer_enters(&self) -> Verdict {
+        let attempt = self.process().await.lock("x").try_acquire().await.expect("is answered");
+        let guard = attempt.acquired().ok_or(format!("still held, with {:?}", self.headers))?;
+        assert_eq!(guard.previous().expect("there was a holder").ended, "expired");
+        Ok(())
+    }
+
+    fn date(&self, error: i64) -> String {
+        let time = WallTime::from_micros(self.clock.now().wall.micros() + error * 1_000_000);
+        httpdate::fmt_http_date(time.into())
+    }
+
+    fn serve(&self, mut stream: &TcpStream) -> Option<()> {
+        let mut reader = BufReader::new(stream);
+        let lines = (&mut reader).lines().map_while(Result::ok);
+        let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+        let header = |name: &str| head.iter().find_map(|line| line.strip_prefix(name));
+        let mut body = vec![0; header("content-length: ").unwrap_or("0").parse().ok()?];
+        reader.read_exact(&mut body).ok()?;
+        let (method, key) = head.first()?.split_once(' ')?;
+        let mut objects = self.objects.lock().ok()?;
+        let found = objects.get(key).cloned();
+        let e_tag = found.as_ref().map(|found| format!("\"{}\"", found.version));
+        let (status, shown) = match (method, found) {
+            ("GET", Some(found)) => (200, found),
+            ("PUT", found) if header("if-match: ") == e_tag.as_deref() => {
+                let version = found.unwrap_or_default().version + 1;
+                let stored = Stored { version, stamp: self.date(self.errors.0), body };
+                objects.insert(key.to_owned(), stored.clone());
+                (200, Stored { body: Vec::new(), ..stored })
+            }
+            ("PUT", _) => (412, Stored::default()),
+            _ => (404, Stored::default()),
+        };
+        let (Stored { version, stamp, body }, date) = (shown, self.date(self.errors.1));
+        let head = format!(
+            "HTTP/1.1 {status} -\r\nDate: {date}\r\nLast-Modified: {stamp}\r\nETag: \"{version}\"\r\n\
+             Content-Length: {}\r\nConnection: close\r\n{}\r\n",
+            body.len(),
+            self.headers
+        );
+        stream.write_all(&[head.as_bytes(), &body].concat()).ok()
+    }
+}

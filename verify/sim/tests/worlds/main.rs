@@ -1,0 +1,84 @@
+//! Worlds that are built for one case each. Random seeds meet these cases too rarely, and judge no speed.
+//!
+//! A world returns whether the library kept its promise. It panics if its case did not occur, if two guards
+//! overlap, or if a token falls. So a world of an open fault cannot fail for another reason unnoticed.
+
+mod copies;
+mod dates;
+mod newcomers;
+mod share;
+mod store;
+mod waiters;
+mod world;
+
+/// The worlds of faults that are not mended. `docs/VERIFICATION.md` describes them.
+const OPEN: &[&str] = &[
+    "abandoned_takeover_hides_no_crash",
+    "waiter_without_a_ticket_gets_turns_beside_two_busy_processes",
+    "restarted_holder_leaves_the_lock_to_an_announced_waiter",
+    "rate_recovers_after_a_burst_of_503",
+    "one_wrong_wall_clock_does_not_slow_the_queue",
+    "cached_view_of_a_share_is_no_damage",
+    "long_wait_costs_one_write",
+];
+
+/// An error describes the broken promise.
+type Verdict = Result<(), String>;
+
+fn promise(is_kept: bool, otherwise: String) -> Verdict {
+    if is_kept { Ok(()) } else { Err(otherwise) }
+}
+
+fn judge(name: &str, verdict: Verdict) {
+    match (verdict, OPEN.contains(&name)) {
+        (Ok(()), false) => {}
+        (Ok(()), true) => panic!("{name} passes: remove it from OPEN and from VERIFICATION.md"),
+        (Err(fault), true) => eprintln!("open fault: {fault}"),
+        (Err(fault), false) => panic!("{fault}"),
+    }
+}
+
+macro_rules! worlds {
+    ($($module:ident::$name:ident,)*) => {
+        const ALL: &[&str] = &[$(stringify!($name)),*];
+        $(#[test]
+        fn $name() {
+            judge(stringify!($name), $module::$name());
+        })*
+    };
+}
+
+worlds! {
+    copies::late_copy_of_a_ticket_object_delays_nobody,
+    copies::old_listings_bring_no_ticket_back,
+    copies::ticket_of_a_call_that_gave_up_expires_while_its_session_lives,
+    copies::default_options_survive_faults_of_every_request,
+    dates::date_ahead_of_the_stamps_ends_no_lease,
+    dates::date_ahead_of_the_stamps_ends_no_result,
+    dates::newcomer_enters_the_morning_after_a_crash_behind_a_proxy,
+    newcomers::store_clock_that_is_set_ends_no_lease,
+    newcomers::newcomer_enters_at_once_after_a_death,
+    newcomers::newcomer_enters_at_once_after_holder_and_waiters_died,
+    newcomers::newcomers_that_queue_and_give_up_keep_no_lease_young,
+    newcomers::announcement_keeps_no_lease_young,
+    newcomers::stamp_in_an_entry_ends_no_renewed_lease,
+    newcomers::abandoned_takeover_hides_no_crash,
+    waiters::third_process_gets_turns_beside_two_busy_ones,
+    waiters::waiter_without_a_ticket_gets_turns_beside_two_busy_processes,
+    waiters::restarted_holder_leaves_the_lock_to_an_announced_waiter,
+    waiters::each_dead_waiter_costs_at_most_two_leases,
+    waiters::try_acquire_does_not_wait,
+    waiters::rate_recovers_after_a_burst_of_503,
+    waiters::one_wrong_wall_clock_does_not_slow_the_queue,
+    waiters::call_that_was_given_up_does_not_announce_itself,
+    waiters::long_wait_costs_one_write,
+    share::cached_view_of_a_share_is_no_damage,
+}
+
+#[test]
+fn documented_open_faults_are_the_listed_ones() {
+    let page = include_str!("../../../../docs/VERIFICATION.md");
+    let documented = ALL.iter().filter(|name| page.contains(&format!("| `{name}` |")));
+    assert_eq!(documented.clone().count(), OPEN.len());
+    assert!(documented.into_iter().all(|name| OPEN.contains(name)));
+}

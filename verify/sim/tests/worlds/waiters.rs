@@ -1,0 +1,156 @@
+//! Fairness, and the time and the requests that waiting takes.
+
+use leaselock::{LockGuard, Store};
+
+use crate::store::{Fate, Object, Verb};
+use crate::world::{ROUND_TRIP, World, ms, run, seconds};
+use crate::{Verdict, promise};
+
+fn third_beside_two_busy_processes(queues: bool) -> Verdict {
+    run(async |world| {
+        for process in 0..2 {
+            let store = world.process().await;
+            for _ in 0..4 {
+                world.busy(process, store.lock("x"), ms(50), None);
+            }
+        }
+        let turns = world.turns_in(seconds(10)).await;
+        assert!(turns.contains(&0) && turns.contains(&1));
+        let lock = world.process().await.lock("x").queue_after_lost_race(queues);
+        for turn in 0..3 {
+            let guard = lock.acquire_timeout(seconds(60)).await.expect("is answered").acquired();
+            world.hold(2, guard.ok_or(format!("turn {turn} did not come in 60 s"))?, ms(50)).await;
+            world.pass(seconds(3)).await;
+        }
+        Ok(())
+    })
+}
+
+pub(crate) fn third_process_gets_turns_beside_two_busy_ones() -> Verdict {
+    third_beside_two_busy_processes(true)
+}
+
+pub(crate) fn waiter_without_a_ticket_gets_turns_beside_two_busy_processes() -> Verdict {
+    third_beside_two_busy_processes(false)
+}
+
+/// A holder that has just learned of a waiter without a ticket.
+async fn wanted_holder(world: &World) -> (Store, LockGuard) {
+    let store = world.process().await;
+    let guard = store.lock("x").acquire().await.expect("acquires");
+    let lock = world.process().await.lock("x").queue_after_lost_race(false);
+    world.busy(1, lock, seconds(1), None);
+    world.within(seconds(60), guard.wanted()).await.expect("the waiter announces itself");
+    // The waiter polls right after a renewal.
+    world.pass(seconds(1)).await;
+    (store, guard)
+}
+
+pub(crate) fn restarted_holder_leaves_the_lock_to_an_announced_waiter() -> Verdict {
+    run(async |world| {
+        let (_, guard) = wanted_holder(world).await;
+        guard.release().await.expect("releases");
+        let _again = world.process().await.lock("x").acquire().await.expect("acquires");
+        promise(!world.state().turns.is_empty(), "the new process came first".to_owned())
+    })
+}
+
+pub(crate) fn try_acquire_does_not_wait() -> Verdict {
+    run(async |world| {
+        let (store, guard) = wanted_holder(world).await;
+        guard.release().await.expect("releases");
+        let mut attempts = Vec::new();
+        // After a release, beside a holder in the process, and in a new process.
+        for store in [store.clone(), store, world.process().await] {
+            let began = world.now();
+            attempts.push(store.lock("x").try_acquire().await.expect("is answered"));
+            let took = world.now() - began;
+            promise(took <= ROUND_TRIP * 4, format!("try_acquire took {took:?}"))?;
+        }
+        Ok(())
+    })
+}
+
+/// One process dies with the lock and with a ticket before each live waiter.
+pub(crate) fn each_dead_waiter_costs_at_most_two_leases() -> Verdict {
+    [seconds(30), seconds(3)].into_iter().try_for_each(|ttl| {
+        run(async |world| {
+            let dying = world.process().await;
+            let _held = dying.rwlock("x").ttl(ttl).write().await.expect("acquires");
+            for user in 0..10 {
+                let store = if user % 2 == 0 { dying.clone() } else { world.process().await };
+                let waiter = world.clone();
+                tokio::spawn(async move {
+                    if let Ok(guard) = store.rwlock("x").ttl(ttl).write().await {
+                        waiter.hold(user, guard.into_guard(), ms(20)).await;
+                    }
+                });
+                world.pass(ms(400)).await;
+            }
+            assert_eq!(dying.rwlock("x").inspect().await.expect("reads").waiters.len(), 10);
+            world.kill(0);
+            let mut times = vec![world.now()];
+            assert_eq!(world.turns_in(seconds(200)).await, [1, 3, 5, 7, 9]);
+            times.extend(world.state().turns.iter().map(|turn| turn.at));
+            // And one poll.
+            let in_time = times.windows(2).all(|two| two[1] - two[0] <= ttl * 2 + seconds(5));
+            promise(in_time, format!("TTL {ttl:?}: the death and the turns at {times:?}"))
+        })
+    })
+}
+
+pub(crate) fn rate_recovers_after_a_burst_of_503() -> Verdict {
+    run(async |world| {
+        world.busy(0, world.process().await.lock("x"), ms(1), None);
+        let before = world.turns_in(seconds(5)).await.len();
+        world.network(|_, verb, _| if verb == Verb::Put { Fate::Throttled } else { Fate::Plain });
+        assert!(before > 30 && world.turns_in(ms(1500)).await.len() <= 1);
+        world.network(|_, _, _| Fate::Plain);
+        world.pass(seconds(10)).await;
+        let after = world.turns_in(seconds(5)).await.len();
+        promise(after >= before / 2, format!("{before} turns in 5 s before, {after} 10 s later"))
+    })
+}
+
+pub(crate) fn one_wrong_wall_clock_does_not_slow_the_queue() -> Verdict {
+    let [right, ahead, behind] = [0, 5, -5].map(|error| {
+        run(async |world| {
+            for (user, ahead) in [error, 0, 0, 0].into_iter().enumerate() {
+                world.busy(user, world.process_ahead(ahead).await.lock("x"), ms(300), None);
+            }
+            let turns = world.turns_in(seconds(40)).await;
+            assert!((0..4).all(|user| turns.contains(&user)));
+            turns.len()
+        })
+    });
+    let turns = format!("{right} turns, but {ahead} or {behind} with one wrong clock");
+    promise(ahead.min(behind) >= right * 4 / 5, turns)
+}
+
+/// The caller stops waiting while the library completes a write, which then loses its race.
+pub(crate) fn call_that_was_given_up_does_not_announce_itself() -> Verdict {
+    run(async |world| {
+        let (lost, losses) = std::sync::mpsc::sync_channel(3);
+        world.network(move |process, verb, object| match (process, verb, object) {
+            (0, Verb::Put, Object::Record) if lost.try_send(()).is_ok() => Fate::Lost,
+            _ => Fate::Plain,
+        });
+        let lock = world.process().await.lock("x").queue_after_lost_race(false);
+        assert!(world.within(seconds(12), lock.acquire()).await.is_none());
+        let _held = world.process().await.lock("x").acquire().await.expect("acquires");
+        world.pass(seconds(20)).await;
+        assert_eq!(losses.try_iter().count(), 3, "the write lasted for half of the TTL");
+        promise(world.writers(Object::Record, "wanted_since").is_empty(), "it did".to_owned())
+    })
+}
+
+pub(crate) fn long_wait_costs_one_write() -> Verdict {
+    run(async |world| {
+        let (_, held) = wanted_holder(world).await;
+        world.pass(seconds(600)).await;
+        assert!(held.is_held());
+        let writes =
+            world.writers(Object::Record, "").iter().filter(|writer| **writer == 1).count();
+        promise(writes == 1, format!("{writes} writes in 10 minutes"))
+    })
+}
