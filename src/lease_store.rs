@@ -24,7 +24,8 @@ use crate::lease::renewal::lost;
 use crate::lease::state::LossReason;
 use crate::protocol::expiry::{Evidence, LeaseVerdict, SessionStatus, Sessions, remaining};
 use crate::protocol::lock::{
-    Acquire, AcquireDecision, Gone, HolderDecision, OwnEntry, Renewal, acquire, release, renew,
+    Acquire, AcquireDecision, Gone, HolderDecision, OwnEntry, Renewal, acquire, confirm, release,
+    renew,
 };
 use crate::protocol::queue::Share;
 use crate::protocol::session;
@@ -370,9 +371,10 @@ impl LeaseStore {
                 HolderDecision::Gone(gone) => Err(Some(gone)),
             }
         };
-        Ok(self.change(&lease.name, &key, None, decide).await?.map(|(record, now)| {
+        Ok(self.change(&lease.name, &key, None, decide).await?.and_then(|(record, now)| {
             lease.own = lease.own.having_written(record.lease(id));
             lease.sent = now;
+            confirm(&record, lease.own).map_err(Some)
         }))
     }
 

@@ -32,7 +32,7 @@ async fn every_step_of_a_lock_is_counted() {
     drop(lock.try_acquire().await.expect("is answered"));
     objects.fail_next_puts(1, FailKind::AfterGeneric);
     guard.renew().await.expect("renews");
-    lock.break_lease(Break::force()).await.expect("breaks");
+    lock.break_lease(Break::force().now()).await.expect("breaks");
     tokio::time::timeout(Duration::from_secs(60), guard.lost()).await.expect("is notified");
 
     let crashed = lock.clone().auto_renew(false).acquire().await.expect("acquires");

@@ -137,7 +137,10 @@ pub(crate) enum Command {
     Show(ShowArgs),
     /// List the past holders of a lock: from when, how long, how it ended
     History(HistoryArgs),
-    /// Release another process's lock by force (for operators)
+    /// Take a lock away from another process (for operators)
+    ///
+    /// The holder learns of it at its next renewal. The lock stays busy until the holder has stopped, or for
+    /// about one TTL. A lock from `acquire` that was never renewed is free at once.
     ///
     /// On a terminal this command shows the holder and asks. Elsewhere it needs --expect-token or --force.
     /// With --once it forgets a success of `run --once`.

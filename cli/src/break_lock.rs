@@ -1,8 +1,10 @@
-//! `leaselock break`: releases a lock by force.
+//! `leaselock break`: takes a lock away from its holder.
 
 use std::io::{self, IsTerminal, Write};
 
-use leaselock::{Break, BreakOutcome, ErrorKind, FencingToken, LockInfo, LockState, Store};
+use leaselock::{
+    Break, BreakOutcome, ErrorKind, FencingToken, HolderInfo, LockInfo, LockState, Store,
+};
 
 use crate::args::{BreakArgs, GlobalArgs};
 use crate::display;
@@ -24,6 +26,9 @@ pub(crate) async fn break_lock(global: &GlobalArgs, args: &BreakArgs) -> Result<
     let mut order = order.by(display::user_at_host());
     if let Some(reason) = &args.reason {
         order = order.reason(reason);
+    }
+    if args.now {
+        order = order.now();
     }
     // The outcome names only one of several holders.
     let before = match args.force && !args.once && !global.quiet {
@@ -61,12 +66,10 @@ async fn confirm(store: &Store, args: &BreakArgs) -> Result<Option<FencingToken>
     }
     let info = show::inspect(store, &args.lock, args.once).await?;
     let (token, question) = match (info.holders.as_slice(), &info.done) {
-        ([holder], _) => (
-            holder.token,
-            "The holder may work on until its next renewal, up to a third of its TTL.\n\
-             Release the lock by force?",
-        ),
-        ([], Some(done)) => (done.token, "Forget this success?"),
+        ([holder], _) => {
+            (holder.token, format!("{}\nBreak the lock?", consequence(holder, args.now)))
+        }
+        ([], Some(done)) => (done.token, "Forget this success?".to_owned()),
         ([], None) if info.state == LockState::Unreadable => {
             return Err(Failure::new(exit::CONFIGURATION, "the record is unreadable")
                 .hint("--force replaces it"));
@@ -94,6 +97,24 @@ async fn confirm(store: &Store, args: &BreakArgs) -> Result<Option<FencingToken>
     Ok(yes.then_some(token))
 }
 
+/// What a break means for the work of `holder`.
+fn consequence(holder: &HolderInfo, now: bool) -> &'static str {
+    match (holder.renewing, now) {
+        _ if holder.released_at.is_some() => {
+            "The holder has finished. Only --min-hold keeps the lock busy."
+        }
+        (false, _) => {
+            "Nothing renews this lock, so it is free at once. Its owner may work on: ask them to stop."
+        }
+        (true, true) => {
+            "A living holder works beside the next one, until its next renewal and its end."
+        }
+        (true, false) => {
+            "The holder stops at its next renewal. The next one waits for that, or for the end of the lease."
+        }
+    }
+}
+
 fn describe(
     args: &BreakArgs,
     broken: &BreakOutcome,
@@ -117,11 +138,18 @@ fn describe(
                 true => ", and the unreadable record of a session was replaced",
                 false => "",
             };
-            format!(
-                "{name}: {} with token {} lost the lock{others}{repaired}; {now}",
-                display::owner(&holder.owner),
-                holder.token,
-            )
+            let who =
+                format!("{name}: {} with token {}", display::owner(&holder.owner), holder.token);
+            match broken.pending.map(display::duration) {
+                Some(ttl) => format!(
+                    "{who}{others} must stop{repaired}; the lock stays busy until then, for about {ttl} at most\n\
+                     If the holder is dead, --now frees the lock at once."
+                ),
+                None if holder.renewing => format!("{who} lost the lock{others}{repaired}; {now}"),
+                None => {
+                    format!("{who} lost the lock{repaired}; {now}\n{}", consequence(holder, true))
+                }
+            }
         }
         None if broken.repaired => format!("{name}: the unreadable record was replaced; {now}"),
         None => format!("{name}: {now}"),

@@ -67,8 +67,10 @@ pub(crate) fn lock_summary(info: &LockInfo) -> String {
                 text.push_str(&format!(" and {} more", rest.len()));
             }
             text.push_str(&format!(" for {}", duration(clock::age(holder.acquired_at))));
+            if rest.is_empty() && holder.broken {
+                text.push_str(", broken: waiting for it to stop");
             // The end of a session is in another record.
-            if rest.is_empty() && holder.session.is_none() {
+            } else if rest.is_empty() && holder.session.is_none() {
                 text.push_str(&format!(", {} left unless renewed", duration(time_left(holder))));
             }
             text

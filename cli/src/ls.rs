@@ -92,6 +92,7 @@ fn details(info: &LockInfo) -> String {
     let (holders, waiters) = (info.holders.len(), info.waiters.len());
     let mut parts = vec![kind.as_str().to_owned()];
     parts.extend(display::usage(info));
+    parts.extend(info.holders.iter().any(|holder| holder.broken).then(|| "broken".to_owned()));
     parts.extend((holders > 1).then(|| format!("{holders} hold it")));
     parts.extend((waiters > 0).then(|| format!("{waiters} in the queue")));
     if kind == Kind::Lock && parts.len() == 1 {

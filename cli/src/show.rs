@@ -67,6 +67,12 @@ fn holder_lines(holder: &HolderInfo, kind: Kind) -> Vec<String> {
     if let Some(note) = &holder.owner.note {
         lines.push(field("  note", &display::printable(note)));
     }
+    if holder.broken {
+        lines.push(field(
+            "  broken",
+            "the lock is free once this holder has stopped, or its time is over",
+        ));
+    }
     lines.push(field("  id", &holder.id.to_string()));
     lines.push(field("  token", &holder.token.to_string()));
     match kind {

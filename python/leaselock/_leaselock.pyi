@@ -42,6 +42,7 @@ class BreakOutcome(TypedDict):
     token: int
     holder: Optional[str]
     owner: Optional[str]
+    pending: Optional[float]
     repaired: bool
 
 class Leader(TypedDict):
@@ -180,6 +181,7 @@ class Lock:
         *,
         expect: Optional[int] = None,
         force: bool = False,
+        now: bool = False,
         reason: Optional[str] = None,
         by: Optional[str] = None,
     ) -> BreakOutcome: ...
@@ -188,6 +190,7 @@ class Lock:
         *,
         expect: Optional[int] = None,
         force: bool = False,
+        now: bool = False,
         reason: Optional[str] = None,
         by: Optional[str] = None,
     ) -> BreakOutcome: ...
@@ -291,6 +294,7 @@ class NativeOnce:
         *,
         expect: Optional[int] = None,
         force: bool = False,
+        now: bool = False,
         reason: Optional[str] = None,
         by: Optional[str] = None,
     ) -> BreakOutcome: ...
@@ -299,6 +303,7 @@ class NativeOnce:
         *,
         expect: Optional[int] = None,
         force: bool = False,
+        now: bool = False,
         reason: Optional[str] = None,
         by: Optional[str] = None,
     ) -> BreakOutcome: ...

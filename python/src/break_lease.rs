@@ -11,6 +11,7 @@ use pyo3::types::PyDict;
 pub(crate) fn order(
     expect: Option<u64>,
     force: bool,
+    now: bool,
     reason: Option<String>,
     by: Option<String>,
 ) -> PyResult<Break> {
@@ -19,6 +20,7 @@ pub(crate) fn order(
         (None, true) => Break::force(),
         _ => return Err(PyValueError::new_err("pass expect=TOKEN of the holder, or force=True")),
     };
+    let order = if now { order.now() } else { order };
     let order = reason.into_iter().fold(order, Break::reason);
     Ok(by.into_iter().fold(order, Break::by))
 }
@@ -28,6 +30,7 @@ pub(crate) fn outcome(py: Python<'_>, outcome: BreakOutcome) -> PyResult<Py<PyAn
     dict.set_item("token", outcome.token.get())?;
     dict.set_item("holder", outcome.holder.as_ref().map(|holder| holder.id.to_string()))?;
     dict.set_item("owner", outcome.holder.as_ref().map(|holder| holder.owner.to_string()))?;
+    dict.set_item("pending", outcome.pending.map(|time| time.as_secs_f64()))?;
     dict.set_item("repaired", outcome.repaired)?;
     dict.into_py_any(py)
 }

@@ -212,20 +212,22 @@ impl Lock {
         Ok(Call::done(async move { lock.release_detached(holder).await }))
     }
 
-    /// Force-releases the lock, for operators. `expect` is the token of the
-    /// holder that must lose it; `force` accepts any holder. The history keeps
-    /// `reason` and `by`. Returns a dict: token, and the id and owner of the
-    /// holder.
-    #[pyo3(signature = (*, expect = None, force = false, reason = None, by = None))]
+    /// Orders the holder to stop, for operators. `expect` is its token; `force`
+    /// accepts any holder. The lock stays busy until the holder releases it, or
+    /// its time is over. `now` frees it at once: use that only for a dead holder.
+    /// The history keeps `reason` and `by`. Returns a dict: token, the id and
+    /// owner of the holder, and `pending`: its TTL in seconds if it has yet to stop.
+    #[pyo3(signature = (*, expect = None, force = false, now = false, reason = None, by = None))]
     fn break_lease(
         &self,
         py: Python<'_>,
         expect: Option<u64>,
         force: bool,
+        now: bool,
         reason: Option<String>,
         by: Option<String>,
     ) -> PyResult<Call> {
-        let order = break_lease::order(expect, force, reason, by)?;
+        let order = break_lease::order(expect, force, now, reason, by)?;
         let lock = self.record(py, "break_lease")?;
         Ok(Call::new(async move { lock.break_lease(order).await }, break_lease::outcome))
     }

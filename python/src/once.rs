@@ -88,16 +88,17 @@ impl NativeOnce {
 
     /// Ends a run, or forgets a result, for operators. The next caller runs the
     /// work again. The parameters are those of `Lock.break_lease`.
-    #[pyo3(signature = (*, expect = None, force = false, reason = None, by = None))]
+    #[pyo3(signature = (*, expect = None, force = false, now = false, reason = None, by = None))]
     fn forget(
         &self,
         py: Python<'_>,
         expect: Option<u64>,
         force: bool,
+        now: bool,
         reason: Option<String>,
         by: Option<String>,
     ) -> PyResult<Call> {
-        let (once, order) = (self.once(py)?, break_lease::order(expect, force, reason, by)?);
+        let (once, order) = (self.once(py)?, break_lease::order(expect, force, now, reason, by)?);
         Ok(Call::new(async move { once.forget(order).await }, break_lease::outcome))
     }
 

@@ -122,7 +122,7 @@ def test_guard_knows_how_the_last_hold_ended(url):
     second = operator.acquire(PATIENCE)
     assert second.previous == operator.inspect()["history"][-1]
     assert second.previous["token"] == first.token and second.previous["ended"] == "released"
-    lock.break_lease(force=True, by="ops")
+    lock.break_lease(force=True, now=True, by="ops")
     with lock as third:
         assert (third.previous["ended"], third.previous["by"]) == ("broken", "ops")
 
@@ -330,3 +330,18 @@ def test_all_buffers_are_written(store):
     for nonsense in ["text", 7, [49]]:
         with pytest.raises(TypeError, match="expected bytes"):
             objects.put_new("data/x", nonsense)
+
+
+def test_broken_lock_stays_busy_until_its_holder_has_stopped(store):
+    operator = store.lock("x")
+    with pytest.raises(leaselock.Lost):
+        with store.lock("x") as guard:
+            assert operator.break_lease(force=True)["pending"] == 30
+            with pytest.raises(leaselock.Lost):
+                guard.renew()
+            assert operator.inspect()["holders"][0]["broken"]
+    assert operator.inspect()["history"][-1]["ended"] == "broken"
+    with pytest.raises(leaselock.Lost):
+        with store.lock("x"):
+            assert operator.break_lease(force=True, now=True)["pending"] is None
+            assert operator.inspect()["state"] == "free"

@@ -1,5 +1,6 @@
 """Read-write locks, semaphores, elections, sessions, quorums, latches, barriers, and work that runs once."""
 
+import shutil
 import threading
 import uuid
 
@@ -220,14 +221,17 @@ def test_forgotten_work_runs_again(store):
     assert once.run(lambda: 2) == 2
 
 
-def test_lost_session_raises_and_calls_back(store):
+def test_lost_session_raises_and_calls_back(store, tmp_path):
+    def delete_sessions():
+        shutil.rmtree((tmp_path / "locks/.leaselock/sessions").rename(tmp_path / "gone"))
+
     reasons = []
     with pytest.raises(leaselock.Lost):
         with store.session(ttl=2) as session:
             session.check()
             session.on_lost(reasons.append)
             guard = session.lock("x").acquire()
-            store.lock("x").break_lease(force=True)
+            delete_sessions()
             eventually("the loss is noticed", lambda: not session.is_held)
     assert session.loss and not guard.is_held
     eventually("the callback runs", lambda: reasons)
@@ -236,7 +240,7 @@ def test_lost_session_raises_and_calls_back(store):
     with pytest.raises(KeyError, match="own"):
         with store.session(ttl=2) as session:
             guard = session.lock("x", timeout=PATIENCE).acquire()
-            store.lock("x").break_lease(force=True)
+            delete_sessions()
             eventually("the loss is noticed", lambda: not session.is_held)
             raise KeyError("own")
 

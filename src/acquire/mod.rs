@@ -431,7 +431,7 @@ impl Contender {
         self.read().await.map(Err)
     }
 
-    /// The guard, or `None` if the lease was over when the store answered. Another owner may be about to take
+    /// The guard, or `None` if the lease was over or broken when the store answered. Another owner may be about to take
     /// over then, so the entry has to be undone.
     fn grant_in_time(&mut self, landed: LandedWrite) -> Result<Option<LockGuard>> {
         let in_time = match &self.session {
@@ -442,7 +442,7 @@ impl Contender {
             }
             None => !remaining(self.config.ttl, landed.sent, self.clock().now()).is_zero(),
         };
-        if in_time {
+        if in_time && landed.record.break_of(self.id).is_none() {
             return self.grant(landed).map(Some);
         }
         self.doubt = Some(Some(landed.version));

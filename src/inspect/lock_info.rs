@@ -118,6 +118,10 @@ pub struct HolderInfo {
     /// The time of the release, if the entry only stays for the rest of its minimum hold.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub released_at: Option<SystemTime>,
+    /// Whether the lease is renewed automatically, or was renewed by hand. Otherwise a break ends it at once.
+    pub renewing: bool,
+    /// Whether an operator has broken the lease. The entry stays until its release or its end.
+    pub broken: bool,
     /// The estimated time to the end of the lease, by the store's clock, if that is known.
     #[serde(rename = "remaining_ms", serialize_with = "ms")]
     pub remaining: Option<Duration>,
@@ -230,7 +234,7 @@ impl LockInfo {
             kind: Some(record.kind),
             state,
             token: Some(record.token),
-            holders: record.holders.iter().map(|lease| holder(lease, age(lease))).collect(),
+            holders: record.holders.iter().map(|lease| holder(record, lease, age(lease))).collect(),
             limit: (record.kind == Kind::Semaphore).then_some(record.limit),
             waiters: record.waiters.iter().map(waiter).collect(),
             payload: record.payload.clone(),
@@ -267,7 +271,7 @@ impl From<record::Done> for Completed {
     }
 }
 
-fn holder(lease: &record::Lease, age: Option<Duration>) -> HolderInfo {
+fn holder(record: &Record, lease: &record::Lease, age: Option<Duration>) -> HolderInfo {
     HolderInfo {
         id: lease.id,
         token: lease.token,
@@ -281,6 +285,8 @@ fn holder(lease: &record::Lease, age: Option<Duration>) -> HolderInfo {
         expires_at: lease.expires_at.into(),
         released_at: lease.released_at.map(Into::into),
         owner: lease.owner.clone(),
+        renewing: lease.is_renewed(),
+        broken: record.break_of(lease.id).is_some(),
         remaining: lease.own_ttl().zip(age).map(|(ttl, age)| ttl.saturating_sub(age)),
     }
 }
@@ -323,6 +329,8 @@ mod tests {
         assert_eq!(holder.remove("remaining_ms"), Some(30_000.into()));
         assert_eq!(holder.remove("released_at"), Some(serde_json::Value::Null));
         assert_eq!(holder.remove("session"), Some(serde_json::Value::Null));
+        assert_eq!(holder.remove("renewing"), Some(true.into()));
+        assert_eq!(holder.remove("broken"), Some(false.into()));
         assert_eq!(info["holders"], stored["holders"]);
         assert_eq!(info["last_modified"], stored["holders"][0]["renewed_at"]);
         assert_eq!(info.get("limit").or(info.get("done")), None);

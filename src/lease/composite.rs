@@ -130,7 +130,9 @@ impl CompositeTask {
                 self.state.next_event()
             } else {
                 let end = *release_at.get_or_insert(now.plus(holder_validity(self.ttl)));
-                if now >= end || self.changes.is_empty() || self.is_shut_down() {
+                // A broken member keeps others out until the work has ended (hazard H47).
+                let is_over = !self.members.iter().any(|member| member.state().is_in_use());
+                if now >= end || is_over || self.is_shut_down() {
                     return self.release_rest().await;
                 }
                 end
@@ -169,7 +171,7 @@ impl CompositeTask {
                     self.changes.push(change(member.watch()));
                     self.state.add_member(Arc::clone(member.state()));
                     // Members that have ended need no release.
-                    self.members.retain(|member| member.state().is_live());
+                    self.members.retain(|member| member.state().is_in_use());
                     self.members.push(member);
                 }
                 Some(watch) = self.changes.next() => {

@@ -143,7 +143,7 @@ impl Context {
 
     /// Whether a guard holds by this acquisition, or by its lease after a hand-off.
     pub(crate) fn holds(&self, id: HolderId) -> bool {
-        let holds = |state: &LeaseState| state.is_live() && state.depends_on(id);
+        let holds = |state: &LeaseState| state.is_in_use() && state.depends_on(id);
         self.guards.lock().values().any(|guard| holds(&guard.state))
     }
 
@@ -171,7 +171,7 @@ impl Context {
             .guards
             .lock()
             .values()
-            .filter(|guard| chosen(guard) && guard.state.is_live())
+            .filter(|guard| chosen(guard) && guard.state.is_in_use())
             .map(|guard| (guard.kind, Arc::clone(&guard.state), guard.writer.upgrade()))
             .collect();
         let mut answers = Vec::new();
@@ -182,6 +182,8 @@ impl Context {
                     writer.submit(Command::Release { done: Some(done), after: None }, false);
                 }
                 answers.push(((kind == Kind::Session).then(|| state.name.clone()), answer));
+            } else if let Some(writer) = writer.filter(|_| state.stop_broken()) {
+                writer.submit(Command::Release { done: None, after: None }, false);
             }
         }
         let (mut released, mut unconfirmed) = (0, answers.len());

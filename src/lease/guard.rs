@@ -253,7 +253,7 @@ impl LockGuard {
     }
 
     /// Releases the lock, with one write. The guard is invalid at once. The outcome is the store's answer,
-    /// after retries until the end of the lease.
+    /// after retries until the end of the lease. After a [break](crate::Break), this lets the next holder in.
     ///
     /// # Errors
     /// The store refused, for example because credentials were withdrawn. The lease expires.
@@ -261,9 +261,23 @@ impl LockGuard {
     /// # Cancel safety
     /// Dropping the future does not stop the release; only its outcome is lost.
     pub async fn release(self) -> Result<ReleaseOutcome> {
-        if let Err(reason) = self.state.begin_release() {
-            return Ok(ReleaseOutcome::AlreadyLost(reason));
+        match self.begin_release().await {
+            Ok(()) => self.write_release().await,
+            Err(reason) => Ok(ReleaseOutcome::AlreadyLost(reason)),
         }
+    }
+
+    /// Ends the lease for this guard. A broken one is lost, but its entry still needs a release.
+    async fn begin_release(&self) -> Result<(), LossReason> {
+        let begun = self.state.begin_release();
+        if self.state.stop_broken() {
+            // After a failure, the entry expires.
+            let _ = self.write_release().await;
+        }
+        begun
+    }
+
+    async fn write_release(&self) -> Result<ReleaseOutcome> {
         let (done, answer) = oneshot::channel();
         Arc::clone(&self.writer).submit(Command::Release { done: Some(done), after: None }, true);
         answer.await.unwrap_or(Ok(ReleaseOutcome::Unconfirmed))
@@ -279,7 +293,7 @@ impl LockGuard {
     /// Ends the lease by recording the result of the work.
     pub(crate) async fn finish(self, finish: Finish) -> Result<()> {
         let live = self.state.is_live();
-        self.state.begin_release().map_err(|reason| lost(&reason))?;
+        self.begin_release().await.map_err(|reason| lost(&reason))?;
         if !live {
             // A shutdown has released the lease.
             return Err(shut_down());
@@ -295,7 +309,8 @@ impl LockGuard {
 
 impl Drop for LockGuard {
     fn drop(&mut self) {
-        if self.state.is_live() && self.state.begin_release().is_ok() {
+        if (self.state.is_live() && self.state.begin_release().is_ok()) || self.state.stop_broken()
+        {
             Arc::clone(&self.writer).submit(Command::Release { done: None, after: None }, false);
         }
     }

@@ -321,9 +321,10 @@ impl LeaseEntry {
             }
             Command::Separate { with, done } => {
                 let write = |found: &Record, own, nonce, now| renew(found, own, with, nonce, now);
-                if let Ok(sent) = self.rewrite(write).await {
-                    // A renewal that still waits would look like that of a clone.
-                    let _ = self.state.begin_release();
+                // A renewal that still waits would look like that of a clone.
+                if let Ok(sent) = self.rewrite(write).await
+                    && self.state.begin_release().is_ok()
+                {
                     let _ = done.send((self.record.clone(), self.version.clone(), self.own, sent));
                 }
                 CommandOutcome::Unchanged

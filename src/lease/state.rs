@@ -3,6 +3,7 @@
 //! **Invariant.** A lease that was reported as ended, to any caller, never comes back: a late answer to a
 //! renewal does not revive it. Only this module judges time, by both clocks.
 
+mod breaks;
 mod late;
 mod members;
 mod phase;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use crate::lease::options::LeaseConfig;
+use crate::lease::state::breaks::Breaks;
 use crate::lease::state::members::{Members, MembersStatus};
 pub use crate::lease::state::phase::{LeasePhase, LeaseStatus, LossReason};
 use crate::lease::state::watched::Watched;
@@ -115,6 +117,7 @@ struct LeaseFacts {
     wanted_since: Option<WallTime>,
     /// Why the last renewal failed: the reason of the loss, if the lease ends now.
     failure: Option<Box<LossReason>>,
+    breaks: Option<Box<Breaks>>,
 }
 
 impl LeaseFacts {
@@ -131,6 +134,7 @@ impl LeaseFacts {
             sent,
             heartbeat: now,
             renews_late: false,
+            breaks: None,
             first_ttl,
             wanted_since,
             failure,
@@ -342,6 +346,9 @@ impl LeaseState {
     fn ended_by_time(&self, facts: &LeaseFacts, now: ClockReading) -> Option<LossReason> {
         if let Some(session) = &self.session {
             session.apply_clock();
+            if let Some((reason, _)) = self.break_in(&session.facts.borrow()) {
+                return Some(reason.clone());
+            }
             match &session.facts.borrow().phase {
                 LeasePhase::Lost(reason) => return Some(reason.clone()),
                 LeasePhase::Released => return Some(LossReason::SessionClosed),
@@ -375,6 +382,7 @@ impl LeaseState {
                 renews_late: facts.renews_late,
                 renewals: facts.renewals + 1,
                 wanted_since: facts.wanted_since,
+                breaks: facts.breaks.take(),
                 ..LeaseFacts::new(sent, facts.heartbeat)
             };
             metrics::renewed();
@@ -500,7 +508,10 @@ impl LeaseState {
 
     fn sent(&self, facts: &LeaseFacts) -> ClockReading {
         match &self.session {
-            Some(session) => session.sent(&session.facts.borrow()),
+            Some(session) => {
+                let facts = session.facts.borrow();
+                self.break_in(&facts).map_or_else(|| session.sent(&facts), |(_, sent)| *sent)
+            }
             None => facts.sent,
         }
     }

@@ -240,7 +240,7 @@ impl SessionEntry {
                 }
                 resume = clock.now().boot.plus(backoff.next());
             }
-            if state.loss().is_some() && state.is_on_first_lease() {
+            if state.loss().is_some() && !state.is_broken() && state.is_on_first_lease() {
                 // If the renewal lands after all, the session keeps the entry valid (hazard H36).
                 Arc::clone(&stale.context).spawn(stale.clear());
             }

@@ -2,39 +2,45 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::try_join_all;
 use object_store::path::Path;
 
 use crate::acquire::client::Client;
-use crate::acquire::{unreadable, unreadable_session};
+use crate::acquire::{ObservedRecord, unreadable, unreadable_session};
 use crate::inspect::lock_info::{HolderInfo, LockInfo};
 use crate::lease::first_token::token_start;
 use crate::lease::options::UNHURRIED;
 use crate::primitives::lock::Lock;
 use crate::primitives::once::Once;
-use crate::primitives::rewrite::{
-    CONFLICTS, Found, WriteLimits, replace, rewrite_at, too_many_conflicts,
-};
-use crate::protocol::lock::break_lease;
+use crate::primitives::rewrite::{CONFLICTS, WriteLimits, replace, too_many_conflicts};
+use crate::protocol::expiry::{Evidence, LeaseVerdict, Sessions, judge};
+use crate::protocol::lock::{Gone, break_lease, reason_gone};
 use crate::protocol::session;
 use crate::record::key;
-use crate::record::{Kind, Lease, Record, Remains};
-use crate::storage::{Content, check_counter};
+use crate::record::{BreakMark, Kind, Lease, Record, Remains};
+use crate::storage::{Content, Read, check_counter};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::{HolderId, Owner};
 use crate::types::token::FencingToken;
 
-/// An order to release a lock by force: see [`Lock::break_lease`].
+/// An order that a holder stops: see [`Lock::break_lease`].
 ///
-/// The holder notices at its next renewal, up to a third of its TTL later, and may act until then: only
-/// fencing tokens stop it. Make sure that it is dead, or wait for the lease to expire.
+/// The holder learns of it at its next renewal. The lock stays busy until the holder releases or drops its
+/// guard, or its time is over: about one TTL after the break at most.
+///
+/// The lock is free at once, and **its holder may work on**, in these cases:
+/// - The order is for [`now`](Self::now).
+/// - The lease has no automatic renewal, and was never renewed.
+/// - The break replaces a damaged record.
 #[derive(Clone, Debug)]
 #[must_use = "`break_lease` carries out the order"]
 pub struct Break {
     expected: Option<FencingToken>,
     reason: Option<String>,
     by: Option<String>,
+    now: bool,
 }
 
 /// The result of a [`Break`].
@@ -45,6 +51,8 @@ pub struct BreakOutcome {
     pub token: FencingToken,
     /// The former holder.
     pub holder: Option<HolderInfo>,
+    /// The longest TTL of the holders that have yet to stop. `None` if all have left the record.
+    pub pending: Option<Duration>,
     /// Whether a damaged record was replaced: the lock's own, or that of a session of a holder or waiter.
     pub repaired: bool,
 }
@@ -53,15 +61,21 @@ impl Break {
     /// Longest reason or name, in bytes.
     const MAX_TEXT: usize = 1024;
 
-    /// Releases only the holder with this token. A holder that came later is safe.
+    /// Breaks only the holder with this token. A holder that came later is safe.
     pub fn expecting(token: FencingToken) -> Self {
         Self { expected: Some(token), ..Self::force() }
     }
 
-    /// Releases every holder. Also replaces a damaged record: the lock's own, or that of a session of a
+    /// Breaks every holder. Also replaces a damaged record: the lock's own, or that of a session of a
     /// holder or waiter.
     pub fn force() -> Self {
-        Self { expected: None, reason: None, by: None }
+        Self { expected: None, reason: None, by: None, now: false }
+    }
+
+    /// Frees the lock at once, for a holder that is dead. A living one works beside the next holder until its
+    /// next renewal: only fencing tokens stop it.
+    pub fn now(self) -> Self {
+        Self { now: true, ..self }
     }
 
     /// The reason, for the history. At most 1,024 bytes.
@@ -78,11 +92,10 @@ impl Break {
 }
 
 impl Lock {
-    /// Ends the holder's lease. The lock is free, or goes to the first waiter in the queue.
+    /// Ends the holder's lease. The next holder enters once this one has stopped: see [`Break`].
     ///
     /// It works on every lock, read-write lock and semaphore with this name. The token counter stays, and the
-    /// history shows the operator, the time and the reason. If the holder has a [session](crate::Session),
-    /// that session ends, and all its locks are lost.
+    /// history shows the operator, the time and the reason. Other locks of its [session](crate::Session) stay held.
     ///
     /// A new record in place of a damaged one continues from the largest known token: the one that is legible
     /// there, the one that this process knows, or the store's time.
@@ -96,7 +109,7 @@ impl Lock {
     /// # Cancel safety
     /// Dropping the future does not stop a break that has begun.
     pub async fn break_lease(&self, order: Break) -> Result<BreakOutcome> {
-        run(&self.target.client, Kind::Lock, self.name(), order).await
+        run(&self.target.client, Kind::Lock, self.name(), order, !self.options.no_store_clock).await
     }
 }
 
@@ -114,11 +127,17 @@ impl Once {
     /// # Cancel safety
     /// Dropping the future does not stop a break that has begun.
     pub async fn forget(&self, order: Break) -> Result<BreakOutcome> {
-        run(&self.target.client, Kind::Once, self.key(), order).await
+        run(&self.target.client, Kind::Once, self.key(), order, true).await
     }
 }
 
-async fn run(client: &Arc<Client>, kind: Kind, name: &str, order: Break) -> Result<BreakOutcome> {
+async fn run(
+    client: &Arc<Client>,
+    kind: Kind,
+    name: &str,
+    order: Break,
+    store_clock: bool,
+) -> Result<BreakOutcome> {
     let texts = [&order.reason, &order.by];
     if texts.into_iter().flatten().any(|text| text.len() > Break::MAX_TEXT) {
         let message = format!("the reason or name has more than {} bytes", Break::MAX_TEXT);
@@ -126,72 +145,181 @@ async fn run(client: &Arc<Client>, kind: Kind, name: &str, order: Break) -> Resu
     }
     let key = key::key_of(kind, client.store.prefix(), name)?;
     let (ours, name) = (Arc::clone(client), name.to_owned());
-    client.call(async move { execute(&ours, kind, &name, &key, order).await }).await
+    client
+        .call(async move {
+            Breaker { client: &ours, name: &name, order, store_clock }.execute(kind, &key).await
+        })
+        .await
 }
 
-async fn execute(
-    client: &Client,
-    kind: Kind,
-    name: &str,
-    key: &Path,
+/// One break under way.
+struct Breaker<'a> {
+    client: &'a Client,
+    name: &'a str,
     order: Break,
-) -> Result<BreakOutcome> {
-    let store = &client.store;
-    store.ensure_supported().await?;
-    let by =
-        order.by.clone().unwrap_or_else(|| Owner::of_this_process(String::new(), None).to_string());
-    let mut repaired = false;
-    for _ in 0..CONFLICTS {
-        let read = store.read(key, UNHURRIED).await?;
-        let (nonce, now) = (store.nonce(), store.clock().now());
-        let (record, outcome) = match &read.content {
-            Content::Absent => return Err(not_held(name, "it has no record")),
-            Content::Record { record, last_modified, .. } => {
-                check_expected(name, record, order.expected)?;
-                let sessions = sessions_of(record, order.expected);
-                repaired |= end_sessions(client, name, sessions, order.expected.is_none()).await?;
-                let info = LockInfo::of_record(name, record, *last_modified, read.now);
-                let (expected, reason) = (order.expected, order.reason.clone());
-                let freed =
-                    break_lease(record, expected, Some(by.clone()), reason, nonce, now.wall);
-                let is_meant =
-                    |holder: &HolderInfo| expected.is_none_or(|token| holder.token == token);
-                let holder = info.holders.into_iter().find(is_meant);
-                (freed, BreakOutcome { token: record.token, holder, repaired })
-            }
-            Content::Unreadable { error, .. } if order.expected.is_some() => {
-                return Err(unreadable(name, error.clone()));
-            }
-            Content::Unreadable { remains, .. } => {
-                let start = token_start(store, read.now, UNHURRIED).await?;
-                let start = end_remains(client, name, key, remains, start).await?;
-                let outcome = BreakOutcome { token: start, holder: None, repaired: true };
-                (Record::free_of(kind, start, nonce), outcome)
-            }
-        };
-        if replace(client, key, &read, &record, now, WriteLimits::UNHURRIED).await?.is_ok() {
-            tracing::warn!(lock = %name, by, reason = ?order.reason, "broke a lease");
-            return Ok(outcome);
-        }
-    }
-    Err(too_many_conflicts(name))
+    store_clock: bool,
 }
 
-/// Ends the sessions that a damaged record still shows. Returns the token of the new record: at least
-/// `start`.
-async fn end_remains(
-    client: &Client,
-    name: &str,
-    key: &Path,
-    remains: &Remains,
-    start: FencingToken,
-) -> Result<FencingToken> {
-    let issued = client.cache.highest(key).max(remains.token);
-    let start = issued.map_or(start, |issued| issued.max(start));
-    check_counter(key, start)?;
-    let sessions = remains.sessions.iter().map(|session| (*session, true)).collect();
-    end_sessions(client, name, sessions, true).await?;
-    Ok(start)
+/// A session after a break.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SessionFate {
+    Open,
+    Ended,
+    Repaired,
+}
+
+impl Breaker<'_> {
+    async fn execute(&self, kind: Kind, key: &Path) -> Result<BreakOutcome> {
+        let (store, name, order) = (&self.client.store, self.name, &self.order);
+        store.ensure_supported().await?;
+        let by = order
+            .by
+            .clone()
+            .or_else(|| Some(Owner::of_this_process(String::new(), None).to_string()));
+        let mark = |holder: &HolderInfo| BreakMark {
+            id: holder.id,
+            by: by.clone(),
+            reason: order.reason.clone(),
+        };
+        let (mut meant, mut repaired) = (Vec::<HolderInfo>::new(), false);
+        for _ in 0..CONFLICTS {
+            let read = store.read(key, UNHURRIED).await?;
+            let (token, record) = match &read.content {
+                Content::Absent => return Err(not_held(name, "it has no record")),
+                Content::Record { record, last_modified, .. } => {
+                    // A holder may have obeyed an earlier attempt. Its successor is not meant.
+                    if !meant
+                        .iter()
+                        .any(|holder| matches!(reason_gone(record, holder.id), Gone::Broken { .. }))
+                    {
+                        check_expected(name, record, order.expected)?;
+                        meant = LockInfo::of_record(name, record, *last_modified, read.now).holders;
+                        meant.retain(|holder| {
+                            order.expected.is_none_or(|token| holder.token == token)
+                        });
+                    }
+                    let marks: Vec<_> = meant.iter().map(mark).collect();
+                    let sessions = self.tell_sessions(record, &marks).await?;
+                    repaired |= sessions.values().any(|fate| *fate == SessionFate::Repaired);
+                    let all = order.now || self.has_expired(key, &read).await;
+                    let at_once = |lease: &Lease| {
+                        let session = lease.session.and_then(|id| sessions.get(&id));
+                        all || !lease.is_renewed()
+                            || session.is_some_and(|fate| *fate != SessionFate::Open)
+                    };
+                    let now = store.clock().now().wall;
+                    (record.token, break_lease(record, &marks, at_once, store.nonce(), now))
+                }
+                Content::Unreadable { error, .. } if order.expected.is_some() => {
+                    return Err(unreadable(name, error.clone()));
+                }
+                Content::Unreadable { remains, .. } => {
+                    let start = token_start(store, read.now, UNHURRIED).await?;
+                    let start = self.end_remains(key, remains, start).await?;
+                    repaired = true;
+                    (start, Record::free_of(kind, start, store.nonce()))
+                }
+            };
+            let now = store.clock().now();
+            if replace(self.client, key, &read, &record, now, WriteLimits::UNHURRIED).await?.is_ok()
+            {
+                tracing::warn!(lock = %name, by, reason = ?order.reason, "broke a lease");
+                let pending =
+                    meant.iter().filter_map(|holder| Some(record.lease(holder.id)?.ttl)).max();
+                return Ok(BreakOutcome {
+                    token,
+                    holder: meant.into_iter().next(),
+                    pending,
+                    repaired,
+                });
+            }
+        }
+        Err(too_many_conflicts(name))
+    }
+
+    /// Whether a newcomer could take over. Then there is no holder to wait for.
+    async fn has_expired(&self, key: &Path, read: &Read) -> bool {
+        let Client { context, .. } = self.client;
+        let seen = ObservedRecord::of_read(&context.cache, self.name, key, read.clone());
+        let Some(seen) = seen.ok().filter(|_| self.store_clock) else { return false };
+        let store = seen.store_time(&context.store, UNHURRIED).await;
+        let (now, observations) = (context.store.clock().now(), &seen.observations);
+        let evidence =
+            Evidence { now, observations, store, max_skew: None, sessions: &Sessions::NONE };
+        seen.found.iter().flat_map(|record| &record.holders).all(|lease| {
+            lease.own_ttl().is_some() && matches!(judge(lease, &evidence), LeaseVerdict::Expired(_))
+        })
+    }
+
+    /// Ends the sessions that a damaged record still shows. Returns the token of the new record: at least
+    /// `start`.
+    async fn end_remains(
+        &self,
+        key: &Path,
+        remains: &Remains,
+        start: FencingToken,
+    ) -> Result<FencingToken> {
+        let issued = self.client.cache.highest(key).max(remains.token);
+        let start = issued.map_or(start, |issued| issued.max(start));
+        check_counter(key, start)?;
+        try_join_all(remains.sessions.iter().map(|session| self.tell(*session, None))).await?;
+        Ok(start)
+    }
+
+    /// Writes the marks into the sessions of their holders. By force, also checks the sessions of waiters.
+    async fn tell_sessions(
+        &self,
+        record: &Record,
+        marks: &[BreakMark],
+    ) -> Result<BTreeMap<HolderId, SessionFate>> {
+        let waiters = record.waiters.iter().filter(|_| self.order.expected.is_none());
+        let mut sessions: BTreeMap<_, _> =
+            waiters.map(|ticket| (ticket.session, Vec::new())).collect();
+        for mark in marks {
+            if let Some(session) = record.lease(mark.id).and_then(|lease| lease.session) {
+                sessions.entry(session).or_default().push(mark.clone());
+            }
+        }
+        let fates =
+            try_join_all(sessions.iter().map(|(id, marks)| self.tell(*id, Some(marks)))).await?;
+        Ok(sessions.into_keys().zip(fates).collect())
+    }
+
+    /// Writes `marks` into a session. Ends it if they are unknown, or if it has expired. By force, replaces a
+    /// damaged record.
+    async fn tell(&self, session: HolderId, marks: Option<&[BreakMark]>) -> Result<SessionFate> {
+        let (store, name) = (&self.client.store, session.to_string());
+        let key = key::key_of(Kind::Session, store.prefix(), &name)?;
+        for _ in 0..CONFLICTS {
+            let read = store.read(&key, UNHURRIED).await?;
+            let (nonce, now) = (store.nonce(), store.clock().now());
+            let (fate, record) = match &read.content {
+                Content::Record { record, .. } if !record.holders.is_empty() => match marks {
+                    Some(marks) if !self.has_expired(&key, &read).await => {
+                        (SessionFate::Open, session::tell(record, marks, nonce))
+                    }
+                    _ => (SessionFate::Ended, Some(session::end(record, nonce, now.wall))),
+                },
+                Content::Record { .. } | Content::Absent => (SessionFate::Ended, None),
+                Content::Unreadable { error, .. } if self.order.expected.is_some() => {
+                    return Err(unreadable_session(self.name, &key, error.clone()));
+                }
+                // The owner finds a foreign record, and has lost the session (hazard H10).
+                Content::Unreadable { .. } => (
+                    SessionFate::Repaired,
+                    Some(Record::free_of(Kind::Session, FencingToken::ZERO.next(), nonce)),
+                ),
+            };
+            let Some(record) = record else { return Ok(fate) };
+            if replace(self.client, &key, &read, &record, now, WriteLimits::UNHURRIED)
+                .await?
+                .is_ok()
+            {
+                return Ok(fate);
+            }
+        }
+        Err(too_many_conflicts(&name))
+    }
 }
 
 /// Refuses a record without a holder, or without the expected one.
@@ -214,54 +342,6 @@ fn check_expected(name: &str, record: &Record, expected: Option<FencingToken>) -
         present.join(", ")
     );
     Err(Error::new(ErrorKind::TokenMismatch, message))
-}
-
-/// The sessions of the holders to release, each with `true`. By force also the sessions of waiters, with
-/// `false`.
-fn sessions_of(record: &Record, expected: Option<FencingToken>) -> BTreeMap<HolderId, bool> {
-    let waiters = record.waiters.iter().filter(|_| expected.is_none());
-    let is_meant = |lease: &&Lease| expected.is_none_or(|token| lease.token == token);
-    let holders = record.holders.iter().filter(is_meant);
-    let waiting = waiters.map(|ticket| (ticket.session, false));
-    waiting.chain(holders.filter_map(|lease| Some((lease.session?, true)))).collect()
-}
-
-/// Ends the sessions with `true`: otherwise their owners would not notice the break before their release. By
-/// force, replaces all damaged records of sessions. Returns whether there was one.
-async fn end_sessions(
-    client: &Client,
-    lock: &str,
-    sessions: BTreeMap<HolderId, bool>,
-    by_force: bool,
-) -> Result<bool> {
-    let ended = sessions
-        .into_iter()
-        .map(|(session, holds)| end_session(client, lock, session, holds, by_force));
-    Ok(try_join_all(ended).await?.contains(&true))
-}
-
-async fn end_session(
-    client: &Client,
-    lock: &str,
-    session: HolderId,
-    holds: bool,
-    by_force: bool,
-) -> Result<bool> {
-    let name = session.to_string();
-    let key = key::key_of(Kind::Session, client.store.prefix(), &name)?;
-    let decide = |found: Found<'_>, nonce, now| match found {
-        Ok(Some(found)) if holds && !found.holders.is_empty() => {
-            Ok(Some(session::end(found, nonce, now)))
-        }
-        Ok(_) => Ok(None),
-        // The owner finds a foreign record, and has lost the session (hazard H10).
-        Err(_) if by_force => {
-            Ok(Some(Record::free_of(Kind::Session, FencingToken::ZERO.next(), nonce)))
-        }
-        Err(error) => Err(unreadable_session(lock, &key, error.clone())),
-    };
-    let rewritten = rewrite_at(client, &key, &name, decide).await?;
-    Ok(rewritten.is_some_and(|rewritten| rewritten.repaired))
 }
 
 fn not_held(name: &str, why: &str) -> Error {

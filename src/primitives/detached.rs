@@ -15,7 +15,7 @@ use crate::lease::state::{LeaseState, LossReason};
 use crate::primitives::lock::Lock;
 use crate::primitives::rewrite::{Rewritten, rewrite};
 use crate::protocol::expiry::remaining;
-use crate::protocol::lock::{Gone, HolderDecision, OwnEntry, Renewal, release, renew};
+use crate::protocol::lock::{Gone, HolderDecision, OwnEntry, Renewal, reason_gone, release, renew};
 use crate::record::key;
 use crate::record::{Lease, Record};
 use crate::runtime::metrics;
@@ -176,7 +176,10 @@ impl Lock {
                 HolderDecision::Gone(gone) => Err(ended(gone)),
             }
         });
-        if written.await?.is_some() {
+        if let Some(Rewritten { record, .. }) = written.await? {
+            if let gone @ Gone::Broken { .. } = reason_gone(&record, holder) {
+                return Err(ended(gone));
+            }
             tracing::info!(lock = %self.name(), %holder, "released");
         }
         Ok(())

@@ -26,8 +26,6 @@ pub(super) struct Rewritten {
     pub(super) version: Version,
     /// The time of the decision, before the write was sent.
     pub(super) decided: ClockReading,
-    /// Whether the former record was damaged.
-    pub(super) repaired: bool,
 }
 
 /// The record that was found, if any, or the reason why it is unreadable.
@@ -96,9 +94,8 @@ pub(super) async fn rewrite_read(
             Content::Unreadable { error, .. } => Err(error),
         };
         let Some(record) = decide(found, nonce, decided.wall)? else { return Ok(None) };
-        let repaired = found.is_err();
         match replace(client, key, read, &record, decided, limits).await? {
-            Ok(version) => return Ok(Some(Rewritten { record, version, decided, repaired })),
+            Ok(version) => return Ok(Some(Rewritten { record, version, decided })),
             Err(other) => *read = *other,
         }
     }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::protocol::expiry::{Evidence, Rule, is_past};
 use crate::protocol::queue::{self, Admission, SessionCheck, Share, grant_waiters};
 use crate::record::{
-    Ended, Kind, Lease, MAX_TTL, MIN_TTL, Mode, Payload, Record, TenureEnd, Ticket,
+    BreakMark, Ended, Kind, Lease, MAX_TTL, MIN_TTL, Mode, Payload, Record, Ticket,
 };
 use crate::types::holder::{HolderId, Identity, Nonce, Owner};
 use crate::types::time::{BootTime, WallTime};
@@ -162,7 +162,7 @@ pub enum HolderDecision {
     Gone(Gone),
 }
 
-/// The reason why a holder's entry is no longer on record.
+/// The reason why a holder may no longer use its entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Gone {
     /// An earlier copy of its release has landed.
@@ -262,6 +262,10 @@ pub fn renew(
     record.wanted_since = record.wanted_since.filter(|_| renewals % ANNOUNCED != 0);
     record.nonce = nonce;
     record.reserve(with.reserve);
+    if record.kind == Kind::Session {
+        // Its owner has read them.
+        record.breaks.clear();
+    }
     if let Some(payload) = with.payload {
         record.payload = Some(payload.clone());
     }
@@ -269,7 +273,7 @@ pub fn renew(
 }
 
 /// Decides on the release of a holder's own lease. The same write grants the lock to the first waiters. With
-/// `linger`, the rest of the minimum hold time, the entry stays for that time.
+/// `linger`, the rest of the minimum hold time, the entry stays for that time. A broken entry never stays.
 pub fn release(
     found: &Record,
     own: OwnEntry,
@@ -277,6 +281,9 @@ pub fn release(
     nonce: Nonce,
     now: WallTime,
 ) -> HolderDecision {
+    if found.break_of(own.id).is_some() {
+        return HolderDecision::Write(Box::new(void_entry(found, own.id, nonce, now)));
+    }
     let mut record = found.clone();
     let Some(lease) = entry(&mut record, own) else {
         return HolderDecision::Gone(reason_gone(found, own.id));
@@ -306,7 +313,9 @@ pub fn release(
 /// # Errors
 /// The reason why it is not.
 pub fn confirm(found: &Record, own: OwnEntry) -> Result<(), Gone> {
-    match found.holders.iter().any(|lease| own.is_held_by(lease)) {
+    match found.holders.iter().any(|lease| own.is_held_by(lease))
+        && found.break_of(own.id).is_none()
+    {
         true => Ok(()),
         false => Err(reason_gone(found, own.id)),
     }
@@ -333,12 +342,16 @@ pub fn downgrade(found: &Record, own: OwnEntry, nonce: Nonce, now: WallTime) -> 
     HolderDecision::Write(Box::new(record))
 }
 
-/// A holder's own entry, if it was not released.
+/// A holder's own entry, if it was neither released nor broken.
 pub(super) fn entry(record: &mut Record, own: OwnEntry) -> Option<&mut Lease> {
-    record.holders.iter_mut().find(|lease| own.is_held_by(lease))
+    let is_broken = record.break_of(own.id).is_some();
+    record.holders.iter_mut().find(|lease| own.is_held_by(lease) && !is_broken)
 }
 
-pub(super) fn reason_gone(found: &Record, id: HolderId) -> Gone {
+pub(crate) fn reason_gone(found: &Record, id: HolderId) -> Gone {
+    if let Some(BreakMark { by, reason, .. }) = found.break_of(id).cloned() {
+        return Gone::Broken { by, reason };
+    }
     if let Some(lease) = found.lease(id) {
         return if lease.released_at.is_some() { Gone::Released } else { Gone::Cloned };
     }
@@ -364,23 +377,34 @@ pub fn void_entry(found: &Record, id: HolderId, nonce: Nonce, now: WallTime) -> 
     record
 }
 
-/// The record after an operator's break of the holder of `token`, or of all holders. It has no result, keeps
-/// its counter, and its history names the author and the reason. The same write grants the lock to the first
-/// waiters. Sessions of the broken holders must be ended before, because those holders would not notice the
-/// break.
+/// The record after an operator's break. A marked entry stays until its holder releases it or its time is over,
+/// unless it ends `at_once` (hazard H47). Without marks, the break removes the result of finished work.
+///
+/// The session of an entry must [have the mark](super::session::tell) before `now`. Its later renewals then
+/// no longer count for the holder, so the entry ends by time (hazard H48).
 pub fn break_lease(
     found: &Record,
-    token: Option<FencingToken>,
-    by: Option<String>,
-    reason: Option<String>,
+    marks: &[BreakMark],
+    at_once: impl Fn(&Lease) -> bool,
     nonce: Nonce,
     now: WallTime,
 ) -> Record {
     let mut record = found.clone();
-    let end = TenureEnd { ended: Ended::Broken, by, reason };
-    let is_meant = |lease: &Lease| token.is_none_or(|token| lease.token == token);
-    record.retire(|lease| is_meant(lease).then(|| end.clone()), now);
-    record.done = None;
+    for mark in marks {
+        let Some(place) = record.holders.iter().position(|lease| lease.id == mark.id) else {
+            continue;
+        };
+        let (is_new, lease) = (record.mark(mark), &mut record.holders[place]);
+        if at_once(lease) {
+            record.retire_holder(mark.id, Ended::Broken, now);
+        } else if is_new && lease.session.is_some() {
+            // Contenders count from here, however long they have seen the entry.
+            lease.renewals = Lease::renewals_after(lease.renewals);
+            lease.first_ttl = Some(lease.ttl);
+            (lease.renewed_at, lease.expires_at) = (now, now.plus(lease.ttl));
+        }
+    }
+    record.done.take_if(|_| marks.is_empty());
     grant_waiters(&mut record, now);
     record.nonce = nonce;
     record
@@ -552,7 +576,8 @@ mod tests {
         let held = held_by(1);
         let by = Some("ops".to_owned());
         let reason = Some("stuck".to_owned());
-        let broken = break_lease(&held, None, by.clone(), reason.clone(), nonce(3), NOW.wall);
+        let mark = BreakMark { id: id(1), by: by.clone(), reason: reason.clone() };
+        let broken = break_lease(&held, &[mark], |_| true, nonce(3), NOW.wall);
         assert_eq!(broken.token, held.token);
         assert!(broken.holders.is_empty());
         let freed = written(release(&held, own(1), None, nonce(8), NOW.wall));

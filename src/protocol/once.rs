@@ -36,7 +36,7 @@ pub fn finish(
     };
     let done = Done::of(lease, finish.result.clone(), finish.retention, now);
     record.done = Some(done);
-    record.retire_holders(|_| Ended::Finished.into(), now);
+    record.retire_holders(|_| Ended::Finished, now);
     record.nonce = nonce;
     HolderDecision::Write(Box::new(record))
 }
@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn forgotten_result_keeps_the_counter() {
         let record = done_by(1, None);
-        let forgotten = break_lease(&record, None, Some("ops".into()), None, nonce(8), wall(9));
+        let forgotten = break_lease(&record, &[], |_| true, nonce(8), wall(9));
         assert_eq!((forgotten.done.clone(), forgotten.token), (None, record.token));
         assert!(run_by(Some(&forgotten), 2).token > record.token);
     }

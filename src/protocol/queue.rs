@@ -12,8 +12,7 @@ use std::time::Duration;
 
 use crate::protocol::expiry::{Evidence, LeaseVerdict, Rule, SessionStatus, judge};
 use crate::record::{
-    Ended, Kind, Lease, MAX_HISTORY, MAX_HOLDERS, MAX_WAITERS, Mode, Record, TenureEnd, Ticket,
-    hold_times,
+    Ended, Kind, Lease, MAX_HISTORY, MAX_HOLDERS, MAX_WAITERS, Mode, Record, Ticket, hold_times,
 };
 use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, WallTime};
@@ -231,8 +230,8 @@ impl Record {
 }
 
 /// The end of an entry that has expired. If it only stayed for its minimum hold time, it was released.
-fn end_reason(lease: &Lease) -> TenureEnd {
-    if lease.released_at.is_some() { Ended::Released.into() } else { Ended::Expired.into() }
+fn end_reason(lease: &Lease) -> Ended {
+    if lease.released_at.is_some() { Ended::Released } else { Ended::Expired }
 }
 
 #[cfg(test)]

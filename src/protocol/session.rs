@@ -1,7 +1,7 @@
 //! Decisions about sessions: their status, and the end of expired ones.
 //!
 //! A session is a lease on a record of its own. Its owner writes that record, and so does the process that ends it.
-//! Other processes only add [news](notify).
+//! Other processes only add [news](notify) and [breaks](tell).
 //!
 //! **Invariant.** A session that has ended, or whose record is gone, never becomes valid again. Its name is
 //! used once, only its owner acquires it, and a renewal never creates a record.
@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use crate::protocol::expiry::{Evidence, SessionStatus, judge};
-use crate::record::{Ended, Kind, Lease, Record};
+use crate::record::{BreakMark, Ended, Kind, Lease, Record};
 use crate::types::holder::{HolderId, Nonce, Owner};
 use crate::types::time::WallTime;
 use crate::types::token::FencingToken;
@@ -38,14 +38,23 @@ pub fn substitute(session: HolderId, ttl: Duration, nonce: Nonce, now: WallTime)
     record
 }
 
-/// The record that ends a session, because it has expired or because an operator breaks a lease under it. It
+/// The record that ends a session, because it has expired or because an operator replaces a damaged record. It
 /// must replace the version that was judged. If a renewal has landed, the store refuses this write.
 /// Otherwise, no renewal can land any more (hazard H25).
 pub fn end(found: &Record, nonce: Nonce, now: WallTime) -> Record {
     let mut record = found.clone();
-    record.retire_holders(|_| Ended::Expired.into(), now);
+    record.retire_holders(|_| Ended::Expired, now);
     record.nonce = nonce;
     record
+}
+
+/// The record of an open session with the breaks of entries under it. No later renewal lands before its owner
+/// has read them (hazard H48). `None` if it has them all.
+pub fn tell(found: &Record, marks: &[BreakMark], nonce: Nonce) -> Option<Record> {
+    let mut record = found.clone();
+    record.nonce = nonce;
+    let added = marks.iter().filter(|mark| record.mark(mark)).count();
+    (added > 0).then_some(record)
 }
 
 /// The record of an open session with news for its owner, which reads them with its next renewal. They only tell it

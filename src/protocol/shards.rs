@@ -176,7 +176,7 @@ pub fn assign(
     now: WallTime,
 ) -> Result<Record> {
     let mut record = found.clone();
-    record.retire(|lease| ended.get(&lease.id).map(|how| how.clone().into()), now);
+    record.retire(|lease| ended.get(&lease.id).cloned(), now);
     (record.token, record.nonce) = (found.token.next(), nonce);
     record.payload = Some(Payload::result_of(next)?);
     grant_waiters(&mut record, now);

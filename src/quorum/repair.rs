@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use crate::lease::composite::MemberSender;
 use crate::lease::renewal::until_renewal;
-use crate::lease::state::{LeasePhase, LeaseState, LossReason};
+use crate::lease::state::{LeasePhase, LeaseState};
 use crate::quorum::round::{MemberReport, QuorumContext, Round};
 use crate::runtime::clock::BootTime;
 
@@ -94,7 +94,7 @@ impl Repair {
     fn retry_missing(&mut self) {
         for (number, member) in self.members.iter_mut().enumerate() {
             let is_done = |lease: &Arc<LeaseState>| {
-                lease.watch().status().phase.is_live() || is_broken(lease)
+                lease.watch().status().phase.is_live() || lease.is_broken()
             };
             if member.busy || member.lease.as_ref().is_some_and(is_done) {
                 continue;
@@ -129,8 +129,4 @@ impl Repair {
             }
         }
     }
-}
-
-fn is_broken(lease: &LeaseState) -> bool {
-    matches!(lease.loss(), Some(LossReason::Broken { .. }))
 }

@@ -9,10 +9,10 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use crate::record::{
-    Arrival, Done, EPOCHS, Ended, FORMAT, Fault, Kind, Lease, MAX_HISTORY, MAX_HOLDERS, MAX_MEMBER,
-    MAX_MEMBERS, MAX_PERMITS, MAX_RETENTION, MAX_TTL, MAX_WAITERS, MIN_RETENTION, MIN_TTL, Mode,
-    Payload, Record, RecordError, RendezvousState, TOKENS, Tenure, Ticket, UnknownFields,
-    clamp_to_rfc3339,
+    Arrival, BreakMark, Done, EPOCHS, Ended, FORMAT, Fault, Kind, Lease, MAX_HISTORY, MAX_HOLDERS,
+    MAX_MEMBER, MAX_MEMBERS, MAX_PERMITS, MAX_RETENTION, MAX_TTL, MAX_WAITERS, MIN_RETENTION,
+    MIN_TTL, Mode, Payload, Record, RecordError, RendezvousState, TOKENS, Tenure, Ticket,
+    UnknownFields, clamp_to_rfc3339,
 };
 use crate::types::holder::{HolderId, Identity, Nonce, Owner};
 use crate::types::time::WallTime;
@@ -65,6 +65,7 @@ pub(super) fn record(expected: Kind, bytes: &[u8]) -> Result<Record, RecordError
     };
     let waiters = fields.list("waiters", MAX_WAITERS, "at most 64 waiters")?;
     let wanted_since = fields.optional("wanted_since", Fields::time)?;
+    let breaks = fields.optional("breaks", |fields, key| fields.list(key, usize::MAX, "a list"))?;
     let history = fields.list("history", MAX_HISTORY, "at most 16 tenures")?;
     Ok(Record {
         kind,
@@ -81,6 +82,7 @@ pub(super) fn record(expected: Kind, bytes: &[u8]) -> Result<Record, RecordError
             .map(|past| tenure(past).map(Into::into))
             .collect::<Result<_, _>>()?,
         wanted_since,
+        breaks: breaks.into_iter().flatten().map(break_mark).collect::<Result<_, _>>()?,
         unknown: fields.rest(),
     })
 }
@@ -275,6 +277,15 @@ fn tenure((path, value): PathValue) -> Result<Tenure, RecordError> {
         reason: fields.optional("reason", |fields, key| fields.text(key, MAX_TEXT))?,
         unknown: fields.rest(),
         owner_unknown,
+    })
+}
+
+fn break_mark((path, value): PathValue) -> Result<BreakMark, RecordError> {
+    let mut fields = Fields::new(path, value)?;
+    Ok(BreakMark {
+        id: fields.parsed("id", "a UUID")?,
+        by: fields.optional("by", |fields, key| fields.text(key, MAX_TEXT))?,
+        reason: fields.optional("reason", |fields, key| fields.text(key, MAX_TEXT))?,
     })
 }
 

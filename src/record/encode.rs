@@ -8,8 +8,8 @@ use serde_json::Value;
 use serde_json::value::to_raw_value;
 
 use crate::record::{
-    Arrival, Done, EPOCHS, FORMAT, Fault, Lease, Record, RecordError, RendezvousState, Rfc3339,
-    SharedTenure, TOKENS, Tenure, Ticket, UnknownFields,
+    Arrival, BreakMark, Done, EPOCHS, FORMAT, Fault, Lease, Record, RecordError, RendezvousState,
+    Rfc3339, SharedTenure, TOKENS, Tenure, Ticket, UnknownFields,
 };
 use crate::types::holder::{HolderId, Identity, Owner};
 use crate::types::token::FencingToken;
@@ -63,6 +63,7 @@ fn serialize(record: &Record, first_tenure: usize) -> Result<Vec<u8>, RecordErro
         arrived: record.rendezvous.as_ref().map(|all| all.arrived.iter().map(arrived).collect()),
         waiters: record.waiters.iter().map(ticket).collect(),
         wanted_since: record.wanted_since.map(Rfc3339::of),
+        breaks: &record.breaks,
         history: Tenures(&record.history[first_tenure..]),
         unknown: &record.unknown,
     };
@@ -201,6 +202,8 @@ struct Document<'a> {
     waiters: Vec<TicketEntry<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     wanted_since: Option<Rfc3339>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    breaks: &'a [BreakMark],
     history: Tenures<'a>,
     #[serde(flatten)]
     unknown: &'a UnknownFields,

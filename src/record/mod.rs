@@ -202,7 +202,22 @@ pub struct Record {
     pub waiters: Vec<Ticket>,
     /// Since when a process without a ticket has waited for these holders, by its wall clock.
     pub wanted_since: Option<WallTime>,
+    /// The holders that an operator has ordered to stop. A session has those under it, until its next renewal.
+    pub breaks: Vec<BreakMark>,
     unknown: UnknownFields,
+}
+
+/// An operator's order that a holder stops.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct BreakMark {
+    /// The identity of the acquisition.
+    pub id: HolderId,
+    /// The author of the break.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub by: Option<String>,
+    /// The reason, if the author gave one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
 }
 
 /// One holder's entry in a record.
@@ -362,6 +377,7 @@ impl Record {
             history: Vec::new(),
             waiters: Vec::new(),
             wanted_since: None,
+            breaks: Vec::new(),
             unknown: UnknownFields::new(),
         }
     }
@@ -399,6 +415,18 @@ impl Record {
     /// The ticket of this acquisition, if it is in the queue.
     pub fn ticket(&self, id: HolderId) -> Option<&Ticket> {
         self.waiters.iter().find(|ticket| ticket.id == id)
+    }
+
+    /// The order that this acquisition stops, if there is one.
+    pub fn break_of(&self, id: HolderId) -> Option<&BreakMark> {
+        self.breaks.iter().find(|mark| mark.id == id)
+    }
+
+    /// Adds a mark, unless its acquisition has one. Returns whether it is new.
+    pub(crate) fn mark(&mut self, mark: &BreakMark) -> bool {
+        let is_new = self.break_of(mark.id).is_none();
+        self.breaks.extend(is_new.then(|| mark.clone()));
+        is_new
     }
 
     /// Reserves `many` more tokens, if that many are left.
@@ -445,32 +473,35 @@ impl Record {
     }
 
     /// Moves every holder's entry into the history.
-    pub(crate) fn retire_holders(&mut self, how: impl Fn(&Lease) -> TenureEnd, at: WallTime) {
+    pub(crate) fn retire_holders(&mut self, how: impl Fn(&Lease) -> Ended, at: WallTime) {
         self.retire(|lease| Some(how(lease)), at);
     }
 
     /// Moves the entry of this acquisition into the history, if it is on record.
-    pub(crate) fn retire_holder(&mut self, id: HolderId, how: impl Into<TenureEnd>, at: WallTime) {
-        let end = how.into();
+    pub(crate) fn retire_holder(&mut self, id: HolderId, end: Ended, at: WallTime) {
         self.retire(|lease| (lease.id == id).then(|| end.clone()), at);
     }
 
-    /// Moves the entries for which `how` returns an end into the history.
-    pub(crate) fn retire(&mut self, how: impl Fn(&Lease) -> Option<TenureEnd>, at: WallTime) {
+    /// Moves the entries for which `how` returns an end into the history. A marked entry ends as broken.
+    pub(crate) fn retire(&mut self, how: impl Fn(&Lease) -> Option<Ended>, at: WallTime) {
         for lease in std::mem::take(&mut self.holders) {
             let Some(end) = how(&lease) else {
                 self.holders.push(lease);
                 continue;
             };
+            let mark = self.break_of(lease.id).cloned();
+            self.breaks.retain(|mark| mark.id != lease.id);
+            let (ended, by, reason) =
+                mark.map_or((end, None, None), |mark| (Ended::Broken, mark.by, mark.reason));
             let tenure = Tenure {
                 id: lease.id,
                 token: lease.token,
                 owner: Owner { note: None, ..lease.owner },
                 from: lease.acquired_at,
                 to: at,
-                ended: end.ended,
-                by: end.by,
-                reason: end.reason,
+                ended,
+                by,
+                reason,
                 unknown: UnknownFields::new(),
                 owner_unknown: lease.owner_unknown,
             };
@@ -478,20 +509,6 @@ impl Record {
         }
         let surplus = self.history.len().saturating_sub(MAX_HISTORY);
         self.history.drain(..surplus);
-    }
-}
-
-/// The end of a tenure, and its author and reason.
-#[derive(Clone, Debug)]
-pub(crate) struct TenureEnd {
-    pub(crate) ended: Ended,
-    pub(crate) by: Option<String>,
-    pub(crate) reason: Option<String>,
-}
-
-impl From<Ended> for TenureEnd {
-    fn from(ended: Ended) -> Self {
-        Self { ended, by: None, reason: None }
     }
 }
 
@@ -572,6 +589,12 @@ impl Lease {
     /// Whether both entries come from one write of their holder. Others only add the store's stamp.
     pub fn is_same_write(&self, other: &Self) -> bool {
         *other == Self { stamped: other.stamped, ..self.clone() }
+    }
+
+    /// Whether a renewal is planned, or has happened. Only a renewal tells the holder of a break.
+    pub(crate) fn is_renewed(&self) -> bool {
+        let renews = self.session.is_some() || self.renews_at.is_some() || self.renewals > 0;
+        renews && self.released_at.is_none()
     }
 
     /// The time after which the entry ends without a renewal of its own. `None` if only its session ends it.

@@ -118,7 +118,7 @@ async fn forced_release_replaces_damaged_sessions_of_waiters(test_store: TestSto
     test_store.put(&key_of(add_abandoned_ticket(&test_store).await), NEWER).await;
     let attempt = store.lock("x").fair().acquire_timeout(LONG).await;
     assert_eq!(attempt.expect_err("is unreadable").kind(), ErrorKind::UnreadableRecord);
-    assert!(store.lock("x").break_lease(Break::force()).await.expect("repairs").repaired);
+    assert!(store.lock("x").break_lease(Break::force().now()).await.expect("repairs").repaired);
     // The break may have admitted the failed acquisition, which removes its entry in the background.
     let next =
         test_store.open().await.lock("x").acquire_timeout(TTL * 5).await.expect("is answered");

@@ -178,7 +178,7 @@ async fn observer_sees_every_change_in_order(test_store: TestStore) {
     second.guard().set_payload(text("10.0.0.2")).await.expect("leads");
     let changed = next_leader(&mut observer).await.expect("still leads");
     assert_eq!((changed.id, changed.payload), (seen.id, Some(text("10.0.0.2"))));
-    let order = Break::expecting(second.term());
+    let order = Break::expecting(second.term()).now();
     test_store.open().await.lock("x").break_lease(order).await.expect("breaks");
     assert_eq!(next_leader(&mut observer).await, None);
 }

@@ -370,7 +370,11 @@ impl Fixture {
 
     /// The guard and the fence of a later holder. The fixture's own lease is lost.
     async fn successor(&self) -> (LockGuard, Fence) {
-        self.store.lock("writers").break_lease(leaselock::Break::force()).await.expect("breaks");
+        self.store
+            .lock("writers")
+            .break_lease(leaselock::Break::force().now())
+            .await
+            .expect("breaks");
         let guard = self.store.lock("writers").acquire().await.expect("acquires");
         let fence = guard.fence(&self.uncounted_objects());
         (guard, fence)

@@ -41,7 +41,7 @@ async fn guard_knows_how_the_hold_before_ended(test_store: TestStore) {
     first.release().await.expect("releases");
     let second = other.acquire().await.expect("free");
     assert_eq!(previous(&second), Some(("released".to_owned(), token)));
-    one.break_lease(Break::expecting(second.token())).await.expect("breaks");
+    one.break_lease(Break::expecting(second.token()).now()).await.expect("breaks");
     let third = one.acquire().await.expect("free");
     assert_eq!(previous(&third), Some(("broken".to_owned(), second.token())));
     third.release().await.expect("releases");

@@ -8,6 +8,7 @@ mod alerts;
 mod ambiguity;
 mod bad_input;
 mod blocking;
+mod breaks;
 mod budget;
 mod conformance;
 mod contention;

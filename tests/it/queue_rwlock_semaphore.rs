@@ -37,7 +37,7 @@ on_every_store!(
     fair_lock_loses_no_increment,
     session_holds_many_locks,
     closed_session_releases_everything,
-    forced_release_of_a_lock_under_a_session_ends_the_session,
+    break_of_a_lock_under_a_session_leaves_the_others_held,
     locks_of_a_crashed_session_are_taken_over,
     crashed_waiter_does_not_block_the_queue,
     shutdown_releases_everything,
@@ -418,22 +418,19 @@ async fn closed_session_releases_everything(test_store: TestStore) {
     assert_eq!(error.kind(), ErrorKind::Lost);
 }
 
-async fn forced_release_of_a_lock_under_a_session_ends_the_session(test_store: TestStore) {
+async fn break_of_a_lock_under_a_session_leaves_the_others_held(test_store: TestStore) {
     let (store, operator) = (test_store.open().await, test_store.open().await);
     let session = store.session().ttl(TTL).open().await.expect("opens");
     let broken = session.lock("a").acquire().await.expect("acquires");
     let second = session.lock("b").acquire().await.expect("acquires");
     let order = Break::expecting(broken.token());
     operator.lock("a").break_lease(order).await.expect("breaks");
-    for guard in [&broken, &second] {
-        let reason = tokio::time::timeout(LONG, guard.lost()).await.expect("is lost");
-        assert!(matches!(reason, LossReason::TakenOver { .. } | LossReason::Expired), "{reason:?}");
-    }
+    let reason = tokio::time::timeout(LONG, broken.lost()).await.expect("is lost");
+    assert!(matches!(reason, LossReason::Broken { .. }), "{reason:?}");
+    broken.release().await.expect("is answered");
     let attempt = operator.lock("a").try_acquire().await.expect("is answered");
     release(attempt.acquired().expect("is free")).await;
-    // The session has ended, so its other lock is free without a wait.
-    let attempt = operator.lock("b").try_acquire().await.expect("is answered");
-    release(attempt.acquired().expect("is free")).await;
+    second.confirm().await.expect("is held");
 }
 
 /// A simulated process that can crash. All its tasks then stop at once.

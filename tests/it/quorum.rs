@@ -405,7 +405,7 @@ async fn slow_break_at_a_majority_ends_the_lease() {
     let guard = world.acquire().await;
     run_ready_tasks().await;
     let stores = world.stores().await;
-    stores[1].lock("x").break_lease(Break::force()).await.expect("breaks");
+    stores[1].lock("x").break_lease(Break::force().now()).await.expect("breaks");
     world.pass(60 * SECOND).await;
     assert!(guard.is_held(), "a minority");
     assert_eq!(world.members[1].holder(), None, "a broken entry is not repaired");

@@ -70,12 +70,15 @@ pub(crate) struct BreakArgs {
     /// LOCK is a key of `run --once`: end a run, or forget a success
     #[arg(long)]
     pub(crate) once: bool,
-    /// Release only the holder with this fencing token (see `leaselock show`)
+    /// Break only the holder with this fencing token (see `leaselock show`)
     #[arg(long, value_name = "T", value_parser = token)]
     pub(crate) expect_token: Option<FencingToken>,
-    /// Release every holder without a check; also replaces an unreadable record
+    /// Break every holder without a check; also replaces an unreadable record
     #[arg(long)]
     pub(crate) force: bool,
+    /// Free the lock at once. Use it only for a dead holder: a living one works beside the next one
+    #[arg(long)]
+    pub(crate) now: bool,
     /// The reason, for the lock's history
     #[arg(long, value_name = "TEXT")]
     pub(crate) reason: Option<String>,

@@ -75,6 +75,9 @@ pub(crate) async fn break_lock(store: Store, target: Target, updates: mpsc::Send
     let order = Break::expecting(target.token).by(display::user_at_host());
     let name = display::printable(&target.name);
     let message = match store.lock(&target.name).break_lease(order).await {
+        Ok(broken) if broken.pending.is_some() => {
+            format!("{name}: {} with token {} must stop", target.holder, target.token)
+        }
         Ok(_) => format!("{name}: {} with token {} lost the lock", target.holder, target.token),
         Err(error) => Failure::from(error).message,
     };

@@ -77,7 +77,8 @@ fn break_needs_the_right_token_or_force() {
     let wrong = sandbox.output(&["break", "etl/held", "--expect-token", &(token - 1).to_string()]);
     assert_code(&wrong, 1);
     assert_eq!(sandbox.state("etl/held"), "held");
-    let right = ["break", "etl/held", "--expect-token", &token.to_string(), "--reason", "stuck"];
+    let right =
+        ["break", "--now", "etl/held", "--expect-token", &token.to_string(), "--reason", "stuck"];
     let output = finish(sandbox.leaselock(&right).env("USER", "operator"));
     assert_code(&output, 0);
     assert!(stdout(&output).contains("crew"), "names the former holder: {}", stdout(&output));

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::support::{
     HEART, Running, Sandbox, assert_code, boot, deadline, is_stopped, last_beat, line_of, lives,
-    pid_in, report, status, stderr, wait_for, watchdog_of,
+    pid_in, report, status, stderr, stdout, wait_for, watchdog_of,
 };
 
 /// Runs [`HEART`] under the lock `a`. It ends with the lease, without a pause.
@@ -143,6 +143,50 @@ fn broken_lease_stops_the_child() {
         assert_eq!(report(&output)["outcome"], "lost");
         assert!(stderr(&output).contains("stuck"), "{}", stderr(&output));
     }
+}
+
+#[test]
+fn waiting_command_starts_only_after_the_broken_one_has_ended() {
+    let kinds: [&[&str]; 7] = [
+        &[],
+        &["--fair"],
+        &["--exclusive"],
+        &["--limit", "1"],
+        &["--once"],
+        &["b"],
+        &["--shards", "1"],
+    ];
+    let check = |kind: &[&str]| {
+        let sandbox = Sandbox::new();
+        let run = |script| {
+            let words = [
+                &["run", "--ttl", "15s", "--kill-grace", "5s"],
+                kind,
+                &["a", "--", "sh", "-c", script],
+            ];
+            Running::start(&mut sandbox.leaselock(&words.concat()))
+        };
+        // A worker of shards joins its group again.
+        let first = run(
+            "[ ! -e ended ] || exit 120; trap 'sleep 1; touch ended; exit' TERM; echo > began; while :; do sleep 0.1; done",
+        );
+        line_of(&sandbox.file("began"));
+        let once = if kind == ["--once"] { kind } else { &[] };
+        let broken = sandbox.output(&[&["break", "a", "--force"], once].concat());
+        assert_code(&run("test -e ended").output(), 0);
+        assert_code(&first.output(), 120);
+        assert!(stdout(&broken).contains("must stop"), "{kind:?}: {}", stdout(&broken));
+    };
+    std::thread::scope(|scope| kinds.map(|kind| scope.spawn(move || check(kind))).map(drop));
+}
+
+#[test]
+fn break_says_that_a_lock_without_renewals_is_free_at_once() {
+    let sandbox = Sandbox::new();
+    assert_code(&sandbox.output(&["acquire", "--ttl", "8h", "a"]), 0);
+    let said = stdout(&sandbox.output(&["break", "a", "--force"]));
+    assert!(said.contains("Nothing renews this lock, so it is free at once"), "{said}");
+    assert_eq!(sandbox.state("a"), "free");
 }
 
 #[test]

@@ -399,7 +399,7 @@ fn lease_survives_a_break_at_one_store_but_not_at_two() {
     let before = renewals();
     wait_for("renewals", || (renewals() >= before.map(|before| before + 2)).then_some(()));
     assert!(lives(worker));
-    assert_eq!(sites.show(1)["state"], "free");
+    assert_eq!(sites.show(1)["holders"][0]["broken"], true);
     assert_code(&put_out(0), 0);
     let output = running.output();
     assert_code(&output, 120);

@@ -360,7 +360,7 @@ fn break_with_a_token_releases_one_of_several_holders() {
     let refused = hall.output(&["break", "a", "--expect-token", &wrong]);
     assert_code(&refused, 1);
     assert!(stderr(&refused).contains(&its.to_string()), "{}", stderr(&refused));
-    let broken = hall.output(&["break", "a", "--expect-token", &token.to_string()]);
+    let broken = hall.output(&["break", "--now", "a", "--expect-token", &token.to_string()]);
     assert_code(&broken, 0);
     let message = stdout(&broken);
     assert!(
@@ -376,7 +376,7 @@ fn break_with_a_token_releases_one_of_several_holders() {
     let broken = hall.output(&["break", "a", "--force"]);
     assert_code(&broken, 0);
     let message = stdout(&broken);
-    assert!(message.contains("lost the lock (and 1 more); the lock is free"), "{message}");
+    assert!(message.contains("(and 1 more) must stop"), "{message}");
     assert_code(&other.output(), 120);
     assert_code(&more.output(), 120);
 }

@@ -62,7 +62,8 @@ fn break_shows_the_holder_and_asks() {
     let held = Running::start(&mut sandbox.leaselock(&options));
     line_of(&sandbox.file("ready"));
     for (answer, code, state) in [("\n", 1, "held"), ("n\n", 1, "held"), ("y\n", 0, "free")] {
-        let (asking, mut terminal) = at_terminal(&sandbox, &["break", "a", "--reason", "stuck"]);
+        let (asking, mut terminal) =
+            at_terminal(&sandbox, &["break", "--now", "a", "--reason", "stuck"]);
         let text = shown(&mut terminal, "[y/N]");
         assert!(text.contains("crew") && text.contains("why"), "{text}");
         terminal.write_all(answer.as_bytes()).unwrap();

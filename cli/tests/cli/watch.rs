@@ -65,7 +65,8 @@ fn watch_shows_and_breaks_locks_and_restores_the_terminal() {
     terminal.press("b");
     terminal.wait_to_see("by force?");
     terminal.press("y");
-    terminal.wait_to_see("lost the lock");
+    terminal.wait_to_see("must stop");
+    wait_for("its end", || (sandbox.state("etl/victim") == "free").then_some(()));
     let shown = sandbox.show("etl/victim");
     assert_eq!(shown["state"], "free");
     assert_eq!(shown["history"][0]["ended"], "broken");

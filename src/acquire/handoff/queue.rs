@@ -243,6 +243,12 @@ impl QueueHandle {
                     return shared.release(self.leader(pauses.then(not_before)), reply);
                 }
                 Transition::Ended(shared) => {
+                    if lease.hold.is_broken() {
+                        lease.submit(
+                            Command::Release { done: reply.to.take(), after: None },
+                            reply.here,
+                        );
+                    }
                     let reason = lease.hold.loss().unwrap_or(LossReason::Expired);
                     reply.send(ReleaseOutcome::AlreadyLost(reason));
                     if shared.is_some() {
@@ -377,7 +383,9 @@ impl SharedLease {
     /// Releases the lease at the store. The `leader` contends again when that is done.
     fn release(mut self, mut leader: QueueLeader, mut reply: ReleaseReply) {
         leader.turn = self.turn.take();
-        if let Err(reason) = self.lease.hold.begin_release() {
+        if let Err(reason) = self.lease.hold.begin_release()
+            && !self.lease.hold.is_broken()
+        {
             return reply.send(ReleaseOutcome::AlreadyLost(reason));
         }
         let after = Some(DropWhenDone::new(leader));
@@ -554,6 +562,10 @@ struct LossWatcher {
 impl Drop for LossWatcher {
     fn drop(&mut self) {
         self.lease.hold.end(LossReason::KeeperStopped);
-        self.queue.advance(&self.lease, ReleaseReply::default());
+        // Only its holder releases a broken lease (hazard H47).
+        let ended = self.queue.state().lease.take_if(|shared| shared.is(&self.lease));
+        if ended.is_some() {
+            self.queue.promote_next(None);
+        }
     }
 }

@@ -1,7 +1,8 @@
 //! What an acquisition writes while it holds the lock: renewals, and finally its release.
 //!
 //! **Invariants.** One write at a time, so a release never races a renewal (hazard H12). Only an acknowledged
-//! write moves the deadline, counted from before the write was sent. A lease that has ended writes nothing.
+//! write moves the deadline, counted from before the write was sent. A lease that has ended writes nothing,
+//! except the release of a broken one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,10 +15,10 @@ use crate::lease::options::LeaseConfig;
 use crate::lease::renewal::lost;
 use crate::lease::state::{LeaseState, LossReason};
 use crate::protocol::lock::{
-    Gone, HolderDecision, OwnEntry, Renewal, confirm, downgrade, release, renew,
+    Gone, HolderDecision, OwnEntry, Renewal, confirm, downgrade, reason_gone, release, renew,
 };
 use crate::protocol::once::{Finish, finish};
-use crate::record::{Kind, Lease, Payload, Record};
+use crate::record::{BreakMark, Kind, Lease, Payload, Record};
 use crate::runtime::clock::{CLOCK_CHECK_INTERVAL, ClockReading, WallTime};
 use crate::runtime::rng::Randomness;
 use crate::storage::{CasOutcome, Content, Polled, Read, RetryPolicy, Version};
@@ -220,12 +221,18 @@ impl LeaseEntry {
 
     /// Does the last write.
     pub(super) async fn end(&mut self, how: FinalWrite<'_>) -> Result<FinalOutcome> {
-        if let Some(reason) = self.state.loss() {
-            return Ok(FinalOutcome::Lost(reason));
-        }
-        // Taken once, because renewals of a session move it.
-        let until = self.state.last_write();
+        let broken = match self.state.loss() {
+            // The work under a session may go on (hazard H47).
+            Some(LossReason::Broken { by, reason }) if self.record.kind != Kind::Session => {
+                Some(BreakMark { id: self.own.id, by, reason })
+            }
+            Some(reason) => return Ok(FinalOutcome::Lost(reason)),
+            None => None,
+        };
         let clock = Arc::clone(self.context.store.clock());
+        // Taken once, because renewals of a session move it. A broken holder may stop later.
+        let late = broken.as_ref().map(|_| clock.now().boot.plus(self.request_timeout));
+        let until = self.state.last_write().max(late.unwrap_or_default());
         let mut backoff = self.context.store.backoff();
         for tries in 1.. {
             let (nonce, ClockReading { boot, wall: now }) =
@@ -233,9 +240,17 @@ impl LeaseEntry {
             if let Some(listed) = self.context.cache.tickets(&self.key, self.own.id) {
                 self.record = listed.added_to(&self.record, boot);
             }
+            // The session may have the mark before the record does.
+            if let Some(mark) = broken.as_ref().filter(|mark| self.record.lease(mark.id).is_some())
+            {
+                self.record.mark(mark);
+            }
+            let is_marked = self.record.break_of(self.own.id).is_some();
             let decision = match how {
-                FinalWrite::Finish(result) => finish(&self.record, self.own, result, nonce, now),
-                FinalWrite::Release => {
+                FinalWrite::Finish(result) if !is_marked => {
+                    finish(&self.record, self.own, result, nonce, now)
+                }
+                _ => {
                     let rest = self.min_hold.map(|min| min.saturating_sub(self.state.held_for()));
                     let linger = rest.filter(|rest| !rest.is_zero());
                     release(&self.record, self.own, linger, nonce, now)
@@ -264,7 +279,10 @@ impl LeaseEntry {
                     if is_free || is_granted {
                         self.context.cache.released(&self.key, *record, version, clock.now().boot);
                     }
-                    return Ok(FinalOutcome::Landed);
+                    return Ok(match is_marked {
+                        true => FinalOutcome::Lost(reason_gone(&self.record, self.own.id).into()),
+                        false => FinalOutcome::Landed,
+                    });
                 }
                 CasOutcome::Conflict(read) => {
                     if let Some(reason) = self.rebase(*read, record.lease(self.own.id)) {
@@ -293,6 +311,9 @@ impl LeaseEntry {
                     if landed || tried.is_some_and(|tried| tried.is_same_write(lease)) {
                         self.own = self.own.having_written(Some(lease));
                     }
+                }
+                if record.kind == Kind::Session {
+                    self.state.note_breaks(&record.breaks);
                 }
                 (self.record, self.version) = (*record, version);
                 None

@@ -27,7 +27,7 @@ pub enum LossReason {
         /// The present holder's token, if the lock is held.
         by: Option<FencingToken>,
     },
-    /// An operator released the lock by force.
+    /// An operator broke the lease. Stop the work, then release or drop the guard: others wait for that.
     Broken {
         /// The name of the operator.
         by: Option<String>,

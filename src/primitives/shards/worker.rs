@@ -24,7 +24,7 @@ use crate::protocol::lock::{OwnEntry, confirm};
 use crate::protocol::session;
 use crate::protocol::shards::{Assignment, MAX_SHARDS, OwnPart, assign};
 use crate::record::{Ended, Kind, Record, key};
-use crate::runtime::clock::BootTime;
+use crate::runtime::clock::{BootTime, timeout};
 use crate::storage::{Content, Polled, Read};
 use crate::types::error::{Error, ErrorKind, Result, with_causes};
 use crate::types::holder::HolderId;
@@ -128,7 +128,12 @@ impl WorkerTask {
         joined: oneshot::Sender<Result<()>>,
     ) {
         let clock = Arc::clone(self.client.store.clock());
-        let first = self.update(false).await;
+        self.session.state.end_with(self.member());
+        let first = async {
+            self.membership.check()?;
+            self.update(false).await
+        }
+        .await;
         let failed = first.is_err();
         if joined.send(first).is_err() || failed {
             return self.end(None).await;
@@ -190,7 +195,23 @@ impl WorkerTask {
                 self.next_read = clock.now().boot.plus(self.interval());
             }
         }
-        self.end(leaving.flatten()).await;
+        let mut left = leaving.flatten();
+        // After a break, the others get the shards once their guards have ended (hazard H47).
+        self.shards = mpsc::unbounded_channel().0;
+        self.changes = watch::Sender::default();
+        self.held.values_mut().for_each(|shard| shard.revoked = watch::Sender::default());
+        while self.session.state.is_broken() && !self.held.is_empty() {
+            let rest = self.session.state.last_write().since(clock.now().boot);
+            match timeout(&*clock, rest, commands.recv()).await {
+                Ok(Some(WorkerCommand::Finish { guard, .. })) => {
+                    self.held.retain(|_, shard| shard.state.id != guard)
+                }
+                Ok(Some(WorkerCommand::Leave { done })) => left = left.or(done),
+                Ok(Some(WorkerCommand::Confirm { .. })) => {}
+                Ok(None) | Err(_) => break,
+            }
+        }
+        self.end(left).await;
     }
 
     fn member(&self) -> HolderId {
@@ -467,7 +488,11 @@ impl WorkerTask {
     /// Leaves the group, and gives its shards to the others.
     async fn end(mut self, left: Option<oneshot::Sender<Result<()>>>) {
         let ended = BTreeMap::from([(self.member(), Ended::Released)]);
-        let departed = if self.session.state.is_held() && self.held.is_empty() {
+        // Only the write below may remove a broken member.
+        self.membership.state().apply_clock();
+        self.membership.state().stop_broken();
+        let may_write = self.session.state.is_held() || self.session.state.is_broken();
+        let departed = if may_write && self.held.is_empty() {
             match self.read().await {
                 Ok(()) => self.rebalance(true, &ended).await,
                 Err(error) => Err(error),

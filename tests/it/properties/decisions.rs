@@ -10,7 +10,7 @@ use leaselock::protocol::lock::{
     release, renew, void_entry,
 };
 use leaselock::protocol::queue::Share;
-use leaselock::record::{Ended, Identity, Kind, Record, SharedTenure};
+use leaselock::record::{BreakMark, Ended, Identity, Kind, Record, SharedTenure};
 use leaselock::{FencingToken, HolderId, Owner, Payload};
 use proptest::option;
 use proptest::prelude::*;
@@ -208,7 +208,12 @@ proptest! {
         found in record(), by in option::of("\\PC{0,20}"), reason in option::of("\\PC{0,20}"),
         nonce in nonce(), now in wall_time(),
     ) {
-        let written = break_lease(&found, None, by.clone(), reason.clone(), nonce, now);
+        let mark = |id| BreakMark { id, by: by.clone(), reason: reason.clone() };
+        let marks: Vec<_> = found.holders.iter().map(|lease| mark(lease.id)).collect();
+        let marked = break_lease(&found, &marks, |_| false, nonce, now);
+        prop_assert_eq!((marked.holders.len(), &marked.breaks), (marks.len(), &marks));
+        check_readable(&marked)?;
+        let written = break_lease(&found, &marks, |_| true, nonce, now);
         check_rest_unchanged(&found, &written)?;
         prop_assert_eq!(written.nonce, nonce);
         check_history(&found, &written, &Ended::Broken, now)?;

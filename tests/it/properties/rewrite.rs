@@ -19,7 +19,7 @@ use leaselock::protocol::rendezvous::{
 };
 use leaselock::protocol::session;
 use leaselock::record::Nonce;
-use leaselock::record::{Kind, Mode, Record, RendezvousState};
+use leaselock::record::{BreakMark, Kind, Mode, Record, RendezvousState};
 use leaselock::{FencingToken, HolderId, Owner, Payload};
 use serde_json::Value;
 
@@ -176,7 +176,9 @@ fn results_of_all_operations(found: &Record) -> Vec<(&'static str, Record)> {
         written.extend(results_of_rendezvous(found));
         return written;
     }
-    written.push(("break", break_lease(found, None, None, None, NONCE, wall)));
+    let mark = |id| BreakMark { id, by: None, reason: None };
+    let marks: Vec<_> = found.holders.iter().map(|lease| mark(lease.id)).collect();
+    written.push(("break", break_lease(found, &marks, |_| true, NONCE, wall)));
     written.push(("end", session::end(found, NONCE, wall)));
     if found.kind == Kind::Semaphore {
         written.push(("resize", resize(found, 65_536, NONCE, wall)));

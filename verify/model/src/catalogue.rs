@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use leaselock::record::Kind;
 
+use crate::breaks::{BreakSabotage, BreakWorld};
 use crate::config::{
     Config, ENDS_ALL, FAST, FINE_TICK, LASTS_ONE, LONGER_TICK, LocalHandoff, Once, Rules, SLOW,
     Sabotage,
@@ -337,6 +338,27 @@ pub(crate) fn first_lease_worlds() -> Vec<Entry<FirstLeaseWorld>> {
         entry("first lease: store clock", 69_446, clock, false),
         entry("first lease: three in turn", 86_973, three, false),
         entry("first lease: three, one again", 493_002, again, true),
+    ]
+}
+
+/// All worlds of breaks that wait for the holder.
+pub(crate) fn break_worlds() -> Vec<Entry<BreakWorld>> {
+    let entry = |name, states, under_session| Entry {
+        name,
+        world: BreakWorld { under_session, sabotage: None },
+        states,
+        deep: false,
+    };
+    vec![entry("mark: own lease", 924, false), entry("mark: under a session", 2_553, true)]
+}
+
+/// Every sabotage of breaks.
+pub(crate) fn break_sabotages() -> Vec<(&'static str, BreakWorld)> {
+    let with = |sabotage| BreakWorld { under_session: true, sabotage: Some(sabotage) };
+    vec![
+        ("mark: freed at once", with(BreakSabotage::FreedAtOnce)),
+        ("mark: before the session has it", with(BreakSabotage::MarkedFirst)),
+        ("mark: the deadline moves on", with(BreakSabotage::DeadlineMoved)),
     ]
 }
 

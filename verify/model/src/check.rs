@@ -81,7 +81,8 @@ pub(crate) fn check_first_lease(world: &FirstLeaseWorld) -> Checked {
     check_world(world)
 }
 
-fn check_world<M>(world: &M) -> Checked
+/// The same for any world that names its events in its properties.
+pub(crate) fn check_world<M>(world: &M) -> Checked
 where
     M: Model + Clone + Send + Sync + 'static,
     M::State: Hash + Debug + Clone + PartialEq + Send + Sync + 'static,

@@ -16,7 +16,7 @@ use leaselock::protocol::lock::{
 use leaselock::protocol::once::{self, Finish};
 use leaselock::protocol::queue::Share;
 use leaselock::record::Nonce;
-use leaselock::record::{Kind, Record};
+use leaselock::record::{BreakMark, Kind, Record};
 use leaselock::{FencingToken, HolderId, Owner, Payload};
 
 use crate::config::{Config, Sabotage, TTL};
@@ -281,10 +281,13 @@ pub(crate) fn void_entry(found: Rec, id: Id, nonce: crate::state::Nonce) -> Rec 
     rec(&shut, nonce, others.as_slice())
 }
 
-/// Calls [`lock::break_lease`].
+/// Calls [`lock::break_lease`] for a break that frees the lock at once.
 pub(crate) fn break_lease(found: Rec, nonce: crate::state::Nonce) -> Rec {
     let nonce_of = Nonce::from_random(u128::from(nonce));
-    rec(&lock::break_lease(&record(found), None, None, None, nonce_of, WALL), nonce, &[])
+    let found = record(found);
+    let marks =
+        found.holders.iter().map(|lease| BreakMark { id: lease.id, by: None, reason: None });
+    rec(&lock::break_lease(&found, &Vec::from_iter(marks), |_| true, nonce_of, WALL), nonce, &[])
 }
 
 /// Calls [`lock::expire`] for the holder.

@@ -26,6 +26,7 @@
 //! - [`quorum`]: a lock over several stores, of which a majority decides;
 //! - [`fence`]: objects that only the holder may change;
 //! - [`rendezvous`]: latches and barriers;
+//! - [`breaks`]: a broken entry stays until its holder has stopped;
 //! - [`tickets`]: ticket objects, which a release adds to the queue;
 //! - [`first_lease`]: the short lease of a waiter that a release has let in.
 //!
@@ -49,6 +50,7 @@
 //! sabotage is found. `… -- --deep` also checks the large worlds. `… -- WORD…` checks only worlds
 //! with one of the words in their name.
 
+mod breaks;
 mod catalogue;
 mod check;
 mod config;
@@ -69,13 +71,14 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use catalogue::{
-    fence_sabotages, fence_worlds, first_lease_sabotages, first_lease_worlds, lock_sabotages,
-    lock_worlds, quorum_sabotages, quorum_worlds, rendezvous_sabotages, rendezvous_worlds,
-    session_lock_sabotages, session_lock_worlds, ticket_sabotages, ticket_worlds,
+    break_sabotages, break_worlds, fence_sabotages, fence_worlds, first_lease_sabotages,
+    first_lease_worlds, lock_sabotages, lock_worlds, quorum_sabotages, quorum_worlds,
+    rendezvous_sabotages, rendezvous_worlds, session_lock_sabotages, session_lock_worlds,
+    ticket_sabotages, ticket_worlds,
 };
 use check::{
     Checked, check, check_fence, check_first_lease, check_quorum, check_rendezvous,
-    check_session_locks, check_tickets,
+    check_session_locks, check_tickets, check_world,
 };
 
 fn main() -> ExitCode {
@@ -121,6 +124,9 @@ fn main() -> ExitCode {
     for entry in first_lease_worlds().iter().filter(|entry| chosen(entry.name, entry.deep)) {
         report(entry.name, check_first_lease(&entry.world), entry.states);
     }
+    for entry in break_worlds().iter().filter(|entry| chosen(entry.name, entry.deep)) {
+        report(entry.name, check_world(&entry.world), entry.states);
+    }
     println!("events in all of these worlds:");
     for (what, count) in events {
         println!("  {what:<36} {count:>10}");
@@ -138,12 +144,14 @@ fn main() -> ExitCode {
     let quorum_worlds = quorum_sabotages().into_iter().filter(|(name, _)| wanted(name));
     let tickets = ticket_sabotages().into_iter().filter(|(name, _)| wanted(name));
     let first_leases = first_lease_sabotages().into_iter().filter(|(name, _)| wanted(name));
+    let breaks = break_sabotages().into_iter().filter(|(name, _)| wanted(name));
     let broken = locks
         .map(|(name, config)| (name, check(&config)))
         .chain(fences.map(|(name, world)| (name, check_fence(&world))))
         .chain(gatherings.map(|(name, world)| (name, check_rendezvous(&world))))
         .chain(session_lock_worlds.map(|(name, world)| (name, check_session_locks(&world))))
         .chain(quorum_worlds.map(|(name, world)| (name, check_quorum(&world))))
+        .chain(breaks.map(|(name, world)| (name, check_world(&world))))
         .chain(tickets.map(|(name, world)| (name, check_tickets(&world))))
         .chain(first_leases.map(|(name, world)| (name, check_first_lease(&world))));
     for (name, checked) in broken {

@@ -198,15 +198,11 @@ pub(crate) const ALL: &[Sabotage] = &[
         "a holder trusts its lease until the store acknowledges the release",
         &[edit(
             "src/lease/guard.rs",
-            "        if let Err(reason) = self.state.begin_release() {
-            return Ok(ReleaseOutcome::AlreadyLost(reason));
-        }
-        let (done, answer) = oneshot::channel();
-        Arc::clone(&self.writer).submit(Command::Release { done: Some(done), after: None }, true);
-        answer.await.unwrap_or(Ok(ReleaseOutcome::Unconfirmed))",
-            "        let (done, answer) = oneshot::channel();
-        Arc::clone(&self.writer).submit(Command::Release { done: Some(done), after: None }, true);
-        let answer = answer.await.unwrap_or(Ok(ReleaseOutcome::Unconfirmed));
+            "        match self.begin_release().await {
+            Ok(()) => self.write_release().await,
+            Err(reason) => Ok(ReleaseOutcome::AlreadyLost(reason)),
+        }",
+            "        let answer = self.write_release().await;
         let _ = self.state.begin_release();
         answer",
         )],
@@ -423,11 +419,11 @@ pub(crate) const ALL: &[Sabotage] = &[
     ),
     library(
         "break-without-session",
-        "a forced release of a lease under a session does not end the session",
+        "a break of a lease under a session does not tell the session",
         &[edit(
             "src/primitives/break_lease.rs",
-            "repaired |= end_sessions(client, name, sessions, order.expected.is_none()).await?;",
-            "repaired |= sessions.is_empty() && false;",
+            "session::tell(record, marks, nonce)",
+            "session::tell(record, &marks[..0], nonce)",
         )],
     ),
     library(

@@ -155,6 +155,11 @@ pub(crate) fn schedule(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     faults
 }
 
+/// Whether the operator at this process frees locks at once, without a wait for their holders.
+pub(crate) fn breaks_now(process: usize) -> bool {
+    process % 2 == 1
+}
+
 /// Operators that break locks under sessions.
 pub(crate) fn session_lock_breaks(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     let most = if plan.session_locks.is_some() { rng.one_of(&[0, 0, 1, 3]) } else { 0 };

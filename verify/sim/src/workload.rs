@@ -571,6 +571,7 @@ pub(crate) async fn break_lease(store: Store, clock: SimClock, name: &str, force
         let Some(holder) = info.holders.first() else { return };
         Break::expecting(holder.token)
     };
+    let order = if crate::faults::breaks_now(clock.process) { order.now() } else { order };
     let result = lock_.break_lease(order.reason("the simulation").by("an operator")).await;
     let mut world = lock(&clock.world);
     match result {

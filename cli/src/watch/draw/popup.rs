@@ -27,7 +27,8 @@ pub(super) fn question(frame: &mut Frame, target: &Target) -> bool {
         lines.push(format!("  {} other holders keep the lock", target.others));
     }
     lines.push(String::new());
-    lines.push("The holder may work on until its next renewal.".to_owned());
+    lines.push("The lock stays busy until the holder has stopped.".to_owned());
+    lines.push("A lock that nothing renews is free at once.".to_owned());
     lines.push("y break   n cancel".to_owned());
     let width = frame.width.min(64);
     let mut lines = wrapped(&lines, width);

@@ -163,7 +163,7 @@ impl Referee {
         let (id, process) = (guard.id, guard.process);
         let record = self.locks[guard.lock].record.as_ref();
         let there = record.and_then(|record| record.lease(id));
-        if there.is_some_and(|lease| lease.released_at.is_none()) {
+        if there.is_some_and(|lease| lease.released_at.is_none()) && !self.sessions.is_marked(id) {
             self.violate(now, "a detached lease is lost only for a reason", || {
                 format!("p{process}'s {id}")
             });
@@ -333,7 +333,12 @@ impl Referee {
                 self.has_lost_a_store(acquisition.and_then(|acquisition| acquisition.call))
             }
             LossReason::TakenOver { .. } => left || self.is_session_over(acquisition),
-            LossReason::Broken { .. } => both().any(|acquisition| acquisition.excused.is_some()),
+            LossReason::Broken { .. } => {
+                let mut all = self.locks.iter().flat_map(|lock| &lock.acquisitions);
+                all.any(|(id, one)| {
+                    self.sessions.is_marked(*id) && both().any(|own| std::ptr::eq(own, one))
+                })
+            }
             LossReason::RecordDeleted => {
                 let call = acquisition.and_then(|acquisition| self.calls[acquisition.call?].with);
                 let with = call.map(|call| &self.locks[self.calls[call].lock]);

@@ -84,6 +84,10 @@ impl Referee {
         let is_own = call.is_none_or(|call| self.calls[call].process == writer.process);
         match (writer.operator, lease.released_at) {
             (true, _) => Some(Ended::Broken),
+            // The mark may be in its session only.
+            _ if self.sessions.is_marked(lease.id) => {
+                lease.session.is_none().then_some(Ended::Broken)
+            }
             (false, Some(_)) => Some(Ended::Released),
             (false, None) => (!is_own).then_some(Ended::Expired),
         }

@@ -10,6 +10,7 @@ use super::shards::ShardGroup;
 use super::{Acquisition, HandoffGroup, Primitive, Referee};
 use crate::clock::Time;
 use crate::events::Events;
+use crate::faults::breaks_now;
 use crate::machine::Machine;
 
 /// Author of a write.
@@ -18,6 +19,14 @@ pub(crate) struct Writer {
     pub(crate) process: usize,
     /// Whether it is an operator, who breaks leases.
     pub(crate) operator: bool,
+}
+
+impl Writer {
+    /// Whether it may remove this entry while its holder trusts it.
+    pub(super) fn may_free(self, lease: &Lease) -> bool {
+        let is_renewed = lease.session.is_some() || lease.renews_at.is_some() || lease.renewals > 0;
+        self.operator && (breaks_now(self.process) || !is_renewed)
+    }
 }
 
 impl Referee {
@@ -67,6 +76,7 @@ impl Referee {
                 format!("p{process} wrote {} after {highest}", record.token)
             });
         }
+        self.sessions.note_marks(writer, &record);
         self.judge_results(now, lock, process, &record);
         self.judge_queue(now, lock, writer, &record, events);
         let entered = self.admit(now, lock, process, &record, events);
@@ -138,17 +148,15 @@ impl Referee {
             });
         }
         let (call, session) = (self.call_on(lock, &lease.owner), lease.session);
-        let excused = session.and_then(|session| self.sessions.broken(session));
         let tracked = &mut self.locks[lock];
         tracked.highest = highest.max(token);
-        tracked.history_unchecked |= excused.is_some();
         let handoff = HandoffGroup::of(&lease.owner).map(|group| HandoffLease::new(group, token));
         let acquisition = Acquisition {
             landed: now,
             left: None,
             ended: None,
             call,
-            excused,
+            excused: None,
             token,
             session,
             handoff,
@@ -168,17 +176,23 @@ impl Referee {
         let before = tracked.record.iter().flat_map(|record| &record.holders);
         let left = before.filter(|lease| record.lease(lease.id).is_none());
         let call = |id| tracked.acquisitions.get(id).and_then(|acquisition| acquisition.call);
-        let left: Vec<_> =
-            left.map(|lease| (lease.id, self.end_of(lease, call(&lease.id), writer))).collect();
+        let left: Vec<_> = left
+            .map(|lease| {
+                (lease.id, self.end_of(lease, call(&lease.id), writer), writer.may_free(lease))
+            })
+            .collect();
         let tracked = &mut self.locks[lock];
-        for (id, proven) in left {
+        for (id, proven, is_freed) in left {
             let ended = record.tenure(id).map(|tenure| tenure.ended.clone());
             if let Some(acquisition) = tracked.acquisitions.get_mut(&id) {
                 (acquisition.left, acquisition.ended) = (Some(now), proven);
-                if ended == Some(Ended::Broken) {
+                if is_freed {
                     acquisition.excused = Some(now);
                     tracked.history_unchecked = true;
                 }
+            }
+            if ended == Some(Ended::Broken) && !writer.operator {
+                self.counts.add("marked entries released or taken over");
             }
             let word = ended.as_ref().map_or("without a trace", Ended::as_str);
             self.counts.add(&format!("holds ended: {word}"));

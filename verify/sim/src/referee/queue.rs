@@ -151,7 +151,9 @@ impl Referee {
             let fine = match tenure.ended {
                 Ended::Released => own || lease.released_at.is_some(),
                 Ended::Expired => over,
-                Ended::Broken => writer.operator && over,
+                Ended::Broken => {
+                    self.sessions.is_marked(lease.id) && (own || over || writer.may_free(lease))
+                }
                 _ => false,
             };
             if !fine {

@@ -1,11 +1,11 @@
 //! Locks under sessions: when a session is open, and which guards under it may be trusted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use leaselock::record::{Kind, Lease, Mode, Record};
+use leaselock::record::{Ended, Kind, Lease, Mode, Record};
 use leaselock::{HolderId, LeaseStatus, LeaseWatch, LossReason};
 
 use super::guards::{NOTICING, Observer, is_live, trusts};
@@ -31,6 +31,8 @@ impl Claim {
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
     all: BTreeMap<HolderId, TrackedSession>,
+    /// The acquisitions that an operator has broken, in their record or in their session.
+    marked: BTreeSet<HolderId>,
     /// Whether an event since the last poll may affect guards under sessions.
     poll_pending: bool,
 }
@@ -47,8 +49,6 @@ struct TrackedSession {
     renewed: Time,
     /// Whether a lock's record names it, so that others rely on it.
     named: bool,
-    /// Time at which an operator ended it. Its owner notices at the next renewal.
-    broken: Option<Time>,
     /// Whether its owner has deleted its record.
     deleted: bool,
 }
@@ -69,8 +69,17 @@ impl Sessions {
         self.all.get(&session).filter(|tracked| tracked.is_open).map(|tracked| tracked.renewed)
     }
 
-    pub(super) fn broken(&self, session: HolderId) -> Option<Time> {
-        self.all.get(&session)?.broken
+    pub(super) fn note_marks(&mut self, writer: Writer, record: &Record) {
+        if writer.operator {
+            let ended = record.history.iter().filter(|tenure| tenure.ended == Ended::Broken);
+            self.marked.extend(
+                record.breaks.iter().map(|mark| mark.id).chain(ended.map(|tenure| tenure.id)),
+            );
+        }
+    }
+
+    pub(super) fn is_marked(&self, id: HolderId) -> bool {
+        self.marked.contains(&id)
     }
 
     /// Notes that a lock's record names the session.
@@ -95,6 +104,7 @@ impl Referee {
         };
         self.sessions.request_poll();
         self.request_poll_of_shards();
+        self.sessions.note_marks(writer, &record);
         let is_open = !record.holders.is_empty();
         let Some(tracked) = self.sessions.all.get_mut(&session) else {
             let tracked = TrackedSession {
@@ -103,7 +113,6 @@ impl Referee {
                 lease: record.holders.first().cloned(),
                 renewed: now,
                 named: false,
-                broken: None,
                 deleted: false,
             };
             self.sessions.all.insert(session, tracked);
@@ -118,11 +127,7 @@ impl Referee {
             tracked.renewed = now;
         }
         match (was_open, is_open) {
-            (true, false) if operator => {
-                tracked.broken = Some(now);
-                self.counts.add("sessions broken");
-                self.excuse(now, session);
-            }
+            (true, true) if operator => self.counts.add("sessions told of a break"),
             (true, false) if owner == process => self.counts.add("sessions released"),
             (true, false) => self.counts.add("sessions ended by contenders"),
             (true, true) if owner != process && is_same => {
@@ -161,18 +166,6 @@ impl Referee {
             });
         }
         true
-    }
-
-    /// Excuses the holders under a broken session. They notice at its next renewal.
-    fn excuse(&mut self, now: Time, session: HolderId) {
-        for tracked in &mut self.locks {
-            for acquisition in tracked.acquisitions.values_mut() {
-                if acquisition.session == Some(session) && acquisition.left.is_none() {
-                    acquisition.excused.get_or_insert(now);
-                    tracked.history_unchecked = true;
-                }
-            }
-        }
     }
 
     pub(super) fn is_session_over(&self, acquisition: Option<&Acquisition>) -> bool {
@@ -299,7 +292,7 @@ impl Referee {
                         format!("p{process}'s {id}")
                     });
                 }
-                self.counts.add("guards trusted after a session was broken");
+                self.counts.add("guards trusted after a break under a session");
                 continue;
             }
             if let Some(left) = acquisition.as_ref().and_then(|acquisition| acquisition.left) {

@@ -1,0 +1,249 @@
+//! A broken lock stays busy until its holder has stopped, or its time is over.
+
+use std::any::Any;
+use std::time::Duration;
+
+use leaselock::{
+    Break, BreakOutcome, ErrorKind, LeasePhase, LeaseWatch, LockInfo, LossReason, Quorum,
+    ReleaseOutcome, Store,
+};
+use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
+use leaselock_test_support::counting::CountingStore;
+
+const TTL: Duration = Duration::from_secs(30);
+/// The longest time between two renewals.
+const RENEWAL: Duration = Duration::from_secs(12);
+/// The longest time between two polls.
+const POLL: Duration = Duration::from_secs(7);
+
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    Plain,
+    Unshared,
+    Fair,
+    Writer,
+    Permit,
+    Several,
+    Leader,
+    Shard,
+}
+
+const KINDS: [Kind; 8] = {
+    use Kind::{Fair, Leader, Permit, Plain, Several, Shard, Unshared, Writer};
+    [Plain, Unshared, Fair, Writer, Permit, Several, Leader, Shard]
+};
+
+/// Holds `x` until the box is dropped.
+async fn hold(store: Store, kind: Kind) -> (LeaseWatch, Box<dyn Any + Send>) {
+    macro_rules! held {
+        ($call:expr) => {{
+            let guard = $call.await.expect("acquires");
+            (guard.watch(), Box::new(guard))
+        }};
+    }
+    match kind {
+        Kind::Plain => held!(store.lock("x").acquire()),
+        Kind::Unshared => held!(store.lock("x").local_handoff(false).acquire()),
+        Kind::Fair => held!(store.lock("x").fair().acquire()),
+        Kind::Writer => held!(store.rwlock("x").write()),
+        Kind::Permit => held!(store.semaphore("x", 1).acquire()),
+        Kind::Several => held!(store.lock_all(["x"]).acquire()),
+        Kind::Leader => {
+            let leader = store.election("x").campaign().await.expect("leads");
+            (leader.guard().watch(), Box::new(leader))
+        }
+        Kind::Shard => {
+            let mut worker = store.shards("x", 1).join().await.expect("joins");
+            let shard = worker.next().await.expect("is a member");
+            (shard.watch(), Box::new((shard, worker)))
+        }
+    }
+}
+
+struct World {
+    clock: ManualClock,
+    objects: CountingStore,
+}
+
+impl World {
+    fn new() -> Self {
+        Self { clock: ManualClock::new(), objects: CountingStore::in_memory() }
+    }
+
+    async fn process(&self) -> Store {
+        self.clock.process(self.objects.as_store()).open().await.expect("opens")
+    }
+
+    async fn info(&self) -> LockInfo {
+        self.process().await.lock("x").inspect().await.expect("reads")
+    }
+
+    async fn break_first(&self) -> BreakOutcome {
+        let order = Break::expecting(self.info().await.holders[0].token).by("ops");
+        self.process().await.lock("x").break_lease(order).await.expect("breaks")
+    }
+
+    async fn assert_ended_as_broken(&self) {
+        let past = &self.info().await.history[0];
+        assert_eq!((&*past.ended, past.by.as_deref()), ("broken", Some("ops")));
+    }
+}
+
+fn broken() -> LossReason {
+    LossReason::Broken { by: Some("ops".to_owned()), reason: None }
+}
+
+#[tokio::test]
+async fn h47_waiter_enters_only_when_the_broken_holder_has_stopped() {
+    for (kind, same_process) in KINDS.into_iter().flat_map(|kind| [(kind, false), (kind, true)]) {
+        let world = World::new();
+        let store = world.process().await;
+        let (watch, guard) = hold(store.clone(), kind).await;
+        let other = if same_process { store } else { world.process().await };
+        let next = tokio::spawn(hold(other, kind));
+        run_ready_tasks().await;
+        let deadline = watch.status().boot_deadline;
+        assert_eq!(world.break_first().await.pending, Some(TTL), "{kind:?}");
+        world.clock.pass(RENEWAL + POLL).await;
+        assert_eq!(watch.status().phase, LeasePhase::Lost(broken()), "{kind:?}");
+        assert_eq!(watch.status().boot_deadline, deadline, "{kind:?}");
+        assert!(!next.is_finished(), "{kind:?}");
+        assert!(world.info().await.holders[0].broken, "{kind:?}");
+        drop(guard);
+        run_ready_tasks().await;
+        world.assert_ended_as_broken().await;
+        drop(world.clock.passing(next).await.expect("enters"));
+    }
+}
+
+#[tokio::test]
+async fn h47_holder_that_never_stops_keeps_the_lock_until_its_time_is_over() {
+    for kind in KINDS {
+        let world = World::new();
+        let (_, _hangs) = hold(world.process().await, kind).await;
+        let next = tokio::spawn(hold(world.process().await, kind));
+        // The waiter has seen an entry under a session unchanged for longer than its TTL.
+        world.clock.pass(TTL + POLL).await;
+        world.break_first().await;
+        world.clock.pass(TTL - RENEWAL).await;
+        assert!(!next.is_finished(), "{kind:?}");
+        world.clock.pass(TTL).await;
+        assert!(next.is_finished(), "{kind:?}");
+        world.assert_ended_as_broken().await;
+    }
+}
+
+#[tokio::test]
+async fn shutdown_releases_a_broken_lock() {
+    for kind in KINDS {
+        let world = World::new();
+        let store = world.process().await;
+        let _held = hold(store.clone(), kind).await;
+        world.break_first().await;
+        world.clock.pass(RENEWAL).await;
+        store.shutdown().await;
+        world.assert_ended_as_broken().await;
+    }
+}
+
+#[tokio::test]
+async fn h48_other_locks_of_the_session_stay_held() {
+    for (order, stays) in [(Break::force(), 1), (Break::force().now(), 0)] {
+        let world = World::new();
+        let session = world.process().await.session().open().await.expect("opens");
+        let guard = session.lock("x").acquire().await.expect("is free");
+        let other = session.lock("y").acquire().await.expect("is free");
+        world.process().await.lock("x").break_lease(order.by("ops")).await.expect("breaks");
+        world.clock.pass(RENEWAL).await;
+        assert!(!guard.is_held());
+        assert_eq!(world.info().await.holders.len(), stays);
+        assert_eq!(guard.release().await.expect("ends"), ReleaseOutcome::AlreadyLost(broken()));
+        let again =
+            session.lock("x").try_acquire().await.expect("reads").acquired().expect("is free");
+        world.clock.pass(TTL).await;
+        other.confirm().await.expect("is held");
+        again.confirm().await.expect("is held");
+    }
+}
+
+#[tokio::test]
+async fn release_before_the_next_renewal_reports_the_break_and_keeps_no_minimum_hold() {
+    let world = World::new();
+    let guard = world.process().await.lock("x").min_hold(TTL).acquire().await.expect("is free");
+    world.break_first().await;
+    assert_eq!(guard.release().await.expect("ends"), ReleaseOutcome::AlreadyLost(broken()));
+    world.assert_ended_as_broken().await;
+}
+
+#[tokio::test]
+async fn h47_broken_run_keeps_its_key_until_it_ends_and_records_no_result() {
+    for noticed_after in [Duration::ZERO, RENEWAL] {
+        let world = World::new();
+        let once = world.process().await.once("x");
+        let leaselock::once::Start::Run(run) = once.start().await.expect("starts") else {
+            panic!("is new")
+        };
+        once.forget(Break::force()).await.expect("breaks");
+        world.clock.pass(noticed_after).await;
+        assert!(once.inspect().await.expect("reads").holders[0].broken);
+        assert_eq!(run.finish(&1).await.expect_err("is broken").kind(), ErrorKind::Lost);
+        let info = once.inspect().await.expect("reads");
+        assert!(info.holders.is_empty() && info.done.is_none(), "{info:?}");
+    }
+}
+
+#[tokio::test]
+async fn h47_quorum_keeps_its_broken_members_until_the_holder_has_stopped() {
+    let clock = ManualClock::new();
+    let worlds = [(); 3].map(|()| World { clock: clock.clone(), ..World::new() });
+    let stores = futures::future::join_all(worlds.iter().map(World::process)).await;
+    let guard = Quorum::new(stores).expect("are three").lock("x").acquire().await.expect("is free");
+    run_ready_tasks().await;
+    for world in &worlds {
+        world.break_first().await;
+    }
+    clock.pass(RENEWAL + POLL).await;
+    assert!(!guard.is_held());
+    for world in &worlds {
+        assert!(world.info().await.holders[0].broken);
+    }
+    assert_eq!(guard.release().await.expect("ends"), ReleaseOutcome::AlreadyLost(broken()));
+    for world in &worlds {
+        world.assert_ended_as_broken().await;
+    }
+}
+
+#[tokio::test]
+async fn detached_lease_is_free_at_once_unless_something_renews_it() {
+    for pending in [None, Some(TTL)] {
+        let world = World::new();
+        let lock = world.process().await.lock("x").auto_renew(false);
+        let guard = lock.acquire().await.expect("is free");
+        if pending.is_some() {
+            guard.renew().await.expect("renews");
+        }
+        let holder = guard.detach().await.expect("detaches").holder;
+        assert_eq!(world.break_first().await.pending, pending);
+        assert_eq!(lock.resume(holder).await.expect_err("is broken").kind(), ErrorKind::Lost);
+        assert_eq!(world.info().await.holders.is_empty(), pending.is_none());
+        assert_eq!(
+            lock.release_detached(holder).await.expect_err("is broken").kind(),
+            ErrorKind::Lost
+        );
+        world.assert_ended_as_broken().await;
+    }
+}
+
+#[tokio::test]
+async fn break_does_not_prolong_an_expired_lease() {
+    for kind in [Kind::Plain, Kind::Fair] {
+        let world = World::new();
+        world.objects.stamp_by(&world.clock);
+        let cut = CountingStore::new(world.objects.as_store());
+        let _dead =
+            hold(world.clock.process(cut.as_store()).open().await.expect("opens"), kind).await;
+        cut.hold_puts();
+        world.clock.pass(TTL + POLL).await;
+        assert_eq!(world.break_first().await.pending, None, "{kind:?}");
+    }
+}
