@@ -61,6 +61,7 @@ worlds! {
     newcomers::newcomer_enters_at_once_after_holder_and_waiters_died,
     newcomers::newcomers_that_queue_and_give_up_keep_no_lease_young,
     newcomers::announcement_keeps_no_lease_young,
+    newcomers::break_keeps_no_lease_young,
     newcomers::stamp_in_an_entry_ends_no_renewed_lease,
     newcomers::abandoned_takeover_hides_no_crash,
     waiters::third_process_gets_turns_beside_two_busy_ones,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leaselock::LockGuard;
+use leaselock::{Break, LockGuard};
 
 use crate::store::{Fate, Object, Verb};
 use crate::world::{World, ms, run, seconds};
@@ -117,6 +117,25 @@ pub(crate) fn announcement_keeps_no_lease_young() -> Verdict {
             assert_eq!(world.writers(Object::Record, "wanted_since"), [1]);
             world.until(seconds(37)).await;
             enters_at_once(world, limit).await
+        })
+    })
+}
+
+pub(crate) fn break_keeps_no_lease_young() -> Verdict {
+    [false, true].into_iter().try_for_each(|under_session| {
+        run(async |world| {
+            let lock = world.process().await.lock("x");
+            let lock = if under_session { lock.fair() } else { lock };
+            let dead = lock.acquire().await.expect("acquires");
+            world.kill(0);
+            world.until(seconds(25)).await;
+            let order = Break::expecting(dead.token());
+            let broken = world.process().await.lock("x").break_lease(order).await;
+            assert!(broken.expect("breaks").pending.is_some(), "the entry has only a mark");
+            world.until(seconds(37)).await;
+            let attempt = world.process().await.lock("x").try_acquire().await;
+            let enters = attempt.expect("is answered").acquired().is_some();
+            promise(enters, format!("still held; under a session: {under_session}"))
         })
     })
 }
