@@ -13,7 +13,7 @@ use nix::unistd::Pid;
 
 use crate::clock::{self, Moment};
 use crate::display;
-use crate::process::stat::Stat;
+use crate::process::stat::{self, Stat};
 use crate::process::{self, ChildStatus};
 use crate::signals::{self, ONE_REQUEST};
 use crate::stop_times::{StopPolicy, StopTimes};
@@ -28,6 +28,8 @@ pub(crate) const SLICE: Duration = Duration::from_millis(250);
 const RECHECK: Duration = Duration::from_millis(50);
 /// A process that survives KILL for this long is stuck in the kernel, or runs as another user.
 const STUCK: Duration = Duration::from_secs(1);
+/// A process that stops within this time after a pause only reacts to that.
+const SETTLED: Duration = Duration::from_secs(5);
 /// How many process names a message contains.
 const NAMES: usize = 3;
 
@@ -47,6 +49,8 @@ pub(crate) struct Enforcer {
     asked: BTreeSet<(i32, u64)>,
     /// Processes that get TERM at this time, even if their parents still run.
     rest: Option<(Moment, Vec<Stat>)>,
+    /// When the tree last continued after a pause.
+    resumed: Option<Moment>,
     unstoppable: UnstoppableProcesses,
     /// The receiver removes them.
     pub(crate) events: Vec<Event>,
@@ -78,16 +82,19 @@ impl Enforcer {
             term_sent: None,
             asked: BTreeSet::new(),
             rest: None,
+            resumed: None,
             unstoppable: UnstoppableProcesses::new(Moment::now()),
             events: Vec::new(),
         }
     }
 
-    /// The same in `leaselock`, after the death of the watchdog. Linux has sent CMD a TERM for that.
+    /// The same in `leaselock`, after the death of the watchdog. Linux has sent CMD a TERM for that, unless
+    /// CMD has changed its user.
     pub(crate) fn inherited(mut self) -> Self {
         let now = Moment::now();
-        self.term_sent = Some(now);
-        self.asked.extend(Stat::of(self.cmd.as_raw()).as_ref().map(Stat::identity));
+        if stat::has_own_credentials(self.cmd.as_raw()) {
+            self.note_term(now);
+        }
         if !process::child_lives(self.cmd) {
             self.ended = Some((ChildStatus::Killed(SIGTERM), now));
         }
@@ -107,11 +114,12 @@ impl Enforcer {
             _ if self.ended.is_some() => {}
             // The request cannot wait for the store.
             _ if !may_run && signals::asks_to_end(signal) => self.end_with_lease(now),
-            SIGCONT if !may_run => {}
+            SIGCONT if !may_run => self.tree.count_all_as_paused(),
             SIGTERM if self.term_sent.is_some_and(|at| !at.plus(ONE_REQUEST).reached(now)) => {}
             SIGTERM => {
                 self.plan_rest(now, self.policy.grace);
                 self.term_to_cmd(now);
+                self.wake_for_term(now);
             }
             // A terminal sends these to a whole job.
             SIGINT | SIGQUIT | SIGCONT => self.send(-self.cmd.as_raw(), signal),
@@ -123,8 +131,10 @@ impl Enforcer {
     /// This process continues after a stop. An outer `run` leaves it to this one to continue the tree.
     pub(crate) fn continued(&mut self) {
         self.step();
-        if self.may_run(Moment::now()) {
-            self.tree.resume();
+        self.tree.count_all_as_paused();
+        let now = Moment::now();
+        if self.may_run(now) {
+            self.resume(now);
         }
     }
 
@@ -136,7 +146,8 @@ impl Enforcer {
             return;
         }
         let is_due = self.times.first().reached(now);
-        match self.phase {
+        let phase = self.phase;
+        match phase {
             Phase::Running if self.ended.is_some() => self.end_leftovers(now),
             Phase::Running if is_due && self.pause() => {
                 self.phase = Phase::Paused { waited: Duration::ZERO, checked: now };
@@ -149,7 +160,7 @@ impl Enforcer {
             }
             Phase::Paused { .. } if !is_due => {
                 self.phase = Phase::Running;
-                self.tree.resume();
+                self.resume(now);
                 self.events.push(Event::Resumed);
             }
             Phase::Paused { waited, checked } => {
@@ -169,6 +180,11 @@ impl Enforcer {
             }
         } else if self.may_run(now) {
             self.term_to_rest(now);
+            match self.resumed.take_if(|at| at.plus(SETTLED).reached(now)) {
+                Some(_) => self.tree.forget_pause(),
+                None if self.resumed.is_some() => self.tree.resume_again(),
+                None => {}
+            }
         }
     }
 
@@ -227,17 +243,31 @@ impl Enforcer {
             match status {
                 _ if child != self.cmd || self.ended.is_some() => {}
                 ChildStatus::Stopped(SIGSTOP) => {}
-                ChildStatus::Stopped(signal) => self.events.push(Event::Suspended(signal)),
+                ChildStatus::Stopped(signal) => {
+                    self.resumed = None;
+                    self.events.push(Event::Suspended(signal));
+                }
                 status => self.ended = Some((status, now)),
             }
         }
     }
 
     /// Stops the tree, if a late renewal may come. Returns whether that stops all its work.
-    fn pause(&self) -> bool {
+    fn pause(&mut self) -> bool {
         self.times.pauses
-            && self.tree.stop()
+            && self.tree.pause()
             && !self.tree.all().iter().any(unstoppable::uses_a_service)
+    }
+
+    fn resume(&mut self, now: Moment) {
+        self.tree.resume();
+        self.resumed = Some(now);
+    }
+
+    /// A stopped process would not see its TERM. systemd and `timeout` also send CONT after it.
+    fn wake_for_term(&mut self, now: Moment) {
+        self.tree.count_all_as_paused();
+        self.resume(now);
     }
 
     fn end_with_lease(&mut self, now: Moment) {
@@ -276,8 +306,7 @@ impl Enforcer {
             if self.term_sent.is_none() && self.ended.is_none() {
                 self.term_to_cmd(now);
             }
-            // A stopped process would not see its TERM.
-            self.tree.resume();
+            self.wake_for_term(now);
         }
     }
 
@@ -288,9 +317,13 @@ impl Enforcer {
         self.rest = Some((planned.earlier(now.plus(grace / 4 * 3)), self.tree.own()));
     }
 
-    fn term_to_cmd(&mut self, now: Moment) {
+    fn note_term(&mut self, now: Moment) {
         self.term_sent = Some(now);
         self.asked.extend(Stat::of(self.cmd.as_raw()).as_ref().map(Stat::identity));
+    }
+
+    fn term_to_cmd(&mut self, now: Moment) {
+        self.note_term(now);
         self.send(self.cmd.as_raw(), SIGTERM);
     }
 

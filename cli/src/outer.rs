@@ -1,7 +1,7 @@
 //! The locks of the `leaselock run` that this process runs under.
 
+use std::env;
 use std::ffi::OsString;
-use std::{env, fs};
 
 use leaselock::record::Mode;
 use leaselock::{FencingToken, HolderInfo, LockInfo, LockState};
@@ -71,13 +71,11 @@ fn held_by_ancestors() -> String {
     let prefix = format!("{HELD}=");
     let mut next = Stat::of(getppid().as_raw());
     while let Some(process) = next {
-        let environment = fs::read(format!("/proc/{}/environ", process.pid)).unwrap_or_default();
-        let variables = environment.split(|byte| *byte == 0);
-        for value in variables.filter_map(|it| it.strip_prefix(prefix.as_bytes())) {
-            lines.push_str(&String::from_utf8_lossy(value));
-            lines.push('\n');
-        }
         next = Stat::of(process.parent);
+        let environment = stat::read(&format!("/proc/{}/environ", process.pid)).unwrap_or_default();
+        for value in environment.split('\0').filter_map(|it| it.strip_prefix(&prefix)) {
+            lines.extend([value, "\n"]);
+        }
     }
     lines
 }

@@ -69,6 +69,6 @@ pub(crate) fn replace(path: &Path, draft: &Path, text: impl Display) -> io::Resu
     let _ = fs::remove_file(draft);
     // `create_new` refuses links too.
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(draft)?;
-    writeln!(file, "{text}")?;
+    file.write_all(format!("{text}\n").as_bytes())?;
     fs::rename(draft, path)
 }

@@ -7,11 +7,13 @@
 
 use std::collections::BTreeSet;
 use std::ffi::CStr;
+use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, getpid};
 
+use crate::clock::Moment;
 use crate::process;
 use crate::process::stat::{self, Stat};
 
@@ -20,6 +22,8 @@ pub(crate) const WATCHDOG: &CStr = c"lease-watchdog";
 
 /// How many searches for new processes a stop makes. A process of another user may start new ones forever.
 const PASSES: usize = 20;
+/// How long a pause waits for all parents together. It is the least margin before the end of a lease.
+const IN_ORDER: Duration = Duration::from_millis(50);
 
 /// The descendants of this process.
 #[derive(Debug)]
@@ -31,6 +35,8 @@ pub(crate) struct Tree {
     is_visible: bool,
     /// Children that do not belong to CMD. The watchdog has none.
     strangers: Vec<i32>,
+    /// The processes that ran before a pause. CMD may have stopped others on purpose.
+    paused: BTreeSet<(i32, u64)>,
 }
 
 impl Tree {
@@ -38,7 +44,7 @@ impl Tree {
     pub(crate) fn new(strangers: Vec<i32>) -> Self {
         let adopts_orphans = process::adopt_orphans();
         let is_visible = adopts_orphans && stat::is_proc_of_this_namespace();
-        Self { group: None, adopts_orphans, is_visible, strangers }
+        Self { group: None, adopts_orphans, is_visible, strangers, paused: BTreeSet::new() }
     }
 
     pub(crate) fn of(self, cmd: Pid) -> Self {
@@ -84,49 +90,77 @@ impl Tree {
         self.walk(|_| false)
     }
 
-    /// Stops all processes. Returns whether that worked. Parents come first: shells, `su` and `sudo` would react
-    /// to the stop of a child.
-    pub(crate) fn stop(&self) -> bool {
-        if !self.is_visible {
-            return self.group.is_some_and(|group| killpg(group, Signal::SIGSTOP).is_ok());
-        }
-        let (mut stopped, mut is_refused) = (BTreeSet::new(), false);
-        let is_complete = (0..PASSES).any(|_| {
-            let before = stopped.len();
-            self.walk(|process| {
-                if stopped.insert(process.pid) {
-                    is_refused |= process.signal(Signal::SIGSTOP) == Err(Errno::EPERM);
-                }
-                true
-            });
-            stopped.len() == before
-        });
-        is_complete && !is_refused
+    /// Stops all processes. Returns whether that worked. Each parent gets a moment to stop before its children:
+    /// shells, `su` and `sudo` react to the stop of a child.
+    pub(crate) fn pause(&mut self) -> bool {
+        self.stop(Moment::now().plus(IN_ORDER))
     }
 
-    /// Undoes [`stop`](Self::stop).
+    /// Continues the processes that this one has stopped, children first.
     pub(crate) fn resume(&self) {
         if !self.is_visible {
             return self.signal_group(Signal::SIGCONT);
         }
-        for process in self.own().iter().rev() {
+        for process in self.own().iter().rev().filter(|it| self.paused.contains(&it.identity())) {
             let _ = process.signal(Signal::SIGCONT);
         }
     }
 
+    /// Continues those that have stopped again. `script` does that when it learns that its child was stopped.
+    pub(crate) fn resume_again(&self) {
+        for process in self.own() {
+            if process.is_stopped && self.paused.contains(&process.identity()) {
+                let _ = process.signal(Signal::SIGCONT);
+            }
+        }
+    }
+
+    /// Lets [`resume`](Self::resume) continue all processes, also those that others have stopped.
+    pub(crate) fn count_all_as_paused(&mut self) {
+        self.paused.extend(self.own().iter().map(Stat::identity));
+    }
+
+    pub(crate) fn forget_pause(&mut self) {
+        self.paused.clear();
+    }
+
     /// Kills all processes, after stopping them: none may react to the death of another. The watchdog of an inner
     /// `run` frees its lease, and ends by itself.
-    pub(crate) fn kill(&self) {
+    pub(crate) fn kill(&mut self) {
         if !self.is_visible {
             return self.signal_group(Signal::SIGKILL);
         }
-        self.stop();
+        self.stop(Moment::now());
         let (watchdogs, others): (Vec<_>, Vec<_>) = self.all().into_iter().partition(is_watchdog);
         for (processes, signal) in [(others, Signal::SIGKILL), (watchdogs, Signal::SIGCONT)] {
             for process in processes {
                 let _ = process.signal(signal);
             }
         }
+        // The children of a hidden process are found only after its death.
+        self.signal_group(Signal::SIGKILL);
+    }
+
+    fn stop(&mut self, in_order_until: Moment) -> bool {
+        if !self.is_visible {
+            return self.group.is_some_and(|group| killpg(group, Signal::SIGSTOP).is_ok());
+        }
+        let (mut met, mut paused, mut escapes) = (BTreeSet::new(), Vec::new(), false);
+        let is_complete = (0..PASSES).any(|_| {
+            let before = met.len();
+            self.walk(|process| {
+                if met.insert(process.pid) && process.lives && !process.is_stopped {
+                    paused.push(process.identity());
+                    escapes |= process.signal(Signal::SIGSTOP) == Err(Errno::EPERM);
+                    escapes |= process.is_hidden();
+                    wait_for_stop_of_parent(process.pid, in_order_until);
+                }
+                true
+            });
+            met.len() == before
+        });
+        self.paused.extend(paused);
+        is_complete && !escapes
     }
 
     fn roots(&self) -> Vec<i32> {
@@ -149,6 +183,15 @@ impl Tree {
             found.extend(process.lives.then_some(process));
         }
         found
+    }
+}
+
+fn wait_for_stop_of_parent(pid: i32, limit: Moment) {
+    while !limit.reached(Moment::now())
+        && !stat::children(pid).is_empty()
+        && Stat::of(pid).is_some_and(|parent| !parent.is_stopped)
+    {
+        std::thread::sleep(Duration::from_micros(100));
     }
 }
 

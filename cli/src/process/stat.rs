@@ -1,6 +1,7 @@
 //! Processes as `/proc` shows them.
 
 use std::fs;
+use std::io::Read;
 use std::sync::OnceLock;
 
 use nix::errno::Errno;
@@ -17,17 +18,28 @@ pub(crate) struct Stat {
     pub(crate) started: u64,
     /// The process is no zombie.
     pub(crate) lives: bool,
+    pub(crate) is_stopped: bool,
 }
 
 impl Stat {
     pub(crate) fn of(pid: i32) -> Option<Self> {
-        // A name need not be UTF-8.
-        Self::parse(&String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/stat")).ok()?))
+        Self::parse(&read(&format!("/proc/{pid}/stat"))?)
     }
 
     /// A process that `/proc` hides (`hidepid`).
     pub(crate) fn hidden(pid: i32) -> Self {
-        Self { pid, name: format!("process {pid}"), parent: 0, started: 0, lives: true }
+        Self {
+            pid,
+            name: format!("process {pid}"),
+            parent: 0,
+            started: 0,
+            lives: true,
+            is_stopped: false,
+        }
+    }
+
+    pub(crate) fn is_hidden(&self) -> bool {
+        self.started == 0
     }
 
     /// Parses a line of /proc/N/stat. The name, in parentheses, may contain any character.
@@ -43,6 +55,7 @@ impl Stat {
             started: fields.get(19)?.parse().ok()?,
             // The first thread may end before the others.
             lives: !matches!(*fields.first()?, "Z" | "X") || threads > 1,
+            is_stopped: *fields.first()? == "T",
         })
     }
 
@@ -81,14 +94,23 @@ impl Stat {
 /// whose numbers belong to other processes.
 pub(crate) fn is_proc_of_this_namespace() -> bool {
     let own = getpid().to_string();
-    let Ok(status) = fs::read("/proc/self/status") else { return false };
-    let status = String::from_utf8_lossy(&status).into_owned();
+    let Some(status) = read("/proc/self/status") else { return false };
     let numbers = |name| {
         let line = status.lines().find_map(|line| line.strip_prefix(name))?;
         Some(line.split_ascii_whitespace().collect::<Vec<_>>())
     };
     // One number for each namespace from that of `/proc` to this one. Old kernels lack this line.
     numbers("Pid:") == Some(vec![&own]) && numbers("NSpid:").is_none_or(|all| all.len() == 1)
+}
+
+/// Whether a process still has the user and the group of this one. False if that is not visible.
+pub(crate) fn has_own_credentials(pid: i32) -> bool {
+    let ids = |pid: i32| {
+        let status = read(&format!("/proc/{pid}/status"))?;
+        let is_id = |line: &&str| line.starts_with("Uid:") || line.starts_with("Gid:");
+        Some(status.lines().filter(is_id).collect::<String>())
+    };
+    ids(pid).is_some_and(|its| ids(getpid().as_raw()) == Some(its))
 }
 
 /// The children that any thread of a process has started or adopted, including zombies.
@@ -99,7 +121,7 @@ pub(crate) fn children(parent: i32) -> Vec<i32> {
         let all = numbers("/proc").filter_map(Stat::of);
         return all.filter(|stat| stat.parent == parent).map(|stat| stat.pid).collect();
     }
-    let list = |thread| fs::read_to_string(format!("/proc/{parent}/task/{thread}/children")).ok();
+    let list = |thread| read(&format!("/proc/{parent}/task/{thread}/children"));
     let lists: String = numbers(&format!("/proc/{parent}/task")).filter_map(list).collect();
     lists.split(' ').filter_map(|pid| pid.parse().ok()).collect()
 }
@@ -107,10 +129,17 @@ pub(crate) fn children(parent: i32) -> Vec<i32> {
 /// The addresses of this process's arguments: fields 48 and 49 in proc_pid_stat(5).
 #[cfg(target_os = "linux")]
 pub(super) fn own_arguments() -> Option<std::ops::Range<usize>> {
-    let line = fs::read_to_string("/proc/self/stat").ok()?;
+    let line = read("/proc/self/stat")?;
     let mut fields = line.rsplit_once(") ")?.1.split(' ').skip(45).map(str::parse);
     let (start, end) = (fields.next()?.ok()?, fields.next()?.ok()?);
     (0 < start && start < end).then_some(start..end)
+}
+
+/// Files of `/proc` report no size, so `fs::read` would begin with 32 bytes. Names need not be UTF-8.
+pub(crate) fn read(path: &str) -> Option<String> {
+    let mut bytes = Vec::with_capacity(4096);
+    fs::File::open(path).ok()?.take(u64::MAX).read_to_end(&mut bytes).ok()?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 fn numbers(folder: &str) -> impl Iterator<Item = i32> + use<> {

@@ -173,3 +173,26 @@ fn inner_job_continues_only_under_its_own_lease() {
         }
     }
 }
+
+/// These programs stop themselves, or go on to their next step, if they see that their child has stopped.
+#[test]
+fn parents_that_watch_their_children_continue_too() {
+    let su = nix::unistd::getuid().is_root().then_some("su -c 'sh work'");
+    for parent in
+        ["script -qec 'sh work' /dev/null", "bash -mc 'sh work; exit $?'"].into_iter().chain(su)
+    {
+        let sandbox = Sandbox::new();
+        fs::write(sandbox.file("work"), WORK).unwrap();
+        let script =
+            format!("sleep 600 & kill -STOP $!; echo $! > stopped; {parent} && kill -9 $!");
+        let run = ["run", "--json", "--ttl", "3s", "a", "--", "sh", "-c", &script];
+        let run = Running::start(&mut sandbox.leaselock(&run));
+        pid_in(&sandbox.file("pid"));
+        run.signal(Signal::SIGSTOP);
+        wait_for_pause(&sandbox);
+        run.signal(Signal::SIGCONT);
+        line_of(&sandbox.file("ran"));
+        assert!(is_stopped(pid_in(&sandbox.file("stopped"))), "CMD has stopped it on purpose");
+        assert_completes(&sandbox, run);
+    }
+}

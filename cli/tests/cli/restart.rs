@@ -148,10 +148,16 @@ fn crash_frees_neither_a_minimum_hold_nor_work_that_goes_on() {
     }
 }
 
+/// An identity counts on the whole machine, where the tests of another checkout may run.
+fn identity(test: &str) -> String {
+    test.chars().chain(env!("CARGO_MANIFEST_DIR").chars().rev().take(30)).collect()
+}
+
 #[test]
 fn identity_replaces_a_run_without_processes() {
     let sandbox = Sandbox::new();
-    let own = ["-n", "--identity", &sandbox.url];
+    let identity = identity("replaced");
+    let own = ["-n", "--identity", &identity];
     start(&sandbox, &own, WORK).kill_with_watchdog();
     let cmd = pid_in(&sandbox.file("pid"));
     wait_for("the end of CMD", || (!lives(cmd)).then_some(()));
@@ -163,7 +169,8 @@ fn identity_replaces_a_run_without_processes() {
 fn identity_waits_for_the_processes_of_the_former_run() {
     for both in [false, true] {
         let sandbox = Sandbox::new();
-        let own = ["--kill-grace", "1m", "--identity", &sandbox.url];
+        let identity = identity("awaited");
+        let own = ["--kill-grace", "1m", "--identity", &identity];
         let at_once = || finish(&mut run(&sandbox, &[&own[..], &["-n"]].concat(), ""));
         let stubborn =
             "trap '' TERM; echo $$ > pid; while [ -e pid ]; do sleep 0.02; done; : > end";
