@@ -103,6 +103,11 @@ fn fault(name: &str) -> Option<String> {
         if segment.len() > MAX_SEGMENT {
             return Some(format!("a part between slashes has more than {MAX_SEGMENT} bytes"));
         }
+        if let Some(fault) = look_alike(segment) {
+            return Some(format!(
+                "the part {segment:?} has {fault}, so it looks like another name"
+            ));
+        }
         if segment.starts_with('.') {
             return Some(format!(
                 "the part {segment:?} begins with a dot; \".\", \"..\" and hidden names are not \
@@ -117,6 +122,24 @@ fn fault(name: &str) -> Option<String> {
         }
     }
     None
+}
+
+/// What makes `text` look like another text. Two such names would be two locks (hazard H49).
+pub(crate) fn look_alike(text: &str) -> Option<&'static str> {
+    // `Default_Ignorable_Code_Point` of Unicode 16, the blank of Braille, and the marks of annotations.
+    let is_invisible = |c| {
+        matches!(u32::from(c), 0xAD | 0x34F | 0x61C | 0x115F..=0x1160 | 0x17B4..=0x17B5 | 0x180B..=0x180F
+            | 0x200B..=0x200F | 0x202A..=0x202E | 0x2060..=0x206F | 0x2800 | 0x3164 | 0xFE00..=0xFE0F | 0xFEFF
+            | 0xFFA0 | 0xFFF0..=0xFFFB | 0x1BCA0..=0x1BCA3 | 0x1D173..=0x1D17A | 0xE0000..=0xE0FFF)
+    };
+    if text.trim() != text {
+        Some("white space at an end")
+    } else if text.chars().any(|c| is_invisible(c) || (c.is_whitespace() && c != ' ')) {
+        Some("an invisible character or an unusual space")
+    } else {
+        (!unicode_normalization::is_nfc(text))
+            .then_some("characters that are not in Unicode's form NFC")
+    }
 }
 
 /// Decodes the percent-encoding of `object_store` in a segment.

@@ -73,6 +73,10 @@ impl Arrival {
         if member.len() > MAX_MEMBER {
             return Some("more than 128 bytes");
         }
-        member.chars().any(char::is_control).then_some("a control character")
+        member
+            .chars()
+            .any(char::is_control)
+            .then_some("a control character")
+            .or_else(|| super::key::look_alike(member))
     }
 }

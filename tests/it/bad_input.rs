@@ -293,3 +293,43 @@ async fn googles_s3_endpoint_is_refused_with_a_hint() {
     assert_eq!(error.kind(), ErrorKind::UnfitStore, "{error:?}");
     assert!(error.hint().is_some_and(|hint| hint.contains("gs://")), "{error:?}");
 }
+
+#[tokio::test]
+async fn h49_names_that_look_like_others_are_refused() {
+    let store = leaselock::open("memory:///").await.expect("opens");
+    let cases: [(&str, &[&str]); 3] = [
+        ("white space", &["a ", " a", "a\u{a0}", "\u{3000}a"]),
+        (
+            "invisible",
+            &[
+                "a\u{200b}",
+                "\u{feff}a",
+                "a\u{ad}b",
+                "a\u{a0}b",
+                "a\u{202e}b",
+                "a\u{fe0f}",
+                "a\u{3164}",
+            ],
+        ),
+        ("NFC", &["cafe\u{301}", "\u{212a}", "\u{1112}\u{1161}"]),
+    ];
+    for (fault, parts) in cases {
+        for part in parts {
+            for name in [(*part).to_owned(), format!("x/{part}/y")] {
+                let errors = [
+                    store.lock(&name).acquire().await.err(),
+                    store.once(&name).start().await.err(),
+                ];
+                for error in errors.map(|error| error.expect(&name)) {
+                    assert_eq!(error.kind(), ErrorKind::InvalidName);
+                    assert!(error.to_string().contains(fault), "{error}");
+                }
+            }
+            let error = store.latch("all", 2).arrive(*part).await.expect_err(part);
+            assert!(error.to_string().contains(fault), "{error}");
+        }
+    }
+    for name in ["a b", "café", "夜間/バッチ", "하나", "हिन्दी"] {
+        drop(store.lock(name).acquire().await.expect(name));
+    }
+}
