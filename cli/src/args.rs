@@ -54,7 +54,7 @@ pub(crate) struct Cli {
 #[command(next_help_heading = "Options of every command")]
 pub(crate) struct GlobalArgs {
     /// Where the locks are: file:///dir, s3://bucket/prefix, gs://bucket/prefix or
-    /// az://container/prefix. Default: a directory below the XDG state directory. `run` accepts an odd
+    /// az://container/prefix. Default: ~USER/.local/state/leaselock/locks. `run` accepts an odd
     /// number of stores (repeat the option; in the variable, one a line): a majority decides
     #[arg(long, global = true, value_name = "URL", value_delimiter = '\n')]
     pub(crate) store: Vec<String>,

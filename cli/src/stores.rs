@@ -5,6 +5,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use leaselock::Store;
+use nix::unistd::{User, geteuid};
 
 use crate::args::GlobalArgs;
 use crate::display;
@@ -18,14 +19,16 @@ pub(crate) async fn open(global: &GlobalArgs) -> Result<Store, Failure> {
             .hint("set --store or LEASELOCK_STORE: --require-store demands it")),
         [] => {
             let (url, directory) = default_store()?;
-            // Two hosts, or a shell and cron with another XDG_STATE_HOME, do not exclude each other.
+            // Two hosts, or a user and `sudo`, do not exclude each other.
             if !global.quiet {
                 let path = display::printable(&directory.display().to_string());
                 let scope = "locks are local to this user on this machine";
                 display::say(&format!("no store is set: {scope} ({path})"));
             }
-            // Other users must not see names of locks. Opening the store reports any fault.
-            let _ = DirBuilder::new().recursive(true).mode(0o700).create(&directory);
+            // Other users must not see names of locks.
+            DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(|error| {
+                no_default(&format!("cannot create {}: {error}", directory.display()))
+            })?;
             open_at(global, &url).await
         }
         _ => Err(Failure::new(exit::USAGE, "only `run` accepts several --store")
@@ -59,15 +62,24 @@ pub(crate) async fn open_at(global: &GlobalArgs, url: &str) -> Result<Store, Fai
 }
 
 /// The URL and the directory of the default store. The directory may not exist yet.
+///
+/// It depends on the user alone. Cron, `sudo` and CI change variables, and a sandbox may hide the home. A variable
+/// or a second choice would give one user two stores, and one lock two holders.
 pub(crate) fn default_store() -> Result<(String, PathBuf), Failure> {
-    use etcetera::BaseStrategy;
-    let home = etcetera::choose_base_strategy().map_err(|error| {
-        Failure::new(exit::CONFIGURATION, format!("no home directory: {error}"))
-            .hint("choose a store with --store")
+    let uid = geteuid();
+    let home = User::from_uid(uid).ok().flatten().map(|user| user.dir);
+    #[cfg(feature = "test-clock")]
+    let home = std::env::var_os("LEASELOCK_TEST_HOME").map(PathBuf::from).or(home);
+    let home = home.filter(|home| home.is_absolute() && home.is_dir()).ok_or_else(|| {
+        no_default(&format!("the user database names no existing home directory for uid {uid}"))
     })?;
-    let state = home.state_dir().unwrap_or_else(|| home.data_dir());
-    let directory = state.join("leaselock").join("locks");
+    let directory = home.join(".local/state/leaselock/locks");
     Ok((file_url(&directory)?, directory))
+}
+
+fn no_default(why: &str) -> Failure {
+    Failure::new(exit::CONFIGURATION, format!("no store is set, and there is no default: {why}"))
+        .hint("set --store or LEASELOCK_STORE, for example to file:///DIRECTORY")
 }
 
 fn file_url(path: &Path) -> Result<String, Failure> {

@@ -141,15 +141,3 @@ fn record_with_an_impossible_token_is_never_replaced() {
     assert_eq!(sandbox.record("a").text(), record.to_string());
     assert!(!sandbox.file("ran").exists());
 }
-
-#[test]
-fn default_store_is_in_the_state_directory() {
-    let sandbox = Sandbox::new();
-    let state = sandbox.file("state dir");
-    let mut command = sandbox.leaselock(&["-v", "run", "a", "--", "true"]);
-    command.env_remove("LEASELOCK_STORE").env("XDG_STATE_HOME", &state);
-    let output = finish(&mut command);
-    assert_code(&output, 0);
-    assert!(stderr(&output).contains("state dir/leaselock/locks"), "{}", stderr(&output));
-    assert!(state.join("leaselock/locks/a.lock#").exists());
-}

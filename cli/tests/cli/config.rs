@@ -236,7 +236,11 @@ fn sources_of_each_key_have_their_precedence() {
 fn json_has_each_key_with_its_default() {
     let home = Home::new();
     let printed = settings(&mut home.leaselock(&[]));
-    let store = format!("file://{}/.local/state/leaselock/locks", home.path().display());
+    // HOME is another directory here, and does not count.
+    let user = nix::unistd::User::from_uid(nix::unistd::geteuid()).unwrap().unwrap();
+    let store = url::Url::from_file_path(user.dir.join(".local/state/leaselock/locks"))
+        .unwrap()
+        .to_string();
     let default =
         |value: Value| json!({ "value": value, "hidden": false, "origin": { "from": "default" } });
     let expected = json!({

@@ -6,12 +6,37 @@ use crate::support::{Sandbox, assert_code, finish, report, stderr, stdout};
 
 fn without_a_store(sandbox: &Sandbox, arguments: &[&str]) -> Command {
     let mut command = sandbox.leaselock(arguments);
-    command.env_remove("LEASELOCK_STORE").env("XDG_STATE_HOME", sandbox.file("state"));
+    command.env_remove("LEASELOCK_STORE").env("LEASELOCK_TEST_HOME", sandbox.files());
     command
 }
 
-/// Two hosts, or a shell and cron, would use different locks without notice.
 #[test]
+#[cfg_attr(not(feature = "test-clock"), ignore = "would write into the real home")]
+fn variables_do_not_move_the_default_store() {
+    let sandbox = Sandbox::new();
+    assert_code(&finish(&mut without_a_store(&sandbox, &["acquire", "--ttl", "1h", "a"])), 0);
+    assert!(sandbox.file(".local/state/leaselock/locks/a.lock#").exists());
+    for variable in ["HOME", "XDG_STATE_HOME", "XDG_DATA_HOME", "USER", "SUDO_USER"] {
+        let mut second = without_a_store(&sandbox, &["run", "-n", "a", "--", "true"]);
+        assert_code(&finish(second.env(variable, sandbox.directory())), 75);
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "test-clock"), ignore = "would write into the real home")]
+fn user_without_a_usable_home_has_no_default_store() {
+    let sandbox = Sandbox::new();
+    for home in [sandbox.file("missing"), "/dev/null".into(), "/proc".into(), ".".into()] {
+        let mut command = without_a_store(&sandbox, &["run", "a", "--", "true"]);
+        let output = finish(command.env("LEASELOCK_TEST_HOME", home).env("HOME", sandbox.files()));
+        assert_code(&output, 78);
+        assert!(stderr(&output).contains("hint: set --store"), "{}", stderr(&output));
+    }
+}
+
+/// Two hosts would use different locks without notice.
+#[test]
+#[cfg_attr(not(feature = "test-clock"), ignore = "would write into the real home")]
 fn missing_store_causes_one_message() {
     const LOCAL: &str = "locks are local to this user on this machine";
     let sandbox = Sandbox::new();
@@ -55,7 +80,7 @@ fn require_store_fails_without_a_store() {
             );
         }
     }
-    assert!(!sandbox.file("state").exists() && !sandbox.file("ran").exists());
+    assert!(!sandbox.file(".local").exists() && !sandbox.file("ran").exists());
     assert_code(&sandbox.output(&["--require-store", "run", "a", "--", "true"]), 0);
     let printed = stdout(&finish(&mut without(&["config", "--require-store"])));
     assert!(printed.contains("none, but require-store demands one"), "{printed}");
