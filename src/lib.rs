@@ -58,6 +58,7 @@
 //! - [`Quorum`]: a lock over several independent stores, which survives the failure of a minority.
 //! - [`LockGuard::detach`]: a lease that passes from one process to the next.
 //! - [`Store::election`]: one of many candidates leads, and every process can see which.
+//! - [`Store::shards`]: live workers divide numbered shards among themselves.
 //! - [`Store::latch`]: opens when enough different members have arrived, and stays open.
 //! - [`Store::barrier`]: opens each time that all members have arrived.
 //! - [`LeaseStore`]: a lease as plain data, without threads or timers, for storage engines.

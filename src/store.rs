@@ -25,6 +25,7 @@ use crate::primitives::rwlock::RwLock;
 use crate::primitives::semaphore::Semaphore;
 use crate::primitives::session::SessionBuilder;
 use crate::primitives::shards::Shards;
+use crate::record::Kind;
 use crate::runtime::clock::{Clock, SystemClock, timeout};
 use crate::runtime::rng::{Randomness, SeededRandomness, SystemRandomness};
 use crate::runtime::tasks::TaskRuntime;
@@ -233,7 +234,15 @@ impl Store {
         &self,
         prefix: &str,
     ) -> impl Stream<Item = Result<LockInfo>> + Send + Unpin + use<> {
-        self.client.list(prefix)
+        self.client.list(Kind::Lock, prefix)
+    }
+
+    /// As [`list`](Self::list), for the keys of work that runs [once](Self::once).
+    pub fn list_once(
+        &self,
+        prefix: &str,
+    ) -> impl Stream<Item = Result<LockInfo>> + Send + Unpin + use<> {
+        self.client.list(Kind::Once, prefix)
     }
 
     /// Lists the names of all locks that start with `prefix`, in the store's order. It reads no records, and

@@ -23,7 +23,26 @@ pub(crate) fn duration(time: Duration) -> String {
         3_600..86_400 => seconds / 60 * 60,
         _ => seconds / 3_600 * 3_600,
     };
-    humantime::format_duration(Duration::from_secs(rounded)).to_string()
+    exact_duration(Duration::from_secs(rounded))
+}
+
+/// `60days 5s`. Days are the largest unit: a month of `humantime` has 30.44 of them.
+pub(crate) fn exact_duration(time: Duration) -> String {
+    let days = time.as_secs() / 86_400;
+    let rest = time - Duration::from_secs(days * 86_400);
+    match days {
+        0 | 1 => humantime::format_duration(time).to_string(),
+        _ if rest.is_zero() => format!("{days}days"),
+        _ => format!("{days}days {}", humantime::format_duration(rest)),
+    }
+}
+
+/// Why a released entry is still there.
+pub(crate) fn min_hold(holder: &HolderInfo) -> String {
+    format!(
+        "busy by --min-hold until about {}",
+        humantime::format_rfc3339_seconds(holder.expires_at)
+    )
 }
 
 /// `2026-11-22T07:09:36Z (3m 20s ago)`
@@ -61,6 +80,14 @@ pub(crate) fn time_left(holder: &HolderInfo) -> Duration {
 /// One line about the holders and the queue, for a waiter.
 pub(crate) fn lock_summary(info: &LockInfo) -> String {
     let mut text = match (info.state, info.holders.as_slice()) {
+        (_, [holder]) if holder.released_at.is_some() => {
+            format!(
+                "{} is kept {}: {} has finished",
+                info.name,
+                min_hold(holder),
+                owner(&holder.owner)
+            )
+        }
         (LockState::Held | LockState::Expired, [holder, rest @ ..]) => {
             let mut text = format!("{} is held by {}", info.name, owner(&holder.owner));
             if !rest.is_empty() {
@@ -80,7 +107,9 @@ pub(crate) fn lock_summary(info: &LockInfo) -> String {
         }
         (state, _) => format!("{} is {state}", info.name),
     };
-    if let Some(usage) = usage(info) {
+    if let Some(usage) =
+        usage(info).filter(|_| info.holders.iter().all(|holder| holder.released_at.is_none()))
+    {
         text.push_str(&format!(" ({usage})"));
     }
     match (place(&info.waiters), info.waiters.len()) {
@@ -106,13 +135,14 @@ pub(crate) fn quorum_summary(info: &QuorumInfo) -> String {
     }
 }
 
-/// How much of a semaphore is held, or how a read-write lock is held.
+/// How much of a semaphore is held, how a read-write lock is held, or that only a minimum hold is left.
 pub(crate) fn usage(info: &LockInfo) -> Option<String> {
     match (info.kind?, info.limit, info.holders.as_slice()) {
         (Kind::Semaphore, Some(limit), holders) => {
             let held: u32 = holders.iter().map(|holder| holder.permits).sum();
             Some(format!("{held} of {limit} permits"))
         }
+        (_, _, [one]) if one.released_at.is_some() => Some("finished, --min-hold".to_owned()),
         (Kind::RwLock, _, [one, ..]) if one.mode == Mode::Exclusive => Some("exclusive".to_owned()),
         (Kind::RwLock, _, [_, ..]) => Some("shared".to_owned()),
         _ => None,

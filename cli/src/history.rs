@@ -19,7 +19,7 @@ mod svg;
 
 pub(crate) async fn history(global: &GlobalArgs, args: &HistoryArgs) -> Result<u8, Failure> {
     let store = stores::open(global).await?;
-    let info = show::inspect(&store, &args.lock, args.once).await?;
+    let info = show::find(&store, &args.lock, args.once, args.json).await?;
     let name = display::printable(&info.name);
     if let Some(problem) = &info.problem {
         let message = format!("{name}: {}", display::printable(problem));

@@ -16,12 +16,17 @@ mod progress;
 
 pub(crate) async fn ls(global: &GlobalArgs, args: &LsArgs) -> Result<u8, Failure> {
     let store = stores::open(global).await?;
-    let mut locks = store.list(&args.prefix);
+    let mut locks = match args.once {
+        true => store.list_once(&args.prefix).boxed(),
+        false => store.list(&args.prefix).boxed(),
+    };
+    let mut is_empty = true;
     let mut progress = Progress::new(global);
     let mut needs_heading = !args.json;
     let mut failed = None;
     while let Some(info) = progress.during(locks.next()).await {
         progress.count();
+        is_empty = false;
         let line = match info {
             Ok(info) if !is_wanted(args, &info) => continue,
             Ok(info) if args.json => compact(&info.to_json())?,
@@ -47,6 +52,10 @@ pub(crate) async fn ls(global: &GlobalArgs, args: &LsArgs) -> Result<u8, Failure
         }
     }
     progress.end();
+    let may_hint = is_empty && !(args.once || args.json || global.quiet);
+    if may_hint && matches!(store.list_once(&args.prefix).next().await, Some(Ok(_))) {
+        display::say("no locks, but keys of `run --once`: add --once to list them");
+    }
     match failed {
         Some(failure) => Err(failure),
         None => Ok(0),
@@ -81,6 +90,10 @@ fn row(info: &LockInfo) -> String {
         };
         let holder = display::owner(&holder.owner) + &details;
         return table(&state, &token, &age, &left, &name, &holder);
+    }
+    if let Some(done) = info.done.as_ref().filter(|_| info.state == LockState::Done) {
+        let age = display::duration(clock::age(done.at));
+        return table(&state, &token, &age, "-", &name, &(display::owner(&done.owner) + &details));
     }
     let problem = info.problem.as_deref().map_or_else(|| "-".to_owned(), display::printable);
     table(&state, &token, "-", "-", &name, &(problem + &details))

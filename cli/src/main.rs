@@ -2,6 +2,8 @@
 
 use std::process::ExitCode;
 
+use clap::error::ErrorKind;
+
 use crate::args::Command;
 use crate::config::ConfigureError;
 use crate::runtime::block_on;
@@ -94,5 +96,16 @@ fn refuse(error: &clap::Error) -> ExitCode {
     let is_usage = error.use_stderr();
     // If printing fails, there is no way to report that.
     let _ = error.print();
+    let text = error.to_string();
+    let wants_it_free = match error.kind() {
+        ErrorKind::InvalidSubcommand => text.contains("unlock'"),
+        ErrorKind::MissingRequiredArgument | ErrorKind::UnknownArgument => {
+            text.contains("leaselock release ")
+        }
+        _ => false,
+    };
+    if wants_it_free {
+        display::say("hint: to free the lock of another process, run `leaselock break LOCK`");
+    }
     if is_usage { ExitCode::from(exit::USAGE) } else { ExitCode::SUCCESS }
 }

@@ -2,7 +2,7 @@
 
 use leaselock::once::Completed;
 use leaselock::record::Kind;
-use leaselock::{HolderInfo, LockInfo, PastHolder, Store, WaiterInfo};
+use leaselock::{HolderInfo, LockInfo, LockState, PastHolder, Store, WaiterInfo};
 
 use crate::args::{GlobalArgs, ShowArgs};
 use crate::display::{self, field, time_and_age};
@@ -12,10 +12,25 @@ use crate::stores;
 
 pub(crate) async fn show(global: &GlobalArgs, args: &ShowArgs) -> Result<u8, Failure> {
     let store = stores::open(global).await?;
-    let info = inspect(&store, &args.lock, args.once).await?;
+    let info = find(&store, &args.lock, args.once, args.json).await?;
     let text = if args.json { info.to_json() } else { lines(&info, args.once).join("\n") };
     output::print(&text)?;
     Ok(0)
+}
+
+/// As [`inspect`]. Without a lock, people get the key of that name. The JSON of a lock never becomes a key's.
+pub(crate) async fn find(
+    store: &Store,
+    name: &str,
+    once: bool,
+    json: bool,
+) -> Result<LockInfo, Failure> {
+    let info = inspect(store, name, once).await?;
+    if once || json || info.state != LockState::Absent {
+        return Ok(info);
+    }
+    let key = store.once(name).inspect().await.ok();
+    Ok(key.filter(|key| key.kind.is_some()).unwrap_or(info))
 }
 
 /// Reads a lock, or with `once` a key of `run --once`.
@@ -81,6 +96,11 @@ fn holder_lines(holder: &HolderInfo, kind: Kind) -> Vec<String> {
         _ => {}
     }
     lines.push(field("  acquired", &time_and_age(holder.acquired_at)));
+    if let Some(at) = holder.released_at {
+        lines.push(field("  released", &time_and_age(at)));
+        lines.push(field("  kept", &display::min_hold(holder)));
+        return lines;
+    }
     let ttl = field("  ttl", &humantime::format_duration(holder.ttl).to_string());
     if let Some(session) = holder.session {
         // The session's record has its renewals and its end.
@@ -109,9 +129,7 @@ fn waiter_line(place: usize, waiter: &WaiterInfo, kind: Kind) -> String {
 }
 
 fn done_lines(done: &Completed) -> Vec<String> {
-    let kept = done
-        .retention
-        .map_or_else(|| "forever".to_owned(), |time| humantime::format_duration(time).to_string());
+    let kept = done.retention.map_or_else(|| "forever".to_owned(), display::exact_duration);
     vec![
         field("done", &time_and_age(done.at)),
         field("  by", &display::owner(&done.owner)),

@@ -14,7 +14,7 @@ use crate::stores;
 
 /// Opens no store. It also shows settings that other commands refuse.
 pub(crate) fn show_config(args: &ConfigArgs, settings: &Settings) -> Result<u8, Failure> {
-    let rows = rows(settings)?;
+    let rows = rows(settings);
     let text = match args.json {
         true => format!("{:#}", as_json(settings, &rows)),
         false => as_table(settings, &rows),
@@ -39,14 +39,14 @@ struct Shown {
     is_hidden: bool,
 }
 
-fn rows(settings: &Settings) -> Result<Vec<Row<'_>>, Failure> {
+fn rows(settings: &Settings) -> Vec<Row<'_>> {
     let mut rows = Vec::new();
     for key in &KEYS {
         let mut found: Vec<_> =
             settings.effective.iter().filter(|setting| setting.key.name == key.name).collect();
         if found.is_empty() {
             let value = match key.kind {
-                Kind::Stores => default_store(settings)?,
+                Kind::Stores => default_store(settings),
                 _ => default(key),
             };
             rows.push(Row { name: key.name.to_owned(), value, origin: None });
@@ -58,7 +58,7 @@ fn rows(settings: &Settings) -> Result<Vec<Row<'_>>, Failure> {
             origin: Some(&setting.origin),
         }));
     }
-    Ok(rows)
+    rows
 }
 
 fn shown(setting: &Setting) -> Shown {
@@ -79,16 +79,18 @@ fn shown(setting: &Setting) -> Shown {
     }
 }
 
-fn default_store(settings: &Settings) -> Result<Shown, Failure> {
+fn default_store(settings: &Settings) -> Shown {
     let is_required = |setting: &Setting| {
         setting.key.name == "require-store" && setting.value == Value::Switch(true)
     };
     if settings.effective.iter().any(is_required) {
         let text = "none, but require-store demands one".to_owned();
-        return Ok(Shown { text, json: Json::Null, is_hidden: false });
+        return Shown { text, json: Json::Null, is_hidden: false };
     }
-    let (url, _) = stores::default_store()?;
-    Ok(Shown { json: json!([url]), text: url, is_hidden: false })
+    match stores::default_store() {
+        Ok((url, _)) => Shown { json: json!([url]), text: url, is_hidden: false },
+        Err(failure) => Shown { json: Json::Null, text: failure.message, is_hidden: false },
+    }
 }
 
 fn default(key: &Key) -> Shown {

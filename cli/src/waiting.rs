@@ -45,6 +45,7 @@ pub(crate) async fn acquire(
     signals: &mut Signals,
     quiet: bool,
 ) -> Result<AcquireOutcome, Failure> {
+    let begun = Moment::now();
     let show_holder = async {
         match quiet {
             true => std::future::pending().await,
@@ -58,7 +59,13 @@ pub(crate) async fn acquire(
         never = show_holder => match never {},
     };
     match &outcome {
-        AcquireOutcome::Busy(info) if !quiet => display::say(&display::lock_summary(info)),
+        AcquireOutcome::Busy(info) if !quiet => {
+            let waited =
+                limit.filter(|limit| !limit.is_zero() && begun.plus(*limit).reached(Moment::now()));
+            let gave_up =
+                waited.map(|time| format!("gave up after {}: ", display::exact_duration(time)));
+            display::say(&(gave_up.unwrap_or_default() + &display::lock_summary(info)));
+        }
         // The library may still be acquiring the lock.
         AcquireOutcome::Interrupted(_) => shut_down(stores, signals, WITHDRAWAL).await,
         _ => {}

@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, watch};
 use crate::inspect::lock_info::LockInfo;
 use crate::lease::context::Context;
 use crate::lease::options::UNHURRIED;
-use crate::record::key;
+use crate::record::{Kind, key};
 use crate::storage::RecordStore;
 use crate::types::error::{Error, ErrorKind, Result, shut_down};
 
@@ -36,20 +36,25 @@ impl Context {
         self.call(read(Arc::clone(&self.store), Ok((name, key)))).await
     }
 
-    /// All locks whose names start with `prefix`.
-    pub(crate) fn list(self: &Arc<Self>, prefix: &str) -> BoxStream<'static, Result<LockInfo>> {
+    /// All records at keys of this kind whose names start with `prefix`.
+    pub(crate) fn list(
+        self: &Arc<Self>,
+        kind: Kind,
+        prefix: &str,
+    ) -> BoxStream<'static, Result<LockInfo>> {
         let store = Arc::clone(&self.store);
-        self.listing(prefix, move |listed| read(Arc::clone(&store), listed))
+        self.listing(kind, prefix, move |listed| read(Arc::clone(&store), listed))
     }
 
     /// All names of locks that start with `prefix`.
     pub(crate) fn names(self: &Arc<Self>, prefix: &str) -> BoxStream<'static, Result<String>> {
-        self.listing(prefix, |listed| ready(listed.map(|(name, _)| name)))
+        self.listing(Kind::Lock, prefix, |listed| ready(listed.map(|(name, _)| name)))
     }
 
     /// Starts a task that lists, and returns its items.
     fn listing<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
         self: &Arc<Self>,
+        kind: Kind,
         prefix: &str,
         read: impl Fn(Listed) -> F + Send + 'static,
     ) -> BoxStream<'static, Result<T>> {
@@ -57,7 +62,7 @@ impl Context {
         let (context, prefix) = (Arc::clone(self), prefix.to_owned());
         self.spawn(async move {
             let mut closing = context.closing();
-            let work = send_all(context.names_and_keys(&prefix), read, send.clone());
+            let work = send_all(context.names_and_keys(kind, &prefix), read, send.clone());
             tokio::select! {
                 biased;
                 _ = closing.wait_for(|closing| *closing) => {}
@@ -68,20 +73,20 @@ impl Context {
         received(receive, self.closing())
     }
 
-    fn names_and_keys(self: &Arc<Self>, prefix: &str) -> BoxStream<'static, Listed> {
+    fn names_and_keys(self: &Arc<Self>, kind: Kind, prefix: &str) -> BoxStream<'static, Listed> {
         // A store lists by whole segments. `listed` compares the rest of the prefix.
         let folder = prefix.rsplit_once('/').map_or("", |(folder, _)| folder);
         let root = self.store.prefix();
         let folder: Path = root.parts().chain(Path::from(folder).parts()).collect();
         let (context, prefix) = (Arc::clone(self), prefix.to_owned());
         let listed = self.store.list(&folder);
-        listed.filter_map(move |entry| ready(context.listed(entry, &prefix))).boxed()
+        listed.filter_map(move |entry| ready(context.listed(kind, entry, &prefix))).boxed()
     }
 
     /// The lock of a listed object, if it is a lock's record and its name starts with `prefix`.
-    fn listed(&self, entry: Result<ObjectMeta>, prefix: &str) -> Option<Listed> {
+    fn listed(&self, kind: Kind, entry: Result<ObjectMeta>, prefix: &str) -> Option<Listed> {
         match entry {
-            Ok(meta) => key::lock_name(self.store.prefix(), &meta.location)
+            Ok(meta) => key::record_name(kind, self.store.prefix(), &meta.location)
                 .filter(|name| name.starts_with(prefix))
                 .map(|name| Ok((name, meta.location))),
             Err(error) => Some(Err(error)),

@@ -25,6 +25,9 @@ use crate::types::token::FencingToken;
 /// [`fence`](Self::fence) makes an object store refuse such late writes. Send other receivers the
 /// [`token`](Self::token), and let them refuse smaller ones.
 ///
+/// Tasks share a guard in an `Arc`. The last clone releases the lock, and `Arc::into_inner` returns the guard for
+/// [`release`](Self::release). Renewals need no task of yours.
+///
 /// Dropping the guard releases the lock in the background, in and outside a runtime. A process that exits at
 /// once may leave the lock to expire. To be sure, call [`release`](Self::release), or
 /// [`Store::shutdown`](crate::Store::shutdown) before the exit.

@@ -71,7 +71,8 @@ pub(crate) fn lock_name(prefix: &Path, key: &Path) -> Option<String> {
     record_name(Kind::Lock, prefix, key)
 }
 
-fn record_name(kind: Kind, prefix: &Path, key: &Path) -> Option<String> {
+/// The same for the keys of any kind.
+pub(crate) fn record_name(kind: Kind, prefix: &Path, key: &Path) -> Option<String> {
     let segments: Vec<_> = key.prefix_match(prefix)?.map(|part| decode(part.as_ref())).collect();
     let name = segments.join("/").strip_suffix(suffix(kind))?.to_owned();
     // Another program's object may have a key that only decodes to the name.
@@ -81,8 +82,8 @@ fn record_name(kind: Kind, prefix: &Path, key: &Path) -> Option<String> {
 /// Whether this key is one of the library's own.
 pub(crate) fn is_reserved(prefix: &Path, key: &Path) -> bool {
     let scratch = || key.prefix_match(prefix)?.next().map(|part| part.as_ref() == SCRATCH);
-    let record = |kind| record_name(kind, prefix, key).is_some();
-    record(Kind::Lock) || record(Kind::Once) || scratch().unwrap_or(false)
+    lock_name(prefix, key).or_else(|| record_name(Kind::Once, prefix, key)).is_some()
+        || scratch().unwrap_or(false)
 }
 
 fn fault(name: &str) -> Option<String> {

@@ -53,7 +53,12 @@ pub(crate) struct OwnCredentials {
 pub(crate) fn url(text: &str, mut options: OpenOptions) -> Result<(RecordStore, String)> {
     let mut url = Url::parse(text).map_err(|error| {
         let fault = "it is not a URL such as s3://bucket/prefix or file:///directory";
-        invalid_url(&redacted(text), fault).caused_by(error)
+        let invalid = invalid_url(&redacted(text), fault);
+        let path = std::path::absolute(text).ok().filter(|_| !text.contains([':', '@', '?', '#']));
+        match path.and_then(|path| Url::from_file_path(path).ok()) {
+            Some(url) => invalid.with_hint(format!("for a directory, write {url}")),
+            None => invalid.caused_by(error),
+        }
     })?;
     // Options in the URL override all others.
     options.store_options.extend(options_in(&url));
@@ -88,7 +93,13 @@ pub(crate) fn url(text: &str, mut options: OpenOptions) -> Result<(RecordStore, 
             return Err(invalid_url(&printable, fault));
         }
         other => {
-            let fault = format!("leaselock was built without support for it ({other:?})");
+            let feature = match other {
+                ObjectStoreScheme::AmazonS3 => "the Cargo feature `aws`",
+                ObjectStoreScheme::MicrosoftAzure => "the Cargo feature `azure`",
+                ObjectStoreScheme::GoogleCloudStorage => "the Cargo feature `gcp`",
+                _ => "support for it",
+            };
+            let fault = format!("leaselock was built without {feature}");
             return Err(invalid_url(&printable, &fault));
         }
     };

@@ -19,7 +19,7 @@ pub(crate) struct BusyArgs {
     pub(crate) no_wait: bool,
 
     /// Wait at most this long for the lock, for example 30s or 5m [default: forever]
-    #[arg(short, long, value_name = "DUR", value_parser = duration)]
+    #[arg(short, long, alias = "timeout", value_name = "DUR", value_parser = duration)]
     pub(crate) wait: Option<Duration>,
 
     /// Exit with N instead of 75 if the lock is busy
@@ -110,8 +110,8 @@ pub(crate) struct RunArgs {
     #[arg(conflicts_with_all = ["shared", "exclusive", "limit"])]
     pub(crate) retention: Option<Duration>,
 
-    /// Keep the lock at least this long, even if CMD ends sooner (for cron jobs on hosts whose clocks
-    /// differ)
+    /// Keep the lock busy for this long from its acquisition, even if CMD ends sooner (for cron jobs on hosts
+    /// whose clocks differ). leaselock exits with CMD. The next run may need 2 % and about 4s longer
     #[arg(long, value_name = "DUR", value_parser = duration)]
     #[arg(conflicts_with_all = ["shared", "exclusive", "limit"])]
     pub(crate) min_hold: Option<Duration>,

@@ -13,6 +13,9 @@ pub(crate) struct LsArgs {
     /// Only locks below this prefix
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
+    /// List the keys of `run --once` instead of locks
+    #[arg(long)]
+    pub(crate) once: bool,
     /// Only locks whose lease has expired
     #[arg(long)]
     pub(crate) stale: bool,

@@ -30,7 +30,7 @@ pub(crate) enum LatchCommand {
         #[arg(long, value_name = "N")]
         needed: u32,
         /// Wait at most this long, for example 30s or 5m [default: forever]
-        #[arg(short, long, value_name = "DUR", value_parser = duration)]
+        #[arg(short, long, alias = "timeout", value_name = "DUR", value_parser = duration)]
         wait: Option<Duration>,
         /// Print one JSON object
         #[arg(long)]
@@ -76,7 +76,7 @@ pub(crate) enum BarrierCommand {
         #[arg(long, value_name = "E")]
         epoch: Option<u64>,
         /// Wait at most this long, for example 30s or 5m [default: forever]
-        #[arg(short, long, value_name = "DUR", value_parser = duration)]
+        #[arg(short, long, alias = "timeout", value_name = "DUR", value_parser = duration)]
         wait: Option<Duration>,
         /// Print one JSON object
         #[arg(long)]

@@ -118,7 +118,7 @@ fn refused(message: impl Into<String>) -> Failure {
 
 /// `30s`, `1h`.
 pub(crate) fn shown(time: Duration) -> String {
-    humantime::format_duration(time).to_string()
+    crate::display::exact_duration(time)
 }
 
 /// At most four decimals.

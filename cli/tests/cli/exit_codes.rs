@@ -215,10 +215,7 @@ fn missing_directory_is_78_until_init() {
     let output = sandbox.output(&run);
     assert_code(&output, 78);
     let printed = stderr(&output);
-    assert!(
-        printed.contains("there is no directory") && printed.contains("leaselock init"),
-        "{printed}"
-    );
+    assert!(printed.contains("there is no directory") && printed.contains("' init`"), "{printed}");
     assert!(!root.exists());
     assert_code(&sandbox.output(&["--store", &url, "init"]), 0);
     assert_code(&sandbox.output(&run), 0);

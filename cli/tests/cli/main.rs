@@ -36,6 +36,7 @@ mod elect;
 mod exclusion;
 mod exit_codes;
 mod handle;
+mod hints;
 mod history;
 mod lease;
 mod ls;

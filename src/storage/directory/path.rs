@@ -37,9 +37,11 @@ impl Root {
             Ok(_) => Err(generic(format!("{path:?} is not a directory"))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let message = format!("there is no directory {}", path.display());
-                let absent = LockError::new(ErrorKind::StoreAbsent, message).with_hint(
-                    "if it belongs to a share, mount that. To create it, run `leaselock init`, or set the option \
-                     create=true",
+                let url = url::Url::from_file_path(path)
+                    .map_or("URL".into(), |url| url.as_str().replace('\'', "%27"));
+                let absent = LockError::new(ErrorKind::StoreAbsent, message).with_hint(format!(
+                    "if it belongs to a share, mount that. To create it, run `leaselock --store '{url}' init`, or set \
+                     the option create=true")
                 );
                 Err(Error::NotFound { path: path.display().to_string(), source: absent.into() })
             }

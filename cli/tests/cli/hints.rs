@@ -1,0 +1,62 @@
+//! Messages that tell a new user what to do next.
+
+use crate::support::{Sandbox, assert_code, stderr, stdout};
+
+/// Runs the words of `line`, and returns all that the command printed.
+#[track_caller]
+fn says(sandbox: &Sandbox, line: &str, code: i32, expected: &str) -> String {
+    let output = sandbox.output(&line.split(' ').collect::<Vec<_>>());
+    assert_code(&output, code);
+    let text = stdout(&output) + &stderr(&output);
+    assert!(text.contains(expected), "{line}: {text}");
+    text
+}
+
+#[test]
+fn show_and_ls_know_keys() {
+    let sandbox = Sandbox::new();
+    says(&sandbox, "run --once --retention 60d night -- true", 0, "");
+    says(&sandbox, "show night", 0, " 60days\n");
+    says(&sandbox, "history night", 0, "finished");
+    says(&sandbox, "ls", 0, "add --once");
+    says(&sandbox, "ls --once", 0, "\ndone ");
+    assert_eq!(sandbox.state("night"), "absent");
+}
+
+#[test]
+fn minimum_hold_does_not_look_like_a_running_job() {
+    let sandbox = Sandbox::new();
+    says(&sandbox, "run --min-hold 1h a -- true", 0, "");
+    says(&sandbox, "run -n a -- true", 75, "leaselock: a is kept busy by --min-hold until");
+    says(&sandbox, "show a", 0, "busy by --min-hold until");
+    says(&sandbox, "ls", 0, "finished, --min-hold");
+    says(&sandbox, "break a --force", 0, "the lock is free");
+}
+
+#[test]
+fn limited_wait_says_that_it_gave_up() {
+    let sandbox = Sandbox::new();
+    says(&sandbox, "acquire --ttl 1h a", 0, "");
+    says(&sandbox, "run --wait 2s a -- true", 75, "gave up after 2s: a is held");
+    says(&sandbox, "acquire --ttl 1h --timeout 2s a", 75, "gave up after 2s: a is held");
+}
+
+#[test]
+fn guesses_at_freeing_a_lock_lead_to_break() {
+    let sandbox = Sandbox::new();
+    for line in ["release a", "release --force a", "unlock a", "force-unlock a"] {
+        says(&sandbox, line, 64, "`leaselock break LOCK`");
+    }
+}
+
+#[test]
+fn hints_lead_from_a_path_to_a_working_store() {
+    let sandbox = Sandbox::new();
+    let url = format!("{}/new", sandbox.url);
+    let run = |store: &str| format!("--store {store} run a -- true");
+    says(&sandbox, &run(&url["file://".len()..]), 64, &format!("write {url}"));
+    let hint = says(&sandbox, &run(&url), 78, "`leaselock ");
+    let command = hint.split('`').nth(1).unwrap().replace('\'', "");
+    says(&sandbox, &command["leaselock ".len()..], 0, &url);
+    says(&sandbox, &run(&url), 0, "");
+}
