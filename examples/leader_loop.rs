@@ -31,8 +31,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let ada = tokio::spawn(lead(candidate(&url, "ada").await?));
     let grace = tokio::spawn(lead(candidate(&url, "grace").await?));
     pause(WORK / 4).await;
-    // An operator removes the leader. It notices that at its next renewal, and campaigns again. Until then
-    // there may be two leaders, so receivers should follow the one with the larger term.
+    // An operator removes the leader. It notices that at its next renewal, and campaigns again. The next
+    // leader begins only after that.
     let options = Break::force().reason("to show what happens");
     leaselock::open(&url).await?.lock("orders").break_lease(options).await?;
     println!("operator: removed the leader");

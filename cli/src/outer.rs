@@ -92,7 +92,10 @@ fn conflict(
     held: &[(&str, FencingToken)],
 ) -> Option<bool> {
     let is_outer = |holder: &&HolderInfo| {
-        holder.released_at.is_none() && held.contains(&(info.name.as_str(), holder.token))
+        // A broken entry ends by time, even if the outer command runs on.
+        !holder.broken
+            && holder.released_at.is_none()
+            && held.contains(&(info.name.as_str(), holder.token))
     };
     let outer: Vec<_> = info.holders.iter().filter(is_outer).collect();
     if info.state != LockState::Held || outer.is_empty() {

@@ -100,8 +100,8 @@ fn outer_lock_is_busy_for_a_limited_wait() {
 #[test]
 fn lost_outer_lease_does_not_block() {
     let sandbox = Sandbox::new();
-    let script = format!("{LEASELOCK} break x --force --now && {LEASELOCK} run x -- touch ran");
-    let outer = ["run", "--on-lost", "warn", "x", "--", "sh", "-c", &script];
+    let script = format!("{LEASELOCK} break x --force && {LEASELOCK} run x -- touch ran");
+    let outer = ["run", "--ttl", "6s", "--on-lost", "warn", "x", "--", "sh", "-c", &script];
     assert_code(&sandbox.output(&outer), 121);
     assert!(sandbox.file("ran").exists());
 }
