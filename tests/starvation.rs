@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use leaselock::{Attempt, ReleaseOutcome};
+use leaselock_test_support::load::fitted;
 
 const TTL: Duration = Duration::from_secs(2);
 
@@ -18,12 +19,13 @@ fn lease_survives_a_runtime_that_is_blocked_for_three_ttls() {
         .enable_all()
         .build()
         .expect("starts");
-    let acquiring = async { leaselock::open(&url).await?.lock("x").ttl(TTL).acquire().await };
+    let acquiring =
+        async { leaselock::open(&url).await?.lock("x").ttl(fitted(TTL)).acquire().await };
     let guard = runtime.block_on(acquiring).expect("acquires");
     for _ in 0..8 {
-        runtime.spawn(async { std::thread::sleep(TTL * 3) });
+        runtime.spawn(async { std::thread::sleep(fitted(TTL) * 3) });
     }
-    std::thread::sleep(TTL * 3);
+    std::thread::sleep(fitted(TTL) * 3);
     assert!(guard.is_held());
     assert!(guard.watch().status().renewals >= 3);
     // A second store acts like another process. It cannot acquire the lock.

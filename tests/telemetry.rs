@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use leaselock::{Break, Store};
 use leaselock_test_support::counting::{CountingStore, FailKind};
+use leaselock_test_support::load::fitted_seconds;
 use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshotter};
 
 /// The value of each counter and the number of samples of each histogram, by name and labels.
@@ -26,7 +27,7 @@ async fn every_step_of_a_lock_is_counted() {
     recorder.install().expect("is the first");
     let objects = CountingStore::in_memory();
     let store = Store::from_object_store(objects.as_store()).open().await.expect("opens");
-    let lock = store.lock("x").ttl(Duration::from_secs(1));
+    let lock = store.lock("x").ttl(fitted_seconds(1)).store_clock(false);
 
     let guard = lock.acquire().await.expect("acquires");
     drop(lock.try_acquire().await.expect("is answered"));

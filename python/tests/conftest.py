@@ -18,6 +18,9 @@ EMULATORS = ["ministack", "azurite", "gcs"]
 #: Seconds. Machines can be slow and busy.
 PATIENCE = 60
 
+#: Seconds: a lease that tests can wait out. A busy machine gets a longer one, as in tests/support/src/load.rs.
+SHORT_TTL = 2 + int(os.environ.get("LEASELOCK_TEST_SLACK", min(max(os.getloadavg()[0] / os.cpu_count() - 4, 0), 8)))
+
 # Background jobs ignore Ctrl-C, and the processes of the tests would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 

@@ -9,7 +9,7 @@ from urllib.request import urlopen
 import pytest
 
 import leaselock
-from conftest import PATIENCE, eventually, url_on
+from conftest import PATIENCE, SHORT_TTL, eventually, url_on
 
 
 def test_lock_excludes_others_and_tokens_rise(url):
@@ -90,7 +90,7 @@ def test_lost_lease_raises_and_calls_back(url):
     store = leaselock.open(url)
     reasons = []
     with pytest.raises(leaselock.Lost, match="broken by ops: stuck"):
-        with store.lock("x", ttl=2) as guard:
+        with store.lock("x", ttl=SHORT_TTL) as guard:
             guard.on_lost(reasons.append)
             guard.check()
             leaselock.open(url).lock("x").break_lease(expect=guard.token, reason="stuck", by="ops")
@@ -129,7 +129,7 @@ def test_guard_knows_how_the_last_hold_ended(url):
 
 def test_exception_of_the_block_wins_over_lost(store):
     with pytest.raises(KeyError):
-        with store.lock("x", ttl=2) as guard:
+        with store.lock("x", ttl=SHORT_TTL) as guard:
             store.lock("x").break_lease(force=True)
             eventually("the loss is noticed", lambda: not guard.is_held)
             raise KeyError("of the work")
@@ -233,9 +233,9 @@ def test_refused_detach_keeps_the_lock(store):
 
 
 def test_second_release_returns_the_first_outcome(store):
-    guard = store.lock("x", ttl=2).acquire()
+    guard = store.lock("x", ttl=SHORT_TTL).acquire()
     assert [guard.release(), guard.release()] == [True, True]
-    guard = store.lock("x", ttl=2).acquire()
+    guard = store.lock("x", ttl=SHORT_TTL).acquire()
     store.lock("x").break_lease(force=True)
     eventually("the loss is noticed", lambda: not guard.is_held)
     for _ in range(2):

@@ -14,7 +14,7 @@ import time
 import pytest
 
 import leaselock
-from conftest import PATIENCE, eventually
+from conftest import PATIENCE, SHORT_TTL, eventually
 
 
 def python(code, *arguments, **more):
@@ -24,9 +24,9 @@ def python(code, *arguments, **more):
 
 
 def test_held_gil_does_not_stop_renewal(store):
-    with store.lock("x", ttl=2) as guard:
+    with store.lock("x", ttl=SHORT_TTL) as guard:
         # Unlike CDLL, PyDLL keeps the GIL.
-        ctypes.PyDLL(None).sleep(6)
+        ctypes.PyDLL(None).sleep(SHORT_TTL + 4)
         assert guard.is_held
         guard.check()
     assert store.lock("x").inspect()["history"][-1]["ended"] == "released"
@@ -37,10 +37,10 @@ def test_held_gil_does_not_stop_renewal_with_a_waiter_in_asyncio(store):
     import asyncio
 
     async def main():
-        guard = await store.lock("x", ttl=2).acquire_async()
+        guard = await store.lock("x", ttl=SHORT_TTL).acquire_async()
         waiting = asyncio.ensure_future(store.lock("x").acquire_async(timeout=0.5))
         await asyncio.sleep(0)
-        ctypes.PyDLL(None).sleep(6)
+        ctypes.PyDLL(None).sleep(SHORT_TTL + 4)
         assert guard.is_held
         with pytest.raises(leaselock.Timeout):
             await waiting

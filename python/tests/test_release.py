@@ -9,7 +9,7 @@ import warnings
 import pytest
 
 import leaselock
-from conftest import PATIENCE, eventually
+from conftest import PATIENCE, SHORT_TTL, eventually
 
 
 def is_free(store, name="x"):
@@ -73,7 +73,7 @@ def test_released_guard_and_left_block_need_no_release(store):
 
 
 def test_release_of_a_lost_lease_raises(store):
-    lock = store.lock("x", ttl=2)
+    lock = store.lock("x", ttl=SHORT_TTL)
     lock.acquire()
     store.lock("x").break_lease(force=True)
     eventually("the loss is noticed", lambda: not lock.is_held)

@@ -8,7 +8,7 @@ import time
 import pytest
 
 import leaselock
-from conftest import PATIENCE, eventually
+from conftest import PATIENCE, SHORT_TTL, eventually
 
 
 class Group:
@@ -19,7 +19,7 @@ class Group:
         self.at_work, self.tokens, self.problems = {}, {}, []
 
     def shards(self, owner):
-        return leaselock.open(self.url).shards("ingest", self.count, ttl=2, owner=owner)
+        return leaselock.open(self.url).shards("ingest", self.count, ttl=SHORT_TTL, owner=owner)
 
     def start(self, owner):
         """Starts the main thread of a worker."""
@@ -76,7 +76,7 @@ def test_threads_of_two_workers_share_the_shards(url):
 
 def test_tasks_share_the_shards(store):
     async def main():
-        shards, at_work = store.shards("x", 4, ttl=2), {}
+        shards, at_work = store.shards("x", 4, ttl=SHORT_TTL), {}
 
         async def work(owner, shard):
             async with shard:
@@ -129,7 +129,7 @@ def test_cancelled_wait_loses_no_shard(store):
 
 def test_lost_worker_raises(store):
     with pytest.raises(leaselock.Lost):
-        with store.shards("x", 2, ttl=2).join() as worker:
+        with store.shards("x", 2, ttl=SHORT_TTL).join() as worker:
             shards = [next(worker), next(worker)]
             assert not any(shard.is_revoked for shard in shards)
             store.lock("x").break_lease(force=True)

@@ -12,6 +12,7 @@ use leaselock::{Attempt, ErrorKind, LossReason, ReleaseOutcome, Store, StoreBuil
 use leaselock_test_support::counting::CountingStore;
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::exclusion::ExclusionChecker;
+use leaselock_test_support::load::fitted_seconds;
 use leaselock_test_support::on_every_http_store;
 use leaselock_test_support::proxy::{Fault, FaultProxy};
 use leaselock_test_support::test_store::TestStore;
@@ -312,7 +313,7 @@ async fn missing_header_costs_no_extra_reads(proxied: &ProxiedStore) {
 
 async fn denied_access_is_the_reason_of_the_loss(proxied: &ProxiedStore) {
     let store = proxied.open().await;
-    let guard = store.lock("x").ttl(Duration::from_secs(2)).acquire().await.expect("acquires");
+    let guard = store.lock("x").ttl(fitted_seconds(2)).acquire().await.expect("acquires");
     proxied.proxy.plan(|_| Fault::Status(403));
     let reason = tokio::time::timeout(LONG, guard.lost()).await.expect("ends");
     assert!(matches!(reason, LossReason::Denied { .. }), "{reason}");
@@ -349,7 +350,7 @@ async fn takeover_without_store_dates_is_only_slower(proxied: &ProxiedStore) {
         proxied.proxy.plan(move |_| Fault::StripResponseHeader(header));
         let name = format!("without-{header}");
         let store = proxied.open().await;
-        let lock = store.lock(&name).ttl(Duration::from_secs(1)).auto_renew(false);
+        let lock = store.lock(&name).ttl(fitted_seconds(1)).auto_renew(false);
         let crashed = lock.acquire().await.expect("acquires");
         let token = crashed.token();
         std::mem::forget(crashed);

@@ -10,6 +10,7 @@ use leaselock::{
     Attempt, Break, ErrorKind, LockGuard, LockState, LossReason, Payload, ReleaseOutcome, Store,
 };
 use leaselock_test_support::exclusion::ExclusionChecker;
+use leaselock_test_support::load::{fitted, fitted_seconds};
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
 
@@ -41,11 +42,11 @@ on_every_store!(
 );
 
 async fn acquire(store: &Store, name: &str) -> LockGuard {
-    store.lock(name).ttl(TTL).acquire().await.expect("acquires")
+    store.lock(name).ttl(fitted(TTL)).acquire().await.expect("acquires")
 }
 
 async fn is_busy(store: &Store, name: &str) -> bool {
-    match store.lock(name).ttl(TTL).try_acquire().await.expect("is answered") {
+    match store.lock(name).ttl(fitted(TTL)).try_acquire().await.expect("is answered") {
         Attempt::Held(_) => true,
         Attempt::Acquired(guard) => {
             assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
@@ -87,13 +88,20 @@ async fn tasks_exclude_each_other_and_tokens_rise(test_store: TestStore) {
 }
 
 async fn crashed_holder_is_replaced_by_a_waiter(test_store: TestStore) {
-    let crashed =
-        test_store.open().await.lock("x").ttl(TTL).auto_renew(false).acquire().await.expect("free");
+    let crashed = test_store
+        .open()
+        .await
+        .lock("x")
+        .ttl(fitted(TTL))
+        .auto_renew(false)
+        .acquire()
+        .await
+        .expect("free");
     let token = crashed.token();
     crash(crashed);
-    let lock = test_store.open().await.lock("x").ttl(TTL).store_clock(false);
+    let lock = test_store.open().await.lock("x").ttl(fitted(TTL)).store_clock(false);
     let Attempt::Held(info) = lock.try_acquire().await.expect("is answered") else {
-        panic!("a lease of {TTL:?} has ended too early")
+        panic!("the lease has ended too early")
     };
     assert_eq!(info.holders[0].token, token);
     let guard = lock.acquire_timeout(LONG).await.expect("waits").acquired().expect("takes over");
@@ -104,14 +112,21 @@ async fn crashed_holder_is_replaced_by_a_waiter(test_store: TestStore) {
 }
 
 async fn crashed_holder_is_replaced_by_the_stores_clock(test_store: TestStore) {
-    let crashed =
-        test_store.open().await.lock("x").ttl(TTL).auto_renew(false).acquire().await.expect("free");
+    let crashed = test_store
+        .open()
+        .await
+        .lock("x")
+        .ttl(fitted(TTL))
+        .auto_renew(false)
+        .acquire()
+        .await
+        .expect("free");
     crash(crashed);
     // Each attempt is made by a new store that has never read the record. No store can observe the record.
     let mut refused = 0;
     let guard = loop {
         let newcomer = test_store.open().await;
-        match newcomer.lock("x").ttl(TTL).try_acquire().await.expect("is answered") {
+        match newcomer.lock("x").ttl(fitted(TTL)).try_acquire().await.expect("is answered") {
             Attempt::Acquired(guard) => break guard,
             Attempt::Held(_) => refused += 1,
         }
@@ -123,11 +138,18 @@ async fn crashed_holder_is_replaced_by_the_stores_clock(test_store: TestStore) {
 }
 
 async fn crashed_holder_is_replaced_by_a_trusted_wall_clock(test_store: TestStore) {
-    let crashed =
-        test_store.open().await.lock("x").ttl(TTL).auto_renew(false).acquire().await.expect("free");
+    let crashed = test_store
+        .open()
+        .await
+        .lock("x")
+        .ttl(fitted(TTL))
+        .auto_renew(false)
+        .acquire()
+        .await
+        .expect("free");
     crash(crashed);
-    pause(TTL + Duration::from_millis(300)).await;
-    let lock = || async { test_store.open().await.lock("x").ttl(TTL).store_clock(false) };
+    pause(fitted(TTL) + Duration::from_millis(300)).await;
+    let lock = || async { test_store.open().await.lock("x").ttl(fitted(TTL)).store_clock(false) };
     assert!(matches!(lock().await.try_acquire().await.expect("is answered"), Attempt::Held(_)));
     let trusting = lock().await.trust_wall_clock(Duration::from_millis(200));
     assert!(matches!(trusting.try_acquire().await.expect("is answered"), Attempt::Acquired(_)));
@@ -135,8 +157,8 @@ async fn crashed_holder_is_replaced_by_a_trusted_wall_clock(test_store: TestStor
 
 async fn renewal_keeps_a_lease_beyond_its_ttl(test_store: TestStore) {
     let guard = acquire(&test_store.open().await, "x").await;
-    let lock = test_store.open().await.lock("x").ttl(TTL);
-    let waited = lock.acquire_timeout(TTL * 2).await.expect("waits");
+    let lock = test_store.open().await.lock("x").ttl(fitted(TTL));
+    let waited = lock.acquire_timeout(fitted(TTL) * 2).await.expect("waits");
     let Attempt::Held(info) = waited else { panic!("two holders") };
     assert!(guard.is_held());
     assert_eq!(info.holders[0].id, guard.id());
@@ -156,7 +178,7 @@ async fn released_lock_is_free_at_once_with_a_larger_token(test_store: TestStore
 async fn a_dropped_guard_frees_the_lock(test_store: TestStore) {
     let store = test_store.open().await;
     drop(acquire(&store, "x").await);
-    let lock = test_store.open().await.lock("x").store_clock(false).ttl(TTL);
+    let lock = test_store.open().await.lock("x").store_clock(false).ttl(fitted(TTL));
     let guard = lock.acquire_timeout(LONG).await.expect("waits").acquired().expect("acquires");
     let history = lock.inspect().await.expect("reads").history;
     assert_eq!(history.last().expect("has a history").ended, "released");
@@ -279,7 +301,7 @@ async fn unreadable_record_ends_the_lease(test_store: TestStore) {
 }
 
 async fn payload_is_visible_to_others_and_outlives_its_holder(test_store: TestStore) {
-    let lock = test_store.open().await.lock("x").ttl(TTL);
+    let lock = test_store.open().await.lock("x").ttl(fitted(TTL));
     let payload = |text| Payload::from_json_str(text).expect("is JSON");
     let guard = lock.clone().payload(payload("{\"at\": 1}")).acquire().await.expect("acquires");
     let read = || async {
@@ -295,7 +317,7 @@ async fn payload_is_visible_to_others_and_outlives_its_holder(test_store: TestSt
 }
 
 async fn minimum_hold_time_outlives_the_release(test_store: TestStore) {
-    let lock = test_store.open().await.lock("cron").ttl(TTL).min_hold(Duration::from_secs(3));
+    let lock = test_store.open().await.lock("cron").ttl(fitted(TTL)).min_hold(fitted_seconds(3));
     let guard = lock.acquire().await.expect("acquires");
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
     assert!(is_busy(&test_store.open().await, "cron").await, "a short job must not run twice");
@@ -331,10 +353,10 @@ async fn locks_are_listed_by_prefix(test_store: TestStore) {
 }
 
 async fn lease_without_auto_renewal_lasts_while_it_is_renewed(test_store: TestStore) {
-    let lock = test_store.open().await.lock("x").ttl(TTL).auto_renew(false);
+    let lock = test_store.open().await.lock("x").ttl(fitted(TTL)).auto_renew(false);
     let guard = lock.acquire().await.expect("acquires");
     for _ in 0..4 {
-        pause(TTL / 4).await;
+        pause(fitted(TTL) / 4).await;
         guard.renew().await.expect("renews");
     }
     assert!(guard.is_held());
@@ -364,7 +386,7 @@ async fn shutdown_releases_every_lock(test_store: TestStore) {
 
 async fn with_holds_the_lock_while_work_runs(test_store: TestStore) {
     let store = test_store.open().await;
-    let lock = store.lock("x").ttl(TTL);
+    let lock = store.lock("x").ttl(fitted(TTL));
     let busy_inside = lock.with(async |guard| {
         assert!(guard.is_held());
         is_busy(&test_store.open().await, "x").await

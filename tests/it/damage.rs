@@ -9,6 +9,7 @@ use leaselock::{
     TaskRuntime,
 };
 use leaselock_test_support::clock::eventually_async;
+use leaselock_test_support::load::fitted;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
 
@@ -47,7 +48,7 @@ async fn acquire_at_once(store: &Store, name: &str) -> LockGuard {
 async fn locks_of_a_damaged_session_are_taken_over(test_store: TestStore) {
     let (store, other) = (test_store.open().await, test_store.open().await);
     for damage in [&b"{\"format\": 1, \"kind\": \"sess"[..], b"", b"<html>"] {
-        let session = store.session().ttl(TTL).open().await.expect("opens");
+        let session = store.session().ttl(fitted(TTL)).open().await.expect("opens");
         let first = session.lock("a").acquire().await.expect("acquires");
         let second = session.lock("b").acquire().await.expect("acquires");
         test_store.put(&key_of(session.id()), damage).await;
@@ -67,7 +68,8 @@ async fn add_abandoned_ticket(test_store: &TestStore) -> HolderId {
     let crashing = builder.worker_threads(1).enable_all().build().expect("starts");
     let opening = test_store.builder().runtime(TaskRuntime::Current).open();
     let store = crashing.spawn(opening).await.expect("no panic").expect("opens");
-    crashing.spawn(async move { store.lock("x").fair().ttl(TTL).acquire().await.map(drop) });
+    crashing
+        .spawn(async move { store.lock("x").fair().ttl(fitted(TTL)).acquire().await.map(drop) });
     let lock = test_store.open().await.lock("x");
     let waits = async || !lock.inspect().await.expect("reads").waiters.is_empty();
     eventually_async("it waits in the queue", waits).await;
@@ -80,7 +82,7 @@ async fn damaged_session_of_a_waiter_does_not_block_the_queue(test_store: TestSt
     let holder = store.lock("x").acquire().await.expect("acquires");
     test_store.put(&key_of(add_abandoned_ticket(&test_store).await), b"\0\0\0\0").await;
     let next = tokio::spawn({
-        let lock = test_store.open().await.lock("x").fair().ttl(TTL);
+        let lock = test_store.open().await.lock("x").fair().ttl(fitted(TTL));
         async move { lock.acquire().await.expect("acquires") }
     });
     release(holder).await;
@@ -120,8 +122,13 @@ async fn forced_release_replaces_damaged_sessions_of_waiters(test_store: TestSto
     assert_eq!(attempt.expect_err("is unreadable").kind(), ErrorKind::UnreadableRecord);
     assert!(store.lock("x").break_lease(Break::force().now()).await.expect("repairs").repaired);
     // The break may have admitted the failed acquisition, which removes its entry in the background.
-    let next =
-        test_store.open().await.lock("x").acquire_timeout(TTL * 5).await.expect("is answered");
+    let next = test_store
+        .open()
+        .await
+        .lock("x")
+        .acquire_timeout(fitted(TTL) * 5)
+        .await
+        .expect("is answered");
     release(next.acquired().expect("is free")).await;
     drop(holder);
 }
@@ -130,7 +137,7 @@ async fn forced_release_replaces_damaged_sessions_of_waiters(test_store: TestSto
 /// session.
 async fn forced_release_of_a_damaged_lock_ends_a_lease_under_a_session(test_store: TestStore) {
     let (store, other) = (test_store.open().await, test_store.open().await);
-    let session = store.session().ttl(TTL).open().await.expect("opens");
+    let session = store.session().ttl(fitted(TTL)).open().await.expect("opens");
     let guard = session.lock("x").acquire().await.expect("acquires");
     let mut damaged = test_store.get("x.lock").await;
     damaged.truncate(damaged.len() - 1);

@@ -16,6 +16,7 @@ use leaselock_test_support::clock::{ManualClock, eventually, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::exclusion::ExclusionChecker;
+use leaselock_test_support::load::fitted;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
 use tokio::sync::mpsc;
@@ -38,7 +39,7 @@ on_every_store!(
 );
 
 async fn election(test_store: &TestStore) -> Election {
-    test_store.open().await.election("x").ttl(TTL)
+    test_store.open().await.election("x").ttl(fitted(TTL))
 }
 
 async fn with_timeout<T>(what: &str, work: impl Future<Output = T>) -> T {
@@ -148,7 +149,7 @@ async fn crashed_leader_is_replaced(test_store: TestStore) {
 
 /// The term of a leader that crashed: its lease is neither renewed nor released.
 async fn crashed_leader(test_store: &TestStore) -> FencingToken {
-    let lock = test_store.open().await.lock("x").ttl(TTL).auto_renew(false);
+    let lock = test_store.open().await.lock("x").ttl(fitted(TTL)).auto_renew(false);
     let guard = lock.acquire().await.expect("is free");
     let term = guard.token();
     std::mem::forget(guard);
@@ -189,7 +190,7 @@ async fn observer_sees_a_crash_by_the_stores_clock(test_store: TestStore) {
     assert_eq!(next_leader(&mut observer).await.expect("is on record").term, term);
     if test_store.backend() == Backend::Memory {
         // A store in memory has no clock, so only a successor ends this leadership.
-        assert!(tokio::time::timeout(TTL * 2, observer.next()).await.is_err());
+        assert!(tokio::time::timeout(fitted(TTL) * 2, observer.next()).await.is_err());
         return;
     }
     assert_eq!(next_leader(&mut observer).await, None);
@@ -268,7 +269,7 @@ async fn shutdown_resigns_and_ends_campaigns_and_observers(test_store: TestStore
     eventually("the work starts", || leads.load(Ordering::SeqCst)).await;
     let following = tokio::spawn({
         let (election, follower_runs) =
-            (follower.election("x").ttl(TTL), Arc::clone(&follower_runs));
+            (follower.election("x").ttl(fitted(TTL)), Arc::clone(&follower_runs));
         async move {
             let work = async move |_: &Leadership| follower_runs.fetch_add(1, Ordering::SeqCst);
             election.lead(work).await
@@ -295,7 +296,7 @@ async fn shutdown_resigns_and_ends_campaigns_and_observers(test_store: TestStore
 
 async fn election_uses_the_lock_of_its_name(test_store: TestStore) {
     let store = test_store.open().await;
-    let election = store.election("x").ttl(TTL);
+    let election = store.election("x").ttl(fitted(TTL));
     assert_eq!(election.name(), "x");
     let leading = win_election(&election).await;
     let info = test_store.open().await.lock("x").inspect().await.expect("reads");

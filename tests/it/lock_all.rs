@@ -16,6 +16,7 @@ use leaselock::{
 use leaselock_test_support::clock::{ManualClock, eventually};
 use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::exclusion::ExclusionChecker;
+use leaselock_test_support::load::fitted;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
 
@@ -34,7 +35,7 @@ on_every_store!(
 );
 
 async fn acquire(store: &Store, names: &[&str]) -> MultiLockGuard {
-    store.lock_all(names.iter().copied()).ttl(TTL).acquire().await.expect("acquires")
+    store.lock_all(names.iter().copied()).ttl(fitted(TTL)).acquire().await.expect("acquires")
 }
 
 async fn state(store: &Store, name: &str) -> LockState {
@@ -140,7 +141,7 @@ async fn waiter_acquires_all_locks(test_store: TestStore) {
     let tokens: Vec<_> = holder.tokens().into_values().collect();
     let store = test_store.open().await;
     let waiter = tokio::spawn(async move {
-        let guard = store.lock_all(["b", "a"]).ttl(TTL).acquire().await.expect("waits");
+        let guard = store.lock_all(["b", "a"]).ttl(fitted(TTL)).acquire().await.expect("waits");
         guard.tokens().into_values().collect::<Vec<_>>()
     });
     tokio::time::sleep(SECOND / 5).await;

@@ -12,6 +12,7 @@ use leaselock::once::{Bytes, Outcome, Run, Start};
 use leaselock::{Break, ErrorKind, LockState, LossReason, Once, ReleaseOutcome, Store};
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
+use leaselock_test_support::load::fitted;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
 use serde::{Deserialize, Serialize};
@@ -47,7 +48,7 @@ fn receipt(number: u32) -> Receipt {
 }
 
 async fn once(test_store: &TestStore, key: &str) -> Once {
-    test_store.open().await.once(key).ttl(TTL)
+    test_store.open().await.once(key).ttl(fitted(TTL))
 }
 
 /// Runs work that always succeeds with the receipt `number`.
@@ -176,7 +177,7 @@ async fn failed_work_can_run_again_at_once(test_store: TestStore) {
 
 async fn work_that_panics_or_is_dropped_can_run_again(test_store: TestStore) {
     let store = test_store.open().await;
-    let panics = store.once("panics").ttl(TTL);
+    let panics = store.once("panics").ttl(fitted(TTL));
     let panicking = tokio::spawn(async move {
         let work = async |_: &leaselock::LockGuard| -> Result<Receipt, Infallible> {
             panic!("on purpose, in a test")
@@ -184,7 +185,7 @@ async fn work_that_panics_or_is_dropped_can_run_again(test_store: TestStore) {
         drop(panics.run(work).await);
     });
     assert!(panicking.await.expect_err("panics").is_panic());
-    let dropped = store.once("dropped").ttl(TTL);
+    let dropped = store.once("dropped").ttl(fitted(TTL));
     let begun = tokio::sync::Notify::new();
     tokio::select! {
         _ = dropped.run(async |_| {
@@ -205,7 +206,7 @@ async fn work_that_panics_or_is_dropped_can_run_again(test_store: TestStore) {
 
 async fn expired_run_is_taken_over_and_cannot_record_its_result(test_store: TestStore) {
     // A run that exceeds `max_hold` renews its lease no more, and leaves it to expire.
-    let slow = once(&test_store, "x").await.max_hold(Duration::from_millis(300));
+    let slow = once(&test_store, "x").await.max_hold(fitted(Duration::from_millis(300)));
     let run = start_run(&slow).await;
     let token = run.guard().token();
     let reason = tokio::time::timeout(LONG, run.guard().lost()).await.expect("is lost");
@@ -252,9 +253,9 @@ async fn large_results_and_bytes_are_stored(test_store: TestStore) {
 
 async fn lock_and_once_records_are_not_interchangeable(test_store: TestStore) {
     let store = test_store.open().await;
-    let guard = store.lock("x").ttl(TTL).acquire().await.expect("acquires");
+    let guard = store.lock("x").ttl(fitted(TTL)).acquire().await.expect("acquires");
     // A lock and a run of the same name are independent.
-    let outcome = run_work(&store.once("x").ttl(TTL), 1).await;
+    let outcome = run_work(&store.once("x").ttl(fitted(TTL)), 1).await;
     assert!(matches!(outcome, Outcome::Ran(_)), "{outcome:?}");
     assert!(guard.is_held());
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
@@ -286,7 +287,7 @@ async fn once_keys_are_not_listed_as_locks(test_store: TestStore) {
 }
 
 async fn expired_result_allows_another_run(test_store: TestStore) {
-    let first = once(&test_store, "x").await.retention(SECOND);
+    let first = once(&test_store, "x").await.retention(fitted(SECOND));
     let recorded = std::time::Instant::now();
     drop(run_work(&first, 1).await);
     let token = first.inspect().await.expect("reads").token;
@@ -303,7 +304,11 @@ async fn expired_result_allows_another_run(test_store: TestStore) {
         assert!(recorded.elapsed() < LONG, "the result must expire");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    assert!(refused > 0 && recorded.elapsed() >= SECOND, "{refused} {:?}", recorded.elapsed());
+    assert!(
+        refused > 0 && recorded.elapsed() >= fitted(SECOND),
+        "{refused} {:?}",
+        recorded.elapsed()
+    );
     let info = first.inspect().await.expect("reads");
     assert!(info.token > token);
     assert_eq!(info.done.expect("is done").retention, Some(LONG));

@@ -16,6 +16,7 @@ use leaselock::{
 };
 use leaselock_test_support::clock::eventually_async;
 use leaselock_test_support::counting::CountingStore;
+use leaselock_test_support::load::fitted;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
 use object_store::ObjectStoreExt;
@@ -392,7 +393,7 @@ async fn session_holds_many_locks(test_store: TestStore) {
     drop(guards);
     let again = other.lock("shards/4").acquire_timeout(LONG).await.expect("is answered");
     release(again.acquired().expect("was dropped")).await;
-    let another = session.lock("x").ttl(TTL).acquire().await.expect_err("has another TTL");
+    let another = session.lock("x").ttl(fitted(TTL)).acquire().await.expect_err("has another TTL");
     assert_eq!(another.kind(), ErrorKind::InvalidOptions);
 }
 
@@ -420,7 +421,7 @@ async fn closed_session_releases_everything(test_store: TestStore) {
 
 async fn break_of_a_lock_under_a_session_leaves_the_others_held(test_store: TestStore) {
     let (store, operator) = (test_store.open().await, test_store.open().await);
-    let session = store.session().ttl(TTL).open().await.expect("opens");
+    let session = store.session().ttl(fitted(TTL)).open().await.expect("opens");
     let broken = session.lock("a").acquire().await.expect("acquires");
     let second = session.lock("b").acquire().await.expect("acquires");
     let order = Break::expecting(broken.token());
@@ -462,7 +463,7 @@ async fn locks_of_a_crashed_session_are_taken_over(test_store: TestStore) {
     let process = CrashingProcess::new();
     process
         .run(&test_store, async |store| {
-            let session = store.session().ttl(TTL).open().await.expect("opens");
+            let session = store.session().ttl(fitted(TTL)).open().await.expect("opens");
             for name in ["a", "b"] {
                 std::mem::forget(session.lock(name).acquire().await.expect("acquires"));
             }
@@ -483,12 +484,14 @@ async fn crashed_waiter_does_not_block_the_queue(test_store: TestStore) {
     let process = CrashingProcess::new();
     process
         .run(&test_store, async |store| {
-            drop(tokio::spawn(async move { store.lock("x").fair().ttl(TTL).acquire().await }));
+            drop(tokio::spawn(
+                async move { store.lock("x").fair().ttl(fitted(TTL)).acquire().await },
+            ));
         })
         .await;
     wait_for_queue(&store, "x", 1).await;
     let next = tokio::spawn({
-        let lock = test_store.open().await.lock("x").fair().ttl(TTL);
+        let lock = test_store.open().await.lock("x").fair().ttl(fitted(TTL));
         async move { lock.acquire().await.expect("acquires") }
     });
     wait_for_queue(&store, "x", 2).await;

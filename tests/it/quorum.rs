@@ -19,6 +19,7 @@ use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::exclusion::ExclusionChecker;
+use leaselock_test_support::load::fitted_seconds;
 use leaselock_test_support::record::record_in;
 use leaselock_test_support::remote::{Line, RemoteStore};
 use leaselock_test_support::test_store::TestStore;
@@ -771,9 +772,9 @@ async fn lock_works_over_different_servers() {
     assert_mutual_exclusion(join_all((0..3).map(|_| open())).await, 2).await;
 
     let quorum = Quorum::new(open().await).expect("odd");
-    let lock = quorum.lock("x").ttl(2 * SECOND);
+    let lock = quorum.lock("x").ttl(fitted_seconds(2));
     let guard = lock.acquire().await.expect("acquires");
-    tokio::time::sleep(3 * SECOND).await;
+    tokio::time::sleep(fitted_seconds(3)).await;
     assert!(guard.is_held());
     let info = lock.inspect().await.expect("reads");
     assert_eq!((info.state, info.token), (Some(LockState::Held), Some(guard.token())));
@@ -782,8 +783,9 @@ async fn lock_works_over_different_servers() {
     let entered = async {
         loop {
             let info = lock.inspect().await.expect("reads");
-            let answer = info.members[1].answer.as_ref().expect("answers");
-            if answer.holders.first().is_some_and(|holder| holder.token == guard.token()) {
+            // MinIO's answer is unclear if the record appears between a read and its listing (hazard H40).
+            let holder = info.members[1].answer.as_ref().ok().and_then(|it| it.holders.first());
+            if holder.is_some_and(|holder| holder.token == guard.token()) {
                 return;
             }
             tokio::time::sleep(SECOND / 10).await;

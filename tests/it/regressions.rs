@@ -15,6 +15,7 @@ use leaselock::{
 };
 use leaselock_test_support::clock::{eventually, eventually_async};
 use leaselock_test_support::counting::{CountingStore, FailKind};
+use leaselock_test_support::load::fitted_seconds;
 use object_store::ObjectStoreExt;
 use object_store::memory::InMemory;
 
@@ -32,7 +33,7 @@ async fn open(objects: &CountingStore) -> Store {
 #[tokio::test]
 async fn hanging_renewal_does_not_block_other_locks() {
     let (stuck, fine) = (CountingStore::in_memory(), CountingStore::in_memory());
-    let lock = open(&stuck).await.lock("x").ttl(Duration::from_secs(1));
+    let lock = open(&stuck).await.lock("x").ttl(fitted_seconds(1));
     let guard = lock.acquire().await.expect("acquires");
     stuck.hold_puts();
     stuck.fail_gets(true);
@@ -114,7 +115,7 @@ async fn lock_under_a_session_is_released_at_its_maximum_hold() {
 async fn failed_release_under_a_session_is_retried() {
     let objects = CountingStore::in_memory().ignoring(".session");
     let (store, other) = (open(&objects).await, open(&objects).await);
-    let session = store.session().ttl(Duration::from_secs(1)).open().await.expect("opens");
+    let session = store.session().ttl(fitted_seconds(1)).open().await.expect("opens");
     let guard = session.lock("x").acquire().await.expect("acquires");
     objects.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
     assert_eq!(guard.release().await.expect("is answered"), ReleaseOutcome::Unconfirmed);
@@ -128,11 +129,11 @@ async fn failed_release_under_a_session_is_retried() {
 
 #[tokio::test]
 async fn ticket_of_a_cancelled_waiter_is_withdrawn_after_an_outage() {
-    const TTL: Duration = Duration::from_secs(1);
+    let ttl = fitted_seconds(1);
     let objects = CountingStore::in_memory().ignoring(".session");
     let (store, other) = (open(&objects).await, open(&objects).await);
-    let guard = other.lock("x").acquire().await.expect("acquires");
-    let session = store.session().ttl(TTL).open().await.expect("opens");
+    let guard = other.lock("x").ttl(ttl * 30).acquire().await.expect("acquires");
+    let session = store.session().ttl(ttl).open().await.expect("opens");
     let waiting = tokio::spawn({
         let lock = session.lock("x").fair();
         async move { lock.acquire().await }
@@ -141,7 +142,7 @@ async fn ticket_of_a_cancelled_waiter_is_withdrawn_after_an_outage() {
     objects.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
     waiting.abort();
     // This is longer than an unrenewed lease lasts.
-    tokio::time::sleep(TTL * 3).await;
+    tokio::time::sleep(ttl * 3).await;
     assert!(session.is_held());
     objects.fail_next_puts(0, FailKind::BeforeGeneric);
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
@@ -154,13 +155,13 @@ async fn ticket_of_a_cancelled_waiter_is_withdrawn_after_an_outage() {
 
 #[tokio::test]
 async fn waiter_for_a_lock_under_a_session_does_not_probe_the_store_clock() {
-    const TTL: Duration = Duration::from_secs(1);
+    let ttl = fitted_seconds(1);
     let objects = CountingStore::in_memory().ignoring(".session");
     let (store, other) = (open(&objects).await, open(&objects).await);
-    let _held = store.rwlock("x").ttl(TTL).write().await.expect("writes");
-    tokio::time::sleep(TTL * 5).await;
+    let _held = store.rwlock("x").ttl(ttl).write().await.expect("writes");
+    tokio::time::sleep(ttl * 5).await;
     objects.reset();
-    let waited = other.rwlock("x").ttl(TTL).write_timeout(TTL * 2).await.expect("is answered");
+    let waited = other.rwlock("x").ttl(ttl).write_timeout(ttl * 2).await.expect("is answered");
     assert!(waited.acquired().is_none());
     let counts = objects.counts();
     assert_eq!((counts.creates, counts.deletes), (0, 0), "probes: {counts:?}");
@@ -320,7 +321,7 @@ async fn semaphore_can_be_acquired_after_a_resize() {
 async fn session_closes_although_a_record_cannot_be_read() {
     let objects = CountingStore::in_memory();
     let store = open(&objects).await;
-    let session = store.session().ttl(Duration::from_secs(2)).open().await.expect("opens");
+    let session = store.session().ttl(fitted_seconds(2)).open().await.expect("opens");
     // The record is too large for the cache.
     let payload = Payload::from_serialize(&"x".repeat(4000)).expect("is small");
     let guard = session.lock("x").payload(payload).acquire().await.expect("acquires");

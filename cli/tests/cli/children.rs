@@ -3,6 +3,8 @@
 use std::fs;
 use std::process::Stdio;
 
+use leaselock_test_support::load::fitted_text;
+
 use crate::support::{
     Sandbox, assert_code, finish, lives, pid_in, report, status, stderr, stdout, wait_for,
     without_configuration,
@@ -31,7 +33,7 @@ fn status_file_is_private_current_and_removed() {
         cp $LEASELOCK_STATUS_FILE first; stat -c %a $LEASELOCK_STATUS_FILE > mode
         while cmp -s first $LEASELOCK_STATUS_FILE; do sleep 0.02; done
         cp $LEASELOCK_STATUS_FILE second";
-    let output = sandbox.output(&["run", "--ttl", "1s", "a", "--", "sh", "-c", script]);
+    let output = sandbox.output(&["run", "--ttl", fitted_text(1), "a", "--", "sh", "-c", script]);
     assert_code(&output, 0);
     let read = |name: &str| status(&sandbox.file(name)).unwrap();
     let (first, second) = (read("first"), read("second"));
@@ -132,9 +134,10 @@ fn watchdog_ends_and_the_status_file_is_deleted() {
 #[test]
 fn max_hold_stops_cmd_and_min_hold_keeps_the_lock() {
     let sandbox = Sandbox::new();
-    let output = sandbox.output(&["run", "--max-hold", "1s", "a", "--", "sleep", "1000"]);
+    let output = sandbox.output(&["run", "--max-hold", fitted_text(1), "a", "--", "sleep", "1000"]);
     assert_code(&output, 120);
-    let output = sandbox.output(&["run", "--min-hold", "3s", "--json", "b", "--", "true"]);
+    let output =
+        sandbox.output(&["run", "--min-hold", fitted_text(3), "--json", "b", "--", "true"]);
     assert_code(&output, 0);
     assert_code(&sandbox.output(&["run", "-n", "b", "--", "true"]), 75);
     let next = sandbox.output(&["run", "-w", "30s", "--json", "b", "--", "true"]);

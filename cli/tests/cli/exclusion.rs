@@ -13,6 +13,7 @@ use std::thread;
 use std::time::Duration;
 
 use leaselock_test_support::emulators::Backend;
+use leaselock_test_support::load::fitted;
 use leaselock_test_support::proxy::Fault;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
@@ -122,8 +123,8 @@ impl Contest<'_> {
     fn once(&self, round: usize) {
         // Long enough for the lease of a killed or frozen wrapper to expire.
         let long = self.trouble != Trouble::None && round.is_multiple_of(4);
-        let sleep = if long { TTL * 5 / 4 } else { Duration::from_millis(20) };
-        let ttl = humantime::format_duration(TTL).to_string();
+        let sleep = if long { fitted(TTL) * 5 / 4 } else { Duration::from_millis(20) };
+        let ttl = humantime::format_duration(fitted(TTL)).to_string();
         let mut command = leaselock(self.url, self.files.path());
         command.args(["run", "--quiet", "--json", "--no-check", "--ttl", &ttl, "counter", "--"]);
         command.args(["sh", "increment", &sleep.as_secs_f64().to_string()]);
@@ -166,14 +167,14 @@ impl Contest<'_> {
         let mut turn = 0;
         let kills = matches!(self.trouble, Trouble::Killer | Trouble::Freezer);
         while kills && !self.over.load(Ordering::Acquire) {
-            thread::sleep(TTL / 4);
+            thread::sleep(fitted(TTL) / 4);
             turn += 1;
             match self.trouble {
                 Trouble::None | Trouble::Storm => {}
                 Trouble::Killer => drop(self.victim(turn, Signal::SIGKILL)),
                 Trouble::Freezer => {
                     if let Some(victim) = self.victim(turn, Signal::SIGSTOP) {
-                        thread::sleep(TTL * 6 / 5);
+                        thread::sleep(fitted(TTL) * 6 / 5);
                         self.signal(victim, Signal::SIGCONT);
                     }
                 }
@@ -183,7 +184,7 @@ impl Contest<'_> {
 
     /// Every second time the wrapper of the active increment, otherwise any.
     fn victim(&self, turn: usize, signal: Signal) -> Option<i32> {
-        let end = boot() + TTL / 4;
+        let end = boot() + fitted(TTL) / 4;
         while turn.is_multiple_of(2) && boot() < end {
             let wrappers = self.wrappers.lock().unwrap();
             if let Some(inside) = self.inside().filter(|pid| wrappers.contains(pid)) {

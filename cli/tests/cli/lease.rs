@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use leaselock_test_support::load::{fitted_seconds, fitted_text};
 use nix::sys::signal::{Signal, kill};
 use serde_json::Value;
 
@@ -48,16 +49,25 @@ fn enter(sandbox: &Sandbox) -> Duration {
 #[test]
 fn renewal_extends_the_lease() {
     let sandbox = Sandbox::new();
-    let output = sandbox.output(&["run", "--ttl", "1s", "--json", "a", "--", "sleep", "3"]);
+    let output = sandbox.output(&[
+        "run",
+        "--ttl",
+        fitted_text(1),
+        "--json",
+        "a",
+        "--",
+        "sleep",
+        fitted_text(3),
+    ]);
     assert_code(&output, 0);
-    assert!(report(&output)["held_ms"].as_u64().unwrap() >= 3_000);
+    assert!(report(&output)["held_ms"].as_u64().unwrap() >= fitted_seconds(3).as_secs() * 1_000);
 }
 
 #[test]
 fn whole_group_ends_after_the_wrapper_is_killed() {
     let sandbox = Sandbox::new();
     let stubborn = "sh -c 'trap \"\" TERM; while :; do sleep 0.02; done' & echo $! > grandchild";
-    let run = beating(&sandbox, &["--ttl", "3s"], stubborn);
+    let run = beating(&sandbox, &["--ttl", fitted_text(3)], stubborn);
     let (child, grandchild) = (pid_in(&sandbox.file("pid")), pid_in(&sandbox.file("grandchild")));
     let watchdog = watchdog_of(run.pid());
     let end = quiet_deadline(&sandbox);
@@ -76,7 +86,7 @@ fn whole_group_ends_after_the_wrapper_is_killed() {
 #[test]
 fn child_that_ignores_term_is_killed_in_time() {
     let sandbox = Sandbox::new();
-    let run = beating(&sandbox, &["--ttl", "2s"], "trap '' TERM");
+    let run = beating(&sandbox, &["--ttl", fitted_text(2)], "trap '' TERM");
     let child = pid_in(&sandbox.file("pid"));
     let end = quiet_deadline(&sandbox);
     run.signal(Signal::SIGKILL);
@@ -87,7 +97,7 @@ fn child_that_ignores_term_is_killed_in_time() {
 #[test]
 fn cmd_of_a_frozen_wrapper_ends_within_the_lease() {
     let sandbox = Sandbox::new();
-    let run = beating(&sandbox, &["--ttl", "2s"], "");
+    let run = beating(&sandbox, &["--ttl", fitted_text(2)], "");
     let child = pid_in(&sandbox.file("pid"));
     let end = quiet_deadline(&sandbox);
     run.signal(Signal::SIGSTOP);
@@ -107,7 +117,7 @@ fn cmd_of_a_frozen_wrapper_ends_within_the_lease() {
 fn frozen_cmd_is_killed_before_it_continues() {
     for wrapper_first in [true, false] {
         let sandbox = Sandbox::new();
-        let run = beating(&sandbox, &["--ttl", "1s"], "");
+        let run = beating(&sandbox, &["--ttl", fitted_text(1)], "");
         let (wrapper, child) = (run.pid(), pid_in(&sandbox.file("pid")));
         let watchdog = watchdog_of(wrapper);
         for pid in [wrapper, watchdog, child] {
@@ -133,7 +143,7 @@ fn frozen_cmd_is_killed_before_it_continues() {
 fn broken_lease_stops_the_child() {
     for (script, lost) in [("", "term"), ("trap '' TERM", "term"), ("trap '' TERM", "kill")] {
         let sandbox = Sandbox::new();
-        let options = ["--ttl", "2s", "--on-lost", lost];
+        let options = ["--ttl", fitted_text(2), "--on-lost", lost];
         let run = beating(&sandbox, &options, script);
         let child = pid_in(&sandbox.file("pid"));
         assert_code(&sandbox.output(&["break", "a", "--force", "--reason", "stuck"]), 0);
@@ -192,7 +202,7 @@ fn break_says_that_a_lock_without_renewals_is_free_at_once() {
 #[test]
 fn broken_lease_only_warns_with_warn() {
     let sandbox = Sandbox::new();
-    let run = beating(&sandbox, &["--ttl", "1s", "--on-lost", "warn"], "");
+    let run = beating(&sandbox, &["--ttl", fitted_text(1), "--on-lost", "warn"], "");
     let path = line_of(&sandbox.file("status"));
     let child = pid_in(&sandbox.file("pid"));
     assert_code(&sandbox.output(&["break", "a", "--force"]), 0);
@@ -217,7 +227,7 @@ fn late_loss_of_the_lock_is_121() {
 #[test]
 fn deleted_record_stops_the_child() {
     let sandbox = Sandbox::new();
-    let run = beating(&sandbox, &["--ttl", "1s"], "");
+    let run = beating(&sandbox, &["--ttl", fitted_text(1)], "");
     sandbox.record("a").remove();
     assert_code(&run.output(), 120);
 }
@@ -225,7 +235,7 @@ fn deleted_record_stops_the_child() {
 #[test]
 fn frozen_watchdog_does_not_prevent_the_end() {
     let sandbox = Sandbox::new();
-    let run = beating(&sandbox, &["--ttl", "5s"], "");
+    let run = beating(&sandbox, &["--ttl", fitted_text(5)], "");
     kill(watchdog_of(run.pid()), Signal::SIGSTOP).unwrap();
     run.signal(Signal::SIGTERM);
     assert_code(&run.output(), 143);
@@ -235,7 +245,7 @@ fn frozen_watchdog_does_not_prevent_the_end() {
 #[test]
 fn loss_is_reported_with_the_cause_of_failed_renewals() {
     let sandbox = Sandbox::new();
-    let run = beating(&sandbox, &["--ttl", "6s"], "");
+    let run = beating(&sandbox, &["--ttl", fitted_text(6)], "");
     let _outage = sandbox.outage();
     let output = run.output();
     assert_code(&output, 120);

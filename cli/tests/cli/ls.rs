@@ -7,6 +7,7 @@ use std::process::{Child, Stdio};
 use std::thread;
 use std::time::Duration;
 
+use leaselock_test_support::load::fitted_text;
 use nix::pty::openpty;
 
 use crate::support::{Running, Sandbox, assert_code, line_of, stdout, wait_for};
@@ -27,7 +28,7 @@ fn ls_filters_by_state_and_holder() {
     let sandbox = Sandbox::new();
     let mut holders = Vec::new();
     for (lock, owner, ttl) in
-        [("a", "crew one", "30s"), ("b", "crew two", "1s"), ("c", "bob", "1s")]
+        [("a", "crew one", "30s"), ("b", "crew two", fitted_text(1)), ("c", "bob", fitted_text(1))]
     {
         let mut command = sandbox.leaselock(&["run", "--owner", owner, "--ttl", ttl, lock, "--"]);
         let script = format!("echo > ready-{lock}; sleep 1000");

@@ -6,6 +6,7 @@ use std::process::Output;
 use std::time::Duration;
 
 use leaselock_test_support::emulators::{Backend, TestUrl};
+use leaselock_test_support::load::{fitted_seconds, fitted_text};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -180,7 +181,7 @@ fn wait_names_the_busy_lock_and_a_signal_releases_the_others() {
 #[test]
 fn loss_of_one_lock_is_the_loss_of_all() {
     let site = Site::at(Backend::File).unwrap();
-    let running = site.run(&["--ttl", "2s", "a", "b", "c"], STAY);
+    let running = site.run(&["--ttl", fitted_text(2), "a", "b", "c"], STAY);
     site.stays();
     let worker = pid_in(&site.file("pid"));
     assert_code(&site.start(&["break", "b", "--force", "--reason", "enough"]).output(), 0);
@@ -364,8 +365,8 @@ fn two_unreachable_stores_of_three_are_69() {
 #[test]
 fn lease_survives_the_failure_of_one_store_but_not_of_two() {
     let sites = Sites::new(3);
-    let ttl = Duration::from_secs(2);
-    let running = sites.stay(&sites.urls(), &["--ttl", "2s", "--max-pause", "1s"]);
+    let ttl = fitted_seconds(2);
+    let running = sites.stay(&sites.urls(), &["--ttl", fitted_text(2), "--max-pause", "1s"]);
     let worker = pid_in(&sites.file("pid"));
     let path = PathBuf::from(line_of(&sites.file("status")));
     sites.destroy(0);
@@ -389,7 +390,7 @@ fn lease_survives_a_break_at_one_store_but_not_at_two() {
         let mut command = leaselock(&sites.url(number), sites.files.path());
         finish(command.args(["break", "lock", "--force"]))
     };
-    let running = sites.stay(&sites.urls(), &["--ttl", "2s"]);
+    let running = sites.stay(&sites.urls(), &["--ttl", fitted_text(2)]);
     let worker = pid_in(&sites.file("pid"));
     let entered = |number: usize| (sites.show(number)["state"] == "held").then_some(());
     (0..3).for_each(|number| wait_for("every store", || entered(number)));

@@ -1,5 +1,6 @@
 //! What CMD learns of the hold before it, and of processes that wait.
 
+use leaselock_test_support::load::fitted_text;
 use nix::sys::signal::Signal;
 
 use crate::support::{Running, Sandbox, assert_code, line_of, report, stderr, stdout, wait_for};
@@ -19,7 +20,7 @@ fn environment_says_how_the_last_hold_ended() {
     assert!(second.starts_with(&expected), "{second} instead of {expected}");
     // This run ends with its lease, not with a release.
     let script = "kill -9 $PPID; sleep 60";
-    sandbox.output(&["run", "--ttl", "1s", "a", "--", "sh", "-c", script]);
+    sandbox.output(&["run", "--ttl", fitted_text(1), "a", "--", "sh", "-c", script]);
     let after = sandbox.output(&["run", "--wait", "20s", "a", "--", "sh", "-c", PREVIOUS]);
     assert!(stdout(&after).starts_with("expired "), "{}{}", stdout(&after), stderr(&after));
 }
@@ -27,7 +28,7 @@ fn environment_says_how_the_last_hold_ended() {
 #[test]
 fn cmd_ends_politely_when_another_process_waits() {
     let sandbox = Sandbox::new();
-    for kind in [&["--ttl", "1s"][..], &["--ttl", "1s", "--fair"]] {
+    for kind in [&["--ttl", fitted_text(1)][..], &["--ttl", fitted_text(1), "--fair"]] {
         let script =
             "trap 'echo polite; exit 3' TERM; echo > started; while :; do sleep 0.05; done";
         let mut arguments = vec!["run", "--yield-after", "100ms"];
@@ -56,7 +57,8 @@ fn cmd_starts_again_when_its_shards_change() {
             "echo $LEASELOCK_SHARDS $(echo \"$LEASELOCK_TOKENS\" | wc -l) >> of-{number}
              trap exit TERM; while :; do sleep 0.05; done"
         );
-        let arguments = ["run", "--ttl", "1s", "--shards", "4", "a", "--", "sh", "-c", &script];
+        let arguments =
+            ["run", "--ttl", fitted_text(1), "--shards", "4", "a", "--", "sh", "-c", &script];
         Running::start(&mut sandbox.leaselock(&arguments))
     };
     let shown = |number: u32, shards: &str| {

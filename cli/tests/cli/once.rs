@@ -3,6 +3,7 @@
 use std::fs;
 use std::process::Output;
 
+use leaselock_test_support::load::fitted_text;
 use nix::sys::signal::Signal;
 
 use crate::support::{
@@ -13,7 +14,7 @@ use crate::support::{
 const JOB: &str = "echo ran >> runs";
 
 fn once(sandbox: &Sandbox, options: &[&str], script: &str) -> Running {
-    let mut arguments = vec!["run", "--once", "--json", "--ttl", "2s"];
+    let mut arguments = vec!["run", "--once", "--json", "--ttl", fitted_text(2)];
     arguments.extend(options);
     arguments.extend(["a", "--", "sh", "-c", script]);
     Running::start(&mut sandbox.leaselock(&arguments))
@@ -118,7 +119,7 @@ fn lost_run_is_stopped_and_not_recorded() {
     let sandbox = Sandbox::new();
     // Its exit code is 0 only because it was printed to end.
     let script = format!("trap 'exit 0' TERM; {JOB}; while :; do sleep 0.02; done");
-    let lost = run_once(&sandbox, &["--max-hold", "1s"], &script);
+    let lost = run_once(&sandbox, &["--max-hold", fitted_text(1)], &script);
     assert_ended(&lost, "lost", 120);
     assert_ended(&run_once(&sandbox, &[], JOB), "completed", 0);
     assert_eq!(runs(&sandbox), 2);

@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
+use leaselock_test_support::load::fitted_text;
 use nix::sys::signal::{Signal, kill};
 
 use crate::support::{
@@ -17,7 +18,9 @@ mkfifo go; echo $LEASELOCK_STATUS_FILE > status; echo $LEASELOCK_TOKEN > token
 exec 3<> go; echo $$ > pid; until read line <&3; do :; done";
 
 fn start(sandbox: &Sandbox, options: &[&str]) -> Running {
-    let all = [&["run", "--json", "--ttl", "3s"], options, &["a", "--", "sh", "-c", WORK]].concat();
+    let all =
+        [&["run", "--json", "--ttl", fitted_text(3)], options, &["a", "--", "sh", "-c", WORK]]
+            .concat();
     let running = Running::start(&mut sandbox.leaselock(&all));
     pid_in(&sandbox.file("pid"));
     running
@@ -77,7 +80,7 @@ fn job_never_continues_after_another_holder() {
         let run = start(sandbox, kind);
         run.signal(Signal::SIGSTOP);
         wait_for_pause(sandbox);
-        let other = [&["run", "--ttl", "3s"], kind, &["a", "--", "true"]].concat();
+        let other = [&["run", "--ttl", fitted_text(3)], kind, &["a", "--", "true"]].concat();
         assert_code(&sandbox.output(&other), 0);
         let cmd = pid_in(&sandbox.file("pid"));
         run.signal(Signal::SIGCONT);
@@ -146,7 +149,7 @@ fn client_of_a_service_gets_term_instead() {
     let client = "#!/bin/sh\ntrap 'echo > asked; exit' TERM; echo > ready; sleep 600 & wait";
     fs::write(sandbox.file("docker"), client).unwrap();
     fs::set_permissions(sandbox.file("docker"), PermissionsExt::from_mode(0o755)).unwrap();
-    let run = ["run", "--ttl", "6s", "--max-pause", "1h", "a", "--", "./docker", "run"];
+    let run = ["run", "--ttl", fitted_text(6), "--max-pause", "1h", "a", "--", "./docker", "run"];
     let run = Running::start(&mut sandbox.leaselock(&run));
     line_of(&sandbox.file("ready"));
     let _outage = sandbox.outage();
@@ -159,7 +162,7 @@ fn inner_job_continues_only_under_its_own_lease() {
     for is_taken in [false, true] {
         let sandbox = Sandbox::new();
         let inner = env!("CARGO_BIN_EXE_leaselock");
-        let run = start(&sandbox, &["outer", "--", inner, "run", "--ttl", "3s"]);
+        let run = start(&sandbox, &["outer", "--", inner, "run", "--ttl", fitted_text(3)]);
         run.signal(Signal::SIGSTOP);
         wait_for_pause(&sandbox);
         if is_taken {
@@ -185,7 +188,7 @@ fn parents_that_watch_their_children_continue_too() {
         fs::write(sandbox.file("work"), WORK).unwrap();
         let script =
             format!("sleep 600 & kill -STOP $!; echo $! > stopped; {parent} && kill -9 $!");
-        let run = ["run", "--json", "--ttl", "3s", "a", "--", "sh", "-c", &script];
+        let run = ["run", "--json", "--ttl", fitted_text(3), "a", "--", "sh", "-c", &script];
         let run = Running::start(&mut sandbox.leaselock(&run));
         pid_in(&sandbox.file("pid"));
         run.signal(Signal::SIGSTOP);

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use leaselock_test_support::load::fitted_text;
 use nix::sys::signal::Signal;
 
 use crate::screen::{Terminal, hold};
@@ -164,7 +165,7 @@ fn control_z_stops_both_and_fg_continues_both() {
 fn cmd_stopped_for_too_long_does_not_continue_after_the_next_holder() {
     let sandbox = Sandbox::new();
     let Some(terminal) = open(&sandbox) else { return };
-    type_run(&terminal, &sandbox, ["", ""], "--ttl 2s", READS);
+    type_run(&terminal, &sandbox, ["", ""], &format!("--ttl {}", fitted_text(2)), READS);
     line_of(&sandbox.file("beats"));
     terminal.press("C-z");
     terminal.wait_to_see("Stopped");

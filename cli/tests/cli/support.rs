@@ -15,7 +15,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 /// The timeout for conditions, long enough for a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The options for each kind of lock on one store. With `b`, a run holds two locks.
 pub(crate) const KINDS: [&[&str]; 7] = [
@@ -190,6 +190,12 @@ pub(crate) struct Running(Option<Child>);
 impl Running {
     pub(crate) fn start(command: &mut Command) -> Self {
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        Self(Some(command.spawn().unwrap()))
+    }
+
+    /// Like [`start`](Self::start), with standard error in a file.
+    pub(crate) fn logging_to(command: &mut Command, log: &Path) -> Self {
+        command.stdout(Stdio::piped()).stderr(fs::File::create(log).unwrap());
         Self(Some(command.spawn().unwrap()))
     }
 

@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
+use leaselock_test_support::load::{fitted_seconds, fitted_text};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -87,8 +88,17 @@ fn ends(program: &str, start: &str, end: End) {
         "echo $LEASELOCK_STATUS_FILE > status\n{start}
         while ! [ -e done ]; do sleep 0.02; done; exit 5"
     );
-    let mut command =
-        sandbox.leaselock(&["run", "--ttl", "2s", "--json", "a", "--", "sh", "-c", &script]);
+    let mut command = sandbox.leaselock(&[
+        "run",
+        "--ttl",
+        fitted_text(2),
+        "--json",
+        "a",
+        "--",
+        "sh",
+        "-c",
+        &script,
+    ]);
     let run = Running::start(command.env("LEASELOCK", env!("CARGO_BIN_EXE_leaselock")));
     line_of(&sandbox.file("beat"));
     let over = match end {
@@ -106,7 +116,7 @@ fn ends(program: &str, start: &str, end: End) {
         End::Break | End::LostRecord => {
             let path = line_of(&sandbox.file("status"));
             let end_of_lease = || deadline(&status(path.as_ref()).unwrap());
-            let latest = end_of_lease() + Duration::from_secs(2);
+            let latest = end_of_lease() + fitted_seconds(2);
             match end {
                 End::Break => assert_code(&sandbox.output(&["break", "a", "--force"]), 0),
                 _ => sandbox.record("a").remove(),
@@ -143,7 +153,7 @@ fn chain_of_short_processes_is_stopped() {
         let hydra = "cut -d' ' -f1 /proc/uptime > beat.$$; mv beat.$$ beat\nsetsid sh hydra &";
         fs::write(sandbox.file("hydra"), hydra).unwrap();
         let script = "sh hydra >/dev/null 2>&1 & while ! [ -e done ]; do sleep 0.02; done; exit 5";
-        let arguments = ["run", "--ttl", "2s", "a", "--", "sh", "-c", script];
+        let arguments = ["run", "--ttl", fitted_text(2), "a", "--", "sh", "-c", script];
         let run = Running::start(&mut sandbox.leaselock(&arguments));
         line_of(&sandbox.file("beat"));
         let over = if end == End::Itself {
@@ -256,9 +266,9 @@ fn each_process_gets_one_term() {
         fs::write(sandbox.file("polite"), polite).unwrap();
         let script = "sh polite near & setsid sh polite far &
             while ! [ -e done ]; do sleep 0.02; done; exit 5";
-        // Enough time for a busy machine.
-        let arguments =
-            ["run", "--ttl=6s", "--kill-grace=2s", "--max-pause=0s", "a", "--", "sh", "-c", script];
+        let grace = format!("--kill-grace={}ms", fitted_seconds(6).as_millis() / 3);
+        let options = ["run", "--ttl", fitted_text(6), &grace, "--max-pause=0s"];
+        let arguments = [&options[..], &["a", "--", "sh", "-c", script]].concat();
         let run = Running::start(&mut sandbox.leaselock(&arguments));
         line_of(&sandbox.file("near"));
         line_of(&sandbox.file("far"));

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use leaselock_test_support::load::fitted_text;
 use nix::sys::signal::{Signal, kill};
 
 use crate::screen::{Terminal, hold};
@@ -13,7 +14,7 @@ fn sample(sandbox: &Sandbox) -> Vec<Running> {
     let held = hold(sandbox, "etl/held", &["--fair", "--owner", "crew\u{1b}[2J", "--note", "why"]);
     let mut waiting = sandbox.leaselock(&["run", "--fair", "etl/held", "--", "true"]);
     let waiting = Running::start(&mut waiting);
-    let vanished = hold(sandbox, "etl/stale", &["--ttl", "1s", "--owner", "bob"]);
+    let vanished = hold(sandbox, "etl/stale", &["--ttl", fitted_text(1), "--owner", "bob"]);
     vanished.kill_with_watchdog();
     wait_for("a waiter", || {
         sandbox.show("etl/held")["waiters"].as_array().filter(|waiters| waiters.len() == 1).cloned()

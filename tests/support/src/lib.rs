@@ -6,6 +6,7 @@ pub mod counting;
 pub mod directory_object;
 pub mod emulators;
 pub mod exclusion;
+pub mod load;
 pub mod proxy;
 pub mod record;
 pub mod remote;
