@@ -60,6 +60,11 @@ impl AdaptiveTimeout {
     }
 }
 
+/// The timeout of one attempt within `limit`. It is the whole limit if no longer attempt could follow.
+pub(super) fn attempt_within(limit: Duration, adaptive: Duration) -> Duration {
+    if limit <= adaptive.saturating_mul(2) { limit } else { adaptive }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -13,11 +13,12 @@ use hyper_util::client::proxy::matcher::Matcher;
 use object_store::ClientOptions;
 use object_store::client::{
     ClientConfigKey, HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest,
-    HttpResponse, HttpService, ReqwestConnector,
+    HttpResponse, HttpService,
 };
 
 use crate::runtime::clock::{Clock, WallTime, timeout};
 use crate::storage::cause::NoConnection;
+use crate::storage::connections::{Connections, client, was_closed};
 use crate::storage::response::{ResponseInfo, TransportFailure};
 use crate::storage::time::{RESOLUTION, StoreClock};
 use crate::storage::usual_response::{ObservedResponse, ResponseShape, UsualResponse};
@@ -79,26 +80,20 @@ fn is_request_id(name: &HeaderName) -> bool {
 ///
 /// [`Exchange::sends`]: crate::storage::response::Exchange::sends
 const RESEND_WITHIN: Duration = Duration::from_secs(1);
-
-/// Makes the HTTP client of `object_store`.
-fn client(options: &ClientOptions) -> object_store::Result<HttpClient> {
-    // This fails if the process already has a provider, which then stays.
-    #[cfg(feature = "ring")]
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    ReqwestConnector::default().connect(options)
-}
+/// How often a read is sent in that time. A write is sent twice.
+const READS: u32 = 5;
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let client = client(options)?;
+        let connections = Connections::new(options.clone(), Arc::clone(&self.clock))?;
         let proxy = options.get_config_value(&ClientConfigKey::ProxyUrl);
-        Ok(HttpClient::new(ObservedClient { client, connector: self.clone(), proxy }))
+        Ok(HttpClient::new(ObservedClient { connections, connector: self.clone(), proxy }))
     }
 }
 
 #[derive(Debug)]
 struct ObservedClient {
-    client: HttpClient,
+    connections: Connections,
     connector: Connector,
     /// The proxy in the options. Without one, the environment's proxy applies.
     proxy: Option<String>,
@@ -107,24 +102,29 @@ struct ObservedClient {
 #[async_trait]
 impl HttpService for ObservedClient {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let (again, clock) = (request.clone(), &self.connector.clock);
-        let sent = clock.now().boot;
-        match self.send(request).await {
-            Err(error) if was_closed(&error) && clock.now().boot.since(sent) < RESEND_WITHIN => {
-                self.send(again).await
+        let clock = &self.connector.clock;
+        let end = clock.now().boot.plus(RESEND_WITHIN);
+        let mut result = self.send(&request).await;
+        for _ in 1..if request.method() == Method::GET { READS } else { 2 } {
+            if !result.as_ref().is_err_and(was_closed) || clock.now().boot >= end {
+                break;
             }
-            result => result,
+            result = self.send(&request).await;
+            if result.as_ref().is_err_and(was_closed) {
+                self.connections.replace();
+            }
         }
+        result
     }
 }
 
 impl ObservedClient {
-    async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn send(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
         // A listing carries no info: nothing would read it.
         let info = request.extensions().get::<ResponseInfo>().cloned().unwrap_or_default();
         let Connector { clock, store_clock, has_responded, .. } = &self.connector;
         let is_write = request.method() == Method::PUT;
-        let uri = request.uri().clone();
+        let uri = request.uri();
         info.update(|exchange| {
             exchange.sends += 1;
             // Holds until a response comes. A caller that stops waiting concludes that the store may have
@@ -133,7 +133,7 @@ impl ObservedClient {
             (exchange.status, exchange.now, exchange.response) = (None, None, None);
         });
         let sent = clock.now().boot;
-        let result = self.client.execute(request).await;
+        let result = self.connections.send(request).await;
         let received = clock.now().boot;
         match result {
             Ok(response) => {
@@ -152,16 +152,11 @@ impl ObservedClient {
                 info.update(|exchange| {
                     exchange.no_response = Some(TransportFailure::NeverConnected);
                 });
-                Err(HttpError::new(error.kind(), self.no_connection(&uri, error)))
+                Err(HttpError::new(error.kind(), self.no_connection(uri, error)))
             }
             Err(error) => Err(error),
         }
     }
-}
-
-/// Whether the connection was closed before a response came.
-fn was_closed(error: &HttpError) -> bool {
-    matches!(error.kind(), HttpErrorKind::Request | HttpErrorKind::Interrupted)
 }
 
 /// Whether there was no connection, or the client refused to make one.
@@ -186,7 +181,8 @@ impl ObservedClient {
     }
 }
 
-/// The connector of the clients that fetch credentials.
+/// The connector of the clients that fetch credentials. Their requests are rare, so each has a new client
+/// (hazards H50, H51).
 #[derive(Debug)]
 pub(crate) struct CredentialConnector {
     pub(crate) clock: Arc<dyn Clock>,
@@ -198,24 +194,28 @@ const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl HttpConnector for CredentialConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let client = client(options)?;
-        Ok(HttpClient::new(CredentialService { client, clock: Arc::clone(&self.clock) }))
+        let options = options.clone();
+        Ok(HttpClient::new(CredentialService { options, clock: Arc::clone(&self.clock) }))
     }
 }
 
 #[derive(Debug)]
 struct CredentialService {
-    client: HttpClient,
+    options: ClientOptions,
     clock: Arc<dyn Clock>,
 }
 
 #[async_trait]
 impl HttpService for CredentialService {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        if request.uri().scheme_str() != Some("http") {
-            return self.client.execute(request).await;
+        let is_plain = request.uri().scheme_str() == Some("http");
+        let options = self.options.clone();
+        let options = if is_plain { options.with_no_system_certificates(true) } else { options };
+        let client = client(&options).map_err(|it| HttpError::new(HttpErrorKind::Connect, it))?;
+        let response = client.execute(request);
+        if !is_plain {
+            return response.await;
         }
-        let response = self.client.execute(request);
         match timeout(&*self.clock, METADATA_TIMEOUT, response).await {
             Ok(result) => result,
             Err(timed_out) => Err(HttpError::new(HttpErrorKind::Timeout, timed_out)),

@@ -9,6 +9,8 @@ mod aws;
 mod cause;
 pub(crate) mod conditional_store;
 #[cfg(any(feature = "aws-base", feature = "azure-base", feature = "gcp-base"))]
+mod connections;
+#[cfg(any(feature = "aws-base", feature = "azure-base", feature = "gcp-base"))]
 mod connector;
 #[cfg(any(feature = "aws-base", feature = "azure-base", feature = "gcp-base"))]
 mod credentials;

@@ -14,12 +14,15 @@ use object_store::{
 
 use crate::runtime::clock::{Clock, TimedOut, timeout};
 use crate::runtime::metrics;
-use crate::storage::adaptive_timeout::AdaptiveTimeout;
+use crate::storage::adaptive_timeout::{AdaptiveTimeout, attempt_within};
 use crate::storage::cause;
 use crate::storage::directory::OutsideRoot;
 use crate::storage::response::{Exchange, ResponseInfo, StoreNow, TransportFailure};
 use crate::storage::usual_response::ObservedResponse;
 use crate::types::error::{Error, ErrorKind};
+
+/// Up to this limit, the read after an unanswered write gets its whole limit at the first attempt.
+const LONGEST_READ_BACK: Duration = Duration::from_secs(60);
 
 pub(super) type BoxError = Box<dyn StdError + Send + Sync>;
 
@@ -152,7 +155,7 @@ impl Requests {
         let end = self.clock.now().boot.plus(limit);
         loop {
             let left = end.since(self.clock.now().boot);
-            let timeout = left.min(self.reads.limit());
+            let timeout = attempt_within(left, self.reads.limit());
             match self.get_once(key, if_none_match.clone(), max_bytes, timeout).await {
                 Err(failure) if failure.timed_out() && timeout < left => {}
                 Err(Failure::Absent { may_exist: true, .. }) if self.may_list(key, left).await => {
@@ -236,16 +239,20 @@ impl Requests {
             PutOptions { mode, attributes, extensions: info.extensions(), ..PutOptions::default() };
         let work = self.objects.put_opts(key, body, options);
         // A link that is slow for reads is also slow for writes, but not vice versa.
-        let limit = limit.min(self.writes.limit().max(self.reads.limit()));
-        let result =
-            self.send(kind, &info, limit, work).await.map_err(|failure| match failure {
-                Failure::Absent { .. } => Failure::Refused("there is nothing to update".into()),
-                other => other,
-            })?;
+        let attempt = attempt_within(limit, self.writes.limit().max(self.reads.limit()));
+        let result = self.send(kind, &info, attempt, work).await;
+        if result.as_ref().is_err_and(Failure::timed_out) {
+            // The read-back follows. A lease has no time to find its timeout by doubling.
+            self.reads.timed_out(limit.min(LONGEST_READ_BACK) / 3);
+        }
+        let result = result.map_err(|failure| match failure {
+            Failure::Absent { .. } => Failure::Refused("there is nothing to update".into()),
+            other => other,
+        })?;
         let Exchange { sends, response, .. } = info.exchange();
         let result = match response {
             Some(response) if !response.is_usual() => {
-                self.confirm(key, sent, &response, limit).await?
+                self.confirm(key, sent, &response, attempt).await?
             }
             response => {
                 response.iter().for_each(ObservedResponse::learn);

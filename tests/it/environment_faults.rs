@@ -151,6 +151,23 @@ async fn slow_link_holds_locks_with_a_long_ttl() {
     }
 }
 
+/// `leaselock run` stops its command 5.5 s before the end of the lease.
+#[tokio::test]
+async fn lease_survives_a_link_that_becomes_slow() {
+    for case in [(36, 5_500), (60, 6_000), (60, 9_500), (66, 10_500), (120, 19_000), (600, 95_000)]
+    {
+        let (ttl, needs) = (Duration::from_secs(case.0), Duration::from_millis(case.1));
+        let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+        let store = clock.process(objects.as_store()).open().await.expect("opens");
+        let guard = store.lock("x").ttl(ttl).acquire().await.expect("acquires");
+        objects.answer_after(&clock, needs);
+        for _ in 0..ttl.as_secs() * 2 {
+            clock.pass(Duration::from_secs(1)).await;
+            assert!(guard.remaining() > Duration::from_millis(5_500), "{case:?}");
+        }
+    }
+}
+
 #[tokio::test]
 async fn inspect_over_a_slow_link_succeeds() {
     let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
@@ -160,7 +177,7 @@ async fn inspect_over_a_slow_link_succeeds() {
 }
 
 #[tokio::test]
-async fn unanswered_writes_do_not_extend_the_timeout_of_reads() {
+async fn unanswered_writes_do_not_extend_the_limit_of_an_inspection() {
     let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
     let store = clock.process(objects.as_store()).open().await.expect("opens");
     objects.hold_puts();

@@ -11,6 +11,7 @@ mod blocking;
 mod breaks;
 mod budget;
 mod conformance;
+mod connections;
 mod contention;
 mod corpus;
 mod damage;

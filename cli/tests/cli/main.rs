@@ -26,6 +26,7 @@ macro_rules! on_every_store {
 }
 
 mod admin;
+mod certificates;
 mod children;
 mod config;
 mod container;

@@ -9,5 +9,6 @@ pub mod exclusion;
 pub mod load;
 pub mod proxy;
 pub mod record;
+pub mod relay;
 pub mod remote;
 pub mod test_store;

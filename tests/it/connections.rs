@@ -1,0 +1,135 @@
+//! Connections that die without a notice, while new ones work (hazard H50).
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::time::Duration;
+
+use futures::TryStreamExt;
+use futures::future::try_join_all;
+use leaselock::Store;
+use leaselock_test_support::on_every_http_store;
+use leaselock_test_support::proxy::Fault;
+use leaselock_test_support::relay::Relay;
+use leaselock_test_support::test_store::TestStore;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+
+on_every_http_store!(test_store => &test_store;
+    lease_survives_the_silent_death_of_all_connections,
+    read_whose_body_was_cut_is_repeated,
+);
+
+async fn lease_survives_the_silent_death_of_all_connections(test_store: &TestStore) {
+    let (proxy, url) = test_store.url().expect("has a URL").proxied();
+    let relay = Relay::start(proxy.addr()).await;
+    let url = url.replace(&proxy.addr().to_string(), &relay.address.to_string());
+    let store = Store::builder(url).check_preconditions(false).open().await.expect("opens");
+    let lock = store.lock("x").ttl(Duration::from_secs(15));
+    let guard = lock.acquire().await.expect("acquires");
+    proxy.on_gets(Fault::DelayBefore(Duration::from_millis(300)));
+    try_join_all((0..16).map(|_| lock.inspect())).await.expect("reads");
+    proxy.pass();
+    assert!(relay.forget() > 6, "a lease lasts for six timeouts");
+    guard.renew().await.expect("a new connection works");
+}
+
+async fn read_whose_body_was_cut_is_repeated(test_store: &TestStore) {
+    let (proxy, url) = test_store.url().expect("has a URL").proxied();
+    let store = Store::builder(url).check_preconditions(false).open().await.expect("opens");
+    store.lock("x").acquire().await.expect("acquires").release().await.expect("releases");
+    let seen = AtomicUsize::new(0);
+    proxy.plan(move |_| match seen.fetch_add(1, SeqCst) % 3 {
+        2 => Fault::Pass,
+        _ => Fault::CommitThenHalfBody,
+    });
+    let locks: Vec<_> = store.list("").try_collect().await.expect("lists and reads");
+    assert_eq!(locks.len(), 1);
+}
+
+/// Serves each connection, which it numbers from 0.
+async fn server<F: Future<Output = ()> + Send + 'static>(
+    serve: impl Fn(usize, TcpStream) -> F + Send + Sync + 'static,
+) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let address = listener.local_addr().expect("has an address");
+    tokio::spawn(async move {
+        for number in 0.. {
+            tokio::spawn(serve(number, listener.accept().await.expect("accepts").0));
+        }
+    });
+    address
+}
+
+/// An empty bucket over HTTP/2. The bodies on its first `stalled` connections never come.
+async fn empty_bucket(stalled: usize) -> SocketAddr {
+    server(move |number, client| async move {
+        let mut connection = h2::server::handshake(client).await.expect("speaks HTTP/2");
+        let mut bodies = Vec::new();
+        while let Some(Ok((_, mut reply))) = connection.accept().await {
+            let absent = http::Response::builder().status(404).body(()).expect("is valid");
+            bodies.push(reply.send_response(absent, number >= stalled));
+        }
+    })
+    .await
+}
+
+async fn over_http2(address: SocketAddr) -> Store {
+    let options = "allow_http=true&http1_only=false&http2_only=true&aws_skip_signature=true";
+    leaselock::open(&format!("s3://b?aws_endpoint=http://{address}&{options}"))
+        .await
+        .expect("opens")
+}
+
+#[tokio::test]
+async fn dead_connection_of_http2_is_replaced() {
+    let relay = Relay::start(empty_bucket(0).await).await;
+    let lock = over_http2(relay.address).await.lock("x");
+    for _ in 0..3 {
+        lock.inspect().await.expect("reads");
+    }
+    assert_eq!(relay.forget(), 1, "a connection that works is kept");
+    lock.inspect().await.expect("a new connection works");
+}
+
+#[tokio::test]
+async fn connection_that_dies_within_a_body_is_replaced() {
+    let store = over_http2(empty_bucket(1).await).await;
+    store.lock("x").inspect().await.expect("a new connection works");
+}
+
+#[tokio::test]
+async fn credentials_come_over_a_new_connection() {
+    // The credentials have expired, so each request asks for new ones.
+    const BODY: &str = r#"{"AccessKeyId":"a","SecretAccessKey":"b","Token":"c","Expiration":"2020-01-01T00:00:00Z"}"#;
+    let fetches = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&fetches);
+    let address = server(move |_, client| {
+        let counter = Arc::clone(&counter);
+        async move {
+            let mut lines = BufReader::new(client).lines();
+            while let Ok(Some(line)) = lines.next_line().await {
+                let (status, body) = match line.strip_prefix("GET /") {
+                    Some(path) if path.starts_with("credentials") => (200, BODY),
+                    Some(_) => (404, ""),
+                    None => continue,
+                };
+                counter.fetch_add(usize::from(status == 200), SeqCst);
+                let reply =
+                    format!("HTTP/1.1 {status} X\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+                lines.get_mut().write_all(reply.as_bytes()).await.expect("writes");
+            }
+        }
+    });
+    let address = address.await;
+    let relay = Relay::start(address).await;
+    let source = format!("http://{}/credentials", relay.address);
+    let store = Store::builder(format!("s3://b?aws_endpoint=http://{address}&allow_http=true"));
+    let store = store.option("aws_container_credentials_full_uri", source);
+    let lock = store.open().await.expect("opens").lock("x");
+    for fetched in 1..=2 {
+        lock.inspect().await.expect("reads");
+        assert_eq!(fetches.load(SeqCst), fetched);
+        relay.forget();
+    }
+}
