@@ -25,7 +25,7 @@ struct Event {
 async fn main() -> Result<(), Failure> {
     let directory = tempfile::tempdir()?;
     let default = format!("file://{}", directory.path().display());
-    // Not in the handler: `main` runs once per instance, so leaselock checks the store only once.
+    // Not in the handler: `main` runs once per instance, so leaselock keeps its connections.
     let store = leaselock::open(std::env::args().nth(1).unwrap_or(default)).await?;
 
     let event = |row: &str| Event { table: "orders".to_owned(), row: row.to_owned() };

@@ -181,14 +181,19 @@ impl Store {
         &self.client.url
     }
 
+    /// Whether writes wait for the [check of the store](StoreBuilder::check_preconditions) now. It sends no
+    /// request.
+    pub fn is_being_checked(&self) -> bool {
+        self.client.store.is_being_checked()
+    }
+
     /// Checks whether this store can hold locks. It takes some seconds and up to 700 writes to scratch
     /// objects, which it removes.
     ///
     /// The checks cover conditional writes, races between writers, reads after writes, the store's clock, and
     /// the permissions to read, write, list and delete. A store that fails rarely can pass.
     ///
-    /// [`StoreBuilder::check_preconditions`] runs a small part of these checks once per store and process,
-    /// before the first lock.
+    /// A pass leaves the note of [`StoreBuilder::check_preconditions`], and a failure withdraws it.
     ///
     /// # Errors
     /// [`ShutDown`](crate::ErrorKind::ShutDown): the store handle was shut down. Faults of the store are
@@ -330,8 +335,12 @@ impl StoreBuilder {
 
     /// Whether to check that the store honours conditional writes. On by default.
     ///
-    /// The check runs once per store and process, before the first write. It races a few writes of a scratch
-    /// object under `.leaselock/`. Local directories and memory need no check.
+    /// The check is that of [`Store::diagnose`]: some seconds, and up to 750 requests before the first write. A
+    /// note under `.leaselock/` then spares all processes the check for 30 days. Local directories and memory
+    /// need no check.
+    ///
+    /// A [store of your own](Store::from_object_store) has no note, because its endpoint is unknown. Each
+    /// handle checks it: turn that off once `diagnose` has passed.
     pub fn check_preconditions(mut self, on: bool) -> Self {
         self.check = on;
         self

@@ -49,7 +49,7 @@ pub(crate) async fn acquire(
     let show_holder = async {
         match quiet {
             true => std::future::pending().await,
-            false => show_holder(request).await,
+            false => show_holder(stores, request).await,
         }
     };
     let outcome = tokio::select! {
@@ -109,9 +109,16 @@ pub(crate) async fn shut_down(stores: &[Store], signals: &mut Signals, limit: Du
     }
 }
 
-async fn show_holder(request: &AcquireRequest) -> Infallible {
+async fn show_holder(stores: &[Store], request: &AcquireRequest) -> Infallible {
     let begun = Moment::now();
     pause(FIRST_MESSAGE).await;
+    if stores.iter().any(Store::is_being_checked) {
+        display::say("checking that the store can hold locks: some seconds, once in 30 days");
+        while stores.iter().any(Store::is_being_checked) {
+            pause(TICK).await;
+        }
+        pause(FIRST_MESSAGE).await;
+    }
     loop {
         let moves_cursor = std::env::var_os("TERM").is_some_and(|name| name != "dumb");
         if moves_cursor && io::stderr().is_terminal() && is_in_foreground() {

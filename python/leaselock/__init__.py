@@ -155,7 +155,7 @@ def open(  # noqa: A001 (leaselock.open)
     - prefix: a path that is added to the URL.
     - create: create a missing directory. Never do that for a network share:
       if it is not mounted, each machine would get its own locks.
-    - check: check once per process that the store supports conditional
+    - check: check once in 30 days that the store supports conditional
       writes. Without them, two holders could get the same lock.
 
     Raises `InvalidUrl`, `InvalidOptions` and `MissingCredentials`. For a

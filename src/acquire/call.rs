@@ -101,7 +101,17 @@ impl RecordCall {
         if self.store().is_known_fit() {
             return Ok(false);
         }
-        match self.unless_cancelled(self.store().ensure_supported()).await? {
+        // The check outlasts its caller. Otherwise callers with little patience would never get a lock.
+        let turn = self.unless_cancelled(self.store().turn_to_check()).await?;
+        let (store, mut closing) = (Arc::clone(&self.client.store), self.client.closing());
+        let check = self.client.call(async move {
+            tokio::select! {
+                biased;
+                _ = closing.wait_for(|closing| *closing) => Err(shut_down()),
+                checked = store.ensure_supported_in(turn) => checked,
+            }
+        });
+        match self.unless_cancelled(check).await? {
             Err(error) if error.kind() == ErrorKind::Unavailable => self.retry_after(error).await?,
             checked => checked?,
         }
@@ -131,6 +141,7 @@ impl RecordCall {
         loop {
             let key = other.unwrap_or(&self.key);
             let read = self.store().read_given(other.is_some(), key, self.one_read());
+            let read = self.store().beside_note(self.one_read(), read);
             match self.unless_cancelled(read).await? {
                 Ok(read) => return Ok(read),
                 Err(error) => self.retry_after(error).await?,

@@ -258,6 +258,8 @@ impl Contender {
             };
             let (decision, decided) = self.decide(&seen, above, acquire).await;
             match decision {
+                // The write may have contradicted the note of the check (hazard H52).
+                AcquireDecision::AlreadyHeld if self.call.check_store_once().await? => {}
                 AcquireDecision::AlreadyHeld => {
                     // The queue has no room for payloads: a granted ticket sets its own now.
                     let found = seen.found.as_ref().and_then(|record| record.payload.as_ref());

@@ -42,11 +42,13 @@ pub(super) async fn rewrite(
     let (client, name) = (Arc::clone(&target.client), target.name.clone());
     let key = key::key_of(target.kind, client.store.prefix(), &name)?;
     let work = async move {
+        let mut read =
+            client.store.beside_note(UNHURRIED, client.store.read(&key, UNHURRIED)).await?;
         client.store.ensure_supported().await?;
         let decide = |found: Found<'_>, nonce, now| {
             decide(found.map_err(|error| unreadable(&name, error.clone()))?, nonce, now)
         };
-        rewrite_at(&client, &key, &name, decide).await
+        rewrite_read(&client, &key, &name, &mut read, WriteLimits::UNHURRIED, decide).await
     };
     target.client.call(work).await
 }

@@ -77,7 +77,7 @@ pub(crate) fn is_full(error: &Error) -> bool {
         }
         next = error.source();
     }
-    false
+    error.to_string().starts_with(FULL)
 }
 
 fn of_file(error: &io::Error) -> Option<KnownCause> {
@@ -207,6 +207,8 @@ pub(super) const THROTTLED: &[&str] = &["429 Too Many Requests", "503 Service Un
 /// How it names the denial of a listing.
 pub(super) const FORBIDDEN: &[&str] = &["403 Forbidden"];
 
+const FULL: &str = "the store is full";
+
 const RESPONSES: &[KnownResponse] = &[
     KnownResponse {
         words: BUCKET_ABSENT,
@@ -309,9 +311,14 @@ const RESPONSES: &[KnownResponse] = &[
         hint: "`leaselock doctor` shows what a store can do",
     },
     KnownResponse {
-        words: &[">XMinioStorageFull<", ">QuotaExceeded<", ">InsufficientStorage<"],
+        words: &[
+            ">XMinioStorageFull<",
+            ">XMinioAdminBucketQuotaExceeded<",
+            ">QuotaExceeded<",
+            ">InsufficientStorage<",
+        ],
         kind: ErrorKind::Unavailable,
-        message: "the store is full",
+        message: FULL,
         hint: "delete objects, or ask for a larger quota",
     },
 ];
@@ -325,7 +332,9 @@ fn of_response(text: &str) -> Option<KnownCause> {
         Some(region) => format!("{}: {region}", known.message),
         None => known.message.to_owned(),
     };
-    Some(KnownCause::new(known.kind, message, known.hint))
+    let said = between(text, "<Code>", "</Code>").zip(between(text, "<Message>", "</Message>"));
+    let detail = said.map(|(code, said)| format!("{code}: {}", said.replace('\n', " ")));
+    Some(KnownCause { detail, ..KnownCause::new(known.kind, message, known.hint) })
 }
 
 fn between<'a>(text: &'a str, start: &str, end: &str) -> Option<&'a str> {

@@ -47,7 +47,7 @@ impl Connector {
         }
     }
 
-    fn observe(&self, response: &HttpResponse, is_write: bool) -> ObservedResponse {
+    fn observe(&self, uri: http::Uri, response: &HttpResponse, is_write: bool) -> ObservedResponse {
         let all = response.headers();
         let has_body = !response.body().is_end_stream();
         let is_html = all
@@ -62,9 +62,8 @@ impl Connector {
             }
         };
         let shape = ResponseShape { headers, write_has_body: is_write && has_body };
-        let server = all.get(SERVER).map_or(&b""[..], HeaderValue::as_bytes);
-        let (is_mock, is_minio) = (server.starts_with(b"Werkzeug/"), server == b"MinIO");
-        ObservedResponse { shape, usual: Arc::clone(usual), is_page, is_mock, is_minio }
+        let server = all.get(SERVER).cloned().unwrap_or(HeaderValue::from_static(""));
+        ObservedResponse { shape, usual: Arc::clone(usual), is_page, server, uri }
     }
 }
 
@@ -144,7 +143,8 @@ impl ObservedClient {
                     exchange.no_response = None;
                     exchange.status = Some(response.status().as_u16());
                     exchange.now = now;
-                    exchange.response = Some(self.connector.observe(&response, is_write));
+                    exchange.response =
+                        Some(self.connector.observe(uri.clone(), &response, is_write));
                 });
                 Ok(response)
             }

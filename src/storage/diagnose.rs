@@ -1,27 +1,31 @@
 //! A thorough check of a store, step by step (hazard H14). It also races writers, because some stores honour
 //! the conditions of sequential writes only.
 
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::future::join_all;
 use object_store::path::Path;
 
 use crate::runtime::clock::BootTime;
 use crate::storage::diagnosis::{Finding, Verdict};
-use crate::storage::probe::{
-    LIMIT, MOCK, WriteTally, check_metadata, read_version, scratch_key, unique_body, write_at_once,
-};
-use crate::storage::request::Failure;
+use crate::storage::probe::{LIMIT, check_metadata, scratch_key};
+use crate::storage::request::{Failure, FetchedObject, WithoutETag};
 use crate::storage::{RecordStore, Version, json_attributes};
 use crate::types::error::{Error, ErrorKind};
 
 /// How many writers race.
 const RACERS: usize = 16;
-/// The largest number of races in one step.
-const MAX_RACES: u32 = 20;
-/// No race of a step begins later.
-const RACING_TIME: Duration = Duration::from_secs(2);
+/// The races of a step end after this number and this time, or those of another pair. The last pair is for
+/// stores that delay the writers of one object by seconds.
+const ENOUGH_RACES: [(u32, Duration); 3] =
+    [(20, Duration::ZERO), (10, Duration::from_secs(2)), (1, Duration::from_secs(10))];
+/// How often a request without a clear answer is sent.
+const ATTEMPTS: u32 = 3;
+/// The pause before that. Some stores accept one write a second to an object.
+const PAUSE: Duration = Duration::from_millis(1100);
 /// How far this machine's clock may be off without a warning.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
 
@@ -61,10 +65,7 @@ impl StepResult {
 
     /// A step that failed without a usable response.
     fn from_failure(failure: Failure, key: &Path) -> Self {
-        Self::from_error(failure.into_error(key))
-    }
-
-    fn from_error(error: Error) -> Self {
+        let error = failure.into_error(key);
         let passing = error.kind() == ErrorKind::Unavailable;
         let verdict = if passing { Verdict::Unclear } else { Verdict::Failed };
         let text = match error.kind() {
@@ -84,23 +85,42 @@ pub(super) struct Diagnostic<'a> {
     pub(super) findings: Vec<Finding>,
     /// When the current step began.
     began: BootTime,
+    /// Whether a person wants to see all steps.
+    is_report: bool,
+    /// The place and the server that answer.
+    origin: Option<String>,
 }
 
 impl RecordStore {
     /// Checks whether the store can hold locks, and what else may cause trouble.
     pub(crate) async fn diagnose(&self) -> Vec<Finding> {
-        let mut diagnostic = Diagnostic::new(self);
-        let key = scratch_key(self, "doctor");
-        diagnostic.run(&key).await;
-        // A step that ended early may have left the object.
-        self.requests.delete(&key, LIMIT).await;
-        diagnostic.findings
+        Diagnostic::new(self).run().await
+    }
+
+    /// The diagnosis without the steps that can only warn, up to its first failure.
+    pub(super) async fn check(&self) -> Result<(), Error> {
+        let findings = Diagnostic { is_report: false, ..Diagnostic::new(self) }.run().await;
+        let Some(finding) = findings.into_iter().find(Finding::speaks_against) else {
+            return Ok(());
+        };
+        let (kind, message) = match finding.verdict {
+            Verdict::Failed => (ErrorKind::UnfitStore, "the store cannot hold locks"),
+            _ => (ErrorKind::Unavailable, "the store gave its check too few clear answers"),
+        };
+        let Finding { check, seen, error, .. } = finding;
+        Err(error.unwrap_or_else(|| Error::new(kind, format!("{message} ({check}: {seen})"))))
     }
 }
 
 impl<'a> Diagnostic<'a> {
     pub(super) fn new(store: &'a RecordStore) -> Self {
-        Self { store, findings: Vec::new(), began: store.clock.now().boot }
+        Self {
+            store,
+            findings: Vec::new(),
+            began: store.clock.now().boot,
+            is_report: true,
+            origin: None,
+        }
     }
 }
 
@@ -118,45 +138,101 @@ impl Diagnostic<'_> {
         self.began = now;
     }
 
-    async fn run(&mut self, key: &Path) {
-        let Some((body, version)) = self.create(key).await else { return self.skip_the_rest() };
-        let result = self.read(key, &body).await;
-        self.add(READ, result);
-        let result = self.refused_twice(key).await;
-        self.add(CREATE_AGAIN, result);
-        let Some(newer) = self.update(key, &version).await else { return self.skip_the_rest() };
-        let accepted = StepResult::failed("If-Match is ignored: it was accepted", TWO_HOLDERS);
-        let result = self.refused(key, &version, accepted).await;
-        self.add(STALE, result);
-        let missing = scratch_key(self.store, "doctor");
-        let made = StepResult::warning("it made a new object", OLD_MINIO);
-        let result = self.refused(&missing, &newer, made).await;
-        self.store.requests.delete(&missing, LIMIT).await;
-        self.add(MISSING, result);
-        let result = self.poll(key, newer).await;
-        self.add(POLL, result);
-        let result = self.races(true).await;
-        self.add(RACING_CREATES, result);
-        let result = self.races(false).await;
-        self.add(RACING_UPDATES, result);
-        let result = self.list(key).await;
-        self.add(LIST, result);
-        let result = self.metadata().await;
-        self.add(METADATA, result);
-        let result = self.time(key).await;
-        self.add(TIME, result);
-        let result = self.delete(key).await;
-        self.add(DELETE, result);
+    /// Adds the result of a step that locks depend on. `None` if no more steps are needed.
+    fn require(&mut self, check: &'static str, result: StepResult) -> Option<()> {
+        let continues = self.is_report || result.verdict == Verdict::Passed;
+        self.add(check, result);
+        continues.then_some(())
     }
 
-    fn skip_the_rest(&mut self) {
-        for check in &STEPS[self.findings.len()..] {
-            let result = StepResult {
-                verdict: Verdict::NotTried,
-                ..StepResult::passed("an earlier step failed")
-            };
-            self.add(check, result);
+    async fn run(mut self) -> Vec<Finding> {
+        let key = scratch_key(self.store, "check");
+        let written = self.steps(&key).await;
+        self.store.requests.delete(&key, self.store.one_read(LIMIT)).await;
+        let passed = written.filter(|_| !self.findings.iter().any(Finding::speaks_against));
+        let has_failed = self.findings.iter().any(|finding| finding.verdict == Verdict::Failed);
+        if let Some(origin) = self.origin.as_ref().filter(|_| has_failed || passed.is_some()) {
+            self.store.note_result(origin, passed.as_ref()).await;
         }
+        for check in &STEPS[self.findings.len()..] {
+            let skipped = StepResult::passed("an earlier step failed");
+            self.add(check, StepResult { verdict: Verdict::NotTried, ..skipped });
+        }
+        self.findings
+    }
+
+    /// Returns the version of a write, unless a step has ended the diagnosis early.
+    async fn steps(&mut self, key: &Path) -> Option<Version> {
+        let body = self.unique_body();
+        let created = self.put(key, None, body.clone()).await;
+        let created = self.accepted(CREATE, key, created, "although there is no object")?;
+        let result = self.read(key, &body).await;
+        self.require(READ, result)?;
+        // Ceph ignores all conditions in such buckets.
+        let why = if created.is_kept() { ", perhaps because of versioning" } else { "" };
+        let ignored = |what| StepResult::failed(format!("{what} is ignored{why}"), TWO_HOLDERS);
+        self.require(CREATE_AGAIN, self.refused(key, None, ignored("If-None-Match")).await)?;
+        // A contender updates the version that it has read, and a proxy may change that.
+        let read = self.get(key).await.map_or(created, |object| Version::of(&object.meta));
+        let newer = self.update(key, &read).await?;
+        self.require(STALE, self.refused(key, Some(&read), ignored("If-Match")).await)?;
+        if self.is_report {
+            let missing = scratch_key(self.store, "check");
+            let is_minio = self.origin.as_ref().is_some_and(|it| it.ends_with("\"MinIO\""));
+            let follows = if is_minio { OLD_MINIO } else { "holders write deleted records again" };
+            let made = StepResult::warning("it made a new object", follows);
+            let result = self.refused(&missing, Some(&newer), made).await;
+            self.store.requests.delete(&missing, LIMIT).await;
+            self.add(MISSING, result);
+            self.add(POLL, self.poll(key).await);
+        }
+        self.require(RACING_CREATES, self.races(true).await)?;
+        self.require(RACING_UPDATES, self.races(false).await)?;
+        self.add(METADATA, self.metadata().await);
+        if self.is_report {
+            self.add(LIST, self.list(key).await);
+            self.add(TIME, self.time(key).await);
+            self.add(DELETE, self.delete(key).await);
+        }
+        Some(newer)
+    }
+
+    fn unique_body(&self) -> Bytes {
+        Bytes::from(format!("{{\"leaselock\": \"{:032x}\"}}", self.store.rng.bits()))
+    }
+
+    async fn pause(&self) {
+        self.store.clock.sleep_until(self.store.clock.now().boot.plus(PAUSE)).await;
+    }
+
+    /// Repeats a request without a clear answer. Two answers in a row without a version are clear.
+    async fn clearly<T, F>(&self, request: impl Fn() -> F) -> Result<T, Failure>
+    where
+        F: Future<Output = Result<T, Failure>>,
+    {
+        let mut lacked_version = false;
+        for _ in 1..ATTEMPTS {
+            match request().await {
+                Err(Failure::Unclear(cause)) if lacked_version && cause.is::<WithoutETag>() => {
+                    let message = "the store sends no ETags, so it cannot hold locks";
+                    return Err(Failure::NotApplied {
+                        kind: ErrorKind::UnfitStore,
+                        message,
+                        cause,
+                    });
+                }
+                Err(Failure::Unclear(cause)) => lacked_version = cause.is::<WithoutETag>(),
+                answer => return answer,
+            }
+            if !lacked_version {
+                self.pause().await;
+            }
+        }
+        request().await
+    }
+
+    async fn get(&self, key: &Path) -> Result<FetchedObject, Failure> {
+        Ok(self.clearly(|| self.store.requests.get(key, None, 1024, LIMIT)).await?.0)
     }
 
     async fn put(
@@ -165,88 +241,89 @@ impl Diagnostic<'_> {
         expected: Option<&Version>,
         body: Bytes,
     ) -> Result<Version, Failure> {
-        let written = self.store.put(key, expected, body.clone(), json_attributes(), LIMIT).await;
+        let write = || self.store.put(key, expected, body.clone(), json_attributes(), LIMIT);
+        let written = self.clearly(write).await;
         let Err(Failure::Refused(cause)) = written else { return written };
         // The refusal may be about a second copy of the request (hazard H1).
-        match self.store.requests.get(key, None, 1024, LIMIT).await {
-            Ok((object, _)) if object.body == Some(body) => Ok(Version::of(&object.meta)),
-            _ => Err(Failure::Refused(cause)),
+        match self.get(key).await {
+            Ok(object) if object.body == Some(body) => Ok(Version::of(&object.meta)),
+            Ok(_) | Err(Failure::Absent { .. }) => Err(Failure::Refused(cause)),
+            Err(failure) => Err(failure),
         }
     }
 
-    async fn create(&mut self, key: &Path) -> Option<(Bytes, Version)> {
-        let written = unique_body(self.store);
-        let (result, created) = match self.put(key, None, written.clone()).await {
-            Ok(version) => (StepResult::passed("accepted"), Some((written, version))),
-            Err(Failure::Refused(cause)) => {
-                let text = format!("refused, although there is no object: {cause}");
-                (StepResult::failed(text, NO_LOCKS), None)
+    /// Adds the result of a write that the store must accept.
+    fn accepted(
+        &mut self,
+        check: &'static str,
+        key: &Path,
+        answer: Result<Version, Failure>,
+        why: &str,
+    ) -> Option<Version> {
+        let written = answer.as_ref().ok().cloned();
+        let is_bare = check == UPDATE && self.store.fitness.bare_e_tags.load(SeqCst);
+        let result = match answer {
+            Ok(_) if is_bare => {
+                StepResult::passed("accepted, with the ETag sent without its quotes")
             }
-            Err(failure) => (StepResult::from_failure(failure, key), None),
+            Ok(_) => StepResult::passed("accepted"),
+            Err(Failure::Refused(_)) => StepResult::failed(format!("refused, {why}"), NO_LOCKS),
+            Err(failure) => StepResult::from_failure(failure, key),
         };
-        self.add(CREATE, result);
-        created
+        self.add(check, result);
+        written
     }
 
     async fn update(&mut self, key: &Path, version: &Version) -> Option<Version> {
-        let mut answer = self.put(key, Some(version), unique_body(self.store)).await;
-        let mut accepted = "accepted";
-        let refused = |answer: &Result<_, _>| matches!(answer, Err(Failure::Refused(_)));
-        if refused(&answer) && self.store.conditional_writes.send_bare_e_tags(true) {
-            accepted = "accepted, with the ETag sent without its quotes";
-            answer = self.put(key, Some(version), unique_body(self.store)).await;
-            if refused(&answer) {
-                self.store.conditional_writes.send_bare_e_tags(false);
-            }
+        let bare = &self.store.fitness.bare_e_tags;
+        let mut answer = self.put(key, Some(version), self.unique_body()).await;
+        if answer.as_ref().is_err_and(Failure::is_refusal) {
+            bare.fetch_xor(true, SeqCst);
+            answer = self.put(key, Some(version), self.unique_body()).await;
+            bare.fetch_xor(answer.is_err(), SeqCst);
         }
-        let (result, updated) = match answer {
-            Ok(version) => (StepResult::passed(accepted), Some(version)),
-            Err(Failure::Refused(cause)) => (
-                StepResult::failed(
-                    format!("refused, although the version is current: {cause}"),
-                    NO_LOCKS,
-                ),
-                None,
-            ),
-            Err(failure) => (StepResult::from_failure(failure, key), None),
+        let why = match version.is_weak() {
+            true => "because reads have weak ETags (W/), perhaps from a proxy that compresses",
+            false => "although the version is current",
         };
-        self.add(UPDATE, result);
-        updated
+        self.accepted(UPDATE, key, answer, why)
     }
 
-    async fn read(&self, key: &Path, body: &Bytes) -> StepResult {
-        match self.store.requests.get(key, None, 1024, LIMIT).await {
-            Ok((object, _)) if object.is_from_a_mock() => StepResult::failed(MOCK, TWO_HOLDERS),
-            Ok((object, _)) if object.body.as_ref() == Some(body) => {
-                StepResult::passed("the same bytes")
-            }
-            Ok(_) => StepResult::failed("not the bytes that were written", TWO_HOLDERS),
-            Err(Failure::Absent { .. }) => StepResult::failed("not found yet", TWO_HOLDERS),
-            Err(failure) => StepResult::from_failure(failure, key),
+    async fn read(&mut self, key: &Path, body: &Bytes) -> StepResult {
+        const MOCK: &str =
+            "this is the emulator moto, which sometimes lets several racing writers win";
+        let object = match self.get(key).await {
+            Ok(object) => object,
+            Err(Failure::Absent { .. }) => return StepResult::failed("not found yet", TWO_HOLDERS),
+            Err(failure) => return StepResult::from_failure(failure, key),
+        };
+        self.origin = Some(self.store.origin(&object));
+        // moto runs on Python's development server.
+        if object.response.is_some_and(|it| it.server.as_bytes().starts_with(b"Werkzeug/")) {
+            return StepResult::failed(MOCK, TWO_HOLDERS);
+        }
+        match object.body.as_ref() == Some(body) {
+            true => StepResult::passed("the same bytes"),
+            false => StepResult::failed("not the bytes that were written", TWO_HOLDERS),
         }
     }
 
-    async fn refused_twice(&self, key: &Path) -> StepResult {
-        for _ in 0..2 {
-            match self.put(key, None, unique_body(self.store)).await {
-                Ok(_) => return StepResult::failed("If-None-Match is ignored", TWO_HOLDERS),
-                Err(Failure::Refused(_)) => {}
-                Err(failure) => return StepResult::from_failure(failure, key),
-            }
-        }
-        StepResult::passed("refused twice")
-    }
-
-    async fn refused(&self, key: &Path, version: &Version, otherwise: StepResult) -> StepResult {
-        match self.put(key, Some(version), unique_body(self.store)).await {
+    async fn refused(
+        &self,
+        key: &Path,
+        expected: Option<&Version>,
+        otherwise: StepResult,
+    ) -> StepResult {
+        match self.put(key, expected, self.unique_body()).await {
             Ok(_) => otherwise,
             Err(Failure::Refused(_)) => StepResult::passed("refused"),
             Err(failure) => StepResult::from_failure(failure, key),
         }
     }
 
-    async fn poll(&self, key: &Path, version: Version) -> StepResult {
-        match self.store.requests.get(key, version.e_tag, 1024, LIMIT).await {
+    async fn poll(&self, key: &Path) -> StepResult {
+        let e_tag = self.get(key).await.ok().and_then(|object| object.meta.e_tag);
+        match self.store.requests.get(key, e_tag, 1024, LIMIT).await {
             Err(Failure::NotModified { .. }) => StepResult::passed("not modified (304)"),
             Ok(_) => StepResult::warning("answered in full", "waiting for a lock costs more bytes"),
             Err(failure) => StepResult::from_failure(failure, key),
@@ -257,15 +334,13 @@ impl Diagnostic<'_> {
     /// undetected, and so do those between several machines.
     async fn races(&self, create: bool) -> StepResult {
         let clock = &self.store.clock;
-        let end = clock.now().boot.plus(RACING_TIME);
-        let mut races = 0;
-        while races < MAX_RACES && (races == 0 || clock.now().boot < end) {
-            let key = scratch_key(self.store, "doctor");
-            let result = match create {
-                true => self.race(&key, None).await,
-                false => self.race_for_an_update(&key).await,
-            };
-            self.store.requests.delete(&key, LIMIT).await;
+        let (began, mut races) = (clock.now().boot, 0);
+        while !ENOUGH_RACES.iter().any(|it| races >= it.0 && clock.now().boot.since(began) >= it.1)
+        {
+            let key = scratch_key(self.store, "check");
+            let result = self.race(&key, create).await;
+            let result = result.unwrap_or_else(|failure| StepResult::from_failure(failure, &key));
+            self.store.requests.delete(&key, self.store.one_read(LIMIT)).await;
             races += 1;
             if result.verdict != Verdict::Passed {
                 return StepResult { text: format!("{}, in race {races}", result.text), ..result };
@@ -274,36 +349,46 @@ impl Diagnostic<'_> {
         StepResult::passed(format!("1 of {RACERS} won, in each of {races} races"))
     }
 
-    async fn race_for_an_update(&self, key: &Path) -> StepResult {
-        match self.put(key, None, unique_body(self.store)).await {
-            Ok(version) => self.race(key, Some(&version)).await,
-            Err(failure) => StepResult::from_failure(failure, key),
-        }
-    }
-
     /// Races several writers. Exactly one should win.
-    async fn race(&self, key: &Path, expected: Option<&Version>) -> StepResult {
-        let WriteTally { won, unclear, .. } =
-            match write_at_once(self.store, key, expected, RACERS).await {
-                Ok(outcomes) => outcomes,
-                Err(error) => return StepResult::from_error(error),
-            };
-        // The response to the winner may be lost.
-        let lost = if won == 0 { read_version(self.store, key).await.ok().flatten() } else { None };
-        let is_new = |version: Version| expected.is_none_or(|old| !version.is(old));
-        let won = won + usize::from(lost.is_some_and(is_new));
+    async fn race(&self, key: &Path, create: bool) -> Result<StepResult, Failure> {
+        let old = if create { None } else { Some(self.put(key, None, self.unique_body()).await?) };
+        let write =
+            |_| self.store.put(key, old.as_ref(), self.unique_body(), json_attributes(), LIMIT);
+        let (mut won, mut unclear) = (0, 0);
+        for _ in 0..ATTEMPTS {
+            for written in join_all((0..RACERS).map(write)).await {
+                match written {
+                    Ok(_) => won += 1,
+                    Err(Failure::Refused(_)) => {}
+                    Err(Failure::Unclear(_)) => unclear += 1,
+                    Err(failure) => return Err(failure),
+                }
+            }
+            // The response to the winner may be lost.
+            if won == 0 {
+                won = match self.get(key).await.map(|object| Version::of(&object.meta)) {
+                    Ok(version) => usize::from(old.as_ref().is_none_or(|old| !version.is(old))),
+                    Err(Failure::Absent { .. }) => 0,
+                    Err(failure) => return Err(failure),
+                };
+            }
+            if won > 0 {
+                break;
+            }
+            self.pause().await;
+        }
         let text = match unclear {
             0 => format!("{won} of {RACERS} won"),
             _ => format!("{won} of {RACERS} won, {unclear} had no clear outcome"),
         };
-        match (won, unclear) {
+        Ok(match (won, unclear) {
             (1, _) => StepResult::passed(text),
             (0, 0) => StepResult::failed(text, NO_LOCKS),
             (0, _) => {
                 StepResult { verdict: Verdict::Unclear, ..StepResult::failed(text, NO_LOCKS) }
             }
             _ => StepResult::failed(text, TWO_HOLDERS),
-        }
+        })
     }
 
     async fn list(&self, key: &Path) -> StepResult {
@@ -399,8 +484,8 @@ const STEPS: [&str; 13] = [
     POLL,
     RACING_CREATES,
     RACING_UPDATES,
-    LIST,
     METADATA,
+    LIST,
     TIME,
     DELETE,
 ];

@@ -62,13 +62,17 @@ impl Verdict {
     }
 }
 
+impl Finding {
+    pub(super) fn speaks_against(&self) -> bool {
+        matches!(self.verdict, Verdict::Failed | Verdict::Unclear)
+    }
+}
+
 impl Diagnosis {
     /// Whether the store can hold locks: no step failed, and none was unclear. Rare faults may stay
     /// undetected.
     pub fn is_fit(&self) -> bool {
-        let speaks_against =
-            |finding: &Finding| matches!(finding.verdict, Verdict::Failed | Verdict::Unclear);
-        !self.findings.iter().any(speaks_against)
+        !self.findings.iter().any(Finding::speaks_against)
     }
 
     /// The report as pretty JSON: `fit` and `findings`. Each finding has `check`, `verdict`, `seen`,

@@ -138,6 +138,15 @@ impl DirectoryStore {
         self.inner.file_system.is_local
     }
 
+    /// The path of the directory, and the type and source of its mount. Blocks for some file operations.
+    pub(crate) fn place(&self) -> String {
+        let root = self.inner.root.path();
+        let mount = |meta| file_system::kind(&meta).unwrap_or_else(|| meta.dev().to_string());
+        let mount = std::fs::metadata(root).map(mount).unwrap_or_default();
+        // The options come last, and differ between clients.
+        format!("{} {}", root.display(), mount.rsplit_once(' ').map_or(&*mount, |(it, _)| it))
+    }
+
     /// How far [`store_time`](Self::store_time) and `last_modified` may be behind.
     pub(crate) fn tick(&self) -> Duration {
         self.inner.file_system.tick

@@ -18,6 +18,7 @@ mod diagnose;
 mod diagnose_together;
 pub mod diagnosis;
 pub mod directory;
+mod fitness;
 pub(crate) mod identity;
 pub(crate) mod objects;
 pub(crate) mod open;
@@ -33,6 +34,7 @@ mod usual_response;
 mod write_pace;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -125,8 +127,7 @@ pub(crate) struct RecordStore {
     clock: Arc<dyn Clock>,
     rng: Arc<dyn Randomness>,
     time: probe::TimeSource,
-    conditional_writes: probe::Capability,
-    metadata: probe::Capability,
+    fitness: fitness::Fitness,
     e_tags: objects::ETags,
     pace: WritePace,
 }
@@ -277,7 +278,9 @@ impl RecordStore {
     ) -> Result<CasOutcome<Box<Read>>> {
         let (body, nonce) = (encode(key, record)?, record.nonce);
         let write = RecordWrite { store: self, key, expected, body, nonce, until: policy.until };
-        swap::write_until_known(&write, &self.clock, self.backoff(), policy).await
+        let outcome = swap::write_until_known(&write, &self.clock, self.backoff(), policy).await?;
+        let CasOutcome::Applied { version } = &outcome else { return Ok(outcome) };
+        Ok(self.confirm_note(version).await.map_or_else(CasOutcome::Unknown, |()| outcome))
     }
 
     async fn put(
@@ -290,35 +293,23 @@ impl RecordStore {
     ) -> Result<Version, Failure> {
         let mode = match expected {
             None => PutMode::Create,
-            Some(version) => PutMode::Update(self.conditional_writes.condition(version)),
+            Some(version) => {
+                let mut condition = UpdateVersion::from(version.clone());
+                if self.fitness.bare_e_tags.load(Ordering::SeqCst) {
+                    condition.e_tag = condition.e_tag.map(|it| it.trim_matches('"').to_owned());
+                }
+                PutMode::Update(condition)
+            }
         };
         let (result, _) =
             self.requests.put(key, PutPayload::from_bytes(body), mode, attributes, limit).await?;
-        let version = Version { e_tag: result.e_tag, version: result.version };
-        if version.e_tag.is_none() && version.version.is_none() {
-            return Err(Failure::Unclear("the store acknowledged a write without an ETag".into()));
-        }
-        Ok(version)
+        Ok(Version { e_tag: result.e_tag, version: result.version })
     }
 
     /// Deletes the record of an ended session, if the store permits it. No other record is ever deleted: this
     /// one means the same as none.
     pub(crate) async fn delete(&self, key: &Path, limit: Duration) {
         self.requests.delete(key, limit).await;
-    }
-
-    /// Whether the store needs no more checks before a record is written.
-    pub(crate) fn is_known_fit(&self) -> bool {
-        self.conditional_writes.is_known()
-    }
-
-    /// Refuses a store that does not honour conditional writes (hazard H14). Runs once per store and process,
-    /// before the first write.
-    ///
-    /// # Errors
-    /// [`UnfitStore`](ErrorKind::UnfitStore), or the check failed.
-    pub(crate) async fn ensure_supported(&self) -> Result<()> {
-        probe::ensure_conditions(self).await
     }
 
     /// Asks the store for its time, which may cost requests. `None` if only its responses show the time.
@@ -454,6 +445,16 @@ fn json_attributes() -> Attributes {
 impl Version {
     fn of(meta: &ObjectMeta) -> Self {
         Self { e_tag: meta.e_tag.clone(), version: meta.version.clone() }
+    }
+
+    /// Whether the bucket keeps versions. Google's always seem to.
+    fn is_kept(&self) -> bool {
+        self.version.as_ref().is_some_and(|version| version != "null")
+    }
+
+    /// Whether the ETag is weak. No `If-Match` matches such an ETag (RFC 9110, 13.1.1).
+    fn is_weak(&self) -> bool {
+        self.e_tag.as_ref().is_some_and(|e_tag| e_tag.starts_with("W/"))
     }
 
     /// Whether both identify the same write. Some stores send the version in one kind of response only.

@@ -1,5 +1,6 @@
 //! The user's own objects, which carry [`FenceMetadata`]: read whole, and written by compare-and-swap.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -134,16 +135,17 @@ impl RecordStore {
 
     /// Whether the store needs no more checks before an object is written.
     pub(crate) fn is_known_fit_for_objects(&self) -> bool {
-        self.metadata.is_known() && self.conditional_writes.is_known()
+        self.fitness.keeps_metadata.load(Ordering::SeqCst) && self.is_known_fit()
     }
 
-    /// Refuses a store that does not honour conditional writes, or does not keep metadata (hazard H14). Runs
-    /// once per store and process, before the first write.
+    /// Refuses a store that does not honour conditional writes, or does not keep metadata (hazard H14).
     ///
     /// # Errors
     /// [`UnfitStore`](ErrorKind::UnfitStore), or the check failed.
     pub(crate) async fn ensure_fit_for_objects(&self) -> Result<()> {
-        probe::ensure_metadata(self).await?;
+        if !self.fitness.keeps_metadata.load(Ordering::SeqCst) {
+            probe::check_metadata(self).await?;
+        }
         self.ensure_supported().await
     }
 }

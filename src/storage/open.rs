@@ -1,7 +1,6 @@
 //! Opens a [`RecordStore`] from a URL.
 
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use object_store::memory::InMemory;
@@ -12,8 +11,9 @@ use url::Url;
 use crate::runtime::clock::Clock;
 use crate::runtime::rng::Randomness;
 use crate::storage::directory::DirectoryStore;
+use crate::storage::fitness::Fitness;
 use crate::storage::objects::ETags;
-use crate::storage::probe::{Capability, LastProbe, TimeSource};
+use crate::storage::probe::{LastProbe, TimeSource};
 use crate::storage::request::Requests;
 use crate::storage::time::StoreClock;
 use crate::storage::write_pace::WritePace;
@@ -170,17 +170,15 @@ fn directory(url: &Url, mut options: OpenOptions) -> Result<RecordStore> {
     })?;
     let (clock, shared) = (Arc::clone(&options.clock), Arc::new(objects.clone()));
     let (is_local, check) = (objects.is_local(), options.check);
+    let place = if is_local { String::new() } else { objects.place() };
     let time = TimeSource::Directory(objects, StoreClock::default());
     let mut traits = StoreTraits::built_in(time);
     if is_local {
         return assemble(Requests::local(shared, clock), &Path::default(), traits, options);
     }
     // A network file system may send a request twice, and may let two writers win.
-    if check {
-        let mut hasher = DefaultHasher::new();
-        ("conditions", &root).hash(&mut hasher);
-        traits.conditional_writes = Capability::unknown(Some(hasher.finish()));
-    }
+    traits.fitness = Fitness::new(check);
+    traits.fitness.share = Some(place);
     assemble(Requests::unobserved(shared, clock), &Path::default(), traits, options)
 }
 
@@ -194,29 +192,21 @@ fn memory(path: &Path, options: OpenOptions) -> Result<RecordStore> {
 /// The differences between kinds of stores.
 struct StoreTraits {
     time: TimeSource,
-    conditional_writes: Capability,
-    metadata: Capability,
+    fitness: Fitness,
     e_tags: ETags,
 }
 
 impl StoreTraits {
     /// A directory or memory.
     fn built_in(time: TimeSource) -> Self {
-        Self {
-            time,
-            conditional_writes: Capability::trusted(),
-            metadata: Capability::trusted(),
-            e_tags: ETags::PerWrite,
-        }
+        Self { time, fitness: Fitness::new(false), e_tags: ETags::PerWrite }
     }
 
     /// The caller's own store. Its ETags may be digests of bodies.
     fn unknown(check: bool) -> Self {
-        let capability = || if check { Capability::unknown(None) } else { Capability::trusted() };
         Self {
             time: TimeSource::Probe(LastProbe::default()),
-            conditional_writes: capability(),
-            metadata: capability(),
+            fitness: Fitness::new(check),
             e_tags: ETags::OfBodies,
         }
     }
@@ -228,19 +218,9 @@ impl StoreTraits {
         clock: Arc<dyn Clock>,
         rng: Arc<dyn Randomness>,
     ) -> RecordStore {
-        let Self { time, conditional_writes, metadata, e_tags } = self;
+        let Self { time, fitness, e_tags } = self;
         let pace = WritePace::default();
-        RecordStore {
-            requests,
-            prefix,
-            clock,
-            rng,
-            time,
-            conditional_writes,
-            metadata,
-            e_tags,
-            pace,
-        }
+        RecordStore { requests, prefix, clock, rng, time, fitness, e_tags, pace }
     }
 }
 
@@ -393,7 +373,7 @@ mod cloud {
             builder = builder.with_credentials(own.unwrap_or_else(|| Arc::new(sources)));
         }
         let built = build!(builder, help, &options.clock);
-        finish(built, ETags::OfBodies, CREDENTIAL_HELP, &settings, url, path, options)
+        finish(built, ETags::OfBodies, CREDENTIAL_HELP, &settings, path, options)
     }
 
     #[cfg(feature = "azure-base")]
@@ -416,7 +396,7 @@ mod cloud {
             (builder, help) = (builder.with_credentials(Arc::clone(own)), OWN_CREDENTIAL_HELP);
         }
         let built = build!(builder, help, &options.clock);
-        finish(built, ETags::PerWrite, CREDENTIAL_HELP, &settings, url, path, options)
+        finish(built, ETags::PerWrite, CREDENTIAL_HELP, &settings, path, options)
     }
 
     #[cfg(feature = "gcp-base")]
@@ -434,7 +414,7 @@ mod cloud {
             (builder, help) = (builder.with_credentials(Arc::clone(own)), OWN_CREDENTIAL_HELP);
         }
         let built = build!(builder, help, &options.clock);
-        finish(built, ETags::PerWrite, CREDENTIAL_HELP, &settings, url, path, options)
+        finish(built, ETags::PerWrite, CREDENTIAL_HELP, &settings, path, options)
     }
 
     fn finish<S: ObjectStore, K>(
@@ -442,7 +422,6 @@ mod cloud {
         e_tags: ETags,
         credential_help: &str,
         settings: &Settings<K>,
-        url: &Url,
         path: &Path,
         options: OpenOptions,
     ) -> Result<RecordStore> {
@@ -456,12 +435,8 @@ mod cloud {
                 .caused_by(fault)
         })?;
         let requests = Requests::observed(Arc::new(objects), Arc::clone(&options.clock));
-        let traits = StoreTraits {
-            time: TimeSource::Answers,
-            conditional_writes: capability(&options, url, "conditions"),
-            metadata: capability(&options, url, "metadata"),
-            e_tags,
-        };
+        let traits =
+            StoreTraits { time: TimeSource::Answers, fitness: Fitness::new(options.check), e_tags };
         assemble(requests, path, traits, options)
     }
 
@@ -491,16 +466,6 @@ mod cloud {
         values.retain(|value| value.len() > 3);
         values.sort_by_key(|value| std::cmp::Reverse(value.len()));
         values.iter().fold(with_causes(error), |text, value| text.replace(value.as_str(), "…"))
-    }
-
-    /// A capability that is checked once per store and process.
-    fn capability(options: &OpenOptions, url: &Url, check: &str) -> Capability {
-        if !options.check {
-            return Capability::trusted();
-        }
-        let mut hasher = DefaultHasher::new();
-        (check, url, &options.store_options, &options.prefix).hash(&mut hasher);
-        Capability::unknown(Some(hasher.finish()))
     }
 
     /// The client has no timeout for requests: each request has its own, which follows the TTL and the

@@ -69,16 +69,9 @@ pub(crate) struct FetchedObject {
     pub(super) response: Option<ObservedResponse>,
 }
 
-impl FetchedObject {
-    /// Whether it comes from the emulator moto.
-    pub(super) fn is_from_a_mock(&self) -> bool {
-        self.response.as_ref().is_some_and(|response| response.is_mock)
-    }
-}
-
-/// A response to a read without an ETag, so its version is unknown. A proxy may have sent it.
+/// A successful response without an ETag, so its version is unknown. A proxy may have sent it.
 #[derive(Debug, thiserror::Error)]
-#[error("the store's response to a read has no ETag")]
+#[error("the store's response has no ETag")]
 pub(super) struct WithoutETag;
 
 /// Sends requests to one object store.
@@ -90,7 +83,7 @@ pub(crate) struct Requests {
     reads: Arc<AdaptiveTimeout>,
     writes: Arc<AdaptiveTimeout>,
     /// Whether our connector observes the requests.
-    observed: bool,
+    pub(super) observed: bool,
     /// Whether the store's client never repeats a request by itself.
     sends_once: bool,
 }
@@ -250,6 +243,10 @@ impl Requests {
             other => other,
         })?;
         let Exchange { sends, response, .. } = info.exchange();
+        let is_page = response.as_ref().is_some_and(|response| response.is_page);
+        if result.e_tag.is_none() && result.version.is_none() && !is_page {
+            return Err(Failure::Unclear(WithoutETag.into()));
+        }
         let result = match response {
             Some(response) if !response.is_usual() => {
                 self.confirm(key, sent, &response, attempt).await?
@@ -283,7 +280,7 @@ impl Requests {
             object.body.as_ref() == Some(&body) && attributes.iter().all(is_kept)
         });
         let Some((FetchedObject { meta, .. }, _)) = written else {
-            tracing::debug!(%key, ?response, "the acknowledgement of a write is not from the store");
+            tracing::debug!(%key, ?response.shape, "the acknowledgement of a write is not from the store");
             return Err(Failure::Unclear(NOT_THE_STORE.into()));
         };
         response.learn();
@@ -364,7 +361,7 @@ impl Requests {
                 Failure::Absent {
                     now,
                     doubtful: response.is_some_and(|response| !response.is_usual()),
-                    may_exist: response.is_some_and(|response| response.is_minio),
+                    may_exist: response.is_some_and(|response| response.server == "MinIO"),
                 }
             }
             // An Azure lease refuses the write, whether the condition holds or not.
@@ -404,6 +401,11 @@ impl Requests {
                 message: "the store does not know an option",
                 cause: error.into(),
             },
+            _ if mentions(&error, &["ETag Header missing"])
+                && exchange.response.as_ref().is_none_or(|response| !response.is_page) =>
+            {
+                Failure::Unclear(WithoutETag.into())
+            }
             other => self.classify_unanswered(exchange, other.into()),
         }
     }
@@ -506,10 +508,11 @@ impl Failure {
                 return Error::new(ErrorKind::Unavailable, message);
             }
         };
+        let at = if key.as_ref().is_empty() { String::new() } else { format!(" ({key})") };
         let Some(known) = cause::of(&*cause) else {
-            return Error::new(kind, format!("{message} ({key})")).caused_by(cause);
+            return Error::new(kind, format!("{message}{at}")).caused_by(cause);
         };
-        let error = Error::new(kind, format!("{} ({key})", known.message)).with_hint(known.hint);
+        let error = Error::new(kind, format!("{}{at}", known.message)).with_hint(known.hint);
         match known.detail {
             Some(detail) => error.caused_by(detail),
             None => error.caused_by(cause),

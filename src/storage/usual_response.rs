@@ -31,10 +31,10 @@ pub(super) struct ObservedResponse {
     /// Whether it is a web page without the request id of a store. It is never trusted, and never learned
     /// from.
     pub(super) is_page: bool,
-    /// Whether it comes from the emulator moto, which runs on Python's development server.
-    pub(super) is_mock: bool,
-    /// Whether MinIO sent it.
-    pub(super) is_minio: bool,
+    /// Its `Server` header, which may be empty.
+    pub(super) server: http::HeaderValue,
+    /// The address of its request.
+    pub(super) uri: http::Uri,
 }
 
 impl ObservedResponse {
@@ -77,8 +77,8 @@ mod tests {
             shape: ResponseShape { headers, write_has_body },
             usual: Arc::clone(usual),
             is_page: false,
-            is_mock: false,
-            is_minio: false,
+            server: http::HeaderValue::from_static(""),
+            uri: http::Uri::default(),
         }
     }
 

@@ -418,7 +418,8 @@ async fn supported_store_is_checked_once_and_left_clean() {
     drop(store.lock("x").acquire().await.expect("acquires"));
     let counts = objects.counts();
     assert!(counts.creates > 4 && counts.updates > 4, "the check includes a race: {counts:?}");
-    assert_eq!(counts.deletes, 2, "the objects of the check and of the time: {counts:?}");
+    let scratch = objects.as_store().list(Some(&".leaselock".into())).try_collect::<Vec<_>>();
+    assert_eq!(scratch.await.expect("lists"), []);
     drop(store.lock("y").acquire().await.expect("acquires"));
     let more = objects.counts() - counts;
     assert_eq!((more.creates, more.deletes), (2, 1), "the record and the time, no check");

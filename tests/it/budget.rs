@@ -8,6 +8,7 @@ use leaselock::{Attempt, ReleaseOutcome, Store};
 use leaselock_test_support::clock::{ManualClock, eventually};
 use leaselock_test_support::counting::{CountingStore, Counts};
 use leaselock_test_support::emulators::Backend;
+use leaselock_test_support::proxy::Fault;
 use leaselock_test_support::test_store::TestStore;
 
 const TTL: Duration = Duration::from_secs(30);
@@ -233,6 +234,25 @@ async fn check_http_requests(backend: Backend) {
     let done = open().await.once("x").run(async |_| Ok::<_, ()>(8)).await;
     assert!(matches!(done, Ok(Outcome::AlreadyDone(7))));
     assert_eq!(methods(&proxy), ["GET"], "already done");
+}
+
+leaselock_test_support::on_every_http_store!(test_store => &test_store;
+    new_process_needs_four_requests_in_three_round_trips,
+);
+
+async fn new_process_needs_four_requests_in_three_round_trips(test_store: &TestStore) {
+    let (proxy, url) = test_store.url().expect("has a URL").proxied();
+    let process = async || {
+        let store = leaselock::open(&url).await.expect("opens");
+        store.lock("x").acquire().await.expect("acquires").release().await.expect("releases");
+        store.shutdown().await;
+    };
+    process().await;
+    let first = methods(&proxy).len();
+    assert!((40..=750).contains(&first), "the check: {first}");
+    proxy.on_gets(Fault::DelayBefore(Duration::from_secs(1)));
+    tokio::join!(process(), eventually("both reads at once", || proxy.in_flight() == 2));
+    assert_eq!(methods(&proxy), ["GET", "GET", "PUT", "PUT"]);
 }
 
 /// Checks that 100 cycles use very few connections, in one task and in four tasks.

@@ -28,6 +28,7 @@ mod identity;
 mod late_renewals;
 mod lease_store;
 mod lock_all;
+mod note;
 mod once;
 mod policies;
 mod properties;

@@ -280,3 +280,13 @@ fn valid_credentials_are_used_while_their_source_is_down() {
     assert!(heads.len() > 1, "{}", stderr(&output));
     assert!(heads.iter().all(|head| head.contains("credential=lasting/")), "{heads:?}");
 }
+
+#[test]
+fn full_quota_is_reported_at_once_without_markup() {
+    let answer =
+        "<Code>XMinioAdminBucketQuotaExceeded</Code><Message>Bucket quota exceeded</Message>";
+    let output = soon(&Server::answering(400, answer).url(KEYS), &[]);
+    assert_code(&output, 69);
+    let said = stderr(&output);
+    assert!(said.contains("the store is full") && !said.contains('<'), "{said}");
+}

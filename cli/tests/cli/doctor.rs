@@ -101,3 +101,16 @@ fn read_only_directory_is_77() {
     assert_code(&output, 77);
     assert!(stdout(&output).contains("✗ create an object"), "{}", stdout(&output));
 }
+
+#[test]
+fn only_the_first_run_says_that_it_checks_the_store() {
+    let Some(url) = Backend::Ministack.fresh_url() else { return };
+    let ((proxy, url), sandbox) = (url.proxied(), Sandbox::new());
+    let slowly = Fault::DelayBefore(std::time::Duration::from_millis(30));
+    proxy.on_all_puts(slowly);
+    for is_first in [true, false] {
+        let output = sandbox.output(&["--store", &url, "run", "x", "--", "true"]);
+        assert_code(&output, 0);
+        assert_eq!(stderr(&output).contains("checking that the store"), is_first, "{output:?}");
+    }
+}

@@ -33,7 +33,8 @@ impl FileSystem {
     /// [`UnfitStore`](ErrorKind::UnfitStore): two writers can win at once, because the directory is a mounted
     /// bucket.
     pub(super) fn of(root: &Path, meta: &Metadata, fractions: bool) -> Result<Self, Error> {
-        let kind = kind(meta);
+        let is_local = is_local(root);
+        let kind = if is_local { None } else { kind(meta) };
         if let Some(bucket) = kind.as_deref().and_then(bucket) {
             let message = format!(
                 "{} is a bucket mounted by {bucket}, where several writers can win at once",
@@ -44,7 +45,7 @@ impl FileSystem {
             return Err(Error::new(ErrorKind::UnfitStore, message).with_hint(hint));
         }
         Ok(Self {
-            is_local: is_local(root),
+            is_local,
             lists_late: kind.is_some_and(|kind| kind.starts_with("fuse.sshfs ")),
             tick: if fractions { TICK } else { COARSE_TICK },
         })
@@ -82,7 +83,7 @@ pub(crate) fn is_local(_root: &Path) -> bool {
 
 /// The type and the source of the file system, from `/proc/self/mountinfo`.
 #[cfg(target_os = "linux")]
-fn kind(meta: &Metadata) -> Option<String> {
+pub(super) fn kind(meta: &Metadata) -> Option<String> {
     use std::os::unix::fs::MetadataExt;
 
     let device = format!("{}:{}", rustix::fs::major(meta.dev()), rustix::fs::minor(meta.dev()));
@@ -92,7 +93,7 @@ fn kind(meta: &Metadata) -> Option<String> {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn kind(_meta: &Metadata) -> Option<String> {
+pub(super) fn kind(_meta: &Metadata) -> Option<String> {
     None
 }
 

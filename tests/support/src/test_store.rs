@@ -118,7 +118,8 @@ impl TestStore {
     /// A builder for a new handle that shares no cache with earlier handles.
     pub fn builder(&self) -> StoreBuilder {
         match &self.url {
-            Some(url) => Store::builder(url.as_str()),
+            // Each test has a new prefix, whose check would cost hundreds of requests.
+            Some(url) => Store::builder(url.as_str()).check_preconditions(false),
             None => Store::from_object_store(Arc::clone(&self.memory) as _),
         }
     }

@@ -1,0 +1,219 @@
+//! Whether a store has passed the check of its conditional writes, and the note that tells other processes
+//! (hazards H14, H52). `docs/PROTOCOL.md` has the format of the note.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use object_store::path::Path;
+
+use crate::record::key::SCRATCH;
+use crate::runtime::clock::WallTime;
+use crate::runtime::mutex::Mutex;
+use crate::storage::probe::LIMIT;
+use crate::storage::request::{Failure, FetchedObject};
+use crate::storage::{RecordStore, USUAL_REQUEST, Version, json_attributes};
+use crate::types::error::Result;
+
+/// The name of the note. Its number rises when the check gets stricter.
+const NOTE: &str = "checked-1";
+/// How long a pass counts. A server can change without a sign.
+const VALID_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
+/// The largest number of passes in a note: one for each endpoint or mount.
+const MOST_PASSES: usize = 32;
+const LARGEST_NOTE: usize = 64 << 10;
+
+/// This process's knowledge of one store.
+#[derive(Debug)]
+pub(super) struct Fitness {
+    trust: Mutex<Trust>,
+    /// False if the user vouches for the store, or the store is fit by construction.
+    is_checked: bool,
+    /// The mount and the path of a directory. The responses of a bucket show its place.
+    pub(super) share: Option<String>,
+    /// Whether conditions contain ETags without their quotes. Ceph and stores based on it refuse every update
+    /// with quotes. Cloudflare R2 refuses every update without them.
+    pub(super) bare_e_tags: AtomicBool,
+    pub(super) keeps_metadata: AtomicBool,
+    has_read_note: AtomicBool,
+    checking: Arc<tokio::sync::Mutex<()>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Trust {
+    Unchecked,
+    /// By the note. Only a write shows whether the bucket has versions now.
+    Noted {
+        has_versions: bool,
+    },
+    /// A write has contradicted the note.
+    Contradicted,
+    Fit,
+}
+
+impl Fitness {
+    pub(super) fn new(is_checked: bool) -> Self {
+        Self {
+            trust: Mutex::new(if is_checked { Trust::Unchecked } else { Trust::Fit }),
+            is_checked,
+            share: None,
+            bare_e_tags: false.into(),
+            keeps_metadata: (!is_checked).into(),
+            has_read_note: false.into(),
+            checking: Arc::default(),
+        }
+    }
+}
+
+impl RecordStore {
+    /// Whether the store needs no more checks before a record is written.
+    pub(crate) fn is_known_fit(&self) -> bool {
+        matches!(*self.fitness.trust.lock(), Trust::Noted { .. } | Trust::Fit)
+    }
+
+    pub(crate) fn is_being_checked(&self) -> bool {
+        self.fitness.checking.try_lock().is_err()
+    }
+
+    /// Refuses a store that does not honour conditional writes. A usable note saves the check.
+    ///
+    /// # Errors
+    /// [`UnfitStore`](crate::ErrorKind::UnfitStore), or the check had no clear result.
+    pub(crate) async fn ensure_supported(&self) -> Result<()> {
+        self.ensure_supported_in(self.turn_to_check().await).await
+    }
+
+    /// Waits for the end of a running check.
+    pub(crate) async fn turn_to_check(&self) -> tokio::sync::OwnedMutexGuard<()> {
+        Arc::clone(&self.fitness.checking).lock_owned().await
+    }
+
+    /// As [`ensure_supported`](Self::ensure_supported), for a caller that has waited for its turn.
+    pub(crate) async fn ensure_supported_in(
+        &self,
+        _turn: tokio::sync::OwnedMutexGuard<()>,
+    ) -> Result<()> {
+        // Another process may have left a note since the first read.
+        Box::pin(self.read_note(USUAL_REQUEST)).await;
+        if self.is_known_fit() {
+            return Ok(());
+        }
+        tracing::info!("checking whether the store can hold locks");
+        Box::pin(self.check()).await
+    }
+
+    /// Awaits a read that a write may follow. The first one reads the note at the same time.
+    pub(crate) async fn beside_note<T>(&self, limit: Duration, read: impl Future<Output = T>) -> T {
+        if self.is_known_fit() || self.fitness.has_read_note.swap(true, SeqCst) {
+            return read.await;
+        }
+        Box::pin(futures::future::join(read, self.read_note(limit))).await.0
+    }
+
+    /// Checks the store after all if the first write contradicts the note: Ceph ignores conditions as soon as
+    /// a bucket has versions.
+    pub(super) async fn confirm_note(&self, written: &Version) -> Result<()> {
+        match &mut *self.fitness.trust.lock() {
+            Trust::Unchecked | Trust::Fit => return Ok(()),
+            trust if *trust == (Trust::Noted { has_versions: written.is_kept() }) => {
+                *trust = Trust::Fit;
+                return Ok(());
+            }
+            trust => *trust = Trust::Contradicted,
+        }
+        self.ensure_supported().await
+    }
+
+    /// Whether the place of the store is known. A note is only valid for its place.
+    fn has_note(&self) -> bool {
+        self.fitness.is_checked && (self.requests.observed || self.fitness.share.is_some())
+    }
+
+    fn note_key(&self) -> Path {
+        self.prefix.parts().chain([SCRATCH.into(), NOTE.into()]).collect()
+    }
+
+    /// The place and the server from which an object below [`SCRATCH`] came, in one line.
+    pub(super) fn origin(&self, object: &FetchedObject) -> String {
+        let Some(response) = &object.response else {
+            return format!(
+                "{:?} {}",
+                self.fitness.share.as_deref().unwrap_or_default(),
+                self.prefix
+            );
+        };
+        let (uri, server) = (&response.uri, &response.server);
+        let host =
+            uri.authority().and_then(|it| it.as_str().rsplit('@').next()).unwrap_or_default();
+        // Some clients encode the slashes and the dot.
+        let (folder, _) = uri.path().rsplit_once("leaselock").unwrap_or_default();
+        let weak = if Version::of(&object.meta).is_weak() { " weak" } else { "" };
+        format!("{}://{host}{folder} {server:?}{weak}", uri.scheme_str().unwrap_or_default())
+    }
+
+    async fn read_note(&self, limit: Duration) -> Option<()> {
+        if !self.has_note() || *self.fitness.trust.lock() != Trust::Unchecked {
+            return None;
+        }
+        let (note, now) =
+            self.requests.get(&self.note_key(), None, LARGEST_NOTE, limit).await.ok()?;
+        let origin = self.origin(&note);
+        let (pass, _) = passes(&note).find(|(_, from)| *from == origin)?;
+        let (seconds, traits) = pass.split_once(' ')?;
+        let passed = WallTime::from_micros(i64::from(seconds.parse::<u32>().ok()?) * 1_000_000);
+        let now = now.map_or_else(|| self.clock.now().wall, |now| now.at_least);
+        let traits: Vec<bool> =
+            traits.split(' ').map(|it| it.parse().ok()).collect::<Option<_>>()?;
+        let [has_versions, bare_e_tags, keeps_metadata] = traits.try_into().ok()?;
+        let is_fresh = now.since(passed) < VALID_FOR && passed.since(now) < VALID_FOR / 30;
+        let mut trust = self.fitness.trust.lock();
+        (is_fresh && *trust == Trust::Unchecked).then(|| {
+            self.fitness.bare_e_tags.store(bare_e_tags, SeqCst);
+            self.fitness.keeps_metadata.fetch_or(keeps_metadata, SeqCst);
+            *trust = Trust::Noted { has_versions };
+        })
+    }
+
+    /// Records the result of a check: a pass with the version of one of its writes, or else a failure.
+    pub(super) async fn note_result(&self, origin: &str, passed: Option<&Version>) {
+        let Fitness { trust, bare_e_tags, keeps_metadata, .. } = &self.fitness;
+        let pass = passed.map(|version| {
+            let seconds = self.clock.now().wall.micros() / 1_000_000;
+            let (bare, metadata) = (bare_e_tags.load(SeqCst), keeps_metadata.load(SeqCst));
+            format!("{seconds} {} {bare} {metadata}", version.is_kept())
+        });
+        if self.has_note() {
+            // A refusal mostly means that another process has just noted the same.
+            let write = || self.write_note(origin, pass.as_deref());
+            if write().await.is_err() && write().await.is_err_and(|failure| !failure.is_refusal()) {
+                tracing::warn!(key = %self.note_key(), "the result of the check was not recorded");
+            }
+        }
+        if passed.is_some() {
+            *trust.lock() = Trust::Fit;
+        }
+    }
+
+    async fn write_note(&self, origin: &str, pass: Option<&str>) -> Result<(), Failure> {
+        let key = self.note_key();
+        let note = match self.requests.get(&key, None, LARGEST_NOTE, LIMIT).await {
+            Err(Failure::Absent { .. }) if pass.is_none() => return Ok(()),
+            Err(Failure::Absent { .. }) => None,
+            read => Some(read?.0),
+        };
+        let others = note.iter().flat_map(passes).filter(|(_, from)| *from != origin);
+        let all = pass.map(|pass| (pass, origin)).into_iter().chain(others).take(MOST_PASSES);
+        let text: String = all.flat_map(|(pass, from)| [pass, "\t", from, "\n"]).collect();
+        let mut attributes = json_attributes();
+        attributes.insert(object_store::Attribute::ContentType, "text/plain".into());
+        let expected = note.map(|note| Version::of(&note.meta));
+        self.put(&key, expected.as_ref(), text.into(), attributes, LIMIT).await.map(drop)
+    }
+}
+
+/// The passes in a note, each with its origin.
+fn passes(note: &FetchedObject) -> impl Iterator<Item = (&str, &str)> {
+    let text = note.body.as_deref().and_then(|body| std::str::from_utf8(body).ok());
+    text.unwrap_or_default().lines().filter_map(|line| line.split_once('\t'))
+}

@@ -1,0 +1,139 @@
+//! The note that a check leaves in its store (hazard H52), and answers that no retry can mend.
+
+use leaselock::{ErrorKind, Store};
+use leaselock_test_support::clock::{ManualClock, eventually};
+use leaselock_test_support::counting::CountingStore;
+use leaselock_test_support::emulators::Backend;
+use leaselock_test_support::proxy::{Fault, FaultProxy};
+use leaselock_test_support::test_store::TestStore;
+use object_store::ObjectStoreExt;
+
+const NOTE: &str = ".leaselock/checked-1";
+
+fn bucket() -> Option<(TestStore, FaultProxy, String)> {
+    let test_store = TestStore::on(Backend::Ministack)?;
+    let (proxy, url) = test_store.url().expect("has a URL").proxied();
+    Some((test_store, proxy, url))
+}
+
+/// Acquires and releases a lock, like a new process.
+async fn cycle(url: &str, name: &str) -> leaselock::Result<()> {
+    leaselock::open(url).await?.lock(name).acquire().await?.release().await.map(drop)
+}
+
+/// Whether a new process checks the store. The check fails, and all other requests get `fault`.
+async fn is_checked(proxy: &FaultProxy, url: &str, fault: Fault) -> bool {
+    proxy.plan(
+        move |it| if it.path.contains("/check-") { Fault::Status(501) } else { fault.clone() },
+    );
+    let result = cycle(url, &format!("x{}", proxy.total_requests())).await;
+    result
+        .inspect_err(|error| assert_eq!(error.kind(), ErrorKind::UnfitStore, "{error:?}"))
+        .is_err()
+}
+
+#[tokio::test]
+async fn note_counts_only_for_what_was_checked() {
+    let Some((test_store, proxy, url)) = bucket() else { return };
+    cycle(&url, "x").await.expect("is fit");
+    assert!(!is_checked(&proxy, &url, Fault::Pass).await);
+    for (name, value) in [("server", "another"), ("x-amz-version-id", "1"), ("etag", "W/\"1\"")] {
+        assert!(
+            is_checked(&proxy, &url, Fault::AddResponseHeader(name, value.into())).await,
+            "{name}"
+        );
+    }
+    let (other, endpoint) = test_store.url().expect("has a URL").proxied();
+    assert!(is_checked(&other, &endpoint, Fault::Pass).await, "another endpoint");
+    let note = String::from_utf8(test_store.get(NOTE).await).expect("is text");
+    test_store.put(&format!("copy/{NOTE}"), note.as_bytes()).await;
+    assert!(is_checked(&proxy, &url.replace('?', "/copy?"), Fault::Pass).await, "a copy");
+
+    let (seconds, rest) = note.split_once(' ').expect("begins with its time");
+    let aged =
+        |days: i64| format!("{} {rest}", seconds.parse::<i64>().expect("is one") - days * 86_400);
+    let cut = note[..note.len() - 2].to_owned();
+    for text in
+        [aged(31), aged(-2), cut, String::new(), note.replace("true", "?"), note.repeat(1000)]
+    {
+        test_store.put(NOTE, text.as_bytes()).await;
+        assert!(is_checked(&proxy, &url, Fault::Pass).await, "{text:.200}");
+    }
+    test_store.put(NOTE, aged(29).as_bytes()).await;
+    other.pass();
+    cycle(&endpoint, "x").await.expect("is fit");
+    assert!(!is_checked(&other, &endpoint, Fault::Pass).await);
+    assert!(!is_checked(&proxy, &url, Fault::Pass).await, "each endpoint keeps its pass");
+}
+
+#[tokio::test]
+async fn diagnosis_leaves_a_note_and_withdraws_it() {
+    let Some((_test_store, proxy, url)) = bucket() else { return };
+    let store = leaselock::open(&url).await.expect("opens");
+    assert!(store.diagnose().await.expect("is open").is_fit());
+    assert!(!is_checked(&proxy, &url, Fault::Pass).await);
+    proxy.plan(|_| Fault::StripPreconditions);
+    assert!(!store.diagnose().await.expect("is open").is_fit());
+    assert!(is_checked(&proxy, &url, Fault::Pass).await);
+}
+
+#[tokio::test]
+async fn skipped_and_failed_checks_leave_no_note() {
+    let Some((test_store, proxy, url)) = bucket() else { return };
+    let store = Store::builder(&url).check_preconditions(false).open().await.expect("opens");
+    drop(store.lock("x").acquire().await.expect("acquires"));
+    // One race in many has several winners.
+    proxy.plan(
+        |it| if (100..132).contains(&it.seq) { Fault::StripPreconditions } else { Fault::Pass },
+    );
+    assert_eq!(cycle(&url, "y").await.expect_err("is unfit").kind(), ErrorKind::UnfitStore);
+    test_store.object_store().head(&test_store.path(NOTE)).await.expect_err("is absent");
+}
+
+#[tokio::test]
+async fn simultaneous_first_checks_all_pass() {
+    let Some((_test_store, proxy, url)) = bucket() else { return };
+    futures::future::try_join_all(["a", "b", "c"].map(|name| cycle(&url, name)))
+        .await
+        .expect("is fit");
+    assert!(!is_checked(&proxy, &url, Fault::Pass).await);
+}
+
+#[tokio::test]
+async fn check_outlasts_an_impatient_caller() {
+    let Some((_test_store, proxy, url)) = bucket() else { return };
+    let store = leaselock::open(&url).await.expect("opens");
+    let lock = store.lock("x");
+    tokio::select! {
+        _ = lock.acquire() => panic!("the check was not shown"),
+        () = eventually("the check runs", || store.is_being_checked()) => {}
+    }
+    eventually("the check ends", || !store.is_being_checked()).await;
+    assert!(!is_checked(&proxy, &url, Fault::Pass).await);
+}
+
+#[tokio::test]
+async fn store_with_one_write_a_second_passes() {
+    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+    objects.limit_writes(&clock, std::time::Duration::from_secs(1));
+    let store = clock.process(objects.as_store()).check_preconditions(true).open().await;
+    let _guard = clock.passing(store.expect("opens").lock("x").acquire()).await.expect("is fit");
+}
+
+#[tokio::test]
+async fn diagnosis_and_acquire_both_name_weak_etags() {
+    let Some((_test_store, proxy, url)) = bucket() else { return };
+    proxy.on_gets(Fault::AddResponseHeader("etag", "W/\"1\"".into()));
+    let error = cycle(&url, "x").await.expect_err("is unfit");
+    assert!(error.kind() == ErrorKind::UnfitStore && error.to_string().contains("weak"), "{error}");
+    let diagnosis = leaselock::open(&url).await.expect("opens").diagnose().await.expect("is open");
+    assert!(!diagnosis.is_fit() && diagnosis.to_json().contains("weak"), "{diagnosis:?}");
+}
+
+#[tokio::test]
+async fn writes_without_a_version_are_refused_at_once() {
+    let Some((_test_store, proxy, url)) = bucket() else { return };
+    proxy.on_all_puts(Fault::Status(200));
+    let error = cycle(&url, "x").await.expect_err("is unfit");
+    assert_eq!((error.kind(), proxy.requests("PUT")), (ErrorKind::UnfitStore, 2), "{error:?}");
+}
