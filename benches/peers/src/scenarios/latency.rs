@@ -5,9 +5,12 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::{cycle, handoff, many_locks, one_lock};
+use crate::clock;
 use crate::competitor::{Competitor, Kind};
 use crate::plan::HoldTime;
-use crate::run::{Run, rotated};
+use crate::results::Figures;
+use crate::run::{Outcome, Run, TTL, rotated};
+use crate::statistics::percentile;
 use crate::test_store::TestStore;
 
 /// Milliseconds. `benches/run` starts a proxy for each.
@@ -42,6 +45,7 @@ async fn in_this_process(run: &mut Run, competitor: &Competitor, round: usize) -
     let name = run.name("latency");
     let warm = cycle::cycles(&*client, std::iter::repeat_n(name.clone(), cycles)).await;
     run.record("latency", "warm", competitor, round, warm);
+    run.record("latency", "first", competitor, round, first_cycles(competitor, &name).await);
     let names = (0..cycles).map(|number| format!("{name}-{number}"));
     run.record("latency", "cold", competitor, round, cycle::cycles(&*client, names).await);
     let name = run.name("latency");
@@ -53,4 +57,17 @@ async fn in_this_process(run: &mut Run, competitor: &Competitor, round: usize) -
         run.record("latency", "8 tasks", competitor, round, outcome);
     }
     Ok(())
+}
+
+/// Opens the store for each cycle, like a cron job. Handles share no connections and no knowledge.
+async fn first_cycles(competitor: &Competitor, name: &str) -> Result<Outcome> {
+    let mut micros = Vec::new();
+    for _ in 0..9 {
+        let began = clock::now();
+        let client = competitor.open(TTL).await?;
+        client.lock(name).await?.unlock().await?;
+        micros.push(clock::since(began).as_secs_f64() * 1e6);
+    }
+    let figures = Figures::from([("p50_us".to_owned(), percentile(&micros, 0.5))]);
+    Ok(Outcome { figures, samples: Vec::new() })
 }
