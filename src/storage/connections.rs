@@ -12,8 +12,8 @@ use http_body::Body;
 use http_body_util::{BodyExt, Limited};
 use object_store::ClientOptions;
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
-    ReqwestConnector,
+    ClientConfigKey, HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest,
+    HttpResponse, ReqwestConnector,
 };
 
 use crate::runtime::clock::{BootTime, Clock};
@@ -29,21 +29,38 @@ const LARGEST_BODY: usize = 8 << 20;
 pub(super) struct Connections {
     options: ClientOptions,
     clock: Arc<dyn Clock>,
+    /// False while all requests may be plain HTTP.
+    uses_tls: AtomicBool,
     /// The client, and whether it is to be replaced.
     current: Mutex<(HttpClient, Arc<AtomicBool>)>,
 }
 
 impl Connections {
     pub(super) fn new(options: ClientOptions, clock: Arc<dyn Clock>) -> object_store::Result<Self> {
-        let current = Mutex::new((client(&options)?, Arc::default()));
-        Ok(Self { options, clock, current })
+        let uses_tls =
+            options.get_config_value(&ClientConfigKey::AllowHttp).is_none_or(|it| it == "false");
+        let current = Mutex::new((client(&options, uses_tls)?, Arc::default()));
+        Ok(Self { options, clock, uses_tls: uses_tls.into(), current })
     }
 
     /// Sends the request at most once.
     pub(super) async fn send(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
+        if request.uri().scheme_str() == Some("https") {
+            self.use_tls();
+        }
         match self.attempt(request.clone()).await {
-            Err(error) if is_untrusted(&error) => self.attempt(request.clone()).await,
+            Err(error) if is_untrusted(&error) => {
+                // A proxy or a redirect may lead from plain HTTP to TLS.
+                self.use_tls();
+                self.attempt(request.clone()).await
+            }
             result => result,
+        }
+    }
+
+    fn use_tls(&self) {
+        if !self.uses_tls.swap(true, Ordering::Relaxed) {
+            self.replace();
         }
     }
 
@@ -69,7 +86,7 @@ impl Connections {
     fn client(&self) -> (HttpClient, Arc<AtomicBool>) {
         let mut current = self.current.lock();
         if current.1.load(Ordering::Relaxed) {
-            match client(&self.options) {
+            match client(&self.options, self.uses_tls.load(Ordering::Relaxed)) {
                 Ok(client) => *current = (client, Arc::default()),
                 // The file of certificates may be half written. The next request tries again.
                 Err(error) => tracing::debug!(%error, "keeping the old connections"),
@@ -108,12 +125,13 @@ async fn receive(client: &HttpClient, request: HttpRequest) -> Result<HttpRespon
     Ok(HttpResponse::from_parts(head, body.to_bytes().into()))
 }
 
-/// Makes the HTTP client of `object_store`. It reads the certificates, which takes milliseconds.
-pub(super) fn client(options: &ClientOptions) -> object_store::Result<HttpClient> {
+/// Makes the HTTP client of `object_store`. Reading the certificates for TLS takes longer than all the rest.
+pub(super) fn client(options: &ClientOptions, uses_tls: bool) -> object_store::Result<HttpClient> {
     // This fails if the process already has a provider, which then stays.
     #[cfg(feature = "ring")]
     let _ = rustls::crypto::ring::default_provider().install_default();
-    ReqwestConnector::default().connect(options)
+    let plain = options.clone().with_no_system_certificates(true);
+    ReqwestConnector::default().connect(if uses_tls { options } else { &plain })
 }
 
 /// Whether the connection was closed before the whole response came.

@@ -209,9 +209,8 @@ struct CredentialService {
 impl HttpService for CredentialService {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let is_plain = request.uri().scheme_str() == Some("http");
-        let options = self.options.clone();
-        let options = if is_plain { options.with_no_system_certificates(true) } else { options };
-        let client = client(&options).map_err(|it| HttpError::new(HttpErrorKind::Connect, it))?;
+        let client = client(&self.options, !is_plain)
+            .map_err(|it| HttpError::new(HttpErrorKind::Connect, it))?;
         let response = client.execute(request);
         if !is_plain {
             return response.await;

@@ -13,7 +13,7 @@ use crate::runtime::clock::BootTime;
 use crate::storage::diagnosis::{Finding, Verdict};
 use crate::storage::probe::{LIMIT, check_metadata, scratch_key};
 use crate::storage::request::{Failure, FetchedObject, WithoutETag};
-use crate::storage::{RecordStore, Version, json_attributes};
+use crate::storage::{RecordStore, Version, json_attributes, uncached};
 use crate::types::error::{Error, ErrorKind};
 
 /// How many writers race.
@@ -241,7 +241,8 @@ impl Diagnostic<'_> {
         expected: Option<&Version>,
         body: Bytes,
     ) -> Result<Version, Failure> {
-        let write = || self.store.put(key, expected, body.clone(), json_attributes(), LIMIT);
+        // Text gets a clear answer from more servers than JSON does.
+        let write = || self.store.put(key, expected, body.clone(), uncached("text/plain"), LIMIT);
         let written = self.clearly(write).await;
         let Err(Failure::Refused(cause)) = written else { return written };
         // The refusal may be about a second copy of the request (hazard H1).

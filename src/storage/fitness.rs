@@ -13,7 +13,7 @@ use crate::runtime::clock::WallTime;
 use crate::runtime::mutex::Mutex;
 use crate::storage::probe::LIMIT;
 use crate::storage::request::{Failure, FetchedObject};
-use crate::storage::{RecordStore, USUAL_REQUEST, Version, json_attributes};
+use crate::storage::{RecordStore, USUAL_REQUEST, Version, uncached};
 use crate::types::error::Result;
 
 /// The name of the note. Its number rises when the check gets stricter.
@@ -205,10 +205,10 @@ impl RecordStore {
         let others = note.iter().flat_map(passes).filter(|(_, from)| *from != origin);
         let all = pass.map(|pass| (pass, origin)).into_iter().chain(others).take(MOST_PASSES);
         let text: String = all.flat_map(|(pass, from)| [pass, "\t", from, "\n"]).collect();
-        let mut attributes = json_attributes();
-        attributes.insert(object_store::Attribute::ContentType, "text/plain".into());
         let expected = note.map(|note| Version::of(&note.meta));
-        self.put(&key, expected.as_ref(), text.into(), attributes, LIMIT).await.map(drop)
+        self.put(&key, expected.as_ref(), text.into(), uncached("text/plain"), LIMIT)
+            .await
+            .map(drop)
     }
 }
 

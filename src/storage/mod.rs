@@ -436,8 +436,12 @@ impl ConditionalWrite for RecordWrite<'_> {
 }
 
 fn json_attributes() -> Attributes {
+    uncached("application/json")
+}
+
+fn uncached(content_type: &'static str) -> Attributes {
     let mut attributes = Attributes::with_capacity(2);
-    attributes.insert(Attribute::ContentType, "application/json".into());
+    attributes.insert(Attribute::ContentType, content_type.into());
     attributes.insert(Attribute::CacheControl, "no-store".into());
     attributes
 }

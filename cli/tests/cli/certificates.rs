@@ -49,3 +49,12 @@ fn job_trusts_an_authority_that_was_added_after_its_start() {
     fs::write(file("done"), "").unwrap();
     assert_code(&job.output(), 0);
 }
+
+#[test]
+fn plain_http_needs_no_certificates() {
+    let Some(url) = Backend::Minio.fresh_url() else { return };
+    let sandbox = Sandbox::new();
+    let mut command = leaselock(url.as_str(), sandbox.files());
+    command.env("SSL_CERT_FILE", "/dev/null").env_remove("SSL_CERT_DIR");
+    assert_code(&finish(command.arg("ls")), 0);
+}
