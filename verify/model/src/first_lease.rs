@@ -618,7 +618,7 @@ fn record(rec: &Rec) -> Record {
     let waiters = rec.waiters.iter().map(|id| {
         let mut ticket = ticket.clone();
         (ticket.id, ticket.session) = (holder(*id), session(usize::from(id / 8)));
-        ticket.since = NOW.wall;
+        (ticket.since, ticket.first_lease) = (NOW.wall, true);
         ticket
     });
     record.waiters = waiters.collect();
