@@ -18,10 +18,10 @@ use crate::types::error::{Error, ErrorKind};
 
 /// How many writers race.
 const RACERS: usize = 16;
-/// The races of a step end after this number and this time, or those of another pair. The last pair is for
-/// stores that delay the writers of one object by seconds.
-const ENOUGH_RACES: [(u32, Duration); 3] =
-    [(20, Duration::ZERO), (10, Duration::from_secs(2)), (1, Duration::from_secs(10))];
+/// The races of one step. On one core, s3s-fs 0.14.1 has passed 15 in a row.
+const RACES: u32 = 20;
+/// No race of a step begins later. Some stores delay the writers of one object by seconds.
+const RACING_TIME: Duration = Duration::from_secs(15);
 /// How often a request without a clear answer is sent.
 const ATTEMPTS: u32 = 3;
 /// The pause before that. Some stores accept one write a second to an object.
@@ -336,8 +336,7 @@ impl Diagnostic<'_> {
     async fn races(&self, create: bool) -> StepResult {
         let clock = &self.store.clock;
         let (began, mut races) = (clock.now().boot, 0);
-        while !ENOUGH_RACES.iter().any(|it| races >= it.0 && clock.now().boot.since(began) >= it.1)
-        {
+        while races == 0 || races < RACES && clock.now().boot.since(began) < RACING_TIME {
             let key = scratch_key(self.store, "check");
             let result = self.race(&key, create).await;
             let result = result.unwrap_or_else(|failure| StepResult::from_failure(failure, &key));
