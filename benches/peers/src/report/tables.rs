@@ -95,7 +95,8 @@ fn latency(summary: &Summary<'_>) -> Table {
     row("acquire and release, ms", &millis("warm"));
     row("the same for a new lock, ms", &millis("cold"));
     row("open the store, acquire and release, ms", &millis("first"));
-    let naive = |one: &Competitor| millis("first")(&Competitor { kind: Kind::Naive, ..one.clone() });
+    let naive =
+        |one: &Competitor| millis("first")(&Competitor { kind: Kind::Naive, ..one.clone() });
     row("the same with create and delete, ms", &naive);
     row("hand-off, ms", &|one| summary.percentile("latency", "hand-off", one, 0.5));
     table

@@ -45,7 +45,9 @@ async fn in_this_process(run: &mut Run, competitor: &Competitor, round: usize) -
     let name = run.name("latency");
     let warm = cycle::cycles(&*client, std::iter::repeat_n(name.clone(), cycles)).await;
     run.record("latency", "warm", competitor, round, warm);
-    run.record("latency", "first", competitor, round, first_cycles(competitor, &name).await);
+    if competitor.kind != Kind::Baseline {
+        run.record("latency", "first", competitor, round, first_cycles(competitor, &name).await);
+    }
     let names = (0..cycles).map(|number| format!("{name}-{number}"));
     run.record("latency", "cold", competitor, round, cycle::cycles(&*client, names).await);
     let name = run.name("latency");
