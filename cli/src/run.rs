@@ -276,7 +276,8 @@ impl Terms<'_> {
             }
         };
         let (code, died_by) = exit_code(ended.status);
-        self.has_other_shards = ended.yielded && matches!(held, HeldGuard::Shards(_));
+        self.has_other_shards =
+            ended.yielded && !ended.stopped && matches!(held, HeldGuard::Shards(_));
         let lost = match held {
             HeldGuard::Run(run) if code == 0 && !ended.stopped => {
                 let recorded = self.record_success(run).await;

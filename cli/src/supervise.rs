@@ -112,7 +112,7 @@ impl Supervisor<'_> {
                 status = self.watch.changed(), if !self.state.lease_ended => {
                     self.lease_changed(&status);
                 }
-                () = async { self.yields.as_mut().expect("is there").await }, if self.yields.is_some() => {
+                () = async { self.yields.as_mut().expect("is there").await }, if self.yields.is_some() && !self.state.lease_ended => {
                     self.yields = None;
                     self.state.yielded = true;
                     self.say("another process waits: asking the command to end");

@@ -176,9 +176,8 @@ fn waiting_command_starts_only_after_the_broken_one_has_ended() {
             ];
             Running::start(&mut sandbox.leaselock(&words.concat()))
         };
-        // A worker of shards joins its group again.
         let first = run(
-            "[ ! -e ended ] || exit 120; trap 'sleep 1; touch ended; exit' TERM; echo > began; while :; do sleep 0.1; done",
+            "trap 'sleep 1; touch ended; exit' TERM; echo > began; while :; do sleep 0.1; done",
         );
         line_of(&sandbox.file("began"));
         let once = if kind == ["--once"] { kind } else { &[] };
