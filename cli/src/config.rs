@@ -3,12 +3,13 @@
 //! clap parses the command line twice. The first pass finds the files. Their settings and those of variables then
 //! become the defaults of the second pass, so only clap knows how to parse an option.
 
+use std::convert::identity;
 use std::path::PathBuf;
 
 use clap::parser::ValueSource;
-use clap::{ArgMatches, CommandFactory, FromArgMatches};
+use clap::{ArgMatches, Args, CommandFactory, FromArgMatches};
 
-use crate::args::{Cli, Command, GlobalArgs};
+use crate::args::{Cli, Command, GlobalArgs, RunArgs};
 use crate::config::file::Content;
 use crate::config::keys::{KEYS, Kind, Origin, Setting, Value};
 pub(crate) use crate::config::project::fault_of_store;
@@ -43,8 +44,7 @@ pub(crate) struct Settings {
 }
 
 pub(crate) fn configure() -> Result<(Cli, Settings), ConfigureError> {
-    let mut command = command();
-    let matches = command.try_get_matches_from_mut(std::env::args_os())?;
+    let (mut command, matches) = parse(identity)?;
     let mut cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
     let Some((name, given)) = matches.subcommand().filter(|_| cli.command.is_configured()) else {
         return Ok((cli, Settings::default()));
@@ -55,12 +55,24 @@ pub(crate) fn configure() -> Result<(Cli, Settings), ConfigureError> {
     }
     let defaults = settings.defaults(name, given, &command);
     if !defaults.is_empty() {
-        command = with_defaults(self::command(), name, defaults);
-        let matches = command.try_get_matches_from_mut(std::env::args_os())?;
+        let (mut command, matches) = parse(|command| with_defaults(command, name, &defaults))?;
         cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
     }
     settings.apply(&mut cli.global);
     Ok((cli, settings))
+}
+
+/// Tries `run` alone first: building all commands takes a tenth of the processor time of a short run.
+fn parse(
+    adapt: impl Fn(clap::Command) -> clap::Command,
+) -> Result<(clap::Command, ArgMatches), clap::Error> {
+    let parse = |command| {
+        let mut command = adapt(command);
+        command.try_get_matches_from_mut(std::env::args_os()).map(|matches| (command, matches))
+    };
+    let run = RunArgs::augment_args(clap::Command::new("run"));
+    let only_run = clap::Command::new("leaselock").subcommand(run).subcommand_required(true);
+    parse(GlobalArgs::augment_args(only_run)).or_else(|_| parse(command()))
 }
 
 /// The command line for help and manuals: each option with its variable.
@@ -87,10 +99,11 @@ pub(crate) fn command() -> clap::Command {
 fn with_defaults(
     command: clap::Command,
     name: &str,
-    defaults: Vec<(String, String)>,
+    defaults: &[(String, String)],
 ) -> clap::Command {
-    command.mut_subcommand(name, |mut subcommand| {
-        for (id, text) in defaults {
+    command.mut_subcommands(|mut subcommand| {
+        let is_meant = subcommand.get_name() == name;
+        for (id, text) in defaults.iter().filter(|_| is_meant) {
             subcommand = subcommand.mut_arg(id, |arg| arg.default_value(text));
         }
         subcommand

@@ -72,10 +72,10 @@ impl Job<'_> {
         signals: &mut Signals,
         watchdog: &WatchdogHandle,
     ) -> Result<Outcome, Failure> {
-        let watch = held.watch();
         if !self.policy.max_pause.is_zero() {
-            watch.allow_late_renewals();
+            held.watch().allow_late_renewals();
         }
+        let watch = held.watch();
         let (status, now) = (watch.status(), Moment::now());
         let times = self.policy.times(&status, now);
         if !held.is_held() {

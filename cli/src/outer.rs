@@ -61,7 +61,7 @@ impl OuterConflict {
     }
 }
 
-/// `LEASELOCK_HELD` of all ancestors: `sudo` and `env -i` remove it from this process. These lines can only
+/// `LEASELOCK_HELD` of each CMD above: `sudo` and `env -i` remove it from this process. These lines can only
 /// keep this process from waiting.
 fn held_by_ancestors() -> String {
     let mut lines = String::new();
@@ -72,6 +72,9 @@ fn held_by_ancestors() -> String {
     let mut next = Stat::of(getppid().as_raw());
     while let Some(process) = next {
         next = Stat::of(process.parent);
+        if !next.as_ref().is_some_and(Stat::is_watchdog) {
+            continue;
+        }
         let environment = stat::read(&format!("/proc/{}/environ", process.pid)).unwrap_or_default();
         for value in environment.split('\0').filter_map(|it| it.strip_prefix(&prefix)) {
             lines.extend([value, "\n"]);

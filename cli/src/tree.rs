@@ -6,7 +6,6 @@
 //! Without `/proc`, as on macOS, signals go to CMD's process group.
 
 use std::collections::BTreeSet;
-use std::ffi::CStr;
 use std::time::Duration;
 
 use nix::errno::Errno;
@@ -16,9 +15,6 @@ use nix::unistd::{Pid, getpid};
 use crate::clock::Moment;
 use crate::process;
 use crate::process::stat::{self, Stat};
-
-/// The process name of watchdogs. It does not contain `leaselock`: `pkill leaselock` must not end both.
-pub(crate) const WATCHDOG: &CStr = c"lease-watchdog";
 
 /// How many searches for new processes a stop makes. A process of another user may start new ones forever.
 const PASSES: usize = 20;
@@ -82,7 +78,7 @@ impl Tree {
 
     /// The same without the CMD of an inner `run`. Its own watchdog knows whether it may run, and sends its TERM.
     pub(crate) fn own(&self) -> Vec<Stat> {
-        self.walk(|process| !is_watchdog(process))
+        self.walk(|process| !process.is_watchdog())
     }
 
     /// CMD, and the processes whose parents have ended.
@@ -131,7 +127,8 @@ impl Tree {
             return self.signal_group(Signal::SIGKILL);
         }
         self.stop(Moment::now());
-        let (watchdogs, others): (Vec<_>, Vec<_>) = self.all().into_iter().partition(is_watchdog);
+        let (watchdogs, others): (Vec<_>, Vec<_>) =
+            self.all().into_iter().partition(Stat::is_watchdog);
         for (processes, signal) in [(others, Signal::SIGKILL), (watchdogs, Signal::SIGCONT)] {
             for process in processes {
                 let _ = process.signal(signal);
@@ -193,8 +190,4 @@ fn wait_for_stop_of_parent(pid: i32, limit: Moment) {
     {
         std::thread::sleep(Duration::from_micros(100));
     }
-}
-
-fn is_watchdog(process: &Stat) -> bool {
-    process.name.as_bytes() == WATCHDOG.to_bytes()
 }

@@ -19,8 +19,9 @@ use crate::clock::{self, Moment};
 use crate::enforce::Enforcer;
 use crate::exit::{self, Failure};
 use crate::process;
+use crate::process::stat::WATCHDOG;
 use crate::stop_times::{StopPolicy, StopTimes};
-use crate::tree::{Tree, WATCHDOG};
+use crate::tree::Tree;
 use crate::watchdog_message::{self, Event, Order, Receiver};
 
 pub(crate) const TOO_LATE: &str = "the lease was lost before the command could be started";

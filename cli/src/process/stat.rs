@@ -1,5 +1,6 @@
 //! Processes as `/proc` shows them.
 
+use std::ffi::CStr;
 use std::fs;
 use std::io::Read;
 use std::sync::OnceLock;
@@ -7,6 +8,9 @@ use std::sync::OnceLock;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getpid};
+
+/// The process name of watchdogs. It does not contain `leaselock`: `pkill leaselock` must not end both.
+pub(crate) const WATCHDOG: &CStr = c"lease-watchdog";
 
 /// A process at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +40,10 @@ impl Stat {
             lives: true,
             is_stopped: false,
         }
+    }
+
+    pub(crate) fn is_watchdog(&self) -> bool {
+        self.name.as_bytes() == WATCHDOG.to_bytes()
     }
 
     pub(crate) fn is_hidden(&self) -> bool {
