@@ -214,9 +214,10 @@ impl Lock {
 
     /// Orders the holder to stop, for operators. `expect` is its token; `force`
     /// accepts any holder. The lock stays busy until the holder releases it, or
-    /// its time is over. `now` frees it at once: use that only for a dead holder.
-    /// The history keeps `reason` and `by`. Returns a dict: token, the id and
-    /// owner of the holder, and `pending`: its TTL in seconds if it has yet to stop.
+    /// its time is over. `now` frees it at once: use that only for a dead
+    /// holder. The history keeps `reason` and `by`. Returns a dict: token, the
+    /// id and owner of the holder, and `pending`: its TTL in seconds if it has
+    /// yet to stop.
     #[pyo3(signature = (*, expect = None, force = false, now = false, reason = None, by = None))]
     fn break_lease(
         &self,
