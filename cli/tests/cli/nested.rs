@@ -146,7 +146,8 @@ fn inner_command_ends_with_the_outer_lease_after_all_wrappers_died() {
     let sandbox = Sandbox::new();
     let worker = format!("trap '' TERM; {HEART}");
     let outer = ["run", "--ttl", fitted_text(2), "outer", "--"];
-    let inner = [LEASELOCK, "run", "--ttl", "1h", "inner", "--", "setsid", "sh", "-c", &worker];
+    let inner =
+        [LEASELOCK, "run", "--ttl", "1h", "inner", "--", "setsid", "-w", "sh", "-c", &worker];
     let arguments: Vec<_> = outer.into_iter().chain(inner).collect();
     let run = Running::start(&mut sandbox.leaselock(&arguments));
     let pid = pid_in(&sandbox.file("pid"));
