@@ -178,9 +178,10 @@ fn inner_make_shares_the_jobserver() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "test-clock"), ignore = "would write into the real home")]
 fn environment_of_cron_is_enough() {
     let sandbox = Sandbox::new();
-    let home = format!("HOME={}", sandbox.files().display());
+    let home = format!("LEASELOCK_TEST_HOME={}", sandbox.files().display());
     let bare = ["SHELL=/bin/sh", "PATH=/usr/bin:/bin", "LOGNAME=crony"];
     let script = "echo $LEASELOCK_STORE; [ -f $LEASELOCK_STATUS_FILE ] && ls / | head -n 1 >&2";
     let mut starter = vec!["setsid", "--wait", "env", "-i", &home];
