@@ -88,6 +88,9 @@ def test_forked_child_does_not_continue_a_wait(run):
                 return store.lock("x").acquire().is_held
             except leaselock.Forked:
                 return "forked"
+        if os.fork.__module__ == "gevent.os":
+            # Its waitpid needs SIGCHLD, so the handler must be there before the child ends.
+            sys.modules["gevent"].get_hub().loop.install_sigchld()
         with store.lock("x"):
             waiter = spawn(wait)
             sleep(0.1)
