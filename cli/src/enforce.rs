@@ -255,8 +255,8 @@ impl Enforcer {
     /// Stops the tree, if a late renewal may come. Returns whether that stops all its work.
     fn pause(&mut self) -> bool {
         self.times.pauses
+            && self.tree.all().iter().all(unstoppable::may_be_paused)
             && self.tree.pause()
-            && !self.tree.all().iter().any(unstoppable::uses_a_service)
     }
 
     fn resume(&mut self, now: Moment) {

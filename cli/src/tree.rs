@@ -102,7 +102,7 @@ impl Tree {
         }
     }
 
-    /// Continues those that have stopped again. `script` does that when it learns that its child was stopped.
+    /// Continues those that have stopped again. `su` does that when it learns that its child was stopped.
     pub(crate) fn resume_again(&self) {
         for process in self.own() {
             if process.is_stopped && self.paused.contains(&process.identity()) {

@@ -50,6 +50,11 @@ fn warning(stat: &Stat) -> Option<String> {
         .then(|| format!("{name} starts processes through a service: they may outlive the lease"))
 }
 
+/// `script` of util-linux 2.38 has hung after a pause, and the lock would then be renewed forever.
+pub(crate) fn may_be_paused(stat: &Stat) -> bool {
+    stat.name != "script" && !uses_a_service(stat)
+}
+
 /// Whether the work of this process goes on without it.
 pub(crate) fn uses_a_service(stat: &Stat) -> bool {
     let has = |wanted: &[&str]| {

@@ -1,7 +1,7 @@
 //! After a sleep or an outage, CMD is paused until the store says whether the lock is still its own.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::symlink;
 
 use leaselock_test_support::load::fitted_text;
 use nix::sys::signal::{Signal, kill};
@@ -144,17 +144,19 @@ fn pause_ends_at_its_limit_and_on_request() {
 
 /// A stopped client would leave its container at work.
 #[test]
-fn client_of_a_service_gets_term_instead() {
-    let sandbox = Sandbox::new();
-    let client = "#!/bin/sh\ntrap 'echo > asked; exit' TERM; echo > ready; sleep 600 & wait";
-    fs::write(sandbox.file("docker"), client).unwrap();
-    fs::set_permissions(sandbox.file("docker"), PermissionsExt::from_mode(0o755)).unwrap();
-    let run = ["run", "--ttl", fitted_text(6), "--max-pause", "1h", "a", "--", "./docker", "run"];
-    let run = Running::start(&mut sandbox.leaselock(&run));
-    line_of(&sandbox.file("ready"));
-    let _outage = sandbox.outage();
-    assert_code(&run.output(), 120);
-    assert!(sandbox.file("asked").exists());
+fn program_that_must_not_be_paused_gets_term_instead() {
+    for program in ["./docker", "./script"] {
+        let sandbox = Sandbox::new();
+        let client = "trap 'echo > asked; exit' TERM; echo > ready; sleep 600 & wait";
+        fs::write(sandbox.file("run"), client).unwrap();
+        symlink("/bin/sh", sandbox.file(program)).unwrap();
+        let run = ["run", "--ttl", fitted_text(6), "--max-pause", "1h", "a", "--", program, "run"];
+        let run = Running::start(&mut sandbox.leaselock(&run));
+        line_of(&sandbox.file("ready"));
+        let _outage = sandbox.outage();
+        assert_code(&run.output(), 120);
+        assert!(sandbox.file("asked").exists());
+    }
 }
 
 #[test]
@@ -181,9 +183,7 @@ fn inner_job_continues_only_under_its_own_lease() {
 #[test]
 fn parents_that_watch_their_children_continue_too() {
     let su = nix::unistd::getuid().is_root().then_some("su -c 'sh work'");
-    for parent in
-        ["script -qec 'sh work' /dev/null", "bash -mc 'sh work; exit $?'"].into_iter().chain(su)
-    {
+    for parent in ["bash -mc 'sh work; exit $?'"].into_iter().chain(su) {
         let sandbox = Sandbox::new();
         fs::write(sandbox.file("work"), WORK).unwrap();
         let script =
