@@ -9,7 +9,7 @@ use crate::secrets;
 pub(crate) const BUSY: u8 = 75;
 /// The lease was lost, and CMD was stopped.
 pub(crate) const LOST: u8 = 120;
-/// CMD finished, but another process held the lock by then.
+/// CMD finished, but the lease was lost or broken by then.
 pub(crate) const OVERRUN: u8 = 121;
 /// `break`: the lock is not held, or not by this token. `latch`, `barrier`: another epoch.
 pub(crate) const REFUSED: u8 = 1;

@@ -112,8 +112,7 @@ impl Once {
     /// years, in whole milliseconds. Default: forever. All callers use the retention on record.
     ///
     /// The store's clock decides, with a margin of 3 s if its times are coarse. The wall clock must agree.
-    /// If the store's time is
-    /// unknown, results stay forever.
+    /// If the store's time is unknown, results stay forever.
     #[must_use]
     pub fn retention(mut self, time: Duration) -> Self {
         self.retention = Some(time);
