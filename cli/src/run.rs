@@ -138,6 +138,10 @@ async fn run_terms(
                 // It has the guards of shards.
                 std::mem::forget(terms.request);
             } else if terms.request.needs_cleanup() {
+                if ended.is_ok() && terms.report.ctrl_c.is_none() {
+                    waiting::finish_checks(&terms.stores, &mut terms.signals, job.global.quiet)
+                        .await;
+                }
                 waiting::shut_down(&terms.stores, &mut terms.signals, waiting::CLEANUP).await;
             }
             return ended;

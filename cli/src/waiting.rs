@@ -31,6 +31,8 @@ const BETWEEN_LINES: Duration = Duration::from_secs(60);
 const SLICE: Duration = Duration::from_secs(1);
 /// The timeout of a request for the holder.
 const ANSWER: Duration = Duration::from_secs(10);
+/// The limit for the rest of a store's check. Its races end after 30 s.
+const CHECK: Duration = Duration::from_secs(45);
 /// The limit for undoing an acquisition after a signal.
 const WITHDRAWAL: Duration = Duration::from_secs(5);
 /// The limit for requests after the release: to end a session, or to release a lock at a slow store of a
@@ -109,14 +111,34 @@ pub(crate) async fn shut_down(stores: &[Store], signals: &mut Signals, limit: Du
     }
 }
 
+/// Lets running checks leave their notes: a quorum does not wait for those of a minority. A request to end
+/// stops the wait.
+pub(crate) async fn finish_checks(stores: &[Store], signals: &mut Signals, quiet: bool) {
+    if signals.asked_to_end() || !stores.iter().any(Store::is_being_checked) {
+        return;
+    }
+    if !quiet {
+        display::say("finishing the check of a store: some seconds, once in 30 days");
+    }
+    tokio::select! {
+        biased;
+        _ = signals.request() => {}
+        _ = clock::within(CHECK, checks_end(stores)) => {}
+    }
+}
+
+async fn checks_end(stores: &[Store]) {
+    while stores.iter().any(Store::is_being_checked) {
+        pause(TICK).await;
+    }
+}
+
 async fn show_holder(stores: &[Store], request: &AcquireRequest) -> Infallible {
     let begun = Moment::now();
     pause(FIRST_MESSAGE).await;
     if stores.iter().any(Store::is_being_checked) {
         display::say("checking that the store can hold locks: some seconds, once in 30 days");
-        while stores.iter().any(Store::is_being_checked) {
-            pause(TICK).await;
-        }
+        checks_end(stores).await;
         pause(FIRST_MESSAGE).await;
     }
     loop {

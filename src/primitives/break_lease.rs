@@ -171,7 +171,7 @@ enum SessionFate {
 impl Breaker<'_> {
     async fn execute(&self, kind: Kind, key: &Path) -> Result<BreakOutcome> {
         let (store, name, order) = (&self.client.store, self.name, &self.order);
-        store.ensure_supported().await?;
+        store.ensure_rewritable().await?;
         let by = order
             .by
             .clone()

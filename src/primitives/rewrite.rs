@@ -42,13 +42,10 @@ pub(super) async fn rewrite(
     let (client, name) = (Arc::clone(&target.client), target.name.clone());
     let key = key::key_of(target.kind, client.store.prefix(), &name)?;
     let work = async move {
-        let mut read =
-            client.store.beside_note(UNHURRIED, client.store.read(&key, UNHURRIED)).await?;
-        client.store.ensure_supported().await?;
         let decide = |found: Found<'_>, nonce, now| {
             decide(found.map_err(|error| unreadable(&name, error.clone()))?, nonce, now)
         };
-        rewrite_read(&client, &key, &name, &mut read, WriteLimits::UNHURRIED, decide).await
+        rewrite_at(&client, &key, &name, decide).await
     };
     target.client.call(work).await
 }
@@ -74,7 +71,8 @@ pub(super) async fn rewrite_at(
     name: &str,
     decide: impl Fn(Found<'_>, Nonce, WallTime) -> Result<Option<Record>>,
 ) -> Result<Option<Rewritten>> {
-    let mut read = client.store.read(key, UNHURRIED).await?;
+    let mut read = client.store.beside_note(UNHURRIED, client.store.read(key, UNHURRIED)).await?;
+    client.store.ensure_rewritable().await?;
     rewrite_read(client, key, name, &mut read, WriteLimits::UNHURRIED, decide).await
 }
 

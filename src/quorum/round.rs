@@ -119,7 +119,8 @@ impl Round {
     pub(super) async fn run(&mut self, limit: Option<BootTime>) -> bool {
         let clock = Arc::clone(self.context.clock());
         let request = self.context.terms.usual_request();
-        let begun = clock.now().boot;
+        let mut begun = clock.now().boot;
+        let mut unchecked = self.unchecked();
         let mut proposed = None;
         loop {
             let needed = self.context.needed;
@@ -147,9 +148,27 @@ impl Round {
             tokio::select! {
                 biased;
                 (number, report) = receive(&mut self.received) => self.reports[number] = Some(report),
-                () = until(&clock, end) => return false,
+                () = until(&clock, end) => {
+                    // The checks that a majority needs come on top of the limit, with the read after them.
+                    if answered >= needed || proposed.is_some() || !self.awaits_check(&unchecked) {
+                        return false;
+                    }
+                    (begun, unchecked) = (clock.now().boot, self.unchecked());
+                }
             }
         }
+    }
+
+    fn unchecked(&self) -> Vec<bool> {
+        self.context.members.iter().map(|(client, _)| !client.store.is_known_fit()).collect()
+    }
+
+    /// Whether a silent member that was `unchecked` is being checked, or has passed since.
+    fn awaits_check(&self, unchecked: &[bool]) -> bool {
+        self.context.members.iter().enumerate().any(|(number, (client, _))| {
+            let has_begun = client.store.is_being_checked() || client.store.is_known_fit();
+            has_begun && unchecked[number] && self.reports[number].is_none()
+        })
     }
 
     /// Proposes the largest known token: each vote issues the one after it.

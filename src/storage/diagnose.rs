@@ -79,14 +79,22 @@ impl StepResult {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Depth {
+    /// Without the races. A pass leaves no note.
+    Short,
+    Full,
+    /// A person wants to see all steps.
+    Report,
+}
+
 /// A running diagnosis.
 pub(super) struct Diagnostic<'a> {
     store: &'a RecordStore,
     pub(super) findings: Vec<Finding>,
     /// When the current step began.
     began: BootTime,
-    /// Whether a person wants to see all steps.
-    is_report: bool,
+    depth: Depth,
     /// The place and the server that answer.
     origin: Option<String>,
 }
@@ -98,8 +106,8 @@ impl RecordStore {
     }
 
     /// The diagnosis without the steps that can only warn, up to its first failure.
-    pub(super) async fn check(&self) -> Result<(), Error> {
-        let findings = Diagnostic { is_report: false, ..Diagnostic::new(self) }.run().await;
+    pub(super) async fn check(&self, depth: Depth) -> Result<(), Error> {
+        let findings = Diagnostic { depth, ..Diagnostic::new(self) }.run().await;
         let Some(finding) = findings.into_iter().find(Finding::speaks_against) else {
             return Ok(());
         };
@@ -118,7 +126,7 @@ impl<'a> Diagnostic<'a> {
             store,
             findings: Vec::new(),
             began: store.clock.now().boot,
-            is_report: true,
+            depth: Depth::Report,
             origin: None,
         }
     }
@@ -140,7 +148,7 @@ impl Diagnostic<'_> {
 
     /// Adds the result of a step that locks depend on. `None` if no more steps are needed.
     fn require(&mut self, check: &'static str, result: StepResult) -> Option<()> {
-        let continues = self.is_report || result.verdict == Verdict::Passed;
+        let continues = self.depth == Depth::Report || result.verdict == Verdict::Passed;
         self.add(check, result);
         continues.then_some(())
     }
@@ -176,7 +184,7 @@ impl Diagnostic<'_> {
         let read = self.get(key).await.map_or(created, |object| Version::of(&object.meta));
         let newer = self.update(key, &read).await?;
         self.require(STALE, self.refused(key, Some(&read), ignored("If-Match")).await)?;
-        if self.is_report {
+        if self.depth == Depth::Report {
             let missing = scratch_key(self.store, "check");
             let is_minio = self.origin.as_ref().is_some_and(|it| it.ends_with("\"MinIO\""));
             let follows = if is_minio { OLD_MINIO } else { "holders write deleted records again" };
@@ -186,10 +194,13 @@ impl Diagnostic<'_> {
             self.add(MISSING, result);
             self.add(POLL, self.poll(key).await);
         }
+        if self.depth == Depth::Short {
+            return None;
+        }
         self.require(RACING_CREATES, self.races(true).await)?;
         self.require(RACING_UPDATES, self.races(false).await)?;
         self.add(METADATA, self.metadata().await);
-        if self.is_report {
+        if self.depth == Depth::Report {
             self.add(LIST, self.list(key).await);
             self.add(TIME, self.time(key).await);
             self.add(DELETE, self.delete(key).await);

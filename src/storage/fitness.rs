@@ -11,6 +11,7 @@ use object_store::path::Path;
 use crate::record::key::SCRATCH;
 use crate::runtime::clock::WallTime;
 use crate::runtime::mutex::Mutex;
+use crate::storage::diagnose::Depth;
 use crate::storage::probe::LIMIT;
 use crate::storage::request::{Failure, FetchedObject};
 use crate::storage::{RecordStore, USUAL_REQUEST, Version, uncached};
@@ -37,6 +38,8 @@ pub(super) struct Fitness {
     pub(super) bare_e_tags: AtomicBool,
     pub(super) keeps_metadata: AtomicBool,
     has_read_note: AtomicBool,
+    /// Whether a note of any age or a short check has shown the form of ETags.
+    knows_e_tags: AtomicBool,
     checking: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -61,6 +64,7 @@ impl Fitness {
             bare_e_tags: false.into(),
             keeps_metadata: (!is_checked).into(),
             has_read_note: false.into(),
+            knows_e_tags: false.into(),
             checking: Arc::default(),
         }
     }
@@ -100,7 +104,22 @@ impl RecordStore {
             return Ok(());
         }
         tracing::info!("checking whether the store can hold locks");
-        Box::pin(self.check()).await
+        Box::pin(self.check(Depth::Full)).await
+    }
+
+    /// Prepares a write that admits no holder. A lease may not outlast the full check, so a note of any age
+    /// suffices, or else the short check.
+    pub(crate) async fn ensure_rewritable(&self) -> Result<()> {
+        let is_ready = || self.is_known_fit() || self.fitness.knows_e_tags.load(SeqCst);
+        if !is_ready() {
+            let _turn = self.turn_to_check().await;
+            Box::pin(self.read_note(USUAL_REQUEST)).await;
+            if !is_ready() {
+                Box::pin(self.check(Depth::Short)).await?;
+                self.fitness.knows_e_tags.store(true, SeqCst);
+            }
+        }
+        Ok(())
     }
 
     /// Awaits a read that a write may follow. The first one reads the note at the same time.
@@ -168,8 +187,11 @@ impl RecordStore {
         let [has_versions, bare_e_tags, keeps_metadata] = traits.try_into().ok()?;
         let is_fresh = now.since(passed) < VALID_FOR && passed.since(now) < VALID_FOR / 30;
         let mut trust = self.fitness.trust.lock();
-        (is_fresh && *trust == Trust::Unchecked).then(|| {
+        if *trust == Trust::Unchecked {
             self.fitness.bare_e_tags.store(bare_e_tags, SeqCst);
+            self.fitness.knows_e_tags.store(true, SeqCst);
+        }
+        (is_fresh && *trust == Trust::Unchecked).then(|| {
             self.fitness.keeps_metadata.fetch_or(keeps_metadata, SeqCst);
             *trust = Trust::Noted { has_versions };
         })
@@ -179,9 +201,8 @@ impl RecordStore {
     pub(super) async fn note_result(&self, origin: &str, passed: Option<&Version>) {
         let Fitness { trust, bare_e_tags, keeps_metadata, .. } = &self.fitness;
         let pass = passed.map(|version| {
-            let seconds = self.clock.now().wall.micros() / 1_000_000;
             let (bare, metadata) = (bare_e_tags.load(SeqCst), keeps_metadata.load(SeqCst));
-            format!("{seconds} {} {bare} {metadata}", version.is_kept())
+            format!("{} {bare} {metadata}", version.is_kept())
         });
         if self.has_note() {
             // A refusal mostly means that another process has just noted the same.
@@ -197,13 +218,15 @@ impl RecordStore {
 
     async fn write_note(&self, origin: &str, pass: Option<&str>) -> Result<(), Failure> {
         let key = self.note_key();
-        let note = match self.requests.get(&key, None, LARGEST_NOTE, LIMIT).await {
+        let (note, now) = match self.requests.get(&key, None, LARGEST_NOTE, LIMIT).await {
             Err(Failure::Absent { .. }) if pass.is_none() => return Ok(()),
-            Err(Failure::Absent { .. }) => None,
-            read => Some(read?.0),
+            Err(Failure::Absent { now, .. }) => (None, now),
+            read => read.map(|(note, now)| (Some(note), now))?,
         };
+        let now = now.map_or_else(|| self.clock.now().wall, |now| now.at_least);
+        let pass = pass.map(|traits| format!("{} {traits}", now.micros() / 1_000_000));
         let others = note.iter().flat_map(passes).filter(|(_, from)| *from != origin);
-        let all = pass.map(|pass| (pass, origin)).into_iter().chain(others).take(MOST_PASSES);
+        let all = pass.iter().map(|pass| (&**pass, origin)).chain(others).take(MOST_PASSES);
         let text: String = all.flat_map(|(pass, from)| [pass, "\t", from, "\n"]).collect();
         let expected = note.map(|note| Version::of(&note.meta));
         self.put(&key, expected.as_ref(), text.into(), uncached("text/plain"), LIMIT)

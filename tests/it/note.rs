@@ -1,10 +1,12 @@
 //! The note that a check leaves in its store (hazard H52), and answers that no retry can mend.
 
-use leaselock::{ErrorKind, Store};
+use std::time::{Duration, SystemTime};
+
+use leaselock::{Break, ErrorKind, Store};
 use leaselock_test_support::clock::{ManualClock, eventually};
 use leaselock_test_support::counting::CountingStore;
 use leaselock_test_support::emulators::Backend;
-use leaselock_test_support::proxy::{Fault, FaultProxy};
+use leaselock_test_support::proxy::{Fault, FaultProxy, http_date};
 use leaselock_test_support::test_store::TestStore;
 use object_store::ObjectStoreExt;
 
@@ -113,9 +115,53 @@ async fn check_outlasts_an_impatient_caller() {
 }
 
 #[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "the emulator has the real time")]
+async fn pass_has_the_time_of_the_store() {
+    let Some((test_store, proxy, url)) = bucket() else { return };
+    let day = Duration::from_secs(86_400);
+    proxy.plan(move |_| Fault::AddResponseHeader("date", http_date(SystemTime::now() - day * 2)));
+    cycle(&url, "x").await.expect("is fit");
+    let note = String::from_utf8(test_store.get(NOTE).await).expect("is text");
+    let seconds = note.split(' ').next().and_then(|it| it.parse().ok()).expect("has a time");
+    assert!(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds) < SystemTime::now() - day);
+}
+
+#[tokio::test]
+async fn writes_on_an_entry_learn_the_form_of_etags_without_a_full_check() {
+    let Some((test_store, proxy, url)) = bucket() else { return };
+    proxy.plan(|it| match it.header("if-match") {
+        Some(e_tag) if e_tag.contains('"') => Fault::Status(412),
+        _ => Fault::Pass,
+    });
+    let store = leaselock::open(&url).await.expect("opens");
+    assert!(store.diagnose().await.expect("is open").is_fit());
+    let note = String::from_utf8(test_store.get(NOTE).await).expect("is text");
+    let old = format!("1 {}", note.split_once(' ').expect("begins with its time").1);
+    for (note, writes) in [(old, 1), (String::new(), 6)] {
+        test_store.put(NOTE, note.as_bytes()).await;
+        for action in ["renew", "release", "break", "expire"] {
+            let name = format!("{action}{writes}");
+            let guard = store.lock(&name).auto_renew(false).acquire().await.expect("acquires");
+            let holder = guard.detach().await.expect("detaches").holder;
+            let lock = leaselock::open(&url).await.expect("opens").lock(&name);
+            let before = proxy.requests("PUT");
+            match action {
+                "renew" => lock.resume(holder).await.expect(action).detach().await.map(drop),
+                "release" => lock.release_detached(holder).await,
+                "break" => lock.break_lease(Break::force()).await.map(drop),
+                _ => lock.expire(&[holder]).await,
+            }
+            .expect(action);
+            assert_eq!(proxy.requests("PUT") - before, writes, "{action}");
+        }
+        assert_eq!(test_store.get(NOTE).await, note.as_bytes());
+    }
+}
+
+#[tokio::test]
 async fn store_with_one_write_a_second_passes() {
     let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
-    objects.limit_writes(&clock, std::time::Duration::from_secs(1));
+    objects.limit_writes(&clock, Duration::from_secs(1));
     let store = clock.process(objects.as_store()).check_preconditions(true).open().await;
     let _guard = clock.passing(store.expect("opens").lock("x").acquire()).await.expect("is fit");
 }

@@ -63,9 +63,10 @@ async fn unfit_store_gets_no_record() {
     let store = on(&objects, &clock).open().await.expect("opens");
     let error = store.lock("x").acquire().await.expect_err("is not atomic");
     assert_eq!(error.kind(), ErrorKind::UnfitStore);
+    // A break admits no holder, so its check has no races.
     let order = leaselock::Break::force();
-    let error = store.lock("x").break_lease(order).await.expect_err("is not atomic");
-    assert_eq!(error.kind(), ErrorKind::UnfitStore);
+    let error = store.lock("x").break_lease(order).await.expect_err("has no record");
+    assert_eq!(error.kind(), ErrorKind::NotHeld);
     assert_eq!(store.lock("x").inspect().await.expect("reads").state, LockState::Absent);
 }
 

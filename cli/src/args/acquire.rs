@@ -14,11 +14,11 @@ use crate::exit;
 /// What to do if the lock is busy.
 #[derive(Args, Debug, Default)]
 pub(crate) struct BusyArgs {
-    /// Give up at once if the lock is busy
+    /// Give up at once if the lock is busy; a store's first check comes on top
     #[arg(short, long, conflicts_with = "wait")]
     pub(crate) no_wait: bool,
 
-    /// Wait at most this long for the lock, for example 30s or 5m [default: forever]
+    /// Wait at most this long for the lock, for example 30s or 5m; a store's first check comes on top [default: forever]
     #[arg(short, long, alias = "timeout", value_name = "DUR", value_parser = duration)]
     pub(crate) wait: Option<Duration>,
 

@@ -103,6 +103,32 @@ fn read_only_directory_is_77() {
 }
 
 #[test]
+fn quorum_finishes_the_checks_of_a_majority_and_of_a_minority() {
+    for buckets in [2, 1] {
+        let (sandbox, mut proxies) = (Sandbox::new(), Vec::new());
+        let mut stores = Vec::new();
+        for name in &["a", "b", "c"][buckets..] {
+            std::fs::create_dir(sandbox.file(name)).unwrap();
+            stores.push(format!("--store=file://{}", sandbox.file(name).display()));
+        }
+        for _ in 0..buckets {
+            let Some((proxy, url)) = emulator().map(|url| url.proxied()) else { return };
+            // The check outlasts the wait for one request, and the job.
+            proxy.on_all_puts(Fault::DelayBefore(std::time::Duration::from_millis(120)));
+            stores.push(format!("--store={url}"));
+            proxies.push(proxy);
+        }
+        let mut arguments: Vec<_> = stores.iter().map(String::as_str).collect();
+        arguments.extend(["run", "-w", "1s", "x", "--", "sleep", "1"]);
+        assert_code(&sandbox.output(&arguments), 0);
+        for proxy in proxies {
+            let log = proxy.log();
+            assert!(log.iter().any(|it| it.method == "PUT" && it.path.ends_with("checked-1")));
+        }
+    }
+}
+
+#[test]
 fn only_the_first_run_says_that_it_checks_the_store() {
     let Some(url) = Backend::Ministack.fresh_url() else { return };
     let ((proxy, url), sandbox) = (url.proxied(), Sandbox::new());
