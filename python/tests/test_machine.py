@@ -1,5 +1,6 @@
 """Processes of one machine that want one lock."""
 
+import contextlib
 import os
 import signal
 import subprocess
@@ -61,6 +62,14 @@ def waits_in_kernel(process):
         return any("->" in line and f" {process.pid} " in line for line in locks)
 
 
+def listens(tmp_path):
+    """Whether a waiter has opened a bell. It creates the pipe before that, and locks it afterwards."""
+    with open("/proc/locks") as locks:
+        text = locks.read()
+    with contextlib.suppress(FileNotFoundError):
+        return any(f":{bell.stat().st_ino} " in text for bell in tmp_path.glob("relative/*/bell-*"))
+
+
 def test_h37_lock_of_a_killed_process_waits_for_its_lease(start):
     holder, successor = start(ttl=5), start(ttl=5)
     before = float(holder.ask("time.monotonic()"))
@@ -92,7 +101,7 @@ def test_release_wakes_a_single_waiter(start, tmp_path, options):
     holder, waiter = start(), start(options=f"{RARELY}, {options}")
     holder.ask("lock.acquire()")
     waiter.begin("lock.acquire().is_held")
-    eventually("a waiter", lambda: list(tmp_path.glob("relative/*/bell-*")))
+    eventually("a waiter", lambda: listens(tmp_path))
     holder.ask("lock.release()")
     assert waiter.result() == "True"
     waiter.ask("lock.release()")
