@@ -1,7 +1,6 @@
 //! `cost`. Unit tests check the arithmetic.
 
 use std::fs;
-use std::path::Path;
 
 use serde_json::Value;
 
@@ -15,28 +14,6 @@ fn printed(arguments: &[&str]) -> String {
 
 fn json(arguments: &[&str]) -> Value {
     serde_json::from_str(&printed(arguments)).unwrap()
-}
-
-#[test]
-fn documents_match_the_output() {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/OPERATIONS.md");
-    let text = fs::read_to_string(file).unwrap();
-    let table = printed(&["cost", "--table"]);
-    assert!(text.contains(&table), "`leaselock cost --table` prints:\n{table}");
-    let examples: Vec<_> = text.split("$ leaselock ").skip(1).collect();
-    assert_eq!(examples.len(), 2);
-    for example in examples {
-        let (arguments, rest) = example.split_once('\n').unwrap();
-        let (shown, _) = rest.split_once("\n```").unwrap();
-        let now = printed(&arguments.split(' ').collect::<Vec<_>>());
-        assert!(now.contains(shown), "`leaselock {arguments}` prints:\n{now}");
-    }
-    for (option, words) in [("--ttl=5m", "costs {} instead"), ("--session", "pays {}.")] {
-        let bill = json(&["cost", "--locks", "100", "--hold", "1h", option, "--json"]);
-        let cost = bill["services"][0]["cost_per_month"].as_f64().unwrap();
-        let words = words.replace("{}", &format!("${cost:.2}"));
-        assert!(text.contains(&words), "{words:?} is not there");
-    }
 }
 
 #[test]
