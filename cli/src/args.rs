@@ -2,24 +2,21 @@
 
 use std::ffi::OsString;
 
-use clap::{ArgAction, Args, Parser, Subcommand};
+use clap::{ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::store_settings::StoreSettings;
 
 mod acquire;
-mod cost;
 mod inspect;
 mod rendezvous;
 mod values;
 
 pub(crate) use acquire::{AcquireArgs, ElectArgs, HandleArgs, OnLost, RunArgs};
-pub(crate) use cost::CostArgs;
 pub(crate) use inspect::{
-    BreakArgs, CompletionsArgs, ConfigArgs, DoctorArgs, HistoryArgs, LsArgs, ManualArgs, ShowArgs,
-    WatchArgs,
+    BreakArgs, CompletionsArgs, DoctorArgs, HistoryArgs, LsArgs, ManualArgs, ShowArgs,
 };
 pub(crate) use rendezvous::{BarrierCommand, LatchCommand};
-pub(crate) use values::{TTL, duration};
+pub(crate) use values::{DEFAULT_TTL, TTL, duration};
 
 const EXAMPLES: &str = include_str!("args/help/examples.txt");
 const EXIT_CODES: &str = include_str!("args/help/exit_codes.txt");
@@ -33,6 +30,15 @@ macro_rules! help {
             include_str!("args/help/exit_codes.txt")
         )
     };
+}
+
+/// Tries `run` alone first: building all commands takes a tenth of the processor time of a short run.
+pub(crate) fn parse() -> Result<(Cli, ArgMatches), clap::Error> {
+    let run = RunArgs::augment_args(clap::Command::new("run"));
+    let only_run = clap::Command::new("leaselock").subcommand(run).subcommand_required(true);
+    let matches = GlobalArgs::augment_args(only_run).try_get_matches();
+    let matches = matches.or_else(|_| Cli::command().try_get_matches())?;
+    Ok((Cli::from_arg_matches(&matches)?, matches))
 }
 
 /// Hold a lock on object storage while a command runs.
@@ -55,32 +61,33 @@ pub(crate) struct Cli {
 pub(crate) struct GlobalArgs {
     /// Where the locks are: file:///dir, s3://bucket/prefix, gs://bucket/prefix or
     /// az://container/prefix. Default: ~USER/.local/state/leaselock/locks. `run` accepts an odd
-    /// number of stores (repeat the option; in the variable, one a line): a majority decides
+    /// number of stores (repeat the option; in the variable, one a line): a majority decides [env: LEASELOCK_STORE]
     #[arg(long, global = true, value_name = "URL", value_delimiter = '\n')]
     pub(crate) store: Vec<String>,
 
     /// An option of the store, for example aws_region=eu-central-1 (repeatable). It applies to every
-    /// store. Put options of a single store into its URL: s3://bucket?aws_region=…
+    /// store. Put options of a single store into its URL: s3://bucket?aws_region=… [env: LEASELOCK_STORE_OPTIONS]
     // Parsed later: clap repeats a value that it refuses, and this may be a secret.
     #[arg(long, global = true, value_name = "KEY=VALUE")]
     pub(crate) store_option: Vec<String>,
 
     /// Do not check that the store supports conditional writes. A store without them gives one lock to
-    /// two holders
+    /// two holders [env: LEASELOCK_NO_CHECK]
     #[arg(long, global = true)]
     pub(crate) no_check: bool,
 
     /// Fail unless a store is set. Without a store, locks are local to this user on this machine
+    /// [env: LEASELOCK_REQUIRE_STORE]
     #[arg(long, global = true)]
     pub(crate) require_store: bool,
 
-    /// Read this file instead of the leaselock.toml of the project and of the user; '' reads none
+    /// Read this file instead of ~/.config/leaselock/leaselock.toml; '' reads none
     // A `PathBuf` could not be empty.
     #[arg(long, global = true, value_name = "FILE", env = "LEASELOCK_CONFIG")]
     #[arg(hide_env_values = true)]
     pub(crate) config: Option<OsString>,
 
-    /// Use the settings of [profile.NAME] in leaselock.toml before those at its top level
+    /// Use the settings of [profile.NAME] in that file before those at its top level
     #[arg(long, global = true, value_name = "NAME", env = "LEASELOCK_PROFILE")]
     #[arg(hide_env_values = true)]
     pub(crate) profile: Option<String>,
@@ -127,10 +134,6 @@ pub(crate) enum Command {
     ///
     /// A lock with several holders shows the first one, and the number of others.
     Ls(LsArgs),
-    /// Show locks on the whole screen, and update them
-    ///
-    /// For operators: `b` breaks a lock.
-    Watch(WatchArgs),
     /// Show all about one lock: holders, queue, payload, history
     ///
     /// With --once: a key of `run --once`, and its result.
@@ -160,13 +163,10 @@ pub(crate) enum Command {
     /// Tests conditional writes (also in races), the clock, latency and permissions, with scratch objects
     /// below `.leaselock/`.
     Doctor(DoctorArgs),
-    /// Show each setting and its source: option, variable or leaselock.toml
+    /// Show each setting and its source: option, variable or file
     ///
     /// Secrets are hidden.
-    Config(ConfigArgs),
-    /// Estimate the monthly cost, compared with a lock server
-    #[command(after_long_help = include_str!("args/help/cost.txt"))]
-    Cost(CostArgs),
+    Config,
     /// Print a script that completes commands and options in a shell
     #[command(after_long_help = include_str!("args/help/completions.txt"))]
     Completions(CompletionsArgs),
@@ -175,9 +175,9 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    /// Whether variables and `leaselock.toml` apply to it.
+    /// Whether variables and the configuration file apply to it.
     pub(crate) fn is_configured(&self) -> bool {
-        !matches!(self, Self::Cost(_) | Self::Completions(_) | Self::Man(_))
+        !matches!(self, Self::Completions(_) | Self::Man(_))
     }
 }
 
@@ -187,7 +187,6 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use clap::CommandFactory;
 
     #[test]
     fn command_line_is_consistent() {

@@ -83,11 +83,6 @@ pub(crate) async fn within<T>(limit: Duration, work: impl Future<Output = T>) ->
     tokio::time::timeout(limit, work).await.ok()
 }
 
-/// The wall clock of this machine, for people.
-pub(crate) fn now() -> SystemTime {
-    UNIX_EPOCH + Moment::now().wall
-}
-
 /// The time since `then` by the wall clock of this machine, for people.
 pub(crate) fn age(then: SystemTime) -> Duration {
     Moment::now().wall.saturating_sub(since_epoch(then))

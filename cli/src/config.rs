@@ -1,243 +1,138 @@
-//! Settings from options, variables, `leaselock.toml` and profiles.
-//!
-//! clap parses the command line twice. The first pass finds the files. Their settings and those of variables then
-//! become the defaults of the second pass, so only clap knows how to parse an option.
+//! Settings from the configuration file, its profile, variables and options. Each of these wins over the ones
+//! before it.
 
-use std::convert::identity;
-use std::path::PathBuf;
+use std::collections::BTreeMap;
+use std::env::{self, VarError};
+use std::ffi::OsStr;
+use std::time::Duration;
 
+use clap::ArgMatches;
 use clap::parser::ValueSource;
-use clap::{ArgMatches, Args, CommandFactory, FromArgMatches};
 
-use crate::args::{Cli, Command, GlobalArgs, RunArgs};
-use crate::config::file::Content;
-use crate::config::keys::{KEYS, Kind, Origin, Setting, Value};
-pub(crate) use crate::config::project::fault_of_store;
-use crate::config::search::{ConfigFile, Scope};
-use crate::display;
+use crate::args::{self, Cli, Command, OnLost};
+use crate::config::keys::{KEYS, Origin, STORE, STORE_OPTIONS, Setting};
 use crate::exit::{self, Failure};
-use crate::secrets;
 use crate::store_settings::StoreOption;
 
 mod file;
 pub(crate) mod keys;
-mod layers;
-mod project;
-pub(crate) mod search;
 
-#[derive(Debug)]
-pub(crate) enum ConfigureError {
-    /// From clap. A request for help counts as one.
-    CommandLine(clap::Error),
-    Settings(Failure),
-}
-
-/// All settings with their sources.
+/// The settings that apply, by their names.
 #[derive(Debug, Default)]
-pub(crate) struct Settings {
-    pub(crate) profile: Option<(String, Origin)>,
-    pub(crate) files: Vec<(Scope, PathBuf)>,
-    /// The effective value of each key and of each store option.
-    pub(crate) effective: Vec<Setting>,
-    /// Settings that a project's file may not have, and why.
-    pub(crate) refused: Vec<(Setting, String)>,
-}
+pub(crate) struct Settings(pub(crate) BTreeMap<String, Setting>);
 
-pub(crate) fn configure() -> Result<(Cli, Settings), ConfigureError> {
-    let (mut command, matches) = parse(identity)?;
-    let mut cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
-    let Some((name, given)) = matches.subcommand().filter(|_| cli.command.is_configured()) else {
-        return Ok((cli, Settings::default()));
+/// Fills in what the command line leaves open.
+pub(crate) fn configure(cli: &mut Cli, matches: &ArgMatches) -> Result<Settings, Failure> {
+    let Some((_, given)) = matches.subcommand().filter(|_| cli.command.is_configured()) else {
+        return Ok(Settings::default());
     };
-    let settings = Settings::find(&cli.global, name, given)?;
-    if !matches!(cli.command, Command::Config(_)) {
-        settings.check()?;
-    }
-    let defaults = settings.defaults(name, given, &command);
-    if !defaults.is_empty() {
-        let (mut command, matches) = parse(|command| with_defaults(command, name, &defaults))?;
-        cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
-    }
-    settings.apply(&mut cli.global);
-    Ok((cli, settings))
+    let sources = [file::settings(&cli.global)?, from_variables()?, from_options(given)?];
+    let settings = Settings(sources.into_iter().flatten().map(|it| (it.name(), it)).collect());
+    settings.apply(cli);
+    Ok(settings)
 }
 
-/// Tries `run` alone first: building all commands takes a tenth of the processor time of a short run.
-fn parse(
-    adapt: impl Fn(clap::Command) -> clap::Command,
-) -> Result<(clap::Command, ArgMatches), clap::Error> {
-    let parse = |command| {
-        let mut command = adapt(command);
-        command.try_get_matches_from_mut(std::env::args_os()).map(|matches| (command, matches))
-    };
-    let run = RunArgs::augment_args(clap::Command::new("run"));
-    let only_run = clap::Command::new("leaselock").subcommand(run).subcommand_required(true);
-    parse(GlobalArgs::augment_args(only_run)).or_else(|_| parse(command()))
-}
-
-/// The command line for help and manuals: each option with its variable.
-pub(crate) fn command() -> clap::Command {
-    let mut command = Cli::command();
+/// An empty variable counts as unset.
+fn from_variables() -> Result<Vec<Setting>, Failure> {
+    let mut settings = Vec::new();
     for key in &KEYS {
-        let documented = |arg: clap::Arg| {
-            let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
-            arg.help(format!("{help} [env: {}]", key.variable()))
+        let name = key.variable();
+        let fault = |fault: &str| {
+            Failure::new(exit::CONFIGURATION, format!("{name}: {fault}"))
+                .hint("correct or unset this variable")
         };
-        if key.commands.is_empty() {
-            command = command.mut_arg(key.id(), documented);
-        }
-        for name in key.commands {
-            command = command.mut_subcommand(name, |it| it.mut_arg(key.id(), documented));
-        }
-        if let Some(arg) = key.argument(&command).cloned() {
-            command = command.mut_subcommand("config", |it| it.arg(arg));
+        let text = match env::var(&name) {
+            Err(VarError::NotUnicode(_)) => return Err(fault("it is not UTF-8")),
+            text => text.unwrap_or_default(),
+        };
+        let texts = if key.name == STORE_OPTIONS { lines(&text).collect() } else { vec![&*text] };
+        for text in texts.into_iter().filter(|text| !text.trim().is_empty()) {
+            let setting = key.setting(text, Origin::Variable(name.clone()));
+            settings.push(setting.map_err(|expected| fault(&expected))?);
         }
     }
-    command
+    Ok(settings)
 }
 
-fn with_defaults(
-    command: clap::Command,
-    name: &str,
-    defaults: &[(String, String)],
-) -> clap::Command {
-    command.mut_subcommands(|mut subcommand| {
-        let is_meant = subcommand.get_name() == name;
-        for (id, text) in defaults.iter().filter(|_| is_meant) {
-            subcommand = subcommand.mut_arg(id, |arg| arg.default_value(text));
+fn from_options(given: &ArgMatches) -> Result<Vec<Setting>, Failure> {
+    let mut settings = Vec::new();
+    for key in &KEYS {
+        let (option, id) = (key.option(), key.option().replace('-', "_"));
+        let Ok(Some(texts)) = given.try_get_raw(&id) else { continue };
+        if given.value_source(&id) != Some(ValueSource::CommandLine) {
+            continue;
         }
-        subcommand
-    })
+        let mut texts: Vec<_> = texts.map(OsStr::to_string_lossy).collect();
+        if key.name == STORE {
+            texts = vec![texts.join("\n").into()];
+            texts.retain(|urls| !urls.trim().is_empty());
+        }
+        let usage = |expected| Failure::new(exit::USAGE, format!("--{option}: {expected}"));
+        for text in texts {
+            settings.push(key.setting(&text, Origin::Option(option)).map_err(usage)?);
+        }
+    }
+    Ok(settings)
+}
+
+fn lines(text: &str) -> impl Iterator<Item = &str> {
+    text.lines().map(str::trim).filter(|line| !line.is_empty())
 }
 
 impl Settings {
-    fn find(global: &GlobalArgs, name: &str, given: &ArgMatches) -> Result<Self, Failure> {
-        let profile = global.profile.clone().filter(|profile| !profile.is_empty());
-        let profile = profile.map(|profile| (profile, layers::origin_of_profile(given)));
-        let found = search::files(global.config.as_deref())?;
-        let mut contents = Vec::new();
-        let mut refused = Vec::new();
-        for file in &found {
-            let content = file::parse(file)?;
-            if file.scope == Scope::Project {
-                let refusal =
-                    |setting: &Setting| Some((setting.clone(), project::refusal(setting)?));
-                refused.extend(content.settings().filter_map(refusal));
-            }
-            if !global.quiet {
-                warn_of_secrets(file, &content);
-            }
-            contents.push(content);
+    fn apply(&self, Cli { global, command }: &mut Cli) {
+        global.store = lines(self.text(STORE).unwrap_or_default()).map(str::to_owned).collect();
+        let origin = self.0.get(STORE).map(|store| &store.origin).filter(|it| !it.is_option());
+        global.store_settings.url_origin = origin.map(Origin::to_string);
+        for setting in self.0.values() {
+            global.store_settings.options.extend(setting.option.clone().map(|name| StoreOption {
+                name,
+                value: setting.text.clone(),
+                is_from_command_line: setting.origin.is_option(),
+            }));
         }
-        let files: Vec<_> = found.iter().map(|it| (it.scope, it.path.clone())).collect();
-        if global.verbose > 0 {
-            for (_, path) in &files {
-                display::say(&format!("configured by {}", search::shown(path)));
+        global.no_check = self.is_on("no-check");
+        global.require_store = self.is_on("require-store");
+
+        let owner = self.text("owner").map(str::to_owned);
+        match command {
+            Command::Run(args) => {
+                args.owner.owner = owner;
+                args.ttl = self.duration("ttl").unwrap_or(args.ttl);
+                args.kill_grace = self.duration("kill-grace");
+                args.on_lost = self.on_lost();
+                args.busy.wait = self.duration("wait").filter(|_| !args.busy.no_wait);
             }
-        }
-        let mut all = layers::from_command_line(name, given)?;
-        all.extend(layers::from_variables(|variable| std::env::var_os(variable))?);
-        if let Some((profile, origin)) = &profile {
-            all.extend(layers::from_profile(profile, origin, &contents, global)?);
-        }
-        all.extend(contents.into_iter().flat_map(|content| content.top));
-        project::keep_stores_in_place(&mut all);
-        Ok(Self { profile, files, effective: layers::first_of_each(all), refused })
-    }
-
-    /// # Errors
-    /// The project's file has a setting that it may not have.
-    pub(crate) fn check(&self) -> Result<(), Failure> {
-        let Some((setting, reason)) = self.refused.first() else { return Ok(()) };
-        let file = self.files.iter().find(|(scope, _)| *scope == Scope::Project);
-        let file = file.map_or(search::NAME.to_owned(), |(_, path)| search::shown(path));
-        let own = search::user_path().map(|path| format!("{}, ", search::shown(&path)));
-        let hint = format!(
-            "set it in {}{} or --{}, or pass --config {file} if you trust this file",
-            own.unwrap_or_default(),
-            setting.key.variable(),
-            setting.key.option(),
-        );
-        let message = format!("{}: {reason}", setting.origin);
-        Err(Failure::new(exit::CONFIGURATION, message).hint(hint))
-    }
-
-    /// Ids and values of options that the command line leaves open.
-    fn defaults(
-        &self,
-        name: &str,
-        given: &ArgMatches,
-        command: &clap::Command,
-    ) -> Vec<(String, String)> {
-        let Some(subcommand) = command.find_subcommand(name) else { return Vec::new() };
-        let is_open = |setting: &&Setting| {
-            setting.key.commands.contains(&name)
-                && !matches!(setting.origin, Origin::Flag(_))
-                && !has_conflict(subcommand, given, &setting.key.id())
-        };
-        let text = |setting: &Setting| match &setting.value {
-            Value::Text(text) => Some((setting.key.id(), text.clone())),
-            Value::Switch(_) | Value::List(_) => None,
-        };
-        self.effective.iter().filter(is_open).filter_map(text).collect()
-    }
-
-    fn apply(&self, global: &mut GlobalArgs) {
-        global.store.clear();
-        for setting in &self.effective {
-            let is_from_command_line = matches!(setting.origin, Origin::Flag(_));
-            match (&setting.value, setting.key.kind) {
-                (Value::List(urls), Kind::Stores) => {
-                    global.store.clone_from(urls);
-                    global.store_settings.url_origin =
-                        (!is_from_command_line).then(|| setting.origin.to_string());
-                }
-                (Value::Text(value), Kind::Options) => {
-                    let name = setting.option.clone().unwrap_or_default();
-                    let value = value.clone();
-                    let option = StoreOption { name, value, is_from_command_line };
-                    global.store_settings.options.push(option);
-                }
-                (Value::Switch(on), Kind::Switch) => match setting.key.name {
-                    "no-check" => global.no_check = *on,
-                    _ => global.require_store = *on,
-                },
-                _ => {}
+            Command::Elect(args) => {
+                args.owner.owner = owner;
+                args.ttl = self.duration("ttl").unwrap_or(args.ttl);
+                args.kill_grace = self.duration("kill-grace");
+                args.on_lost = self.on_lost();
             }
+            // Nothing renews this lease, so each call needs its own TTL.
+            Command::Acquire(args) => {
+                args.owner.owner = owner;
+                args.busy.wait = self.duration("wait").filter(|_| !args.busy.no_wait);
+            }
+            // `latch` and `barrier` wait for work, not for a lock.
+            _ => {}
         }
     }
-}
 
-/// Whether the command line has an option that conflicts with this one, like `-n` with `--wait`.
-fn has_conflict(subcommand: &clap::Command, given: &ArgMatches, id: &str) -> bool {
-    let is_given = |arg: &&clap::Arg| {
-        given.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine)
-    };
-    let conflicts = |arg| subcommand.get_arg_conflicts_with(arg);
-    subcommand.get_arguments().filter(is_given).flat_map(conflicts).any(|arg| arg.get_id() == id)
-}
-
-fn warn_of_secrets(file: &ConfigFile, content: &Content) {
-    let is_secret = |setting: &Setting| match (&setting.value, &setting.option) {
-        (Value::Text(text), Some(option)) => secrets::shown_option(option, text).1,
-        (Value::List(urls), None) => urls.iter().any(|url| secrets::shown_url(url).1),
-        _ => false,
-    };
-    if file.is_readable_by_others && content.settings().any(is_secret) {
-        let path = search::shown(&file.path);
-        display::say(&format!("warning: other users can read the secrets in {path}"));
-        display::say(&format!("hint: chmod 600 {path}"));
+    /// The key has checked it.
+    fn text(&self, key: &str) -> Option<&str> {
+        Some(&self.0.get(key)?.text)
     }
-}
 
-impl From<clap::Error> for ConfigureError {
-    fn from(error: clap::Error) -> Self {
-        Self::CommandLine(error)
+    fn is_on(&self, key: &str) -> bool {
+        self.text(key).map(keys::switch) == Some(Ok(true))
     }
-}
 
-impl From<Failure> for ConfigureError {
-    fn from(failure: Failure) -> Self {
-        Self::Settings(failure)
+    fn duration(&self, key: &str) -> Option<Duration> {
+        args::duration(self.text(key)?).ok()
+    }
+
+    fn on_lost(&self) -> OnLost {
+        self.text("on-lost").and_then(|text| keys::on_lost(text).ok()).unwrap_or_default()
     }
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 use leaselock::record::{Kind, Mode};
 use leaselock::{HolderInfo, LockInfo, LockState, Owner, QuorumInfo, WaiterInfo};
 use nix::unistd::{User, gethostname, getuid};
+use unicode_width::UnicodeWidthStr;
 
 use crate::clock;
 use crate::stderr;
@@ -162,6 +163,14 @@ pub(crate) fn is_this_process(owner: &Owner) -> bool {
 /// terminal.
 pub(crate) fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
+}
+
+/// As much of a line as fits into a terminal. One of unknown size reports 0 columns.
+pub(crate) fn cut(mut line: String, columns: u16) -> String {
+    while line.width() > if columns == 0 { 80 } else { usize::from(columns) } {
+        line.pop();
+    }
+    line
 }
 
 /// Whether `NO_COLOR` is unset (no-color.org).

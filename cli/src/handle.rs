@@ -6,7 +6,6 @@ use leaselock::{DetachedLease, ErrorKind, HolderId, LockGuard, Store};
 use serde_json::json;
 
 use crate::args::{AcquireArgs, GlobalArgs, HandleArgs};
-use crate::config;
 use crate::display;
 use crate::exit::{self, Failure};
 use crate::handle::file::{Draft, Handle};
@@ -134,7 +133,7 @@ async fn find(
     };
     let handle = Handle::read(path)?;
     if global.stores().is_empty() {
-        if let Some(fault) = config::fault_of_store(&handle.store) {
+        if let Some(fault) = file::fault_of_store(&handle.store) {
             let message = format!("refusing {}: {fault}", path.display());
             return Err(Failure::new(exit::CONFIGURATION, message)
                 .hint("name the lock's store with --store or LEASELOCK_STORE"));

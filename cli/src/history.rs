@@ -1,21 +1,17 @@
 //! `leaselock history`: the holders of a lock, for how long, and how each lease ended.
 
-use std::fs;
+use std::time::{Duration, SystemTime};
 
-use leaselock::LockInfo;
+use leaselock::{FencingToken, LockInfo, Owner};
 use serde_json::{Value, json};
 
 use crate::args::{GlobalArgs, HistoryArgs};
 use crate::clock;
 use crate::display;
 use crate::exit::{self, Failure};
-use crate::history::span::Span;
 use crate::output;
 use crate::show;
 use crate::stores;
-
-mod span;
-mod svg;
 
 pub(crate) async fn history(global: &GlobalArgs, args: &HistoryArgs) -> Result<u8, Failure> {
     let store = stores::open(global).await?;
@@ -25,38 +21,46 @@ pub(crate) async fn history(global: &GlobalArgs, args: &HistoryArgs) -> Result<u
         let message = format!("{name}: {}", display::printable(problem));
         return Err(Failure::new(exit::CONFIGURATION, message));
     }
-    let spans = Span::all(&info);
-    if let Some(path) = &args.svg {
-        let picture = svg::timeline(&info.name, &spans, clock::now());
-        fs::write(path, picture).map_err(|error| {
-            let message = format!("cannot write {}: {error}", path.display());
-            Failure::new(exit::CONFIGURATION, message)
-        })?;
-    }
     let text = match args.json {
         true => json(&info)?.to_string(),
-        false if args.svg.is_some() => return Ok(0),
-        false if spans.is_empty() => format!("{name} has no history"),
-        false => table(&spans),
+        false if info.history.is_empty() && info.holders.is_empty() => {
+            format!("{name} has no history")
+        }
+        false => table(&info),
     };
     output::print(&text)?;
     Ok(0)
 }
 
-fn table(spans: &[Span]) -> String {
-    let row = |from: &str, held: &str, ended: &str, token: &str, holder: &str| {
-        format!("{from:<20}  {held:<8}  {ended:<8}  {token:<16}  {holder}")
-    };
-    let mut lines = vec![row("FROM", "HELD", "END", "TOKEN", "HOLDER")];
-    lines.extend(spans.iter().map(|span| {
-        let from = humantime::format_rfc3339_seconds(span.from).to_string();
-        let mut holder = span.holder.clone();
-        if !span.details.is_empty() {
-            holder.push_str(&format!(" ({})", span.details));
-        }
-        row(&from, &display::duration(span.length()), &span.ended, &span.token, &holder)
-    }));
+/// Past and present holders, the oldest first. Times are from the wall clocks of the writers, which may differ.
+fn table(info: &LockInfo) -> String {
+    let mut lines = vec![columns(["FROM", "HELD", "END", "TOKEN", "HOLDER"])];
+    for past in &info.history {
+        let held = past.to.duration_since(past.from).unwrap_or_default();
+        let by = past.by.iter().map(|by| format!("by {by}"));
+        let details = by.chain(past.reason.clone()).collect::<Vec<_>>().join(": ");
+        lines.push(row(past.from, held, &past.ended, past.token, &holder(&past.owner, &details)));
+    }
+    for present in &info.holders {
+        let (from, state) = (present.acquired_at, info.state.to_string());
+        let holder = holder(&present.owner, present.owner.note.as_deref().unwrap_or_default());
+        lines.push(row(from, clock::age(from), &state, present.token, &holder));
+    }
     lines.join("\n")
+}
+
+fn holder(owner: &Owner, details: &str) -> String {
+    let owner = display::owner(owner);
+    if details.is_empty() { owner } else { format!("{owner} ({details})") }
+}
+
+fn row(from: SystemTime, held: Duration, ended: &str, token: FencingToken, holder: &str) -> String {
+    let from = humantime::format_rfc3339_seconds(from).to_string();
+    columns([&from, &display::duration(held), ended, &token.to_string(), holder])
+}
+
+fn columns([from, held, ended, token, holder]: [&str; 5]) -> String {
+    display::printable(&format!("{from:<20}  {held:<8}  {ended:<8}  {token:<16}  {holder}"))
 }
 
 /// Parts of the object of `show --json`.

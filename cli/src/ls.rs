@@ -1,64 +1,128 @@
 //! `leaselock ls`: a line for each lock.
 
+use std::io::{self, IsTerminal};
+
 use futures::StreamExt;
+use futures::stream::BoxStream;
 use leaselock::record::Kind;
-use leaselock::{LockInfo, LockState};
+use leaselock::{LockInfo, LockState, Store};
+use rustix::termios::tcgetwinsize;
 
 use crate::args::{GlobalArgs, LsArgs};
-use crate::clock;
+use crate::clock::{self, Moment};
 use crate::display;
 use crate::exit::{self, Failure};
-use crate::ls::progress::Progress;
 use crate::output;
+use crate::spinner::{DELAY, Spinner, TICK};
 use crate::stores;
 
-mod progress;
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 
 pub(crate) async fn ls(global: &GlobalArgs, args: &LsArgs) -> Result<u8, Failure> {
     let store = stores::open(global).await?;
-    let mut locks = match args.once {
-        true => store.list_once(&args.prefix).boxed(),
-        false => store.list(&args.prefix).boxed(),
-    };
-    let mut is_empty = true;
-    let mut progress = Progress::new(global);
-    let mut needs_heading = !args.json;
+    if args.watch {
+        return watch(global, args, &store).await;
+    }
+    let mut listing = Listing::new(global, args, &store);
+    let (mut heading, shares_terminal) = (heading() + "\n", io::stdout().is_terminal());
     let mut failed = None;
-    while let Some(info) = progress.during(locks.next()).await {
-        progress.count();
-        is_empty = false;
+    while let Some(info) = listing.next().await {
+        if shares_terminal || info.is_err() {
+            listing.hide_spinner();
+        }
         let line = match info {
-            Ok(info) if !is_wanted(args, &info) => continue,
             Ok(info) if args.json => compact(&info.to_json())?,
-            Ok(info) => row(&info),
+            Ok(info) => std::mem::take(&mut heading) + &row(&info),
             // The listing continues. The last error decides the exit code.
             Err(error) => {
-                if let Some(failure) = failed.replace(Failure::from(error)) {
-                    progress.hide_for(|| failure.print());
-                }
+                failed.replace(Failure::from(error)).map(|earlier| earlier.print());
                 continue;
             }
         };
-        let printed = progress.print(|| {
-            if std::mem::take(&mut needs_heading)
-                && !output::print(&table("STATE", "TOKEN", "AGE", "LEFT", "LOCK", "HOLDER"))?
-            {
-                return Ok(false);
-            }
-            output::print(&line)
-        })?;
-        if !printed {
+        if !output::print(&line)? {
             break;
         }
     }
-    progress.end();
-    let may_hint = is_empty && !(args.once || args.json || global.quiet);
+    listing.hide_spinner();
+    let may_hint = listing.read == 0 && !(args.once || args.json || global.quiet);
     if may_hint && matches!(store.list_once(&args.prefix).next().await, Some(Ok(_))) {
         display::say("no locks, but keys of `run --once`: add --once to list them");
     }
-    match failed {
-        Some(failure) => Err(failure),
-        None => Ok(0),
+    failed.map_or(Ok(0), Err)
+}
+
+/// Prints the table again and again, sorted by name. An error does not end it: the store may recover.
+async fn watch(global: &GlobalArgs, args: &LsArgs, store: &Store) -> Result<u8, Failure> {
+    loop {
+        let mut listing = Listing::new(global, args, store);
+        let (mut rows, mut failed) = (Vec::new(), None);
+        while let Some(info) = listing.next().await {
+            match info {
+                Ok(info) => rows.push((info.name.clone(), row(&info))),
+                Err(error) => failed = Some(Failure::from(error)),
+            }
+        }
+        drop(listing);
+        rows.sort();
+        let lines = [heading()].into_iter().chain(rows.into_iter().map(|(_, row)| row));
+        if !output::print(&screen(lines.collect()))? {
+            return Ok(0);
+        }
+        failed.map(|failure| failure.print());
+        clock::sleep(args.every).await;
+    }
+}
+
+/// In a terminal, the lines that fit replace the last ones.
+fn screen(mut lines: Vec<String>) -> String {
+    let Some(size) = tcgetwinsize(io::stdout()).ok().filter(|size| size.ws_row > 2) else {
+        return lines.join("\n") + "\n";
+    };
+    if lines.len() >= usize::from(size.ws_row) {
+        let more = lines.split_off(usize::from(size.ws_row) - 2).len();
+        lines.push(format!("{more} more: choose with PREFIX, --stale or --holder"));
+    }
+    let lines: Vec<_> = lines.into_iter().map(|line| display::cut(line, size.ws_col)).collect();
+    CLEAR_SCREEN.to_owned() + &lines.join("\n")
+}
+
+/// The locks that the options ask for. A slow listing shows a spinner.
+struct Listing<'a> {
+    args: &'a LsArgs,
+    locks: BoxStream<'a, leaselock::Result<LockInfo>>,
+    read: u64,
+    quiet: bool,
+    spinner: Spinner,
+    next_frame: Moment,
+}
+
+impl<'a> Listing<'a> {
+    fn new(global: &GlobalArgs, args: &'a LsArgs, store: &'a Store) -> Self {
+        let locks = match args.once {
+            true => store.list_once(&args.prefix).boxed(),
+            false => store.list(&args.prefix).boxed(),
+        };
+        let next_frame = Moment::now().plus(DELAY);
+        Self { args, locks, read: 0, quiet: global.quiet, spinner: Spinner::default(), next_frame }
+    }
+
+    async fn next(&mut self) -> Option<leaselock::Result<LockInfo>> {
+        loop {
+            if !self.quiet && self.next_frame.reached(Moment::now()) {
+                self.spinner.draw(&format!("{} locks read", self.read));
+                self.next_frame = Moment::now().plus(TICK);
+            }
+            let Some(info) = clock::within(TICK, self.locks.next()).await else { continue };
+            self.read += u64::from(info.is_some());
+            if !matches!(&info, Some(Ok(info)) if !is_wanted(self.args, info)) {
+                return info;
+            }
+        }
+    }
+
+    /// Makes room for other output, and starts the delay again.
+    fn hide_spinner(&mut self) {
+        (self.spinner, self.next_frame) = (Spinner::default(), Moment::now().plus(DELAY));
     }
 }
 
@@ -73,6 +137,10 @@ fn compact(json: &str) -> Result<String, Failure> {
     serde_json::from_str::<serde_json::Value>(json)
         .map(|value| value.to_string())
         .map_err(|error| Failure::new(exit::INTERNAL, error.to_string()))
+}
+
+fn heading() -> String {
+    table("STATE", "TOKEN", "AGE", "LEFT", "LOCK", "HOLDER")
 }
 
 fn row(info: &LockInfo) -> String {

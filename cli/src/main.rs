@@ -5,7 +5,6 @@ use std::process::ExitCode;
 use clap::error::ErrorKind;
 
 use crate::args::Command;
-use crate::config::ConfigureError;
 use crate::runtime::block_on;
 
 mod args;
@@ -13,7 +12,6 @@ mod break_lock;
 mod child;
 mod clock;
 mod config;
-mod cost;
 mod display;
 mod doctor;
 mod enforce;
@@ -41,6 +39,7 @@ mod shards;
 mod show;
 mod show_config;
 mod signals;
+mod spinner;
 mod status_file;
 mod stderr;
 mod stop_times;
@@ -53,15 +52,17 @@ mod test_clock;
 mod tree;
 mod unstoppable;
 mod waiting;
-mod watch;
 mod watchdog;
 mod watchdog_message;
 
 fn main() -> ExitCode {
-    let (cli, settings) = match config::configure() {
-        Ok(configured) => configured,
-        Err(ConfigureError::CommandLine(error)) => return refuse(&error),
-        Err(ConfigureError::Settings(failure)) => return ExitCode::from(failure.print()),
+    let (mut cli, matches) = match args::parse() {
+        Ok(parsed) => parsed,
+        Err(error) => return refuse(&error),
+    };
+    let settings = match config::configure(&mut cli, &matches) {
+        Ok(settings) => settings,
+        Err(failure) => return ExitCode::from(failure.print()),
     };
     let global = &cli.global;
     log::start(global);
@@ -73,7 +74,6 @@ fn main() -> ExitCode {
         Command::Renew(args) => block_on(handle::renew(global, &args)),
         Command::Release(args) => block_on(handle::release(global, &args)),
         Command::Ls(args) => block_on(ls::ls(global, &args)),
-        Command::Watch(args) => block_on(watch::watch(global, &args)),
         Command::Show(args) => block_on(show::show(global, &args)),
         Command::History(args) => block_on(history::history(global, &args)),
         Command::Break(args) => block_on(break_lock::break_lock(global, &args)),
@@ -81,8 +81,7 @@ fn main() -> ExitCode {
         Command::Barrier(command) => block_on(rendezvous::barrier(global, &command)),
         Command::Init => block_on(init::init(global)),
         Command::Doctor(args) => block_on(doctor::doctor(global, &args)),
-        Command::Config(args) => show_config::show_config(&args, &settings),
-        Command::Cost(args) => cost::cost(&args),
+        Command::Config => show_config::show_config(global, &settings),
         Command::Completions(args) => manual::completions(&args),
         Command::Man(args) => manual::manual(&args),
     };

@@ -1,19 +1,20 @@
 //! `leaselock completions` and `leaselock man`, generated from the command line's definition.
 
-use crate::args::{CompletionsArgs, ManualArgs};
-use crate::config;
+use clap::CommandFactory;
+
+use crate::args::{Cli, CompletionsArgs, ManualArgs};
 use crate::exit::{self, Failure};
 use crate::output;
 
 pub(crate) fn completions(args: &CompletionsArgs) -> Result<u8, Failure> {
     let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut config::command(), "leaselock", &mut script);
+    clap_complete::generate(args.shell, &mut Cli::command(), "leaselock", &mut script);
     output::write(&script)?;
     Ok(0)
 }
 
 pub(crate) fn manual(args: &ManualArgs) -> Result<u8, Failure> {
-    let mut page = config::command();
+    let mut page = Cli::command();
     // Adds the global options and the full name to each subcommand.
     page.build();
     for word in &args.command {

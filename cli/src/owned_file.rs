@@ -21,7 +21,7 @@ pub(crate) enum OpenError {
 const WRITABLE_BY_OTHERS: u32 = 0o002;
 
 /// Opens a file that only `owners` and its group can have written.
-pub(crate) fn open(path: &Path, owners: &[Uid]) -> Result<(File, Metadata), OpenError> {
+pub(crate) fn open(path: &Path, owners: &[Uid]) -> Result<File, OpenError> {
     let link = match fs::symlink_metadata(path) {
         Err(error) if proves_absence(&error) => return Err(OpenError::Absent),
         found => found.map_err(OpenError::Unreadable)?,
@@ -43,11 +43,11 @@ pub(crate) fn open(path: &Path, owners: &[Uid]) -> Result<(File, Metadata), Open
     if !metadata.is_file() {
         return Err(OpenError::Unreadable(io::Error::other("it is not a file")));
     }
-    Ok((file, metadata))
+    Ok(file)
 }
 
 /// Whether the error proves that there is no file. `ENOTDIR` does: services often have HOME=/dev/null.
-pub(crate) fn proves_absence(error: &io::Error) -> bool {
+fn proves_absence(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }
 

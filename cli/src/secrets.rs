@@ -33,7 +33,7 @@ fn is_no_part_of_a_url(c: char) -> bool {
 }
 
 /// Replaces a secret.
-pub(crate) const HIDDEN: &str = "(hidden)";
+const HIDDEN: &str = "(hidden)";
 
 /// Whether the value of this store option is a secret. In doubt it is: its source still has the value.
 pub(crate) fn is_secret(option: &str) -> bool {
@@ -48,56 +48,35 @@ pub(crate) fn is_secret(option: &str) -> bool {
     suspect && !name.ends_with("_id")
 }
 
-/// The value of a store option without secrets, and whether it had any.
-pub(crate) fn shown_option(name: &str, value: &str) -> (String, bool) {
-    match is_secret(name) || has_user(value) {
-        true => (HIDDEN.to_owned(), true),
-        false => (value.to_owned(), false),
-    }
+/// The value of a store option without secrets.
+pub(crate) fn shown_option<'a>(name: &str, value: &'a str) -> &'a str {
+    if is_secret(name) || has_user(value) { HIDDEN } else { value }
 }
 
-/// The URL of a store without user and secret options, and whether it had any.
-pub(crate) fn shown_url(url: &str) -> (String, bool) {
-    let Some((scheme, rest)) = url.split_once("://") else {
-        // No URL: any part may be a secret.
-        return (HIDDEN.to_owned(), true);
-    };
+/// The URL of a store without user and secret options.
+pub(crate) fn shown_url(url: &str) -> String {
+    // Any part of another text may be a secret.
+    let Some((scheme, rest)) = url.split_once("://") else { return HIDDEN.to_owned() };
     // Stores ignore the fragment.
-    let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
-    let (place, query) = match rest.split_once('?') {
-        Some((place, query)) => (place, Some(query)),
-        None => (rest, None),
-    };
-    let mut hidden = !fragment.is_empty();
+    let (rest, _) = rest.split_once('#').unwrap_or((rest, ""));
+    let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (authority, path) = place.split_at(place.find('/').unwrap_or(place.len()));
-    let mut shown = format!("{scheme}://");
-    match authority.rsplit_once('@') {
-        // `abfs://container@account` has no user.
-        Some((user, _)) if is_container(scheme, user) => shown.push_str(authority),
-        Some((_, host)) => {
-            hidden = true;
-            shown.push_str(&format!("{HIDDEN}@{host}"));
+    let place = match authority.rsplit_once('@') {
+        Some((user, host)) if !is_container(scheme, user) => {
+            format!("{scheme}://{HIDDEN}@{host}{path}")
         }
-        None => shown.push_str(authority),
-    }
-    shown.push_str(path);
-    if let Some(query) = query {
-        let mut options = Vec::new();
-        for option in query.split('&') {
-            let (name, value) = option.split_once('=').unwrap_or(("", option));
-            let (value, was_hidden) = match name.is_empty() && !value.is_empty() {
-                // Perhaps a secret without its name.
-                true => (HIDDEN.to_owned(), true),
-                false => shown_option(name, value),
-            };
-            hidden |= was_hidden;
-            options.push(if name.is_empty() { value } else { format!("{name}={value}") });
-        }
-        shown.push_str(&format!("?{}", options.join("&")));
-    }
-    (shown, hidden)
+        _ => format!("{scheme}://{place}"),
+    };
+    let options = query.split('&').map(|option| match option.split_once('=') {
+        // Perhaps a secret without its name.
+        None | Some(("", _)) => HIDDEN.to_owned(),
+        Some((name, value)) => format!("{name}={}", shown_option(name, value)),
+    });
+    let options = options.collect::<Vec<_>>().join("&");
+    if query.is_empty() { place } else { format!("{place}?{options}") }
 }
 
+/// `abfs://container@account` has no user.
 fn is_container(scheme: &str, user: &str) -> bool {
     matches!(scheme, "abfs" | "abfss") && !user.contains(':')
 }
@@ -163,13 +142,13 @@ mod tests {
             ("S", "(hidden)"),
             ("s3://b?%73ecret=S", "s3://b?%73ecret=(hidden)"),
         ] {
-            assert_eq!(shown_url(url), (shown.to_owned(), true), "{url}");
+            assert_eq!(shown_url(url), shown, "{url}");
         }
         for url in
             ["abfss://c@account.dfs.core.windows.net/p", "file:///a/b", "s3://b?aws_region=r"]
         {
-            assert_eq!(shown_url(url), (url.to_owned(), false));
+            assert_eq!(shown_url(url), url);
         }
-        assert_eq!(shown_url("abfs://c:S@a").0, "abfs://(hidden)@a");
+        assert_eq!(shown_url("abfs://c:S@a"), "abfs://(hidden)@a");
     }
 }

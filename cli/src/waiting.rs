@@ -1,15 +1,11 @@
 //! Waits for a lock, and shows the holder meanwhile.
 
 use std::convert::Infallible;
-use std::io::{self, IsTerminal};
 use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::join_all;
 use leaselock::Store;
-use nix::unistd::{getpgrp, tcgetpgrp};
-use rustix::termios::tcgetwinsize;
-use unicode_width::UnicodeWidthStr;
 
 use crate::clock::{self, Moment};
 use crate::display;
@@ -17,14 +13,10 @@ use crate::exit::{self, Failure};
 use crate::outer::OuterConflict;
 use crate::request::{AcquireOutcome, AcquireRequest};
 use crate::signals::Signals;
-use crate::stderr;
+use crate::spinner::{DELAY, Spinner, TICK};
 
-/// Shorter waits print nothing, and send no extra request to the store.
-const FIRST_MESSAGE: Duration = Duration::from_millis(500);
-/// The time between two frames of the spinner.
-const TICK: Duration = Duration::from_millis(125);
-/// How many ticks pass before the next request for the holder.
-const TICKS_PER_REQUEST: u32 = 40;
+/// The time between two requests for the holder.
+const BETWEEN_REQUESTS: Duration = Duration::from_secs(5);
 /// The same without a spinner.
 const BETWEEN_LINES: Duration = Duration::from_secs(60);
 /// The longest sleep between two readings of the clocks: timers pause during suspend.
@@ -135,16 +127,15 @@ async fn checks_end(stores: &[Store]) {
 
 async fn show_holder(stores: &[Store], request: &AcquireRequest) -> Infallible {
     let begun = Moment::now();
-    pause(FIRST_MESSAGE).await;
+    pause(DELAY).await;
     if stores.iter().any(Store::is_being_checked) {
         display::say("checking that the store can hold locks: some seconds, once in 30 days");
         checks_end(stores).await;
-        pause(FIRST_MESSAGE).await;
+        pause(DELAY).await;
     }
     loop {
-        let moves_cursor = std::env::var_os("TERM").is_some_and(|name| name != "dumb");
-        if moves_cursor && io::stderr().is_terminal() && is_in_foreground() {
-            spin(request, Spinner { begun, message: names(request), frames: 0 }).await;
+        if Spinner::is_possible() {
+            spin(request, begun).await;
         } else {
             display::say(&format!("waiting: {}", summary(request).await));
             pause(BETWEEN_LINES).await;
@@ -153,70 +144,20 @@ async fn show_holder(stores: &[Store], request: &AcquireRequest) -> Infallible {
 }
 
 /// Shows a moving line, which disappears at the end. Returns when this process leaves the foreground.
-async fn spin(request: &AcquireRequest, mut spinner: Spinner) {
-    loop {
-        let mut request_for_holder = pin!(summary(request));
-        spinner.message = loop {
-            tokio::select! {
-                biased;
-                message = &mut request_for_holder => break message,
-                stays = spinner.tick() => if !stays {
-                    return;
-                },
-            }
-        };
-        for _ in 0..TICKS_PER_REQUEST {
-            if !spinner.tick().await {
-                return;
-            }
+async fn spin(request: &AcquireRequest, begun: Moment) {
+    let (mut spinner, mut message) = (Spinner::default(), names(request));
+    let summary_after = async |time| {
+        pause(time).await;
+        summary(request).await
+    };
+    let mut next = pin!(summary_after(Duration::ZERO));
+    let waited = || display::duration(Moment::now().boot.saturating_sub(begun.boot));
+    while spinner.draw(&format!("{} waiting: {message}", waited())) {
+        if let Some(new) = clock::within(TICK, &mut next).await {
+            message = new;
+            next.set(summary_after(BETWEEN_REQUESTS));
         }
     }
-}
-
-/// indicatif's spinner would wait for the terminal after Ctrl-S.
-struct Spinner {
-    begun: Moment,
-    message: String,
-    frames: usize,
-}
-
-impl Spinner {
-    const FRAMES: [char; 4] = ['⠋', '⠙', '⠴', '⠦'];
-    const CLEAR: &str = "\r\x1b[2K";
-
-    /// Redraws the line. Returns whether it may stay.
-    async fn tick(&mut self) -> bool {
-        if !is_in_foreground() {
-            return false;
-        }
-        self.frames += 1;
-        let frame = Self::FRAMES[self.frames % Self::FRAMES.len()];
-        let waited = display::duration(Moment::now().boot.saturating_sub(self.begun.boot));
-        let columns = tcgetwinsize(io::stderr()).map_or(0, |size| usize::from(size.ws_col));
-        let mut line = format!("{frame} {waited} waiting: {}", self.message);
-        while line.width() > if columns == 0 { 80 } else { columns } {
-            line.pop();
-        }
-        // The cursor goes back: at the right edge, the terminal would print ^C on a new line.
-        stderr::write(format!("{}{line}\x1b[4D", Self::CLEAR));
-        clock::sleep(TICK).await;
-        true
-    }
-}
-
-impl Drop for Spinner {
-    fn drop(&mut self) {
-        // Otherwise the screen belongs to the shell now.
-        if is_in_foreground() {
-            stderr::write(Self::CLEAR.to_owned());
-        }
-    }
-}
-
-/// Whether the terminal is free. If this process is in the background, the shell's prompt is there.
-fn is_in_foreground() -> bool {
-    // An error means that the terminal does not control this process.
-    tcgetpgrp(io::stderr()).map_or(true, |group| group == getpgrp())
 }
 
 async fn pause(time: Duration) {

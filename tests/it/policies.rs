@@ -91,7 +91,7 @@ async fn work_as_holder(store: &Store) -> leaselock::Result<()> {
     Ok(())
 }
 
-/// The requests of `ls`, `show`, `history` and `watch`.
+/// The requests of `ls`, `show` and `history`.
 async fn work_as_observer(store: &Store) -> leaselock::Result<()> {
     let locks: Vec<_> = store.list("").try_collect().await?;
     assert!(locks.len() > 5, "there are locks to see: {}", locks.len());

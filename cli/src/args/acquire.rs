@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Args, ValueEnum};
 use leaselock::HolderId;
 
-use super::values::{duration, holder};
+use super::values::{DEFAULT_TTL, duration, holder};
 use crate::display;
 use crate::exit;
 
@@ -18,7 +18,8 @@ pub(crate) struct BusyArgs {
     #[arg(short, long, conflicts_with = "wait")]
     pub(crate) no_wait: bool,
 
-    /// Wait at most this long for the lock, for example 30s or 5m; a store's first check comes on top [default: forever]
+    /// Wait at most this long for the lock, for example 30s or 5m; a store's first check comes on top [default:
+    /// forever] [env: LEASELOCK_WAIT]
     #[arg(short, long, alias = "timeout", value_name = "DUR", value_parser = duration)]
     pub(crate) wait: Option<Duration>,
 
@@ -40,9 +41,9 @@ impl BusyArgs {
 
 #[derive(Args, Debug, Default)]
 pub(crate) struct OwnerArgs {
-    /// The name that other users see as the holder [default: the user's name]
+    /// The name that other users see as the holder [default: the user's name] [env: LEASELOCK_OWNER]
     #[arg(long, value_name = "LABEL")]
-    owner: Option<String>,
+    pub(crate) owner: Option<String>,
 
     /// The purpose that other users see
     #[arg(long, value_name = "TEXT")]
@@ -61,8 +62,8 @@ pub(crate) struct RunArgs {
     #[command(flatten)]
     pub(crate) busy: BusyArgs,
 
-    /// How long the lock stays busy after a crash; 1s to 24h
-    #[arg(long, value_name = "DUR", default_value = "30s", value_parser = duration)]
+    /// How long the lock stays busy after a crash; 1s to 24h [env: LEASELOCK_TTL]
+    #[arg(long, value_name = "DUR", default_value = DEFAULT_TTL, value_parser = duration)]
     pub(crate) ttl: Duration,
 
     /// Stop CMD after this time
@@ -128,12 +129,12 @@ pub(crate) struct RunArgs {
     #[arg(long, conflicts_with_all = ["wait", "conflict_exit_code"])]
     pub(crate) skip_if_busy: bool,
 
-    /// What happens to CMD after a loss of the lease
+    /// What happens to CMD after a loss of the lease [env: LEASELOCK_ON_LOST]
     #[arg(long, value_name = "HOW", value_enum, default_value_t = OnLost::Term)]
     pub(crate) on_lost: OnLost,
 
     /// The time between TERM and KILL; at most a third of the shorter of --ttl and --max-hold [default: a
-    /// sixth of it, at most 5s]
+    /// sixth of it, at most 5s] [env: LEASELOCK_KILL_GRACE]
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) kill_grace: Option<Duration>,
 
@@ -206,8 +207,8 @@ pub(crate) struct HandleArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct ElectArgs {
-    /// How long a crashed leader blocks the next election; 1s to 24h
-    #[arg(long, value_name = "DUR", default_value = "30s", value_parser = duration)]
+    /// How long a crashed leader blocks the next election; 1s to 24h [env: LEASELOCK_TTL]
+    #[arg(long, value_name = "DUR", default_value = DEFAULT_TTL, value_parser = duration)]
     pub(crate) ttl: Duration,
 
     #[command(flatten)]
@@ -217,11 +218,12 @@ pub(crate) struct ElectArgs {
     #[arg(long, value_name = "NAME")]
     pub(crate) identity: Option<String>,
 
-    /// What happens to CMD after a loss of the lease
+    /// What happens to CMD after a loss of the lease [env: LEASELOCK_ON_LOST]
     #[arg(long, value_name = "HOW", value_enum, default_value_t = OnLost::Term)]
     pub(crate) on_lost: OnLost,
 
     /// The time between TERM and KILL; at most a third of --ttl [default: a sixth of it, at most 5s]
+    /// [env: LEASELOCK_KILL_GRACE]
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub(crate) kill_grace: Option<Duration>,
 

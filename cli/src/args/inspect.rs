@@ -1,12 +1,11 @@
 //! Options of commands for operators.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use leaselock::FencingToken;
 
-use super::values::{duration, token};
+use super::values::{interval, token};
 
 #[derive(Args, Debug)]
 pub(crate) struct LsArgs {
@@ -25,16 +24,12 @@ pub(crate) struct LsArgs {
     /// Print one JSON object a line
     #[arg(long)]
     pub(crate) json: bool,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct WatchArgs {
-    /// Only locks below this prefix
-    #[arg(default_value = "", hide_default_value = true)]
-    pub(crate) prefix: String,
-    /// How often locks are read; at least 500ms. Each round reads at most 200 locks, and the next round
-    /// the following ones
-    #[arg(long, value_name = "DUR", default_value = "2s", value_parser = duration)]
+    /// Refresh the table until Ctrl-C. Each round costs one request for each lock below PREFIX
+    #[arg(long, conflicts_with = "json")]
+    pub(crate) watch: bool,
+    /// With --watch: the pause between two rounds; at least 500ms
+    #[arg(long, value_name = "DUR", default_value = "2s", value_parser = interval)]
+    #[arg(requires = "watch")]
     pub(crate) every: Duration,
 }
 
@@ -60,9 +55,6 @@ pub(crate) struct HistoryArgs {
     /// Print one JSON object: name, state, history and holders, as in `show --json`
     #[arg(long)]
     pub(crate) json: bool,
-    /// Draw a timeline into FILE instead of printing a table
-    #[arg(long, value_name = "FILE")]
-    pub(crate) svg: Option<PathBuf>,
 }
 
 #[derive(Args, Debug)]
@@ -95,14 +87,6 @@ pub(crate) struct DoctorArgs {
     #[arg(long, value_name = "NAME")]
     pub(crate) meet: Option<String>,
     /// Print one JSON object: fit, and findings with check, verdict, seen, consequence, error and took_ms
-    #[arg(long)]
-    pub(crate) json: bool,
-}
-
-// `config::command` adds the settings of other commands.
-#[derive(Args, Debug)]
-pub(crate) struct ConfigArgs {
-    /// Print one JSON object: settings with value, hidden and origin, profile, files
     #[arg(long)]
     pub(crate) json: bool,
 }

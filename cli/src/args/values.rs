@@ -6,6 +6,7 @@ use std::time::Duration;
 use leaselock::error::ParseHolderIdError;
 use leaselock::{FencingToken, HolderId};
 
+pub(crate) const DEFAULT_TTL: &str = "30s";
 /// The bounds of the library, which checks them only when it takes a lock.
 pub(crate) const TTL: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_secs(24 * 60 * 60);
@@ -14,9 +15,10 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     humantime::parse_duration(text).map_err(|error| format!("{error} (such as 30s, 5m, 1h30m)"))
 }
 
-pub(super) fn positive_number(text: &str) -> Result<f64, String> {
-    let number = text.parse().ok().filter(|number: &f64| number.is_finite() && *number > 0.0);
-    number.ok_or_else(|| "a number above zero is expected".to_owned())
+/// The pause between two listings, each of which costs requests.
+pub(super) fn interval(text: &str) -> Result<Duration, String> {
+    let time = Some(duration(text)?).filter(|time| time.as_millis() >= 500);
+    time.ok_or_else(|| "at least 500ms is expected".to_owned())
 }
 
 pub(super) fn holder(text: &str) -> Result<HolderId, String> {

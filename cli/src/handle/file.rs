@@ -9,8 +9,8 @@ use leaselock::{FencingToken, HolderId};
 use nix::unistd::geteuid;
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
+use url::Url;
 
-use crate::config;
 use crate::display;
 use crate::exit::{self, Failure};
 use crate::owned_file::{self, OpenError};
@@ -51,7 +51,7 @@ impl Handle {
         };
         let mut text = String::new();
         match owned_file::open(path, &[geteuid()]) {
-            Ok((file, _)) => file.take(MAX_SIZE).read_to_string(&mut text),
+            Ok(file) => file.take(MAX_SIZE).read_to_string(&mut text),
             Err(OpenError::Absent) => Err(io::ErrorKind::NotFound.into()),
             Err(OpenError::Unreadable(error)) => Err(error),
             Err(OpenError::Untrusted(fault)) => return Err(refuse(&fault)),
@@ -94,6 +94,34 @@ impl Handle {
         owned_file::replace(path, Path::new(&draft), self.to_json())
             .map_err(|error| cannot("write", path, &error))
     }
+}
+
+/// The reason why leaselock opens the store of a handle only if the user names it.
+///
+/// `s3://`, `gs://` and `az://` have the name of a bucket, which the provider resolves. The owner of the bucket
+/// sees requests, but no credentials. A host would receive both.
+pub(super) fn fault_of_store(text: &str) -> Option<&'static str> {
+    // The library reports an invalid URL.
+    let url = Url::parse(text).ok()?;
+    let host = url.host_str().unwrap_or_default();
+    let is_name = match (url.scheme(), url.username()) {
+        ("memory", _) => return Some("no other process sees a store in memory"),
+        ("http" | "https", _) => false,
+        ("abfs" | "abfss", container) if !container.is_empty() => {
+            let of_microsoft = [".dfs.core.windows.net", ".blob.core.windows.net"];
+            let account = of_microsoft.iter().find_map(|end| host.strip_suffix(end));
+            is_label(container) && account.is_some_and(is_label)
+        }
+        (_, user) => user.is_empty() && (host.is_empty() || host.split('.').all(is_label)),
+    };
+    let names_a_server = !is_name || url.password().is_some() || url.port().is_some();
+    names_a_server.then_some("its URL names a server or a user")
+}
+
+/// One part of a host name. It cannot end the name.
+fn is_label(text: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    !text.is_empty() && text.bytes().all(is_plain)
 }
 
 /// The path of a handle whose lock is not held yet.
@@ -150,7 +178,7 @@ fn exists(path: &Path) -> Failure {
     let shown = shown(path);
     let failure = Failure::new(exit::USAGE, format!("{shown} already exists"));
     let fault = match Handle::read(path) {
-        Ok(handle) => config::fault_of_store(&handle.store),
+        Ok(handle) => fault_of_store(&handle.store).map(str::to_owned),
         Err(unusable) => Some(unusable.message),
     };
     match fault {
@@ -187,6 +215,42 @@ mod tests {
             token: FencingToken::new(5).unwrap(),
             ttl: Duration::from_secs(600),
             expires_at: SystemTime::UNIX_EPOCH + Duration::from_millis(1_700_000_000_123),
+        }
+    }
+
+    #[test]
+    fn store_may_be_a_name_but_no_server() {
+        for url in [
+            "s3://team-bucket/locks",
+            "s3://team.bucket/locks",
+            "gs://bucket",
+            "az://container/p",
+            "abfs://container/p",
+            "abfss://container@team.dfs.core.windows.net/p",
+            "file:///mnt/locks",
+            // The library refuses these.
+            "s4://b",
+            "no url",
+        ] {
+            assert_eq!(fault_of_store(url), None, "{url}");
+        }
+        for url in [
+            "memory:///",
+            "https://evil.example/b",
+            "https://b.s3.eu-central-1.amazonaws.com",
+            "HTTP://evil.example/b",
+            "s3://user@b/p",
+            "s3://:password@b/p",
+            "s3://b:9000/p",
+            "s3://b%2Fc/p",
+            "s3://../p",
+            "abfss://c@evil.example/p",
+            "abfss://c@dfs.core.windows.net/p",
+            "abfss://c@a.evil.dfs.core.windows.net/p",
+            "abfss://c@a.z1.dfs.fabric.microsoft.com/p",
+            "abfss://c:password@a.dfs.core.windows.net/p",
+        ] {
+            assert!(fault_of_store(url).is_some(), "{url}");
         }
     }
 

@@ -5,15 +5,14 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::support::{assert_code, finish, leaselock, report, stderr, stdout};
 
 mod errors;
+mod files;
 mod no_store;
-mod project;
-mod search;
 mod secrets;
 
 /// A home directory with a project.
@@ -37,12 +36,8 @@ impl Home {
         self.path().join("project")
     }
 
-    /// Writes the project's file.
+    /// Writes the user's file.
     fn write(&self, text: &str) -> PathBuf {
-        write(&self.project().join("leaselock.toml"), text)
-    }
-
-    fn write_for_user(&self, text: &str) -> PathBuf {
         write(&self.path().join(".config/leaselock/leaselock.toml"), text)
     }
 
@@ -78,76 +73,80 @@ fn write(path: &Path, text: &str) -> PathBuf {
     path.to_owned()
 }
 
+/// The value of a key and its source, as `leaselock config` prints them.
 #[track_caller]
-fn settings(command: &mut Command) -> Value {
-    let output = finish(command.args(["config", "--json"]));
+fn setting(command: &mut Command, key: &str) -> [String; 2] {
+    let output = finish(command.arg("config"));
     assert_code(&output, 0);
-    serde_json::from_str(&stdout(&output)).unwrap()
+    let text = stdout(&output);
+    let row = text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')).unwrap();
+    <[_; 2]>::from(row.rsplit_once("  ").unwrap()).map(|cell| cell.trim().to_owned())
 }
 
 /// A key in each of its forms.
 struct Sample {
     key: &'static str,
-    option: &'static str,
+    /// `None` if `config` does not have it.
+    option: Option<&'static str>,
     variable: &'static str,
     /// From the lowest source to the highest.
-    values: [&'static str; 6],
+    values: [&'static str; 4],
 }
 
 const SAMPLES: [Sample; 9] = [
     Sample {
         key: "store",
-        option: "--store",
+        option: Some("--store"),
         variable: "LEASELOCK_STORE",
-        values: ["file:///1", "file:///2", "file:///3", "file:///4", "file:///5", "file:///6"],
+        values: ["file:///3", "file:///4", "file:///5", "file:///6"],
     },
     Sample {
         key: "store-options.aws_region",
-        option: "--store-option",
+        option: Some("--store-option"),
         variable: "LEASELOCK_STORE_OPTIONS",
-        values: ["r1", "r2", "r3", "r4", "r5", "r6"],
+        values: ["r3", "r4", "r5", "r6"],
     },
     Sample {
         key: "no-check",
-        option: "--no-check",
+        option: Some("--no-check"),
         variable: "LEASELOCK_NO_CHECK",
-        values: ["true", "false", "true", "false", "false", "true"],
+        values: ["true", "false", "false", "true"],
     },
     Sample {
         key: "ttl",
-        option: "--ttl",
+        option: None,
         variable: "LEASELOCK_TTL",
-        values: ["11s", "12s", "13s", "14s", "15s", "16s"],
+        values: ["13s", "14s", "15s", "16s"],
     },
     Sample {
         key: "wait",
-        option: "--wait",
+        option: None,
         variable: "LEASELOCK_WAIT",
-        values: ["1m", "2m", "3m", "4m", "5m", "6m"],
+        values: ["3m", "4m", "5m", "6m"],
     },
     Sample {
         key: "kill-grace",
-        option: "--kill-grace",
+        option: None,
         variable: "LEASELOCK_KILL_GRACE",
-        values: ["1s", "2s", "3s", "4s", "5s", "6s"],
+        values: ["3s", "4s", "5s", "6s"],
     },
     Sample {
         key: "owner",
-        option: "--owner",
+        option: None,
         variable: "LEASELOCK_OWNER",
-        values: ["a", "b", "c", "d", "e", "f"],
+        values: ["c", "d", "e", "f"],
     },
     Sample {
         key: "on-lost",
-        option: "--on-lost",
+        option: None,
         variable: "LEASELOCK_ON_LOST",
-        values: ["term", "kill", "warn", "kill", "warn", "kill"],
+        values: ["warn", "kill", "warn", "kill"],
     },
     Sample {
         key: "require-store",
-        option: "--require-store",
+        option: Some("--require-store"),
         variable: "LEASELOCK_REQUIRE_STORE",
-        values: ["false", "true", "false", "true", "false", "true"],
+        values: ["false", "true", "false", "true"],
     },
 ];
 
@@ -169,144 +168,74 @@ impl Sample {
             _ => self.values[layer].to_owned(),
         }
     }
-
-    fn json(&self, layer: usize) -> Value {
-        match self.key {
-            "store" => json!([self.values[layer]]),
-            _ if self.is_switch() => json!(self.values[layer] == "true"),
-            _ => json!(self.values[layer]),
-        }
-    }
 }
 
 #[test]
 fn sources_of_each_key_have_their_precedence() {
     for sample in &SAMPLES {
         let home = Home::new();
-        let (user, project) =
-            (home.path().join(".config/leaselock/leaselock.toml"), home.project());
-        let project = project.join("leaselock.toml");
-        for layers in 1..=6 {
-            // Sources: the user's file, the project's, the user's profile, the project's, variable, option.
-            let file = |top: usize, profile: usize| {
-                let mut text = String::new();
-                if layers > top {
-                    text += &sample.line(top);
-                }
-                if layers > profile {
-                    text += &format!("[profile.ci]\n{}", sample.line(profile));
-                }
-                text
-            };
-            home.write_for_user(&file(0, 2));
-            home.write(&file(1, 3));
+        let file = home.write(&format!("{}[profile.ci]\n{}", sample.line(0), sample.line(1)));
+        let [top, profile] = [1, 3].map(|line| format!("{}:{line}", file.display()));
+        let sources = [&top, &profile, sample.variable].into_iter().chain(sample.option);
+        for (layer, source) in sources.enumerate() {
             let mut command = home.leaselock(&[]);
-            if layers > 2 {
+            if layer >= 1 {
                 command.args(["--profile", "ci"]);
             }
-            if layers > 4 {
-                command.env(sample.variable, sample.text(4));
+            if layer >= 2 {
+                command.env(sample.variable, sample.text(2));
             }
-            command.args(["config", "--json"]);
-            if layers > 5 {
-                command.arg(sample.option);
-                if !sample.is_switch() {
-                    command.arg(sample.text(5));
-                }
+            if layer >= 3 {
+                command.arg(source).args((!sample.is_switch()).then(|| sample.text(3)));
             }
-            let output = finish(&mut command);
-            assert_code(&output, 0);
-            let printed: Value = serde_json::from_str(&stdout(&output)).unwrap();
-            let expected = match layers {
-                1 => json!({ "from": "file", "path": user, "line": 1, "profile": null }),
-                2 => json!({ "from": "file", "path": project, "line": 1, "profile": null }),
-                3 => json!({ "from": "file", "path": user, "line": 3, "profile": "ci" }),
-                4 => json!({ "from": "file", "path": project, "line": 3, "profile": "ci" }),
-                5 => json!({ "from": "variable", "name": sample.variable }),
-                _ => json!({ "from": "option", "name": sample.option }),
-            };
-            let setting = &printed["settings"][sample.key];
-            assert_eq!(setting["value"], sample.json(layers - 1), "{} {layers}", sample.key);
-            assert_eq!(setting["origin"], expected, "{} {layers}", sample.key);
+            assert_eq!(setting(&mut command, sample.key), [sample.values[layer], source]);
         }
     }
 }
 
 #[test]
-fn json_has_each_key_with_its_default() {
-    let home = Home::new();
-    let printed = settings(&mut home.leaselock(&[]));
+fn default_store_is_in_the_home_of_the_user_database() {
     // HOME is another directory here, and does not count.
+    let home = Home::new();
     let user = nix::unistd::User::from_uid(nix::unistd::geteuid()).unwrap().unwrap();
-    let store = url::Url::from_file_path(user.dir.join(".local/state/leaselock/locks"))
-        .unwrap()
-        .to_string();
-    let default =
-        |value: Value| json!({ "value": value, "hidden": false, "origin": { "from": "default" } });
-    let expected = json!({
-        "settings": {
-            "store": default(json!([store])),
-            "store-options": default(Value::Null),
-            "no-check": default(json!(false)),
-            "ttl": default(json!("30s")),
-            "wait": default(Value::Null),
-            "kill-grace": default(Value::Null),
-            "owner": default(json!("tester")),
-            "on-lost": default(json!("term")),
-            "require-store": default(json!(false)),
-        },
-        "profile": null,
-        "files": [],
-        "refused": [],
-    });
-    assert_eq!(printed, expected);
-    // The list above is complete.
-    let keys = printed["settings"].as_object().unwrap().keys();
-    assert!(keys.eq(keys_of_samples().iter()), "{printed}");
-    let text = "[profile.ci]\nttl = '5s'\nstore-options = { aws_secret_access_key = 's' }";
-    let user = home.write_for_user(text);
-    let printed = settings(home.leaselock(&[]).env("LEASELOCK_PROFILE", "ci"));
-    let origin = json!({ "from": "variable", "name": "LEASELOCK_PROFILE" });
-    assert_eq!(printed["profile"], json!({ "name": "ci", "origin": origin }));
-    assert_eq!(printed["files"], json!([{ "path": user, "place": "user" }]));
-    let secret = &printed["settings"]["store-options.aws_secret_access_key"];
-    assert_eq!((&secret["value"], &secret["hidden"]), (&Value::Null, &json!(true)));
-    assert!(!home.path().join(".local").exists(), "no store was opened");
-}
-
-fn keys_of_samples() -> Vec<String> {
-    let whole = |key: &str| key.split('.').next().unwrap().to_owned();
-    let mut keys: Vec<_> = SAMPLES.iter().map(|sample| whole(sample.key)).collect();
-    keys.sort();
-    keys
+    let store = url::Url::from_file_path(user.dir.join(".local/state/leaselock/locks")).unwrap();
+    assert_eq!(setting(&mut home.leaselock(&[]), "store")[0], store.as_str());
 }
 
 #[test]
 fn table_has_key_value_and_source() {
     let home = Home::new();
-    home.write("\nstore = ['file:///a', 'file:///b', 'file:///c']\n[profile.ci]\nttl = '5s'");
-    let mut command = home.leaselock(&["config", "--profile", "ci", "--wait", "1m"]);
+    let text = "\nstore = ['file:///a', 'file:///b', 'file:///c']\n[profile.ci]\nttl = '5s'";
+    write(&home.project().join("shop.toml"), text);
+    let mut command = home.leaselock(&["config", "--config", "shop.toml", "--profile", "ci"]);
     let output = finish(command.env("LEASELOCK_OWNER", "me\u{1b}[2J"));
     assert_code(&output, 0);
-    let text = stdout(&output);
     let expected = "\
 KEY            VALUE                           FROM
-store          file:///a
-               file:///b
-               file:///c                       leaselock.toml:2
+store          file:///a                       shop.toml:2
+store          file:///b                       shop.toml:2
+store          file:///c                       shop.toml:2
 store-options  none                            default
 no-check       false                           default
-ttl            5s                              leaselock.toml:4 (profile ci)
-wait           1m                              --wait
+ttl            5s                              shop.toml:4
+wait           forever                         default
 kill-grace     a sixth of the TTL, at most 5s  default
 owner          me\u{fffd}[2J                          LEASELOCK_OWNER
 on-lost        term                            default
 require-store  false                           default
-
-profile: ci (--profile)
-files read: leaselock.toml
 ";
-    assert_eq!(text, expected);
+    assert_eq!(stdout(&output), expected);
+}
+
+#[test]
+fn acquire_uses_owner_and_wait_but_needs_its_own_ttl() {
+    let home = Home::new();
+    home.write(&format!("store = {:?}\nttl = '45s'\nowner = 'crew'\nwait = '50ms'", home.store()));
+    assert_code(&home.output(&["acquire", "etl"]), 64);
+    assert_code(&home.output(&["acquire", "--ttl", "1h", "etl"]), 0);
+    let output = home.output(&["acquire", "--ttl", "1h", "etl"]);
+    assert_code(&output, 75);
+    assert!(stderr(&output).contains("held by crew"), "{}", stderr(&output));
 }
 
 /// Prints the record while CMD runs.
@@ -329,7 +258,8 @@ fn run_and_elect_use_the_settings() {
         let found = holder(&home, &[command]);
         assert_eq!(found["ttl_ms"], 45_000, "{command}");
         assert_eq!(found["owner"]["label"], "crew", "{command}");
-        let found = holder(&home, &[command, "--ttl", "50s"]);
+        let found = holder(&home, &[command, "--ttl", "50s", "--owner", "me"]);
+        assert_eq!(found["owner"]["label"], "me", "{command}");
         assert_eq!(found["ttl_ms"], 50_000, "{command}");
     }
     assert!(home.path().join("locks/etl.lock#").exists());
@@ -409,25 +339,22 @@ fn options_of_another_provider_are_ignored_unless_given_as_an_option() {
 fn store_option_is_not_trimmed() {
     let home = Home::new();
     // As in --store-option google_service_account_key="$(cat key.json)".
-    let printed = settings(&mut home.leaselock(&["--store-option", "aws_region= r\n= s ="]));
-    assert_eq!(printed["settings"]["store-options.aws_region"]["value"], " r\n= s =");
+    let text = stdout(&home.output(&["config", "--store-option", "aws_region= r\n= s ="]));
+    assert!(text.contains("aws_region   r ") && text.contains("aws_region  = s = "), "{text}");
     let twice = ["--store-option", "aws_region=r", "--store-option", "AWS_REGION=s"];
-    let printed = settings(&mut home.leaselock(&twice));
-    assert_eq!(printed["settings"]["store-options.aws_region"]["value"], "s", "the last one wins");
+    let [region, _] = setting(&mut home.leaselock(&twice), "store-options.aws_region");
+    assert_eq!(region, "s", "the last one wins");
 }
 
 #[test]
 fn empty_variables_and_an_empty_store_count_as_unset() {
     let home = Home::new();
     home.write(&format!("store = {:?}\nttl = '45s'", home.store()));
-    let mut command = home.leaselock(&["--store", ""]);
-    for sample in &SAMPLES {
-        command.env(sample.variable, "");
+    for (key, value) in [("store", home.store().as_str()), ("ttl", "45s")] {
+        let mut command = home.leaselock(&["--store", ""]);
+        command.envs(SAMPLES.map(|sample| (sample.variable, ""))).env("LEASELOCK_PROFILE", "");
+        assert_eq!(setting(&mut command, key)[0], value);
     }
-    let printed = settings(command.env("LEASELOCK_PROFILE", ""));
-    assert_eq!(printed["settings"]["store"]["value"], json!([home.store()]));
-    assert_eq!(printed["settings"]["ttl"]["value"], "45s");
-    assert_eq!(printed["profile"], Value::Null);
 }
 
 #[test]

@@ -1,7 +1,5 @@
 //! `history`, `completions` and `man`.
 
-use std::fs;
-
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
@@ -50,7 +48,7 @@ fn history_lists_holders_and_ends() {
 }
 
 #[test]
-fn json_matches_show_and_svg_has_a_bar_for_each_holder() {
+fn json_matches_show() {
     let (sandbox, held) = with_a_past();
     let output = sandbox.output(&["history", "a", "--json"]);
     assert_code(&output, 0);
@@ -59,18 +57,7 @@ fn json_matches_show_and_svg_has_a_bar_for_each_holder() {
     assert_eq!(printed["history"], shown["history"]);
     assert_eq!(printed["holders"][0]["token"], shown["holders"][0]["token"]);
     assert_eq!((&printed["name"], &printed["state"]), (&shown["name"], &shown["state"]));
-    let picture = sandbox.file("timeline.svg");
-    let output = sandbox.output(&["history", "a", "--svg", picture.to_str().unwrap()]);
-    assert_code(&output, 0);
-    assert_eq!(stdout(&output), "");
-    let text = fs::read_to_string(&picture).unwrap();
-    assert_eq!(text.matches("<title>").count(), 3, "{text}");
-    assert!(!text.contains('\u{1b}'), "{text}");
     end(held);
-    let nowhere = sandbox.file("no/such/directory.svg");
-    let output = sandbox.output(&["history", "a", "--svg", nowhere.to_str().unwrap()]);
-    assert_code(&output, 78);
-    assert!(stderr(&output).contains("directory.svg"), "{}", stderr(&output));
 }
 
 #[test]

@@ -10,6 +10,7 @@ use std::time::Duration;
 use leaselock_test_support::load::fitted_text;
 use nix::pty::openpty;
 
+use crate::screen::{Terminal, hold};
 use crate::support::{Running, Sandbox, assert_code, line_of, stdout, wait_for};
 
 /// The sorted names in the output of `ls` with these options.
@@ -149,4 +150,35 @@ fn ls_shows_progress_only_at_a_terminal() {
     assert_code(&output, 0);
     assert_eq!(String::from_utf8_lossy(&output.stderr), "");
     assert_eq!(stdout(&output).lines().count(), 10_001);
+}
+
+#[test]
+fn watch_replaces_the_table_and_outlasts_an_outage() {
+    let sandbox = Sandbox::new();
+    let Some(terminal) = Terminal::open(&sandbox) else { return };
+    many(&sandbox, "many", 30);
+    terminal.run("leaselock ls --watch --every 500ms");
+    terminal.wait_to_see("10 more");
+    let outage = sandbox.outage();
+    terminal.wait_to_see("leaselock: ");
+    drop(outage);
+    let _held = hold(&sandbox, "a", &[]);
+    let screen = terminal.wait_to_see("11 more");
+    let states: Vec<_> = screen.lines().filter_map(|line| line.split(' ').next()).collect();
+    assert_eq!(states[..3], ["STATE", "held", "free"], "{screen}");
+    terminal.press("C-c");
+    terminal.wait_to_see("$");
+}
+
+#[test]
+fn watch_repeats_the_table_in_a_pipe_until_its_reader_leaves() {
+    let sandbox = Sandbox::new();
+    assert_code(&sandbox.output(&["run", "a", "--", "true"]), 0);
+    let twice = (stdout(&sandbox.output(&["ls"])) + "\n").repeat(2);
+    let mut command = sandbox.leaselock(&["ls", "--watch", "--every", "500ms"]);
+    let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+    let lines = BufReader::new(child.stdout.take().unwrap()).lines();
+    assert_eq!(lines.take(6).map(|line| line.unwrap() + "\n").collect::<String>(), twice);
+    assert_eq!(child.wait().unwrap().code(), Some(0));
+    assert_code(&sandbox.output(&["ls", "--watch", "--every", "499ms"]), 64);
 }

@@ -186,5 +186,4 @@ fn other_objects_match_the_document() {
         schema.prints("arrival", &sandbox, &[&["barrier", call], &barrier[..]].concat());
     }
     schema.prints("barrier", &sandbox, &["barrier", "show", "b", "--json"]);
-    schema.prints("cost", &sandbox, &["cost", "--hold", "1h", "--json"]);
 }

@@ -59,9 +59,9 @@ impl<'a> Terminal<'a> {
 
     /// Runs a command and prints its exit code.
     pub(crate) fn run(&self, command: &str) {
-        let watch = command.replace("leaselock", env!("CARGO_BIN_EXE_leaselock"));
+        let line = command.replace("leaselock", env!("CARGO_BIN_EXE_leaselock"));
         // The shell reads its terminal settings between two lines, so all commands are on one.
-        fs::write(self.sandbox.file("script"), format!("{watch}\n")).unwrap();
+        fs::write(self.sandbox.file("script"), format!("{line}\n")).unwrap();
         self.type_in("stty -a > before; . ./script; echo code $?; stty -a > after; echo > ended");
         self.press("Enter");
     }
@@ -92,20 +92,12 @@ impl<'a> Terminal<'a> {
         panic!("waited in vain for {text:?} in\n{last}");
     }
 
-    #[track_caller]
-    pub(crate) fn row(&self, name: &str) -> String {
-        let screen = self.screen();
-        let found = screen.lines().find(|line| line.starts_with(name));
-        found.unwrap_or_else(|| panic!("{name} is not in {screen}")).to_owned()
-    }
-
     /// Checks the terminal after the command has ended.
     #[track_caller]
     pub(crate) fn assert_as_before(&self, code: i32) -> String {
         line_of(&self.sandbox.file("ended"));
         let screen = self.wait_to_see(&format!("code {code}"));
         assert!(screen.contains("stty -a > before"), "what was there is there again: {screen}");
-        assert!(!screen.contains("QUEUE"), "{screen}");
         let read = |name| fs::read_to_string(self.sandbox.file(name)).unwrap();
         assert_eq!(read("before"), read("after"));
         let flags = ["display-message", "-p", "#{alternate_on} #{cursor_flag}"];

@@ -5,13 +5,12 @@ use std::fs;
 use std::path::Path;
 
 /// The modules of `src/`, from the top. Each imports only modules further down.
-const FLOORS: [&str; 48] = [
+const FLOORS: &[&str] = &[
     "main",
     // commands
     "run",
     "handle",
     "rendezvous",
-    "watch",
     "break_lock",
     "history",
     "show",
@@ -20,7 +19,6 @@ const FLOORS: [&str; 48] = [
     "init",
     "show_config",
     "manual",
-    "cost",
     // settings and log
     "log",
     "config",
@@ -54,6 +52,7 @@ const FLOORS: [&str; 48] = [
     "store_settings",
     // basics
     "runtime",
+    "spinner",
     "output",
     "exit",
     "display",
@@ -64,7 +63,7 @@ const FLOORS: [&str; 48] = [
     "test_clock",
 ];
 
-/// Each file by its module path, such as `watch/draw`, without comments and unit tests.
+/// Each file by its module path, such as `config/keys`, without comments and unit tests.
 fn sources() -> BTreeMap<String, String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let (mut found, mut folders) = (BTreeMap::new(), vec![root.clone()]);
@@ -93,7 +92,7 @@ fn imports() -> BTreeMap<String, BTreeSet<String>> {
         let end = text.find(|c: char| !c.is_alphanumeric() && !"_:".contains(c));
         text[..end.unwrap_or(text.len())].replace("::", "/")
     };
-    // `watch/draw/View` is in the file `watch/draw`.
+    // `config/keys/Key` is in the file `config/keys`.
     let file = |path: String| {
         let mut ends = path.match_indices('/').map(|(at, _)| at).chain([path.len()]).rev();
         let found = ends.find(|end| sources.contains_key(&path[..*end]));

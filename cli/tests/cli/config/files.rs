@@ -1,78 +1,47 @@
-//! The search for configuration files, and the refusal of untrusted ones.
+//! The choice of the configuration file, and the refusal of untrusted ones.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown, lchown, symlink};
-use std::path::Path;
 use std::process::Command;
 
 use nix::unistd::geteuid;
 
-use super::{Home, settings, write};
+use super::{Home, setting, write};
 use crate::support::{assert_code, finish, stderr, without_configuration};
-
-fn below(home: &Home, directory: &str) -> Command {
-    let directory = home.project().join(directory);
-    fs::create_dir_all(&directory).unwrap();
-    let mut command = home.leaselock(&[]);
-    command.current_dir(directory);
-    command
-}
 
 /// The TTL, which is different in each file.
 fn ttl(command: &mut Command) -> String {
-    settings(command)["settings"]["ttl"]["value"].as_str().unwrap().to_owned()
+    let [value, _] = setting(command, "ttl");
+    value
 }
 
+/// A cloned repository must not choose a server for the user's credentials.
 #[test]
-fn nearest_file_wins_up_to_the_home_or_the_repository() {
+fn file_in_the_current_directory_counts_only_if_it_is_named() {
     let home = Home::new();
-    assert_eq!(ttl(&mut below(&home, "a/b")), "30s");
-    write(&home.path().join("leaselock.toml"), "ttl = '11s'");
-    assert_eq!(ttl(&mut below(&home, "a/b")), "11s", "the search includes the home");
-    home.write("ttl = '12s'");
-    assert_eq!(ttl(&mut below(&home, "a/b")), "12s");
-    write(&home.project().join("a/leaselock.toml"), "ttl = '13s'");
-    assert_eq!(ttl(&mut below(&home, "a/b")), "13s");
-    fs::create_dir_all(home.project().join("c/d/.git")).unwrap();
-    assert_eq!(ttl(&mut below(&home, "c/d/e")), "30s", "the search stops at a repository");
-    write(&home.project().join("c/d/leaselock.toml"), "ttl = '14s'");
-    assert_eq!(
-        ttl(&mut below(&home, "c/d/e")),
-        "14s",
-        "the search includes the root of the repository"
-    );
-    // A worktree has a file `.git`.
-    write(&home.project().join("w/.git"), "gitdir: elsewhere");
-    assert_eq!(ttl(&mut below(&home, "w")), "30s");
-    let mut stranger = below(&home, "a/b");
-    stranger.env("HOME", home.project().join("a"));
-    fs::remove_file(home.project().join("a/leaselock.toml")).unwrap();
-    assert_eq!(ttl(&mut stranger), "30s", "the search stops at the home");
+    write(&home.project().join("leaselock.toml"), "ttl = '11s'");
+    assert_eq!(ttl(&mut home.leaselock(&[])), "30s");
+    assert_eq!(ttl(&mut home.leaselock(&["--config", "leaselock.toml"])), "11s");
 }
 
 #[test]
 fn users_file_is_in_the_configuration_directory() {
     let home = Home::new();
-    let file = home.write_for_user("ttl = '11s'");
-    assert_eq!(ttl(&mut below(&home, "a")), "11s");
-    let printed = settings(&mut home.leaselock(&[]));
-    assert_eq!(printed["files"], serde_json::json!([{ "path": file, "place": "user" }]));
+    home.write("ttl = '11s'");
+    assert_eq!(ttl(&mut home.leaselock(&[])), "11s");
     let elsewhere = home.path().join("elsewhere");
     write(&elsewhere.join("leaselock/leaselock.toml"), "ttl = '12s'");
-    assert_eq!(ttl(below(&home, "a").env("XDG_CONFIG_HOME", elsewhere)), "12s");
+    assert_eq!(ttl(home.leaselock(&[]).env("XDG_CONFIG_HOME", elsewhere)), "12s");
 }
 
 #[test]
 fn named_file_is_read_alone_and_an_empty_name_reads_none() {
     let home = Home::new();
-    home.write("ttl = '11s'\nowner = 'project'");
-    home.write_for_user("owner = 'user'");
+    home.write("ttl = '11s'\nowner = 'user'");
     let named = write(&home.path().join("named.toml"), "ttl = '12s'");
     let named = named.to_str().unwrap();
-    let printed = settings(&mut home.leaselock(&["--config", named]));
-    assert_eq!(printed["settings"]["ttl"]["value"], "12s");
-    assert_eq!(printed["settings"]["owner"]["origin"]["from"], "default");
-    assert_eq!(printed["files"], serde_json::json!([{ "path": named, "place": "named" }]));
+    assert_eq!(ttl(&mut home.leaselock(&["--config", named])), "12s");
+    assert_eq!(setting(&mut home.leaselock(&["--config", named]), "owner")[1], "default");
     assert_eq!(ttl(home.leaselock(&[]).env("LEASELOCK_CONFIG", "../named.toml")), "12s");
     assert_eq!(ttl(home.leaselock(&["--config", ""]).env("LEASELOCK_CONFIG", named)), "30s");
     assert_eq!(ttl(home.leaselock(&[]).env("LEASELOCK_CONFIG", "")), "30s");
@@ -84,7 +53,8 @@ fn named_file_is_read_alone_and_an_empty_name_reads_none() {
 #[test]
 fn unreadable_file_is_78() {
     let home = Home::new();
-    let file = home.project().join("leaselock.toml");
+    let file = home.write("");
+    fs::remove_file(&file).unwrap();
     let refused_to = |command: &mut Command, message: &str| {
         let output = finish(command.arg("ls"));
         assert_code(&output, 78);
@@ -129,14 +99,11 @@ fn as_anybody(home: &Home, script: &str) -> Command {
 /// Ignoring a hidden file could mean to lock in another store.
 #[test]
 fn unreadable_directory_is_78() {
-    for hidden in [".config/leaselock", ".config", "project"] {
+    for hidden in [".config/leaselock", ".config"] {
         let home = Home::new();
         home.write("ttl = '11s'");
-        home.write_for_user("ttl = '12s'");
-        let below = home.project().join("below");
-        fs::create_dir(&below).unwrap();
         let mut command = as_anybody(&home, "chmod 0 \"$HIDDEN\" && exec \"$0\" ls");
-        let output = finish(command.env("HIDDEN", home.path().join(hidden)).current_dir(below));
+        let output = finish(command.env("HIDDEN", home.path().join(hidden)));
         Command::new("chmod").arg("700").arg(home.path().join(hidden)).status().unwrap();
         assert_code(&output, 78);
         let printed = stderr(&output);
@@ -158,29 +125,13 @@ fn impossible_directories_have_no_file() {
     assert_eq!(ttl(home.leaselock(&[]).env("HOME", ".")), "30s");
 }
 
-#[test]
-fn users_file_does_not_count_as_a_projects_file() {
-    let home = Home::new();
-    let file = home.write_for_user("no-check = true");
-    let mut command = home.leaselock(&[]);
-    let printed = settings(command.current_dir(file.parent().unwrap()));
-    assert_eq!(printed["files"], serde_json::json!([{ "path": file, "place": "user" }]));
-    // Also if the home has another path.
-    let link = home.path().join("link");
-    symlink(home.path(), &link).unwrap();
-    let mut command = home.leaselock(&[]);
-    let printed = settings(command.env("HOME", link).current_dir(file.parent().unwrap()));
-    assert_eq!(printed["files"][0]["place"], "user");
-    assert_eq!(printed["refused"], serde_json::json!([]));
-}
-
 #[track_caller]
 fn assert_untrusted(mut command: Command, fault: &str) {
     let output = finish(command.args(["run", "etl", "--", "touch", "ran"]));
     assert_code(&output, 78);
     let printed = stderr(&output);
     assert!(printed.contains("refusing") && printed.contains(fault), "{printed}");
-    assert!(printed.contains("--config leaselock.toml if you trust it"), "{printed}");
+    assert!(printed.contains("leaselock.toml if you trust it"), "{printed}");
 }
 
 #[test]
@@ -191,12 +142,8 @@ fn world_writable_file_is_refused_unless_it_is_named() {
     assert_eq!(ttl(&mut home.leaselock(&[])), "11s", "the group may write");
     fs::set_permissions(&file, fs::Permissions::from_mode(0o666)).unwrap();
     assert_untrusted(home.leaselock(&[]), "every user can write to it");
-    assert_eq!(ttl(&mut home.leaselock(&["--config", "leaselock.toml"])), "11s");
+    assert_eq!(ttl(&mut home.leaselock(&["--config", file.to_str().unwrap()])), "11s");
     assert_eq!(ttl(&mut home.leaselock(&["--config", ""])), "30s");
-    let user = home.write_for_user("");
-    fs::remove_file(&file).unwrap();
-    fs::set_permissions(&user, fs::Permissions::from_mode(0o602)).unwrap();
-    assert_code(&home.output(&["ls"]), 78);
     assert!(home.has_no_locks(), "nothing was written");
 }
 
@@ -213,11 +160,11 @@ fn file_or_link_of_another_user_is_refused() {
     let mut by_sudo = home.leaselock(&[]);
     by_sudo.env("SUDO_UID", "65534");
     assert_untrusted(by_sudo, "it belongs to another user (uid 65534)");
-    assert_eq!(ttl(&mut home.leaselock(&["--config", "leaselock.toml"])), "11s");
+    assert_eq!(ttl(&mut home.leaselock(&["--config", file.to_str().unwrap()])), "11s");
     let own = home.path().join("own.toml");
     fs::rename(&file, &own).unwrap();
     chown(&own, Some(0), None).unwrap();
-    symlink(Path::new("../own.toml"), &file).unwrap();
+    symlink(&own, &file).unwrap();
     assert_eq!(ttl(&mut home.leaselock(&[])), "11s", "the user's own link");
     lchown(&file, Some(65534), None).unwrap();
     assert_untrusted(home.leaselock(&[]), "it belongs to another user");
@@ -234,7 +181,7 @@ fn secrets_in_a_readable_file_cause_a_warning() {
         ("store = 's3://b?aws_secret_access_key=s'", true),
         ("store-options = { aws_region = 'r', aws_access_key_id = 'i' }", false),
     ] {
-        let file = home.write_for_user(text);
+        let file = home.write(text);
         for (mode, is_open) in [(0o600, false), (0o640, true), (0o644, true)] {
             fs::set_permissions(&file, fs::Permissions::from_mode(mode)).unwrap();
             let output = home.output(&["config"]);
