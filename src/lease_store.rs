@@ -401,7 +401,7 @@ impl LeaseStore {
             };
             let now = self.records.clock().now();
             let (observations, sessions) = (&seen.observations, sessions.unwrap_or(&none));
-            let evidence = Evidence { now, observations, store, max_skew: None, sessions };
+            let evidence = Evidence { now, observations, store, sessions };
             let record = match decide(&seen, &evidence) {
                 Ok(record) => record,
                 Err(end) => return Ok(Err(end)),

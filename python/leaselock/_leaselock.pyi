@@ -459,7 +459,6 @@ class Store:
         local_handoff: bool = True,
         queue_after_lost_race: bool = True,
         polling: Optional[Polling] = None,
-        trust_wall_clock: Optional[Seconds] = None,
     ) -> Lock: ...
     def read_lock(
         self,

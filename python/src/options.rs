@@ -33,7 +33,7 @@ macro_rules! options {
 }
 
 options! {
-    Seconds: ttl timeout renew_every max_hold min_hold heartbeat_every retention trust_wall_clock;
+    Seconds: ttl timeout renew_every max_hold min_hold heartbeat_every retention;
     String: owner note identity;
     Json: payload;
     Polling: polling;

@@ -107,7 +107,7 @@ impl Request {
                 let lock = session.map_or_else(|| store.lock(name), |session| session.lock(name));
                 let lock = with!(
                     lock, options;
-                    ttl renew_every max_hold min_hold heartbeat_every polling trust_wall_clock payload;
+                    ttl renew_every max_hold min_hold heartbeat_every polling payload;
                     owner note identity auto_renew store_clock local_handoff queue_after_lost_race
                 );
                 Primitive::Lock(if options.fair == Some(true) { lock.fair() } else { lock })

@@ -109,17 +109,15 @@ impl Store {
     ///   first.
     /// - polling: how often to poll while waiting, a `Polling`.
     /// - store_clock: use the clock of the store if it is known.
-    /// - trust_wall_clock: the largest difference between wall clocks. Expired
-    ///   leases are then taken over sooner.
     #[pyo3(
         signature = (name, **options),
         text_signature = "($self, name, *, ttl=None, timeout=None, renew_every=None, owner=None, note=None, \
             identity=None, max_hold=None, min_hold=None, heartbeat_every=None, payload=None, fair=False, auto_renew=True, \
-            store_clock=True, local_handoff=True, queue_after_lost_race=True, polling=None, trust_wall_clock=None)",
+            store_clock=True, local_handoff=True, queue_after_lost_race=True, polling=None)",
     )]
     fn lock(&self, name: String, options: Option<&Bound<'_, PyDict>>) -> PyResult<Lock> {
         let accepted = "ttl timeout renew_every owner note identity max_hold min_hold heartbeat_every payload fair \
-                        auto_renew store_clock local_handoff queue_after_lost_race polling trust_wall_clock";
+                        auto_renew store_clock local_handoff queue_after_lost_race polling";
         self.request(name, Kind::Lock, options, accepted)
     }
 

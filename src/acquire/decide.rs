@@ -43,8 +43,8 @@ impl Contender {
         store: Option<StoreTime>,
         sessions: &'a Sessions,
     ) -> Evidence<'a> {
-        let (now, max_skew) = (self.clock().now(), self.config.max_skew);
-        Evidence { now, observations, store, max_skew, sessions }
+        let now = self.clock().now();
+        Evidence { now, observations, store, sessions }
     }
 
     /// What this contender knows of the holders in `seen`. Only its identity can show that one is dead (hazard H37).

@@ -546,7 +546,6 @@ fn note_takeover(name: &str, rule: Rule) {
     let word = match rule {
         Rule::Observation => "observation",
         Rule::StoreClock => "store_clock",
-        Rule::WallClock => "wall_clock",
         Rule::Crash => "crash",
     };
     tracing::info!(lock = %name, rule = word, "took over an expired lease");

@@ -35,7 +35,6 @@ pub(crate) struct LockOptions {
     pub(crate) no_local_handoff: bool,
     pub(crate) no_queue: bool,
     pub(crate) polling: PollPolicy,
-    pub(crate) max_skew: Option<Duration>,
 }
 
 /// The checked options, with defaults.
@@ -55,7 +54,6 @@ pub(crate) struct LeaseConfig {
     pub(crate) identity: Option<Identity>,
     pub(crate) payload: Option<Payload>,
     pub(crate) store_clock: bool,
-    pub(crate) max_skew: Option<Duration>,
     pub(crate) polling: PollPolicy,
 }
 
@@ -123,7 +121,6 @@ impl LockOptions {
             identity: self.identity.clone().map(identity_of_this_process),
             payload: self.payload.clone(),
             store_clock: !self.no_store_clock,
-            max_skew: self.max_skew,
             polling: self.polling.check()?,
         })
     }

@@ -244,8 +244,7 @@ impl Breaker<'_> {
         let Some(seen) = seen.ok().filter(|_| self.store_clock) else { return false };
         let store = seen.store_time(&context.store, UNHURRIED).await;
         let (now, observations) = (context.store.clock().now(), &seen.observations);
-        let evidence =
-            Evidence { now, observations, store, max_skew: None, sessions: &Sessions::NONE };
+        let evidence = Evidence { now, observations, store, sessions: &Sessions::NONE };
         seen.found.iter().flat_map(|record| &record.holders).all(|lease| {
             lease.own_ttl().is_some() && matches!(judge(lease, &evidence), LeaseVerdict::Expired(_))
         })

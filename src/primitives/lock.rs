@@ -101,11 +101,6 @@ impl Lock {
         /// It is never used in a queue or a session, without [`auto_renew`](Self::auto_renew), or with a
         /// payload, a shortest or longest hold, or a heartbeat.
         local_handoff(on: bool) { no_local_handoff: !on }
-
-        /// Also takes over when the holder's `expires_at` is more than `max_skew` in the past by this
-        /// machine's wall clock. Off by default. **Safe only if the wall clocks of all contenders never
-        /// differ by more.**
-        trust_wall_clock(max_skew: Duration) { max_skew: Some(max_skew) }
     }
 
     waiting_methods! {

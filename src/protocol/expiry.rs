@@ -169,9 +169,6 @@ pub struct Evidence<'a> {
     pub observations: &'a Observations,
     /// The facts for the store-clock rule. `None` turns the rule off.
     pub store: Option<StoreTime>,
-    /// The largest difference between any two wall clocks, as the user promises it for the wall-clock rule.
-    /// `None` turns the rule off.
-    pub max_skew: Option<Duration>,
     /// The sessions of other holders and waiters.
     pub sessions: &'a Sessions,
 }
@@ -183,8 +180,6 @@ pub enum Rule {
     Observation,
     /// By the store's clock and the contender's wall clock, the entry was not renewed for long enough.
     StoreClock,
-    /// By the contender's wall clock, the entry has expired, even with the largest difference between clocks.
-    WallClock,
     /// The contender has the holder's identity, so the user vouches that the holder has crashed.
     Crash,
 }
@@ -220,14 +215,6 @@ pub fn judge(lease: &Lease, evidence: &Evidence<'_>) -> LeaseVerdict {
         ends = ends.min(by_store);
     }
 
-    if let Some(max_skew) = evidence.max_skew {
-        let end = lease.expires_at.plus(max_skew);
-        let wall = evidence.now.wall;
-        if wall > end {
-            return LeaseVerdict::Expired(Rule::WallClock);
-        }
-        ends = ends.min(now.plus(end.since(wall)).plus(Duration::from_micros(1)));
-    }
     LeaseVerdict::AliveUntil(ends)
 }
 
@@ -259,8 +246,7 @@ mod tests {
     }
 
     fn judged(record: &Record, observations: &Observations, now: ClockReading) -> LeaseVerdict {
-        let evidence =
-            Evidence { now, observations, store: None, max_skew: None, sessions: &Sessions::NONE };
+        let evidence = Evidence { now, observations, store: None, sessions: &Sessions::NONE };
         judge(&record.holders[0], &evidence)
     }
 
@@ -349,7 +335,6 @@ mod tests {
             now: at(now),
             observations: &observations,
             store: Some(store),
-            max_skew: None,
             sessions: &Sessions::NONE,
         };
         judge(&record().holders[0], &evidence)
@@ -383,25 +368,5 @@ mod tests {
         // It does not make a contender poll without pause, either.
         let end = boot(WAIT * 10 + WAIT);
         assert_eq!(by_store(store, WAIT * 10), LeaseVerdict::AliveUntil(end));
-    }
-
-    #[test]
-    fn wall_clock_rule_is_off_by_default() {
-        let observations = Observations::default();
-        let now = ClockReading { boot: boot(TTL), wall: wall(1_000_000) };
-        let mut evidence = Evidence {
-            now,
-            observations: &observations,
-            store: None,
-            max_skew: None,
-            sessions: &Sessions::NONE,
-        };
-        let record = record();
-        assert!(matches!(judge(&record.holders[0], &evidence), LeaseVerdict::AliveUntil(_)));
-        evidence.max_skew = Some(Duration::from_secs(5));
-        assert_eq!(judge(&record.holders[0], &evidence), LeaseVerdict::Expired(Rule::WallClock));
-        evidence.now.wall = wall(1000 + 30 + 5);
-        let end = now.boot.plus(Duration::from_micros(1));
-        assert_eq!(judge(&record.holders[0], &evidence), LeaseVerdict::AliveUntil(end));
     }
 }

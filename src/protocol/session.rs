@@ -141,10 +141,8 @@ mod tests {
         observations.note(&record, NOW.boot);
         // The last time that a record can express.
         let wall = WallTime::from_micros(253_402_300_799_999_999);
-        let max_skew = Some(Duration::ZERO);
         let (now, sessions) = (ClockReading { wall, ..NOW }, &Sessions::NONE);
-        let evidence =
-            Evidence { now, observations: &observations, store: None, max_skew, sessions };
+        let evidence = Evidence { now, observations: &observations, store: None, sessions };
         assert_eq!(status(Some(&record), &evidence), alive);
         assert_eq!(seen_for(Some(&end_of(&record)), Duration::ZERO), SessionStatus::Ended);
     }

@@ -65,7 +65,7 @@ pub(super) fn decide_after<T>(
     }
     let now = ClockReading { boot: NOW.boot.plus(watched), ..NOW };
     let sessions = &Sessions::NONE;
-    decide(found, &Evidence { now, observations, store: None, max_skew: None, sessions })
+    decide(found, &Evidence { now, observations, store: None, sessions })
 }
 
 /// The record that makes a contender the holder.

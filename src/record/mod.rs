@@ -249,7 +249,7 @@ pub struct Lease {
     /// The planned time of the next automatic renewal by the holder's wall clock. Waiters only use it to
     /// choose when to poll.
     pub renews_at: Option<WallTime>,
-    /// The end of the lease by the holder's wall clock, for people and for the opt-in wall-clock rule.
+    /// The end of the lease by the holder's wall clock, for people.
     pub expires_at: WallTime,
     /// The time of the release, if the entry stays for the rest of its minimum hold.
     pub released_at: Option<WallTime>,

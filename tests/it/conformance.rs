@@ -22,7 +22,6 @@ on_every_store!(
     tasks_exclude_each_other_and_tokens_rise,
     crashed_holder_is_replaced_by_a_waiter,
     crashed_holder_is_replaced_by_the_stores_clock,
-    crashed_holder_is_replaced_by_a_trusted_wall_clock,
     renewal_keeps_a_lease_beyond_its_ttl,
     released_lock_is_free_at_once_with_a_larger_token,
     a_dropped_guard_frees_the_lock,
@@ -135,24 +134,6 @@ async fn crashed_holder_is_replaced_by_the_stores_clock(test_store: TestStore) {
     };
     assert!(refused > 0, "the lease has ended too early");
     assert!(guard.is_held());
-}
-
-async fn crashed_holder_is_replaced_by_a_trusted_wall_clock(test_store: TestStore) {
-    let crashed = test_store
-        .open()
-        .await
-        .lock("x")
-        .ttl(fitted(TTL))
-        .auto_renew(false)
-        .acquire()
-        .await
-        .expect("free");
-    crash(crashed);
-    pause(fitted(TTL) + Duration::from_millis(300)).await;
-    let lock = || async { test_store.open().await.lock("x").ttl(fitted(TTL)).store_clock(false) };
-    assert!(matches!(lock().await.try_acquire().await.expect("is answered"), Attempt::Held(_)));
-    let trusting = lock().await.trust_wall_clock(Duration::from_millis(200));
-    assert!(matches!(trusting.try_acquire().await.expect("is answered"), Attempt::Acquired(_)));
 }
 
 async fn renewal_keeps_a_lease_beyond_its_ttl(test_store: TestStore) {

@@ -362,8 +362,7 @@ impl Clock for Ticking {
     }
 }
 
-/// The record must not name an earlier end than the holder trusts. Otherwise the wall-clock rule would let a
-/// contender take over too early.
+/// The record must not name an earlier end than the holder trusts.
 #[tokio::test]
 async fn holder_trusts_its_lease_no_longer_than_the_record_says() {
     let world = World::new();

@@ -53,7 +53,6 @@ struct ShareKey {
     polling: (Duration, Duration, Option<u32>),
     no_store_clock: bool,
     no_queue: bool,
-    max_skew: Option<Duration>,
 }
 
 impl ShareKey {
@@ -67,7 +66,6 @@ impl ShareKey {
             polling: options.polling.bounds(),
             no_store_clock: options.no_store_clock,
             no_queue: options.no_queue,
-            max_skew: options.max_skew,
         })
     }
 }

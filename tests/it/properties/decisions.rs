@@ -100,7 +100,6 @@ proptest! {
                     let is_on = match rule {
                         Rule::Observation => knowledge.seen.is_some(),
                         Rule::StoreClock => knowledge.store.is_some(),
-                        Rule::WallClock => knowledge.max_skew.is_some(),
                         Rule::Crash => knowledge.crashed,
                     };
                     prop_assert!(is_on);
@@ -391,7 +390,6 @@ fn lock_with_the_last_token_cannot_be_acquired() {
         },
         seen: None,
         store: None,
-        max_skew: None,
         crashed: false,
     };
     let intent = Acquire {
@@ -458,7 +456,6 @@ fn every_kind_of_decision_is_taken() {
         "write Some(Crash)",
         "write Some(Observation)",
         "write Some(StoreClock)",
-        "write Some(WallClock)",
     ];
     assert_eq!(kinds, expected);
     assert!(taken.values().all(|count| *count >= 10), "{taken:?}");

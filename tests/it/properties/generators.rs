@@ -240,7 +240,6 @@ pub(crate) struct Knowledge {
     /// How long ago the contender first read the record in its present version.
     pub seen: Option<Duration>,
     pub store: Option<StoreTime>,
-    pub max_skew: Option<Duration>,
     /// Whether the holders are known to have crashed.
     pub crashed: bool,
 }
@@ -265,9 +264,9 @@ impl Knowledge {
             observations.note(record, BootTime::new(since));
             observations.note_crashes(record, |_| self.crashed);
         }
-        let Self { now, store, max_skew, .. } = *self;
+        let Self { now, store, .. } = *self;
         let sessions = &Sessions::NONE;
-        decide(&Evidence { now, observations: &observations, store, max_skew, sessions })
+        decide(&Evidence { now, observations: &observations, store, sessions })
     }
 }
 
@@ -304,10 +303,12 @@ pub(crate) fn knowledge(record: &Record) -> impl Strategy<Value = Knowledge> + u
     now(lease.map(|lease| lease.expires_at)).prop_flat_map(move |now| {
         let seen = option::weighted(0.8, around(ttl));
         let store = option::of(store_time(now, ttl));
-        let max_skew = option::weighted(0.3, (0..60_000_u64).prop_map(Duration::from_millis));
         let crashed = prop::bool::weighted(0.1);
-        (seen, store, max_skew, crashed).prop_map(move |(seen, store, max_skew, crashed)| {
-            Knowledge { now, seen, store, max_skew, crashed: crashed && seen.is_some() }
+        (seen, store, crashed).prop_map(move |(seen, store, crashed)| Knowledge {
+            now,
+            seen,
+            store,
+            crashed: crashed && seen.is_some(),
         })
     })
 }

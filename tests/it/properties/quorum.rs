@@ -281,13 +281,8 @@ impl World {
             .is_some_and(|record| record.holders.iter().all(|lease| self.dead.contains(&lease.id)));
         let watched = if dead { contender_wait(TTL) } else { Duration::ZERO };
         let now = ClockReading { boot: now().boot.plus(watched), ..now() };
-        let evidence = Evidence {
-            now,
-            observations: &observations,
-            store: None,
-            max_skew: None,
-            sessions: &Sessions::NONE,
-        };
+        let evidence =
+            Evidence { now, observations: &observations, store: None, sessions: &Sessions::NONE };
         let intent = Acquire {
             kind: Kind::Lock,
             want: Share::ALONE,

@@ -256,13 +256,8 @@ fn results_of_acquire(found: &Record) -> Vec<(&'static str, Record)> {
             observations.note(found, BootTime::default());
         }
         let now = ClockReading { boot: BootTime::new(Duration::from_secs(200_000)), ..NOW };
-        let evidence = Evidence {
-            now,
-            observations: &observations,
-            store: None,
-            max_skew: None,
-            sessions: &sessions,
-        };
+        let evidence =
+            Evidence { now, observations: &observations, store: None, sessions: &sessions };
         match acquire(Some(found), &evidence, &intent) {
             AcquireDecision::Write { record, takeover: Some(Rule::Observation) } => {
                 written.push(("take over", *record));

@@ -151,8 +151,7 @@ impl Scenario {
                 let boot = BootTime::new(self.contender.reading_at(real));
                 let now = ClockReading { boot, wall: WallTime::from_micros(0) };
                 let sessions = &Sessions::NONE;
-                let evidence =
-                    Evidence { now, observations: &observations, store, max_skew: None, sessions };
+                let evidence = Evidence { now, observations: &observations, store, sessions };
                 match judge(&record.holders[0], &evidence) {
                     LeaseVerdict::Expired(rule) => break rule,
                     LeaseVerdict::AliveUntil(end) => {

@@ -257,7 +257,7 @@ fn enter(
 ) -> Option<Box<Record>> {
     let alive = SessionStatus::Open(LeaseVerdict::AliveUntil(NOW.boot.plus(TTL)));
     let sessions = &[(id(SESSION), alive)].into_iter().collect();
-    let evidence = Evidence { now: NOW, observations, store: None, max_skew: None, sessions };
+    let evidence = Evidence { now: NOW, observations, store: None, sessions };
     let intent = Acquire {
         kind,
         want: Share { session, ..Share::ALONE },

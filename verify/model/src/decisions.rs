@@ -80,7 +80,7 @@ pub(crate) fn acquire(
     let store = (config.rules.store_clock && observed.stamped)
         .then(|| store_time(config, process, observed));
     let sessions = &Sessions::NONE;
-    let evidence = Evidence { now, observations: &observations, store, max_skew: None, sessions };
+    let evidence = Evidence { now, observations: &observations, store, sessions };
     let above = match observed.found {
         Some(_) => cache.highest,
         None if config.has(Sabotage::TokenReset) => cache.highest,
@@ -319,8 +319,7 @@ fn containing(entry: Entry) -> Record {
         let observations = Observations::default();
         let now = ClockReading { boot: NOW, wall: WALL };
         let (store, sessions) = (None, &Sessions::NONE);
-        let evidence =
-            Evidence { now, observations: &observations, store, max_skew: None, sessions };
+        let evidence = Evidence { now, observations: &observations, store, sessions };
         let intent = Acquire {
             kind: Kind::Lock,
             want: Share::ALONE,

@@ -265,7 +265,6 @@ impl FirstLeaseWorld {
                 last_modified: NOW.wall,
                 margin: Duration::ZERO,
             }),
-            max_skew: None,
             sessions: &sessions,
         };
         let want = Share { session: Some(session(number)), queue: true, ..Share::ALONE };

@@ -260,7 +260,7 @@ fn process_fault(plan: &Plan, process: usize, rng: &mut SmallRng) -> FaultKind {
         0 | 1 => FaultKind::Crash { process, restart: rng.chance(70).then_some(length) },
         2 | 3 => FaultKind::Pause { process, length },
         4 => FaultKind::Freeze { process, length },
-        5 if plan.habits.max_skew.is_none() => FaultKind::Jump { process, micros: jump(plan, rng) },
+        5 => FaultKind::Jump { process, micros: jump(plan, rng) },
         6 if rng.chance(40) => FaultKind::ShutDown { process, restart: length },
         7 => FaultKind::Network {
             process: Some(process),

@@ -147,8 +147,6 @@ pub(crate) struct Habits {
     pub(crate) min_hold: u32,
     pub(crate) max_hold: u32,
     pub(crate) heartbeat: u32,
-    /// Largest wall-clock difference that users trust.
-    pub(crate) max_skew: Option<Duration>,
     /// Longest hold.
     pub(crate) hold: Duration,
     /// Longest time between two acquisitions.
@@ -169,15 +167,14 @@ impl Plan {
         let mut rng = stream(seed, &[1]);
         let seconds = rng.one_of(&[1, 2, 3, 5, 10, 10, 10, 20, 20, 30, 30, 60]);
         let ttl = Duration::from_secs(seconds);
-        let trusting = rng.chance(5) && !options.rates_beyond;
-        let rates = Rates::draw(&mut rng, options.rates_beyond, trusting);
-        let max_skew = trusting.then(|| rng.between(ttl / 10, ttl * 2));
-        let processes = processes(&mut rng, &rates, ttl, max_skew);
+        let exact = rng.chance(5);
+        let rates = Rates::draw(&mut rng, options.rates_beyond, exact);
+        let processes = processes(&mut rng, &rates, ttl);
         let store = store(&mut rng, &rates);
         let latency = latency(&mut rng, ttl);
         let turns = if seconds < 10 { 10 } else { 6 };
         let length = (ttl * turns).clamp(Duration::from_secs(12), Duration::from_secs(200));
-        let habits = habits(&mut rng, ttl, max_skew);
+        let habits = habits(&mut rng, ttl);
         let mut plan = Self {
             seed,
             locks: if rng.chance(80) { 1 } else { 2 },
@@ -402,22 +399,13 @@ impl Rates {
     }
 }
 
-fn processes(
-    rng: &mut SmallRng,
-    rates: &Rates,
-    ttl: Duration,
-    max_skew: Option<Duration>,
-) -> Vec<ProcessPlan> {
+fn processes(rng: &mut SmallRng, rates: &Rates, ttl: Duration) -> Vec<ProcessPlan> {
     let count = rng.one_of(&[2, 2, 3, 3, 4]);
     let synchronized = rng.chance(50);
     (0..count)
         .map(|_| ProcessPlan {
             rate: rates.one(rng),
-            wall_offset: match max_skew {
-                Some(skew) => rng.up_to(skew).as_micros() as i64,
-                None if synchronized => 0,
-                None => wall_offset(rng),
-            },
+            wall_offset: if synchronized { 0 } else { wall_offset(rng) },
             boot: rng.between(Duration::from_secs(1), Duration::from_secs(90_000)),
             ttl: if rng.chance(15) { ttl * 2 } else { ttl },
             handles: if rng.chance(20) { 2 } else { 1 },
@@ -461,14 +449,13 @@ fn latency(rng: &mut SmallRng, ttl: Duration) -> Latency {
     Latency { least: usual / 2, spread, tail: if rng.chance(50) { 2 } else { 0 } }
 }
 
-fn habits(rng: &mut SmallRng, ttl: Duration, max_skew: Option<Duration>) -> Habits {
+fn habits(rng: &mut SmallRng, ttl: Duration) -> Habits {
     Habits {
         store_clock: rng.one_of(&[0, 50, 100, 100]),
         manual: rng.one_of(&[0, 0, 20, 60]),
         min_hold: rng.one_of(&[0, 0, 0, 30]),
         max_hold: rng.one_of(&[0, 0, 10]),
         heartbeat: rng.one_of(&[0, 0, 10]),
-        max_skew,
         hold: ttl.mul_f64(rng.one_of(&[0.3, 1.0, 3.0])),
         idle: ttl.mul_f64(rng.one_of(&[0.02, 0.5, 1.5])),
         check_interval: ttl.mul_f64(rng.one_of(&[0.1, 0.25, 0.6])),

@@ -123,7 +123,6 @@ const SOMETIMES: &[&str] = &[
     "sessions with news",
     "leaselock_takeovers_total observation",
     "leaselock_takeovers_total store_clock",
-    "leaselock_takeovers_total wall_clock",
     "leaselock_ambiguous_writes_total won",
     "leaselock_ambiguous_writes_total lost",
     "leaselock_ambiguous_writes_total unknown",

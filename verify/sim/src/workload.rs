@@ -478,9 +478,6 @@ impl User {
             limited = true;
             lock = lock.heartbeat_every(rng.between(ttl / 4, ttl * 2));
         }
-        if let Some(skew) = habits.max_skew {
-            lock = lock.trust_wall_clock(skew);
-        }
         let campaigns = self.plan.elections && rng.chance(40);
         let (manual, limited) = (manual && !campaigns, limited && !campaigns);
         AcquireOptions { lock, ttl, manual, limited, campaigns, group: None }

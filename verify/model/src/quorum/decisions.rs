@@ -55,7 +55,6 @@ impl Member {
             now: NOW,
             observations: &observations,
             store: None,
-            max_skew: None,
             sessions: &Sessions::NONE,
         };
         decide(found.as_ref(), &evidence)

@@ -92,7 +92,6 @@ impl SessionLockWorld {
             now: NOW,
             observations: &Observations::default(),
             store: None,
-            max_skew: None,
             sessions: &sessions,
         };
         let decision = lock::acquire(Some(&found), &evidence, &self.intent(process, id));
@@ -138,7 +137,6 @@ impl SessionLockWorld {
             now: NOW,
             observations: &observations,
             store: None,
-            max_skew: None,
             sessions: &Sessions::NONE,
         };
         match session::status(Some(&record), &evidence) {
@@ -234,7 +232,6 @@ impl SessionLockWorld {
                 now: NOW,
                 observations: &Observations::default(),
                 store: None,
-                max_skew: None,
                 sessions: &sessions.into_iter().collect(),
             };
             let intent = |process: usize| {
@@ -325,7 +322,6 @@ fn session_record(process: usize, found: SessionRecord) -> Record {
             now: NOW,
             observations: &Observations::default(),
             store: None,
-            max_skew: None,
             sessions: &Sessions::NONE,
         };
         let intent = Acquire {

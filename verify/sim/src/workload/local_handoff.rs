@@ -40,7 +40,6 @@ impl User {
     pub(super) fn handoff_options(&mut self, which: usize) -> AcquireOptions {
         let habits = *self.habits();
         let lock = self.lock(which).store_clock(self.rng.chance(habits.store_clock));
-        let lock = habits.max_skew.map(|skew| lock.clone().trust_wall_clock(skew)).unwrap_or(lock);
         let group = HandoffGroup {
             process: self.process,
             incarnation: self.incarnation,
