@@ -1,7 +1,5 @@
 //! Writes under a fencing token.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use object_store::path::Path;
 use object_store::{Attributes, UpdateVersion};
@@ -10,7 +8,7 @@ use crate::fencing::objects::{FencedCall, Objects, WriteResult};
 use crate::fencing::{fenced, refused};
 use crate::lease::guard::LockGuard;
 use crate::lease::renewal::lost;
-use crate::lease::state::{LeaseState, LossReason};
+use crate::lease::state::{LeaseState, LeaseWatch, LossReason};
 use crate::protocol::fencing::{Claim, claim, is_empty, next};
 use crate::record::{FenceMetadata, MAX_WRITE_IDS, WriteId};
 use crate::storage::CasOutcome;
@@ -25,7 +23,8 @@ use crate::types::token::FencingToken;
 #[derive(Clone, Debug)]
 pub struct Fence {
     objects: Objects,
-    lease: Arc<LeaseState>,
+    token: FencingToken,
+    lease: LeaseWatch,
     attributes: Attributes,
 }
 
@@ -33,18 +32,18 @@ impl LockGuard {
     /// Writes objects with this guard's token, so that the store refuses late writes of earlier holders: see
     /// [`fencing`](crate::fencing).
     pub fn fence(&self, objects: &Objects) -> Fence {
-        Fence::new(objects.clone(), Arc::clone(self.state()))
+        Fence::new(objects.clone(), self.token(), self.watch())
     }
 }
 
 impl Fence {
-    pub(crate) fn new(objects: Objects, lease: Arc<LeaseState>) -> Self {
-        Self { objects, lease, attributes: Attributes::new() }
+    pub(crate) fn new(objects: Objects, token: FencingToken, lease: LeaseWatch) -> Self {
+        Self { objects, token, lease, attributes: Attributes::new() }
     }
 
     /// The guard's token.
     pub fn token(&self) -> FencingToken {
-        self.lease.token
+        self.token
     }
 
     /// The attributes of new objects, such as a content type and metadata. Existing objects keep theirs.
@@ -73,7 +72,8 @@ impl Fence {
     pub async fn claim(&self, path: impl Into<Path>) -> Result<Claimed> {
         let path = self.objects.checked(path.into())?;
         if !self.lease.is_held() {
-            return Err(lost(&self.lease.loss().unwrap_or(LossReason::Expired)));
+            let reason = self.lease.states().find_map(LeaseState::loss);
+            return Err(lost(&reason.unwrap_or(LossReason::Expired)));
         }
         let mut call = FencedCall::begin(&self.objects, &path).await?;
         let mut found = call.read().await?;

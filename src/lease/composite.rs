@@ -1,4 +1,4 @@
-//! A composite lease: one guard for several members, held while enough of them are.
+//! A composite lease: one guard for the members of a quorum, held while enough of them are.
 //!
 //! **Invariants.**
 //! - At least `needed` members are held while the composite lease is, each within its own validity. Its
@@ -45,16 +45,6 @@ pub(crate) struct CompositeSpec {
     pub(crate) terms: LeaseConfig,
     /// The number of members that have to be held.
     pub(crate) needed: usize,
-    pub(crate) release_order: ReleaseOrder,
-}
-
-/// The order in which members are released.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ReleaseOrder {
-    /// One after the other, the last acquired first.
-    Reversed,
-    /// All at once. The answer waits only for the members that decide it.
-    AtOnce,
 }
 
 /// Adds members that were acquired later.
@@ -84,7 +74,6 @@ impl CompositeSpec {
             clock,
             ttl: self.terms.ttl,
             needed: self.needed,
-            release_order: self.release_order,
             changes: members.iter().map(|member| change(member.watch())).collect(),
             members,
             commands,
@@ -110,7 +99,6 @@ struct CompositeTask {
     clock: Arc<dyn Clock>,
     ttl: Duration,
     needed: usize,
-    release_order: ReleaseOrder,
     /// In the order of their acquisition.
     members: Vec<LockGuard>,
     /// The next change of each live member.
@@ -240,25 +228,36 @@ impl CompositeTask {
 
     /// Releases every member. The composite lease has ended before.
     async fn release(&mut self) -> Result<ReleaseOutcome> {
-        let mut tally = ReleaseTally { needed: self.needed, ..ReleaseTally::default() };
-        let members = std::mem::take(&mut self.members);
-        match self.release_order {
-            ReleaseOrder::Reversed => {
-                for member in members.into_iter().rev() {
-                    tally.count(member.release().await);
-                }
+        release_all(std::mem::take(&mut self.members), self.needed).await
+    }
+}
+
+/// Releases all guards at once, and waits until `needed` releases are confirmed.
+///
+/// The whole had been lost before if too few guards can have had an entry. Otherwise too few confirmations
+/// leave the outcome unknown.
+pub(crate) async fn release_all(guards: Vec<LockGuard>, needed: usize) -> Result<ReleaseOutcome> {
+    let (mut released, mut not_lost) = (0, guards.len());
+    let (mut loss, mut failure) = (None, None);
+    // A dropped future stops no release.
+    let mut answers: FuturesUnordered<_> = guards.into_iter().map(LockGuard::release).collect();
+    while let Some(answer) = answers.next().await {
+        match answer {
+            Ok(ReleaseOutcome::Released) => released += 1,
+            Ok(ReleaseOutcome::Unconfirmed) => {}
+            Ok(ReleaseOutcome::AlreadyLost(reason)) => {
+                not_lost -= 1;
+                loss.get_or_insert(reason);
             }
-            ReleaseOrder::AtOnce => {
-                let mut answers: FuturesUnordered<_> =
-                    members.into_iter().map(LockGuard::release).collect();
-                // All releases begin at once, and a dropped future stops none of them.
-                while !tally.is_decided() {
-                    let Some(answer) = answers.next().await else { break };
-                    tally.count(answer);
-                }
-            }
+            Err(error) => failure = failure.or(Some(error)),
         }
-        tally.outcome()
+        if released >= needed {
+            return Ok(ReleaseOutcome::Released);
+        }
+    }
+    match loss.filter(|_| not_lost < needed) {
+        Some(reason) => Ok(ReleaseOutcome::AlreadyLost(reason)),
+        None => failure.map_or(Ok(ReleaseOutcome::Unconfirmed), Err),
     }
 }
 
@@ -266,53 +265,6 @@ impl CompositeTask {
 impl Drop for CompositeTask {
     fn drop(&mut self) {
         self.state.end(LossReason::KeeperStopped);
-    }
-}
-
-/// The outcomes of the members' releases.
-///
-/// `needed` confirmed releases make the whole release confirmed: the next acquisition finds enough free
-/// members. The lease had been lost before if too few members can have had an entry. Otherwise the outcome is
-/// unknown.
-#[derive(Default)]
-struct ReleaseTally {
-    needed: usize,
-    released: usize,
-    unconfirmed: usize,
-    lost: Option<LossReason>,
-    error: Option<Error>,
-}
-
-impl ReleaseTally {
-    fn count(&mut self, answer: Result<ReleaseOutcome>) {
-        match answer {
-            Ok(ReleaseOutcome::Released) => self.released += 1,
-            Ok(ReleaseOutcome::AlreadyLost(reason)) => {
-                self.lost.get_or_insert(reason);
-            }
-            Ok(ReleaseOutcome::Unconfirmed) => self.unconfirmed += 1,
-            Err(error) => {
-                self.unconfirmed += 1;
-                self.error.get_or_insert(error);
-            }
-        }
-    }
-
-    fn is_decided(&self) -> bool {
-        self.released >= self.needed
-    }
-
-    fn outcome(self) -> Result<ReleaseOutcome> {
-        if self.is_decided() {
-            return Ok(ReleaseOutcome::Released);
-        }
-        match (self.lost, self.error) {
-            (Some(reason), _) if self.released + self.unconfirmed < self.needed => {
-                Ok(ReleaseOutcome::AlreadyLost(reason))
-            }
-            (_, Some(error)) => Err(error),
-            _ => Ok(ReleaseOutcome::Unconfirmed),
-        }
     }
 }
 

@@ -7,6 +7,7 @@ mod breaks;
 mod late;
 mod members;
 mod phase;
+mod watch;
 mod watched;
 
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use crate::lease::options::LeaseConfig;
 use crate::lease::state::breaks::Breaks;
 use crate::lease::state::members::{Members, MembersStatus};
 pub use crate::lease::state::phase::{LeasePhase, LeaseStatus, LossReason};
+pub use crate::lease::state::watch::LeaseWatch;
 use crate::lease::state::watched::Watched;
 use crate::protocol::expiry::{holder_validity, remaining};
 use crate::record::SharedTenure;
@@ -23,42 +25,6 @@ use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL, Clock, ClockReading,
 use crate::runtime::metrics;
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
-
-/// Follows a lease: see [`LockGuard::watch`](crate::LockGuard::watch). A clone continues at the same change.
-#[derive(Clone, Debug)]
-pub struct LeaseWatch {
-    state: Arc<LeaseState>,
-    seen: SeenChanges,
-}
-
-impl LeaseWatch {
-    /// The present status.
-    pub fn status(&self) -> LeaseStatus {
-        self.state.apply_clock();
-        self.state.status()
-    }
-
-    pub(crate) fn wanted_since(&self) -> Option<SystemTime> {
-        self.state.wanted_since()
-    }
-
-    /// Whether the lease is renewed in the record of a session. One that this process hands off has its own.
-    pub(crate) fn is_under_session(&self) -> bool {
-        let is_handed_off = self.state.scope == ReportScope::Holder;
-        let lease = self.state.session.as_ref().filter(|_| is_handed_off);
-        lease.unwrap_or(&self.state).session.is_some()
-    }
-
-    /// Waits for the next renewal, warning or end, and returns the new status. After it has returned the end
-    /// of the lease, it never completes.
-    ///
-    /// # Cancel safety
-    /// Cancel safe: no change is missed.
-    pub async fn changed(&mut self) -> LeaseStatus {
-        self.state.changed(&mut self.seen).await;
-        self.state.status()
-    }
-}
 
 /// The numbers of changes that a watcher has seen: of the state, and of the state of its session.
 #[derive(Clone, Copy, Debug)]
@@ -107,6 +73,8 @@ struct LeaseFacts {
     /// A reading before the write was sent that established or last renewed the lease.
     sent: ClockReading,
     heartbeat: ClockReading,
+    /// How long after the acquisition the maximum hold begins.
+    hold_delay: Duration,
     /// Whether the lease outlasts its deadline, and waits for a [late renewal](late).
     renews_late: bool,
     /// The duration of the first lease, which counts from `sent`: [`Lease::first_ttl`].
@@ -133,6 +101,7 @@ impl LeaseFacts {
             renewals: 0,
             sent,
             heartbeat: now,
+            hold_delay: Duration::ZERO,
             renews_late: false,
             breaks: None,
             first_ttl,
@@ -175,7 +144,7 @@ impl LeaseState {
         Self { previous, ..self }
     }
 
-    /// How the hold before this one ended, if the record showed it. Of several locks, it is the one that did
+    /// How the hold before this one ended, if the record showed it. Of several members, it is the one that did
     /// not end well.
     pub(crate) fn previous(&self) -> Option<SharedTenure> {
         let members = || self.members.as_ref()?.previous();
@@ -360,7 +329,7 @@ impl LeaseState {
         if ttl.is_some_and(|ttl| remaining(ttl, facts.sent, now).is_zero()) {
             return Some(facts.reason_of_expiry());
         }
-        if self.max_hold.is_some_and(|max| now.since(self.acquired) >= max) {
+        if self.max_hold(facts).is_some_and(|max| now.since(self.acquired) >= max) {
             return Some(LossReason::MaxHold);
         }
         if self.heartbeat_every.is_some_and(|every| now.since(facts.heartbeat) >= every) {
@@ -380,6 +349,7 @@ impl LeaseState {
             }
             *facts = LeaseFacts {
                 renews_late: facts.renews_late,
+                hold_delay: facts.hold_delay,
                 renewals: facts.renewals + 1,
                 wanted_since: facts.wanted_since,
                 breaks: facts.breaks.take(),
@@ -417,6 +387,15 @@ impl LeaseState {
             facts.heartbeat = now;
             false
         });
+    }
+
+    /// Lets the maximum hold begin `delay` after the acquisition. `Duration::MAX` suspends it.
+    pub(crate) fn delay_max_hold(&self, delay: Duration) {
+        self.change_if_live(|facts, _| facts.hold_delay = delay);
+    }
+
+    fn max_hold(&self, facts: &LeaseFacts) -> Option<Duration> {
+        self.max_hold?.checked_add(facts.hold_delay)
     }
 
     /// Ends the lease as lost, unless it has ended before.
@@ -553,7 +532,7 @@ impl LeaseState {
     pub(crate) fn watch(self: &Arc<Self>) -> LeaseWatch {
         let seen = self.seen();
         self.apply_clock();
-        LeaseWatch { state: Arc::clone(self), seen }
+        LeaseWatch { leases: vec![(Arc::clone(self), seen)] }
     }
 
     fn seen(&self) -> SeenChanges {
@@ -627,7 +606,7 @@ impl LeaseState {
         let lease = Some((self.sent(facts), holder_validity(self.ttl)));
         let first =
             first_limit(facts).or_else(|| first_limit(&self.session.as_ref()?.facts.borrow()));
-        let max_hold = self.max_hold.map(|max| (self.acquired, max));
+        let max_hold = self.max_hold(facts).map(|max| (self.acquired, max));
         let progress = self.heartbeat_every.map(|every| (facts.heartbeat, every));
         [lease, first, max_hold, progress].into_iter().flatten()
     }

@@ -2,8 +2,7 @@
 //!
 //! **Invariants.** Every caller acquires locks in the order of their names. So no caller waits for a lock
 //! while it holds a later one, and no circle of waiters can close. If a lock is lost during the wait for a
-//! later one, all are released, the last one first. The guard is a [composite](crate::lease::composite) that
-//! needs all its members.
+//! later one, all are released.
 //!
 //! Nothing here is a task. If the caller stops waiting, the dropped guards and the contender undo the
 //! acquisition.
@@ -12,25 +11,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use futures::future::{BoxFuture, Either, FutureExt, select, select_all};
+use futures::future::{BoxFuture, FutureExt, join_all, select_all, try_join_all};
+use futures::stream::{FuturesUnordered, StreamExt};
 
 use crate::acquire::client::Client;
 use crate::acquire::outcome::Attempt;
 use crate::acquire::{Wait, contend, waiting_methods};
 use crate::fencing::{Fence, Objects};
-use crate::inspect::lock_info::LockInfo;
-use crate::lease::composite::{CompositeSpec, ReleaseOrder};
+use crate::lease::composite::release_all;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::{LeaseConfig, LockOptions};
-use crate::lease::renewal::ReleaseOutcome;
-use crate::lease::state::{LeaseState, LeaseWatch, LossReason};
+use crate::lease::renewal::{ReleaseOutcome, lost};
+use crate::lease::state::{LeaseWatch, LossReason};
 use crate::primitives::methods::common_setters;
-use crate::record::Kind;
-use crate::record::PastHolder;
-use crate::record::key;
+use crate::record::{Kind, PastHolder, key};
 use crate::runtime::clock::{Clock, timeout};
 use crate::types::error::{Error, ErrorKind, Result};
-use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
 
 /// Several locks of one store that are acquired together: all of them or none. Cheap to clone. Nothing is
@@ -95,24 +91,11 @@ impl MultiLock {
     async fn contend(&self, limit: Wait) -> Result<Attempt<MultiLockGuard>> {
         let terms = self.check()?;
         loop {
-            let guards = Vec::with_capacity(self.names.len());
-            let mut acquired = PartialLocks { client: Arc::clone(&self.client), guards };
-            let answer = match self.acquire_each(limit, &mut acquired).await {
-                Ok(TakeOutcome::All) => {
-                    let guard = self.combine(&terms, acquired);
-                    if guard.is_held() {
-                        return Ok(Attempt::Acquired(guard));
-                    }
-                    // The first lock was lost while the last one was acquired.
-                    continue;
-                }
-                Ok(TakeOutcome::Lost) => None,
-                Ok(TakeOutcome::Held(info)) => Some(Ok(Attempt::Held(info))),
-                Err(error) => Some(Err(error)),
-            };
-            self.release(acquired, terms.usual_request()).await;
-            if let Some(answer) = answer {
-                return answer;
+            let mut guards = Vec::with_capacity(self.names.len());
+            let answer = self.acquire_each(limit, &mut guards).await;
+            self.release(guards, terms.usual_request()).await;
+            if let Some(attempt) = answer? {
+                return Ok(attempt);
             }
         }
     }
@@ -129,133 +112,80 @@ impl MultiLock {
         self.options.check()
     }
 
-    async fn acquire_each(&self, limit: Wait, acquired: &mut PartialLocks) -> Result<TakeOutcome> {
-        // The composite limits the hold, not its members.
-        let options = LockOptions { max_hold: None, ..self.options.clone() };
+    /// Returns `None` if a lock was lost before the last one was acquired. Without success, the locks that were
+    /// acquired stay in `guards`.
+    async fn acquire_each(
+        &self,
+        limit: Wait,
+        guards: &mut Vec<LockGuard>,
+    ) -> Result<Option<Attempt<MultiLockGuard>>> {
+        let mut losses = FuturesUnordered::new();
         for name in &self.names {
-            let contending = contend(&self.client, Kind::Lock, name, &options, limit);
-            let contended = match select(acquired.lost(), Box::pin(contending)).await {
-                Either::Left(_) => return Ok(TakeOutcome::Lost),
-                Either::Right((contended, _)) => contended?.attempt()?,
+            let contending =
+                Box::pin(contend(&self.client, Kind::Lock, name, &self.options, limit));
+            let guard = tokio::select! {
+                biased;
+                Some(_) = losses.next() => return Ok(None),
+                contended = contending => match contended?.attempt()? {
+                    Attempt::Acquired(guard) => guard,
+                    Attempt::Held(info) => return Ok(Some(Attempt::Held(info))),
+                },
             };
-            match contended {
-                Attempt::Acquired(guard) => acquired.guards.push(guard),
-                Attempt::Held(info) => return Ok(TakeOutcome::Held(info)),
-            }
+            // The wait for the other locks is not part of the hold.
+            guard.state().delay_max_hold(Duration::MAX);
+            losses.push(guard.lost());
+            guards.push(guard);
         }
-        Ok(TakeOutcome::All)
+        if !guards.iter().all(LockGuard::is_held) {
+            return Ok(None);
+        }
+        for state in guards.iter().map(LockGuard::state) {
+            state.delay_max_hold(state.held_for());
+        }
+        Ok(Some(Attempt::Acquired(MultiLockGuard { guards: std::mem::take(guards) })))
     }
 
-    fn combine(&self, terms: &LeaseConfig, mut acquired: PartialLocks) -> MultiLockGuard {
-        let members = std::mem::take(&mut acquired.guards);
-        let of = |member: &LockGuard| (member.name().to_owned(), (member.id(), member.token()));
-        let locks: BTreeMap<_, _> = members.iter().map(of).collect();
-        let spec = CompositeSpec {
-            name: self.names.iter().map(String::as_str).collect::<Vec<_>>().join(", "),
-            id: HolderId::from_random(self.client.store.rng().bits()),
-            // For logs only: each lock has its own token.
-            token: locks.values().map(|(_, token)| *token).max().unwrap_or(FencingToken::ZERO),
-            terms: terms.clone(),
-            needed: members.len(),
-            release_order: ReleaseOrder::Reversed,
-        };
-        let (guard, _) = spec.of(&self.client, members);
-        let (terms, client) = (Arc::new(terms.clone()), Arc::clone(&self.client));
-        MultiLockGuard { guard, locks, terms, client }
-    }
-
-    /// Releases the locks, the last one first, and waits up to `limit` for each. Late releases complete in
-    /// the background.
-    async fn release(&self, mut acquired: PartialLocks, limit: Duration) {
-        let guards = std::mem::take(&mut acquired.guards);
+    /// Releases the locks, and waits up to `limit`. Late releases complete in the background.
+    async fn release(&self, guards: Vec<LockGuard>, limit: Duration) {
         if guards.is_empty() {
             return;
         }
-        let clock = Arc::clone(self.client.store.clock());
-        let releasing = async move {
-            for guard in guards.into_iter().rev() {
-                let released = timeout(&*clock, limit, guard.release()).await;
-                tracing::debug!(?released, "released one of several locks");
-            }
-            Ok(())
-        };
-        let _ = self.client.call(releasing).await;
+        let clock = Arc::clone(self.clock());
+        let releases = join_all(guards.into_iter().map(LockGuard::release));
+        let _ = self.client.call(async move { Ok(timeout(&*clock, limit, releases).await) }).await;
     }
 }
 
-/// How far an acquisition came.
-enum TakeOutcome {
-    All,
-    /// One of the acquired locks was lost.
-    Lost,
-    /// Another owner holds this lock.
-    Held(Box<LockInfo>),
-}
-
-/// The locks so far, in order of acquisition. They are dropped only if the caller stops waiting.
-struct PartialLocks {
-    client: Arc<Client>,
-    guards: Vec<LockGuard>,
-}
-
-impl PartialLocks {
-    /// Completes when one of them is lost.
-    fn lost(&self) -> BoxFuture<'static, ()> {
-        if self.guards.is_empty() {
-            return Box::pin(std::future::pending());
-        }
-        select_all(self.guards.iter().map(|guard| guard.lost().boxed())).map(drop).boxed()
-    }
-}
-
-impl Drop for PartialLocks {
-    fn drop(&mut self) {
-        let guards = std::mem::take(&mut self.guards);
-        if guards.is_empty() {
-            return;
-        }
-        self.client.spawn(async move {
-            for guard in guards.into_iter().rev() {
-                let _ = guard.release().await;
-            }
-        });
-    }
-}
-
-/// The guard of several locks. The loss of one is the loss of all.
+/// The guards of several locks. The loss of one is the loss of all.
 ///
-/// After a loss, the other locks stay locked until you drop the guard, for at most 0.9 × TTL. Everything else
-/// is as for [`LockGuard`]. Locks are released in the reverse order of their names.
+/// After a loss, the other locks stay locked until you drop this value. Everything else is as for [`LockGuard`].
 #[derive(Debug)]
 #[must_use = "the locks are released when the guard is dropped"]
 pub struct MultiLockGuard {
-    guard: LockGuard,
-    /// The acquisition of each lock.
-    locks: BTreeMap<String, (HolderId, FencingToken)>,
-    terms: Arc<LeaseConfig>,
-    client: Arc<Client>,
+    /// In the order of their names. Never empty.
+    guards: Vec<LockGuard>,
 }
 
 impl MultiLockGuard {
     /// The fencing token of each lock, by its name. Tokens of different locks are not comparable.
     pub fn tokens(&self) -> BTreeMap<&str, FencingToken> {
-        self.locks.iter().map(|(name, (_, token))| (name.as_str(), *token)).collect()
+        self.guards.iter().map(|guard| (guard.name(), guard.token())).collect()
     }
 
     /// The fencing token of one lock; `None` if the lock is not among them.
     pub fn token(&self, name: &str) -> Option<FencingToken> {
-        self.locks.get(name).map(|(_, token)| *token)
+        self.guards.iter().find(|guard| guard.name() == name).map(LockGuard::token)
     }
 
     /// Whether all locks are held now, by this process's clocks. Once false, it stays false. Does not
     /// allocate.
     pub fn is_held(&self) -> bool {
-        self.guard.is_held()
+        self.guards.iter().all(LockGuard::is_held)
     }
 
     /// The time for which all locks are certainly held without a renewal. Zero once one is lost.
     pub fn remaining(&self) -> Duration {
-        self.guard.remaining()
+        self.guards.iter().map(LockGuard::remaining).min().unwrap_or_default()
     }
 
     /// Completes with the reason when a lock is lost. Never completes if they are released first.
@@ -263,7 +193,7 @@ impl MultiLockGuard {
     /// # Cancel safety
     /// Cancel safe.
     pub fn lost(&self) -> impl Future<Output = LossReason> + Send + 'static {
-        self.guard.lost()
+        first(self.guards.iter().map(|guard| guard.lost().boxed()).collect())
     }
 
     /// Completes when a lock is at risk or lost: see [`LockGuard::at_risk`].
@@ -271,12 +201,12 @@ impl MultiLockGuard {
     /// # Cancel safety
     /// Cancel safe.
     pub fn at_risk(&self) -> impl Future<Output = ()> + Send + 'static {
-        self.guard.at_risk()
+        first(self.guards.iter().map(|guard| guard.at_risk().boxed()).collect())
     }
 
-    /// Follows the locks as one lease, which counts from the oldest renewal.
+    /// Follows all leases. Its status has the worst phase and the earliest deadline.
     pub fn watch(&self) -> LeaseWatch {
-        self.guard.watch()
+        LeaseWatch::first_to_end(self.guards.iter().map(LockGuard::watch))
     }
 
     /// Proves with a conditional read of each lock that all are on record: see [`LockGuard::confirm`].
@@ -287,18 +217,19 @@ impl MultiLockGuard {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn confirm(&self) -> Result<()> {
-        self.guard.confirm().await
+        try_join_all(self.guards.iter().map(LockGuard::confirm)).await.map(drop)
     }
 
     /// The hold before this one, of a lock that its last holder did not release, if there is one: see
     /// [`LockGuard::previous`].
     pub fn previous(&self) -> Option<PastHolder> {
-        self.guard.previous()
+        let all = self.guards.iter().filter_map(LockGuard::previous);
+        all.max_by_key(|past| matches!(past.ended.as_str(), "expired" | "broken"))
     }
 
     /// Since when another process has waited for one of the locks: see [`LockGuard::wanted_since`].
     pub fn wanted_since(&self) -> Option<SystemTime> {
-        self.guard.wanted_since()
+        self.guards.iter().filter_map(LockGuard::wanted_since).min()
     }
 
     /// Completes when another process waits for one of the locks: see [`LockGuard::wanted`].
@@ -306,19 +237,13 @@ impl MultiLockGuard {
     /// # Cancel safety
     /// Cancel safe.
     pub fn wanted(&self) -> impl Future<Output = SystemTime> + Send + 'static {
-        self.guard.wanted()
+        first(self.guards.iter().map(|guard| guard.wanted().boxed()).collect())
     }
 
     /// Writes objects with the token of one lock: see [`LockGuard::fence`]. After the loss of any lock it
     /// claims no more objects. `None` if the lock is not among them.
     pub fn fence(&self, name: &str, objects: &Objects) -> Option<Fence> {
-        let (id, token) = *self.locks.get(name)?;
-        // The token of one lock, under the lease of all.
-        let terms = LeaseConfig { max_hold: None, ..LeaseConfig::clone(&self.terms) };
-        let clock = Arc::clone(self.client.store.clock());
-        let all = (1, vec![Arc::clone(self.guard.state())]);
-        let state = LeaseState::composite(name.to_owned(), id, token, &terms, clock, all);
-        Some(Fence::new(objects.clone(), Arc::new(state)))
+        Some(Fence::new(objects.clone(), self.token(name)?, self.watch()))
     }
 
     /// Runs `work` while all locks are held. A loss drops the work at once.
@@ -329,7 +254,13 @@ impl MultiLockGuard {
     /// # Cancel safety
     /// Dropping the future drops the work; the guard stays.
     pub async fn run<T>(&self, work: impl Future<Output = T>) -> Result<T> {
-        self.guard.run(work).await
+        let output = tokio::select! {
+            biased;
+            reason = self.lost() => return Err(lost(&reason)),
+            output = work => output,
+        };
+        // Work that never yielded may have outlived a lease.
+        self.guards.iter().try_for_each(LockGuard::check).map(|()| output)
     }
 
     /// Releases all locks, with one write each. The guard is invalid at once.
@@ -341,6 +272,11 @@ impl MultiLockGuard {
     /// # Cancel safety
     /// Dropping the future does not stop the release.
     pub async fn release(self) -> Result<ReleaseOutcome> {
-        self.guard.release().await
+        let all = self.guards.len();
+        release_all(self.guards, all).await
     }
+}
+
+async fn first<T>(futures: Vec<BoxFuture<'static, T>>) -> T {
+    select_all(futures).await.0
 }

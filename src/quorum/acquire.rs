@@ -10,7 +10,7 @@ use crate::acquire::Wait;
 use crate::acquire::client::Client;
 use crate::acquire::outcome::Attempt;
 use crate::inspect::lock_info::LockInfo;
-use crate::lease::composite::{CompositeSpec, ReleaseOrder};
+use crate::lease::composite::CompositeSpec;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::{LeaseConfig, LockOptions};
 use crate::quorum::repair::Repair;
@@ -135,7 +135,6 @@ impl QuorumAcquire {
             token,
             terms: self.terms.clone(),
             needed: context.needed,
-            release_order: ReleaseOrder::AtOnce,
         };
         let client = &context.members[0].0;
         let (guard, joining) = spec.of(client, members);

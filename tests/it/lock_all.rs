@@ -207,12 +207,15 @@ impl World {
     }
 }
 
+/// Releases have no order, so they are sorted.
 fn written(seen: &Mutex<Vec<String>>) -> Vec<String> {
-    std::mem::take(&mut *seen.lock().expect("no panic"))
+    let mut writes = std::mem::take(&mut *seen.lock().expect("no panic"));
+    writes.split_mut(|write| write.starts_with('+')).for_each(<[_]>::sort);
+    writes
 }
 
 #[tokio::test]
-async fn locks_are_acquired_by_name_and_released_in_reverse() {
+async fn locks_are_acquired_by_name_and_released_together() {
     let world = World::new();
     let store = world.open().await;
     let writes = world.writes();
@@ -221,11 +224,11 @@ async fn locks_are_acquired_by_name_and_released_in_reverse() {
     let guard = all.acquire().await.expect("acquires");
     assert_eq!(written(&writes), ["+a.lock", "+b.lock", "+c.lock"]);
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
-    assert_eq!(written(&writes), ["-c.lock", "-b.lock", "-a.lock"]);
+    assert_eq!(written(&writes), ["-a.lock", "-b.lock", "-c.lock"]);
 
     drop(all.acquire().await.expect("acquires"));
     world.pass(SECOND).await;
-    assert_eq!(written(&writes)[3..], ["-c.lock", "-b.lock", "-a.lock"]);
+    assert_eq!(written(&writes)[3..], ["-a.lock", "-b.lock", "-c.lock"]);
 }
 
 #[tokio::test]
@@ -236,7 +239,7 @@ async fn acquired_locks_are_released_if_a_later_one_is_held() {
     let all = world.open().await.lock_all(["a", "b", "c", "d"]);
     let Attempt::Held(info) = all.try_acquire().await.expect("reads") else { panic!("held") };
     assert_eq!(info.name, "c");
-    assert_eq!(written(&writes), ["+a.lock", "+b.lock", "-b.lock", "-a.lock"]);
+    assert_eq!(written(&writes), ["+a.lock", "+b.lock", "-a.lock", "-b.lock"]);
     drop(other);
 }
 
@@ -311,7 +314,7 @@ async fn cancelled_waiter_releases_its_locks() {
     assert_eq!(written(&writes), ["+a.lock", "+b.lock"]);
     waiting.abort();
     world.pass(SECOND).await;
-    assert_eq!(written(&writes), ["-b.lock", "-a.lock"]);
+    assert_eq!(written(&writes), ["-a.lock", "-b.lock"]);
 }
 
 #[tokio::test]
@@ -329,11 +332,8 @@ async fn maximum_hold_starts_when_all_locks_are_held() {
     world.pass(SECOND).await;
     assert!(!guard.is_held());
     assert_eq!(guard.lost().await, LossReason::MaxHold);
-    drop(guard);
-    world.pass(SECOND).await;
-    for name in ["a", "b"] {
-        assert_eq!(state(&store, name).await, LockState::Free, "{name}");
-    }
+    let next = store.lock_all(["a", "b"]);
+    assert!(world.passing(next.acquire()).await.expect("takes over").is_held());
 }
 
 #[tokio::test]
@@ -361,17 +361,21 @@ async fn locks_are_renewed_and_expire_together() {
 }
 
 #[tokio::test]
-async fn locks_of_a_lost_guard_are_released_later() {
+async fn other_locks_of_a_lost_guard_stay_until_it_is_dropped() {
     let world = World::new();
     let store = world.open().await;
     let guard = store.lock_all(["a", "b"]).acquire().await.expect("acquires");
+    let mut watch = guard.watch();
     store.lock("a").break_lease(Break::force()).await.expect("breaks");
     world.pass(12 * SECOND).await;
     assert!(!guard.is_held());
-    assert_eq!(state(&store, "b").await, LockState::Held);
+    assert!(matches!(watch.changed().await.phase, LeasePhase::Lost(_)));
     world.pass(30 * SECOND).await;
-    assert_eq!(state(&store, "b").await, LockState::Free);
+    assert!(watch.changed().now_or_never().is_none(), "the end is the last change");
+    assert_eq!(state(&store, "b").await, LockState::Held);
     drop(guard);
+    world.pass(SECOND).await;
+    assert_eq!(state(&store, "b").await, LockState::Free);
 }
 
 #[tokio::test]

@@ -16,7 +16,7 @@ impl LeaseWatch {
     /// `lost` and `run` do not report it. `is_held` is false until a renewal succeeds.
     #[doc(hidden)]
     pub fn allow_late_renewals(&self) {
-        self.state.allow_late_renewals();
+        self.states().for_each(LeaseState::allow_late_renewals);
     }
 
     /// The ids of the entries and sessions that this lease has on record, for `Lock::expire`.
@@ -24,8 +24,9 @@ impl LeaseWatch {
     pub fn holders(&self) -> Vec<HolderId> {
         let mut ids = Vec::new();
         // Entries know their session by its name.
-        self.state
-            .each_part(&mut |part| ids.extend(part.name.parse().into_iter().chain([part.id])));
+        for state in self.states() {
+            state.each_part(&mut |part| ids.extend(part.name.parse().into_iter().chain([part.id])));
+        }
         ids
     }
 }

@@ -316,7 +316,7 @@ pub(crate) const ALL: &[Sabotage] = &[
     library(
         "several-locks-need-one",
         "a guard of several locks is held while one of them is held",
-        &[edit("src/primitives/lock_all.rs", "needed: members.len(),", "needed: 1,")],
+        &[edit("src/primitives/lock_all.rs", "self.guards.iter().all(", "self.guards.iter().any(")],
     ),
     library(
         "member-counted-twice",

@@ -1,0 +1,86 @@
+//! [`LeaseWatch`]: the changes of a lease, or of several that are only useful together.
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use futures::future::select_all;
+
+use crate::lease::state::{LeasePhase, LeaseState, LeaseStatus, ReportScope, SeenChanges};
+
+/// Follows a lease: see [`LockGuard::watch`](crate::LockGuard::watch). A clone continues at the same change.
+#[derive(Clone, Debug)]
+pub struct LeaseWatch {
+    /// Never empty.
+    pub(super) leases: Vec<(Arc<LeaseState>, SeenChanges)>,
+}
+
+impl LeaseWatch {
+    /// Follows whichever of these leases ends first. There must be at least one.
+    pub(crate) fn first_to_end(watches: impl Iterator<Item = Self>) -> Self {
+        Self { leases: watches.flat_map(|watch| watch.leases).collect() }
+    }
+
+    /// The present status.
+    pub fn status(&self) -> LeaseStatus {
+        self.states().for_each(LeaseState::apply_clock);
+        self.last_status()
+    }
+
+    /// Waits for the next renewal, warning or end, and returns the new status. After it has returned the end
+    /// of the lease, it never completes.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: no change is missed.
+    pub async fn changed(&mut self) -> LeaseStatus {
+        select_all(self.leases.iter_mut().map(|(state, seen)| Box::pin(state.changed(seen)))).await;
+        let status = self.last_status();
+        if !status.phase.is_live() {
+            self.leases.retain(|(state, _)| !state.is_live());
+            self.leases.iter_mut().for_each(|(state, seen)| *seen = state.seen());
+        }
+        status
+    }
+
+    pub(crate) fn is_held(&self) -> bool {
+        self.states().all(LeaseState::is_held)
+    }
+
+    pub(crate) fn wanted_since(&self) -> Option<SystemTime> {
+        self.states().filter_map(LeaseState::wanted_since).min()
+    }
+
+    /// Whether a lease is renewed in the record of a session. One that this process hands off has its own.
+    pub(crate) fn is_under_session(&self) -> bool {
+        self.states().any(|state| {
+            let is_handed_off = state.scope == ReportScope::Holder;
+            let lease = state.session.as_deref().filter(|_| is_handed_off);
+            lease.unwrap_or(state).session.is_some()
+        })
+    }
+
+    pub(crate) fn states(&self) -> impl Iterator<Item = &LeaseState> {
+        self.leases.iter().map(|(state, _)| &**state)
+    }
+
+    /// The status as of the last check of the clocks.
+    fn last_status(&self) -> LeaseStatus {
+        self.states().skip(1).map(LeaseState::status).fold(self.leases[0].0.status(), worse)
+    }
+}
+
+/// The worse phase, with the earlier deadline by each clock.
+fn worse(one: LeaseStatus, other: LeaseStatus) -> LeaseStatus {
+    let health = |status: &LeaseStatus| match status.phase {
+        LeasePhase::Lost(_) => 0,
+        LeasePhase::Released => 1,
+        LeasePhase::AtRisk => 2,
+        LeasePhase::Held => 3,
+    };
+    LeaseStatus {
+        renewals: one.renewals.min(other.renewals),
+        boot_deadline: one.boot_deadline.min(other.boot_deadline),
+        wall_deadline: one.wall_deadline.min(other.wall_deadline),
+        wanted_since: one.wanted_since.into_iter().chain(other.wanted_since).min(),
+        ..std::cmp::min_by_key(one, other, |status| (health(status), status.boot_deadline))
+    }
+}
