@@ -6,6 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use futures::Stream;
+use leaselock_check::Depth;
 use object_store::ObjectStore;
 use object_store::path::Path;
 use tokio::sync::oneshot;
@@ -204,7 +205,7 @@ impl Store {
     pub async fn diagnose(&self) -> Result<Diagnosis> {
         self.client.ensure_open()?;
         let store = Arc::clone(&self.client.store);
-        self.client.call(async move { Ok(Diagnosis { findings: store.diagnose().await }) }).await
+        self.client.call(async move { Ok(store.diagnose(Depth::Report).await) }).await
     }
 
     /// Checks whether locks exclude each other between two hosts, mounts, endpoints or regions.
@@ -222,9 +223,7 @@ impl Store {
     pub async fn diagnose_together(&self, name: &str, limit: Duration) -> Result<Diagnosis> {
         self.client.ensure_open()?;
         let (store, name) = (Arc::clone(&self.client.store), name.to_owned());
-        let work =
-            async move { Ok(Diagnosis { findings: store.diagnose_together(&name, limit).await }) };
-        self.client.call(work).await
+        self.client.call(async move { Ok(store.diagnose_together(&name, limit).await) }).await
     }
 
     /// Lists every lock whose name starts with `prefix`, and reads up to 16 records at a time.

@@ -6,6 +6,8 @@
 use std::error::Error as StdError;
 use std::io;
 
+use leaselock_directory::DirectoryError;
+
 use crate::types::error::{Error, ErrorKind, with_causes};
 
 /// A recognised cause of a failure.
@@ -50,6 +52,8 @@ pub(super) fn of(error: &(dyn StdError + 'static)) -> Option<KnownCause> {
             Some(of_connection(failure))
         } else if let Some(failure) = error.downcast_ref::<io::Error>() {
             of_file(failure)
+        } else if let Some(failure) = error.downcast_ref::<DirectoryError>() {
+            Some(of_directory(failure))
         } else {
             error.downcast_ref::<Error>().and_then(of_library)
         };
@@ -78,6 +82,34 @@ pub(crate) fn is_full(error: &Error) -> bool {
         next = error.source();
     }
     error.to_string().starts_with(FULL)
+}
+
+fn of_directory(error: &DirectoryError) -> KnownCause {
+    use ErrorKind::{OutsideRoot, StoreAbsent, UnfitStore, UnreadableRecord};
+    let known = |kind, hint: &str| KnownCause::new(kind, error.to_string(), hint);
+    match error {
+        DirectoryError::Absent(path) => {
+            let url = url::Url::from_file_path(path);
+            let url = url.map_or("URL".into(), |url| url.as_str().replace('\'', "%27"));
+            let create =
+                format!("run `leaselock --store '{url}' init`, or set the option create=true");
+            let hint = format!("if it belongs to a share, mount that. To create it, {create}");
+            known(StoreAbsent, &hint)
+        }
+        DirectoryError::MountedBucket(..) => {
+            known(UnfitStore, "use the bucket directly, by its s3://, gs:// or az:// URL")
+        }
+        DirectoryError::OutsideRoot(_) => {
+            known(OutsideRoot, "remove the link, or name the real directory")
+        }
+        DirectoryError::Obstacle(_) => {
+            known(UnreadableRecord, "move it out of the store's directory")
+        }
+        DirectoryError::Damaged(..) => known(
+            UnreadableRecord,
+            "stop all processes that use it before you change anything there",
+        ),
+    }
 }
 
 fn of_file(error: &io::Error) -> Option<KnownCause> {

@@ -1,107 +1,106 @@
 //! The report of [`Store::diagnose`](crate::Store::diagnose): whether a store can hold locks, step by step.
 
-use std::time::Duration;
+use std::sync::OnceLock;
+use std::time::{Duration, SystemTime};
 
-use serde::Serialize;
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::TryStreamExt;
+use leaselock_check::{self as check, Answer, Check, Depth, Object, Subject};
+pub use leaselock_check::{Dialect, Verdict};
+use object_store::path::Path;
+use object_store::{ObjectMeta, PutOptions, PutResult};
 
-use crate::record::to_pretty_json;
-use crate::types::error::Error;
+use crate::storage::request::{Failure, FetchedObject, WithoutETag};
+use crate::storage::{RecordStore, uncached};
+use crate::types::error::{Error, Result};
 
 /// The report about one store.
-#[derive(Debug)]
-#[non_exhaustive]
-pub struct Diagnosis {
-    /// The result of each step, in order.
-    pub findings: Vec<Finding>,
-}
-
+pub type Diagnosis = check::Diagnosis<Error>;
 /// The result of one step.
-#[derive(Debug)]
-#[non_exhaustive]
-pub struct Finding {
-    /// The step, in a few words.
-    pub check: &'static str,
-    /// Whether the step passed.
-    pub verdict: Verdict,
-    /// The store's behaviour.
-    pub seen: String,
-    /// The effect on locks, if the step did not pass.
-    pub consequence: Option<&'static str>,
-    /// The error, if the step ended with one.
-    pub error: Option<Error>,
-    /// The duration of the whole step. The requests of a race are sent at the same time.
-    pub took: Duration,
-}
+pub type Finding = check::Finding<Error>;
 
-/// Whether a step passed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub enum Verdict {
-    /// The store did the right thing.
-    Passed,
-    /// Locks work, but something else does not work, or costs more.
-    Warning,
-    /// The store gave no clear answer. Try again.
-    Unclear,
-    /// The store cannot hold locks, or not with these credentials.
-    Failed,
-    /// An earlier step failed, so this one did not run.
-    NotTried,
-}
+/// How long one request of a check may take.
+pub(super) const LIMIT: Duration = Duration::from_secs(30);
 
-impl Verdict {
-    /// The verdict as a word in lower case, such as `not_tried`.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Passed => "passed",
-            Self::Warning => "warning",
-            Self::Unclear => "unclear",
-            Self::Failed => "failed",
-            Self::NotTried => "not_tried",
+impl RecordStore {
+    /// Checks the store, and records the result (hazard H14).
+    pub(crate) async fn diagnose(&self, depth: Depth) -> Diagnosis {
+        let subject = CheckedStore { store: self, origin: OnceLock::new() };
+        let diagnosis = Box::pin(Check::new(&subject, self.scratch()).run(depth)).await;
+        if let Some(origin) = subject.origin.get() {
+            Box::pin(self.record_result(origin, &diagnosis, depth)).await;
         }
+        diagnosis
+    }
+
+    /// Waits at most `limit` for another process with the same `name`, and races against it.
+    pub(crate) async fn diagnose_together(&self, name: &str, limit: Duration) -> Diagnosis {
+        let subject = CheckedStore { store: self, origin: OnceLock::new() };
+        Check::new(&subject, self.scratch()).run_together(name, limit).await
     }
 }
 
-impl Finding {
-    pub(super) fn speaks_against(&self) -> bool {
-        matches!(self.verdict, Verdict::Failed | Verdict::Unclear)
+/// Gives a check the requests, the clock and the randomness that locks use.
+struct CheckedStore<'a> {
+    store: &'a RecordStore,
+    /// The place and the server that answer.
+    origin: OnceLock<String>,
+}
+
+#[async_trait]
+impl Subject<Error> for CheckedStore<'_> {
+    async fn write(
+        &self,
+        key: &Path,
+        body: Bytes,
+        options: PutOptions,
+    ) -> Answer<PutResult, Error> {
+        let PutOptions { mode, attributes, .. } = options;
+        // Text gets a clear answer from more servers than JSON does.
+        let attributes = if attributes.is_empty() { uncached("text/plain") } else { attributes };
+        let written = self.store.requests.put(key, body.into(), mode, attributes, LIMIT).await;
+        written.map(|(result, _)| result).map_err(|failure| for_check(failure, key))
+    }
+
+    async fn read(&self, key: &Path, if_none_match: Option<String>) -> Answer<Object, Error> {
+        let read = self.store.requests.get(key, if_none_match, 1024, LIMIT).await;
+        let (object, _) = read.map_err(|failure| for_check(failure, key))?;
+        self.origin.get_or_init(|| self.store.origin(&object));
+        let FetchedObject { meta, attributes, body, response, .. } = object;
+        let server = response.as_ref().and_then(|it| it.server.to_str().ok()).unwrap_or_default();
+        Ok(Object { meta, attributes, body: body.unwrap_or_default(), server: server.to_owned() })
+    }
+
+    async fn remove(&self, key: &Path) {
+        self.store.delete(key, self.store.one_read(LIMIT)).await;
+    }
+
+    async fn listing(&self, folder: &Path) -> Result<Vec<ObjectMeta>> {
+        self.store.list(folder).try_collect().await
+    }
+
+    fn now(&self) -> (Duration, SystemTime) {
+        let now = self.store.clock.now();
+        (now.boot.since_origin(), now.wall.into())
+    }
+
+    async fn sleep(&self, time: Duration) {
+        self.store.clock.sleep_until(self.store.clock.now().boot.plus(time)).await;
+    }
+
+    fn random(&self) -> u64 {
+        self.store.rng.bits() as u64
     }
 }
 
-impl Diagnosis {
-    /// Whether the store can hold locks: no step failed, and none was unclear. Rare faults may stay
-    /// undetected.
-    pub fn is_fit(&self) -> bool {
-        !self.findings.iter().any(Finding::speaks_against)
+fn for_check(failure: Failure, key: &Path) -> check::Failure<Error> {
+    match failure {
+        Failure::Refused(_) | Failure::NotModified { .. } => check::Failure::Refused,
+        Failure::Absent { .. } => check::Failure::Absent,
+        Failure::Unclear(cause) if cause.is::<WithoutETag>() => check::Failure::NoVersion,
+        Failure::Unclear(_) => check::Failure::Unclear(failure.into_error(key)),
+        _ if failure.is_transient() => check::Failure::Unreachable(failure.into_error(key)),
+        _ => check::Failure::Rejected(failure.into_error(key)),
     }
-
-    /// The report as pretty JSON: `fit` and `findings`. Each finding has `check`, `verdict`, `seen`,
-    /// `consequence`, `error` and `took_ms`.
-    pub fn to_json(&self) -> String {
-        let findings = self.findings.iter().map(|finding| FindingJson {
-            check: finding.check,
-            verdict: finding.verdict.as_str(),
-            seen: &finding.seen,
-            consequence: finding.consequence,
-            error: finding.error.as_ref().map(ToString::to_string),
-            took_ms: finding.took.as_secs_f64() * 1000.0,
-        });
-        to_pretty_json(&DiagnosisJson { fit: self.is_fit(), findings: findings.collect() })
-    }
-}
-
-#[derive(Serialize)]
-struct DiagnosisJson<'a> {
-    fit: bool,
-    findings: Vec<FindingJson<'a>>,
-}
-
-#[derive(Serialize)]
-struct FindingJson<'a> {
-    check: &'static str,
-    verdict: &'static str,
-    seen: &'a str,
-    consequence: Option<&'static str>,
-    error: Option<String>,
-    took_ms: f64,
 }

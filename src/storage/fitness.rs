@@ -6,16 +6,16 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use leaselock_check::Depth;
 use object_store::path::Path;
 
 use crate::record::key::SCRATCH;
 use crate::runtime::clock::WallTime;
 use crate::runtime::mutex::Mutex;
-use crate::storage::diagnose::Depth;
-use crate::storage::probe::LIMIT;
+use crate::storage::diagnosis::{Diagnosis, Dialect, Finding, LIMIT, Verdict};
 use crate::storage::request::{Failure, FetchedObject};
 use crate::storage::{RecordStore, USUAL_REQUEST, Version, uncached};
-use crate::types::error::Result;
+use crate::types::error::{Error, ErrorKind, Result};
 
 /// The name of the note. Its number rises when the check gets stricter.
 const NOTE: &str = "checked-1";
@@ -33,13 +33,10 @@ pub(super) struct Fitness {
     is_checked: bool,
     /// The mount and the path of a directory. The responses of a bucket show its place.
     pub(super) share: Option<String>,
-    /// Whether conditions contain ETags without their quotes. Ceph and stores based on it refuse every update
-    /// with quotes. Cloudflare R2 refuses every update without them.
-    pub(super) bare_e_tags: AtomicBool,
-    pub(super) keeps_metadata: AtomicBool,
+    /// Known from a note of any age, or from a check of conditions.
+    dialect: Mutex<Option<Dialect>>,
+    keeps_metadata: AtomicBool,
     has_read_note: AtomicBool,
-    /// Whether a note of any age or a short check has shown the form of ETags.
-    knows_e_tags: AtomicBool,
     checking: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -61,10 +58,9 @@ impl Fitness {
             trust: Mutex::new(if is_checked { Trust::Unchecked } else { Trust::Fit }),
             is_checked,
             share: None,
-            bare_e_tags: false.into(),
+            dialect: Mutex::default(),
             keeps_metadata: (!is_checked).into(),
             has_read_note: false.into(),
-            knows_e_tags: false.into(),
             checking: Arc::default(),
         }
     }
@@ -104,22 +100,54 @@ impl RecordStore {
             return Ok(());
         }
         tracing::info!("checking whether the store can hold locks");
-        Box::pin(self.check(Depth::Full)).await
+        self.check(Depth::Full).await
     }
 
     /// Prepares a write that admits no holder. A lease may not outlast the full check, so a note of any age
     /// suffices, or else the short check.
     pub(crate) async fn ensure_rewritable(&self) -> Result<()> {
-        let is_ready = || self.is_known_fit() || self.fitness.knows_e_tags.load(SeqCst);
+        let is_ready = || self.is_known_fit() || self.fitness.dialect.lock().is_some();
         if !is_ready() {
             let _turn = self.turn_to_check().await;
             Box::pin(self.read_note(USUAL_REQUEST)).await;
             if !is_ready() {
-                Box::pin(self.check(Depth::Short)).await?;
-                self.fitness.knows_e_tags.store(true, SeqCst);
+                self.check(Depth::Short).await?;
             }
         }
         Ok(())
+    }
+
+    /// Whether the store needs no more checks before an object is written.
+    pub(crate) fn is_known_fit_for_objects(&self) -> bool {
+        self.fitness.keeps_metadata.load(SeqCst) && self.is_known_fit()
+    }
+
+    /// As [`ensure_supported`](Self::ensure_supported), and also refuses a store that does not keep metadata.
+    pub(crate) async fn ensure_fit_for_objects(&self) -> Result<()> {
+        if !self.fitness.keeps_metadata.load(SeqCst) {
+            let finding = self.diagnose(Depth::Metadata).await.findings.remove(0);
+            if finding.verdict != Verdict::Passed {
+                let message = "the store does not keep the metadata of objects, where fences write their tokens";
+                let other = finding.error.filter(|error| error.kind() != ErrorKind::UnfitStore);
+                return Err(other.unwrap_or_else(|| Error::new(ErrorKind::UnfitStore, message)));
+            }
+        }
+        self.ensure_supported().await
+    }
+
+    async fn check(&self, depth: Depth) -> Result<()> {
+        let mut findings = self.diagnose(depth).await.findings.into_iter();
+        let Some(finding) = findings.find(Finding::speaks_against) else { return Ok(()) };
+        let (kind, message) = match finding.verdict {
+            Verdict::Failed => (ErrorKind::UnfitStore, "the store cannot hold locks"),
+            _ => (ErrorKind::Unavailable, "the store gave its check too few clear answers"),
+        };
+        let Finding { check, seen, error, .. } = finding;
+        Err(error.unwrap_or_else(|| Error::new(kind, format!("{message} ({check}: {seen})"))))
+    }
+
+    pub(super) fn dialect(&self) -> Dialect {
+        self.fitness.dialect.lock().unwrap_or_default()
     }
 
     /// Awaits a read that a write may follow. The first one reads the note at the same time.
@@ -149,8 +177,9 @@ impl RecordStore {
         self.fitness.is_checked && (self.requests.observed || self.fitness.share.is_some())
     }
 
-    fn note_key(&self) -> Path {
-        self.prefix.parts().chain([SCRATCH.into(), NOTE.into()]).collect()
+    /// The folder of the note and of scratch objects.
+    pub(super) fn scratch(&self) -> Path {
+        self.prefix.clone().join(SCRATCH)
     }
 
     /// The place and the server from which an object below [`SCRATCH`] came, in one line.
@@ -176,7 +205,7 @@ impl RecordStore {
             return None;
         }
         let (note, now) =
-            self.requests.get(&self.note_key(), None, LARGEST_NOTE, limit).await.ok()?;
+            self.requests.get(&self.scratch().join(NOTE), None, LARGEST_NOTE, limit).await.ok()?;
         let origin = self.origin(&note);
         let (pass, _) = passes(&note).find(|(_, from)| *from == origin)?;
         let (seconds, traits) = pass.split_once(' ')?;
@@ -188,8 +217,8 @@ impl RecordStore {
         let is_fresh = now.since(passed) < VALID_FOR && passed.since(now) < VALID_FOR / 30;
         let mut trust = self.fitness.trust.lock();
         if *trust == Trust::Unchecked {
-            self.fitness.bare_e_tags.store(bare_e_tags, SeqCst);
-            self.fitness.knows_e_tags.store(true, SeqCst);
+            *self.fitness.dialect.lock() =
+                Some(Dialect { has_versions, bare_e_tags, keeps_metadata });
         }
         (is_fresh && *trust == Trust::Unchecked).then(|| {
             self.fitness.keeps_metadata.fetch_or(keeps_metadata, SeqCst);
@@ -197,27 +226,38 @@ impl RecordStore {
         })
     }
 
-    /// Records the result of a check: a pass with the version of one of its writes, or else a failure.
-    pub(super) async fn note_result(&self, origin: &str, passed: Option<&Version>) {
-        let Fitness { trust, bare_e_tags, keeps_metadata, .. } = &self.fitness;
-        let pass = passed.map(|version| {
-            let (bare, metadata) = (bare_e_tags.load(SeqCst), keeps_metadata.load(SeqCst));
-            format!("{} {bare} {metadata}", version.is_kept())
-        });
-        if self.has_note() {
+    /// Records the result of a check. A pass with races leaves a note, and any failure withdraws it.
+    pub(super) async fn record_result(&self, origin: &str, diagnosis: &Diagnosis, depth: Depth) {
+        let Dialect { has_versions, bare_e_tags, keeps_metadata } = diagnosis.dialect;
+        self.fitness.keeps_metadata.fetch_or(keeps_metadata, SeqCst);
+        let has_failed = diagnosis.findings.iter().any(|it| it.verdict == Verdict::Failed);
+        if diagnosis.is_fit() && depth != Depth::Metadata {
+            *self.fitness.dialect.lock() = Some(diagnosis.dialect);
+        }
+        let has_passed = diagnosis.is_fit() && matches!(depth, Depth::Full | Depth::Report);
+        let pass = has_passed.then(|| format!("{has_versions} {bare_e_tags} {keeps_metadata}"));
+        if self.has_note() && (has_passed || has_failed) {
+            // A check that failed early has not found the form of ETags.
+            let bare_e_tags = bare_e_tags || self.dialect().bare_e_tags;
+            let dialect = Dialect { bare_e_tags, ..diagnosis.dialect };
             // A refusal mostly means that another process has just noted the same.
-            let write = || self.write_note(origin, pass.as_deref());
+            let write = || self.write_note(origin, pass.as_deref(), dialect);
             if write().await.is_err() && write().await.is_err_and(|failure| !failure.is_refusal()) {
-                tracing::warn!(key = %self.note_key(), "the result of the check was not recorded");
+                tracing::warn!(folder = %self.scratch(), "the result of the check was not recorded");
             }
         }
-        if passed.is_some() {
-            *trust.lock() = Trust::Fit;
+        if has_passed {
+            *self.fitness.trust.lock() = Trust::Fit;
         }
     }
 
-    async fn write_note(&self, origin: &str, pass: Option<&str>) -> Result<(), Failure> {
-        let key = self.note_key();
+    async fn write_note(
+        &self,
+        origin: &str,
+        pass: Option<&str>,
+        dialect: Dialect,
+    ) -> Result<(), Failure> {
+        let key = self.scratch().join(NOTE);
         let (note, now) = match self.requests.get(&key, None, LARGEST_NOTE, LIMIT).await {
             Err(Failure::Absent { .. }) if pass.is_none() => return Ok(()),
             Err(Failure::Absent { now, .. }) => (None, now),
@@ -228,10 +268,8 @@ impl RecordStore {
         let others = note.iter().flat_map(passes).filter(|(_, from)| *from != origin);
         let all = pass.iter().map(|pass| (&**pass, origin)).chain(others).take(MOST_PASSES);
         let text: String = all.flat_map(|(pass, from)| [pass, "\t", from, "\n"]).collect();
-        let expected = note.map(|note| Version::of(&note.meta));
-        self.put(&key, expected.as_ref(), text.into(), uncached("text/plain"), LIMIT)
-            .await
-            .map(drop)
+        let mode = dialect.condition(note.map(|note| Version::of(&note.meta).into()));
+        self.requests.put(&key, text.into(), mode, uncached("text/plain"), LIMIT).await.map(drop)
     }
 }
 

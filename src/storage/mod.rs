@@ -14,10 +14,7 @@ mod connections;
 mod connector;
 #[cfg(any(feature = "aws-base", feature = "azure-base", feature = "gcp-base"))]
 mod credentials;
-mod diagnose;
-mod diagnose_together;
 pub mod diagnosis;
-pub mod directory;
 mod fitness;
 pub(crate) mod identity;
 pub(crate) mod objects;
@@ -34,16 +31,14 @@ mod usual_response;
 mod write_pace;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
+pub(crate) use leaselock_directory as directory;
 use object_store::path::Path;
-use object_store::{
-    Attribute, Attributes, ObjectMeta, ObjectStore, PutMode, PutPayload, UpdateVersion,
-};
+use object_store::{Attribute, Attributes, ObjectMeta, ObjectStore, PutPayload, UpdateVersion};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use crate::storage::adaptive_timeout::MIN_TIMEOUT as USUAL_REQUEST;
@@ -291,16 +286,7 @@ impl RecordStore {
         attributes: Attributes,
         limit: Duration,
     ) -> Result<Version, Failure> {
-        let mode = match expected {
-            None => PutMode::Create,
-            Some(version) => {
-                let mut condition = UpdateVersion::from(version.clone());
-                if self.fitness.bare_e_tags.load(Ordering::SeqCst) {
-                    condition.e_tag = condition.e_tag.map(|it| it.trim_matches('"').to_owned());
-                }
-                PutMode::Update(condition)
-            }
-        };
+        let mode = self.dialect().condition(expected.cloned().map(Into::into));
         let (result, _) =
             self.requests.put(key, PutPayload::from_bytes(body), mode, attributes, limit).await?;
         Ok(Version { e_tag: result.e_tag, version: result.version })

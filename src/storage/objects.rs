@@ -1,6 +1,5 @@
 //! The user's own objects, which carry [`FenceMetadata`]: read whole, and written by compare-and-swap.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,7 +11,7 @@ use crate::storage::request::{Failure, FetchedObject};
 use crate::storage::swap::{
     CasOutcome, ConditionalWrite, Recognised, RetryPolicy, read_with_retry, write_until_known,
 };
-use crate::storage::{RecordStore, Version, probe};
+use crate::storage::{RecordStore, Version};
 use crate::types::error::{Error, ErrorKind, Result};
 
 /// How a store makes its ETags.
@@ -131,22 +130,6 @@ impl RecordStore {
         };
         let write = ObjectWrite { store: self, path, expected, body, attributes, mark };
         write_until_known(&write, &self.clock, self.backoff(), policy).await
-    }
-
-    /// Whether the store needs no more checks before an object is written.
-    pub(crate) fn is_known_fit_for_objects(&self) -> bool {
-        self.fitness.keeps_metadata.load(Ordering::SeqCst) && self.is_known_fit()
-    }
-
-    /// Refuses a store that does not honour conditional writes, or does not keep metadata (hazard H14).
-    ///
-    /// # Errors
-    /// [`UnfitStore`](ErrorKind::UnfitStore), or the check failed.
-    pub(crate) async fn ensure_fit_for_objects(&self) -> Result<()> {
-        if !self.fitness.keeps_metadata.load(Ordering::SeqCst) {
-            probe::check_metadata(self).await?;
-        }
-        self.ensure_supported().await
     }
 }
 

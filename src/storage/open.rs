@@ -169,16 +169,15 @@ fn directory(url: &Url, mut options: OpenOptions) -> Result<RecordStore> {
         .caused_by(error)
     })?;
     let (clock, shared) = (Arc::clone(&options.clock), Arc::new(objects.clone()));
-    let (is_local, check) = (objects.is_local(), options.check);
-    let place = if is_local { String::new() } else { objects.place() };
+    let (share, check) = (objects.share(), options.check);
     let time = TimeSource::Directory(objects, StoreClock::default());
     let mut traits = StoreTraits::built_in(time);
-    if is_local {
+    if share.is_none() {
         return assemble(Requests::local(shared, clock), &Path::default(), traits, options);
     }
     // A network file system may send a request twice, and may let two writers win.
     traits.fitness = Fitness::new(check);
-    traits.fitness.share = Some(place);
+    traits.fitness.share = share;
     assemble(Requests::unobserved(shared, clock), &Path::default(), traits, options)
 }
 

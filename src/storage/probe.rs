@@ -1,63 +1,19 @@
-//! Questions to a store, by scratch objects: does it keep metadata, and what time is it there?
+//! The sources of a store's time.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use object_store::path::Path;
-use object_store::{Attribute, Attributes};
+use leaselock_directory::DirectoryStore;
 
-use crate::record::key::SCRATCH;
 use crate::runtime::clock::{BootTime, WallTime, timeout};
 use crate::runtime::mutex::Mutex;
-use crate::storage::directory::DirectoryStore;
-use crate::storage::request::Failure;
 use crate::storage::response::StoreNow;
 use crate::storage::time::{RESOLUTION, StoreClock, TOLERANCE};
 use crate::storage::{RecordStore, json_attributes, last_modified};
 use crate::types::error::{Error, ErrorKind, Result};
 
-/// How long one request of a check may take.
-pub(super) const LIMIT: Duration = Duration::from_secs(30);
 /// Readings of our wall clock are rounded to a microsecond.
 const WALL_TICK: Duration = Duration::from_micros(1);
-
-/// Writes a scratch object with metadata and reads it.
-pub(super) async fn check_metadata(store: &RecordStore) -> Result<()> {
-    const NAME: &str = "leaselockcheck";
-    let key = scratch_key(store, "metadata");
-    let mut attributes = Attributes::with_capacity(1);
-    attributes.insert(Attribute::Metadata(NAME.into()), "kept".into());
-    let written = store.put(&key, None, Bytes::from_static(b"check\n"), attributes, LIMIT).await;
-    // The read decides, whatever the write returned: no other process writes this object (hazard H1).
-    let read = store.requests.get(&key, None, 1024, LIMIT).await;
-    store.requests.delete(&key, LIMIT).await;
-    match (written, read) {
-        (Err(failure @ Failure::NotApplied { kind: ErrorKind::UnfitStore, .. }), _) => {
-            Err(without_metadata().caused_by(failure.into_error(&key)))
-        }
-        (Err(failure), Err(_)) | (Ok(_), Err(failure)) => Err(failure.into_error(&key)),
-        (_, Ok((object, _))) => match object.attributes.get(&Attribute::Metadata(NAME.into())) {
-            Some(value) if value.as_ref() == "kept" => {
-                store.fitness.keeps_metadata.store(true, Ordering::SeqCst);
-                Ok(())
-            }
-            _ => Err(without_metadata()),
-        },
-    }
-}
-
-fn without_metadata() -> Error {
-    Error::new(
-        ErrorKind::UnfitStore,
-        "the store does not keep the metadata of objects, where fences write their tokens",
-    )
-}
-
-pub(super) fn scratch_key(store: &RecordStore, what: &str) -> Path {
-    let name = format!("{what}-{:032x}", store.rng.bits());
-    store.prefix.parts().chain([SCRATCH.into(), name.into()]).collect()
-}
 
 /// The source of the store's time.
 #[derive(Debug)]
@@ -159,7 +115,7 @@ impl LastProbe {
 /// # Errors
 /// The object cannot be written or read, or has no `Last-Modified`.
 pub(super) async fn probe_time(store: &RecordStore, limit: Duration) -> Result<StoreNow> {
-    let key = scratch_key(store, "time");
+    let key = store.scratch().join(format!("time-{:032x}", store.rng.bits()));
     let sent = store.clock.now().boot;
     let body = Bytes::from_static(b"what time is it?\n");
     // The read decides, whatever the write returned: no other process writes this object (hazard H1).

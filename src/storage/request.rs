@@ -16,7 +16,7 @@ use crate::runtime::clock::{Clock, TimedOut, timeout};
 use crate::runtime::metrics;
 use crate::storage::adaptive_timeout::{AdaptiveTimeout, attempt_within};
 use crate::storage::cause;
-use crate::storage::directory::OutsideRoot;
+use crate::storage::directory::DirectoryError;
 use crate::storage::response::{Exchange, ResponseInfo, StoreNow, TransportFailure};
 use crate::storage::usual_response::ObservedResponse;
 use crate::types::error::{Error, ErrorKind};
@@ -371,16 +371,13 @@ impl Requests {
                 cause: error.into(),
             },
             E::AlreadyExists { .. } | E::Precondition { .. } => Failure::Refused(error.into()),
-            E::PermissionDenied { .. } if caused_by::<OutsideRoot>(&error) => Failure::NotApplied {
-                kind: ErrorKind::OutsideRoot,
-                message: "a symbolic link leads out of the store's directory",
-                cause: error.into(),
-            },
-            E::PermissionDenied { .. } if caused_by::<Error>(&error) => Failure::NotApplied {
-                kind: cause::of(&error).map_or(ErrorKind::PermissionDenied, |known| known.kind),
-                message: "the store's directory cannot be used",
-                cause: error.into(),
-            },
+            E::PermissionDenied { .. } if caused_by::<DirectoryError>(&error) => {
+                Failure::NotApplied {
+                    kind: cause::of(&error).map_or(ErrorKind::PermissionDenied, |known| known.kind),
+                    message: "the store's directory cannot be used",
+                    cause: error.into(),
+                }
+            }
             E::PermissionDenied { .. } | E::Unauthenticated { .. } => Failure::Denied {
                 // If the client repeats requests by itself, the first copy may have been applied.
                 applied_before: !self.observed && !self.sends_once || exchange.sends > 1,

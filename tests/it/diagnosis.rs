@@ -44,29 +44,6 @@ async fn diagnosis_removes_its_objects() {
     assert!(left.is_empty(), "{left:?}");
 }
 
-#[tokio::test]
-async fn races_detect_conditions_without_atomicity() {
-    let objects = CountingStore::in_memory();
-    objects.break_atomicity();
-    let store = Store::from_object_store(objects.as_store()).open().await.expect("opens");
-    let diagnosis = store.diagnose().await.expect("is open");
-    assert!(!diagnosis.is_fit());
-    for check in ["races of 16 creates", "races of 16 updates"] {
-        let finding = finding(&diagnosis, check);
-        assert_eq!(finding.verdict, Verdict::Failed, "{finding:?}");
-        assert!(finding.consequence.is_some_and(|text| text.contains("two holders")));
-    }
-    for check in ["refuse to create it again", "refuse an update of the version before"] {
-        assert_eq!(
-            finding(&diagnosis, check).verdict,
-            Verdict::Passed,
-            "the store honours single conditions"
-        );
-    }
-    let json = diagnosis.to_json();
-    assert!(json.contains("\"fit\": false") && json.contains("of 16 won"), "{json}");
-}
-
 /// Diagnoses the S3 emulator behind a proxy that injects this fault into every request.
 async fn diagnose_with_fault(
     fault: impl Fn() -> Fault + Send + Sync + 'static,
@@ -156,34 +133,4 @@ async fn joint_diagnosis_of_one_store_passes_and_leaves_no_objects() {
     use futures::TryStreamExt;
     let left: Vec<_> = objects.as_store().list(None).try_collect().await.expect("lists");
     assert!(left.is_empty(), "{left:?}");
-}
-
-#[tokio::test]
-async fn joint_diagnosis_detects_two_winners() {
-    let objects = CountingStore::in_memory();
-    objects.break_atomicity();
-    let found = diagnose_together([&objects, &objects]).await;
-    assert!(found.iter().any(|diagnosis| !diagnosis.is_fit()), "{found:?}");
-    let consequence = |finding: &Finding| finding.consequence.is_some();
-    assert!(found.iter().flat_map(|diagnosis| &diagnosis.findings).any(consequence), "{found:?}");
-}
-
-#[tokio::test]
-async fn joint_diagnosis_of_different_stores_is_unclear() {
-    let (here, there) = (CountingStore::in_memory(), CountingStore::in_memory());
-    let open = |objects: &CountingStore| {
-        let store = Store::from_object_store(objects.as_store());
-        async { store.open().await.expect("opens") }
-    };
-    let (here, there) = (open(&here).await, open(&there).await);
-    let timeout = Duration::from_millis(300);
-    let (a, b) = tokio::join!(
-        here.diagnose_together("here", timeout),
-        there.diagnose_together("here", timeout)
-    );
-    for diagnosis in [a, b] {
-        let diagnosis = diagnosis.expect("is open");
-        assert_eq!(diagnosis.findings[0].verdict, Verdict::Unclear, "{diagnosis:?}");
-        assert!(diagnosis.findings[0].seen.contains("no other process"), "{diagnosis:?}");
-    }
 }

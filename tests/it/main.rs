@@ -17,7 +17,6 @@ mod corpus;
 mod damage;
 mod detached;
 mod diagnosis;
-mod directory;
 mod election;
 mod environment_faults;
 mod fencing;

@@ -194,8 +194,8 @@ fn storage_does_not_decide_who_holds_a_lock() {
 
 #[test]
 fn only_records_know_their_json() {
-    // A directory keeps attributes of its objects as JSON of its own, and a machine its leases.
-    let allowed = ["src/record/", "src/storage/directory", "src/inspect/", "src/lease/host/"];
+    // A machine keeps its leases as JSON of its own.
+    let allowed = ["src/record/", "src/inspect/", "src/lease/host/"];
     assert_eq!(offenders("src", &["serde_json"], &allowed), [""; 0]);
 }
 
@@ -216,6 +216,13 @@ fn clocks_and_random_numbers_have_one_source() {
 fn only_clients_of_stores_open_sockets() {
     let banned = ["UdpSocket", "TcpStream", "TcpListener", "UnixStream", "UnixDatagram"];
     assert_eq!(offenders("src", &banned, &[]), [""; 0]);
+}
+
+#[test]
+fn the_crates_depend_on_nothing_else_in_the_workspace() {
+    for (path, manifest) in files("crates", &["Cargo.toml"]) {
+        assert!(!manifest.contains("path ="), "{}", path.display());
+    }
 }
 
 #[test]
@@ -253,7 +260,7 @@ fn each_test_that_the_usual_run_leaves_out_exists() {
         .filter(|name| name.contains('_'))
         .collect();
     assert!(names.len() > 10, "only {names:?} were found");
-    let sources = ["src", "tests", "cli"].map(|folder| files(folder, &[".rs"])).concat();
+    let sources = ["src", "tests", "cli", "crates"].map(|folder| files(folder, &[".rs"])).concat();
     let exists = |name: &str| {
         let is_test = |line: &str| line.contains("fn ") && line.contains(name);
         sources.iter().any(|(_, text)| text.lines().any(is_test))

@@ -25,7 +25,8 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 const COPIED: &[&str] =
     &["Cargo.toml", "Cargo.lock", "clippy.toml", "rust-toolchain.toml", "src", "tests", "fuzz/src"];
 /// The members of the workspace to copy. The copied manifest has no others.
-const MEMBERS: &[&str] = &["tests/support", "verify/history", "verify/sim"];
+const MEMBERS: &[&str] =
+    &["crates/check", "crates/directory", "tests/support", "verify/history", "verify/sim"];
 /// The packages that each sabotage builds again. They are built with few optimisations, because most
 /// sabotages are detected soon.
 const REBUILT: &[&str] = &["leaselock", "leaselock-sim"];

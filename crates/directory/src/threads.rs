@@ -3,13 +3,13 @@
 
 use std::io;
 use std::panic::catch_unwind;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use object_store::{Error, Result};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::storage::directory::path::generic;
+use crate::path::generic;
 
 /// How many calls to one directory run at the same time. More calls wait.
 const MAX_THREADS: usize = 32;
@@ -18,7 +18,7 @@ const MAX_THREADS: usize = 32;
 const KEEP_ALIVE: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 #[derive(Debug)]
-pub(super) struct Threads {
+pub(crate) struct Threads {
     runtime: Option<Runtime>,
     /// The process with the threads. Its forks have none.
     process: u32,
@@ -29,7 +29,7 @@ impl Threads {
     ///
     /// # Errors
     /// The system refuses a thread.
-    pub(super) fn start() -> io::Result<Self> {
+    pub(crate) fn start() -> io::Result<Self> {
         catch_unwind(|| {
             // Only the runtime's threads for blocking calls are used.
             let runtime = Builder::new_current_thread()
@@ -48,13 +48,14 @@ impl Threads {
     ///
     /// # Errors
     /// `work` panicked.
-    pub(super) async fn run<T: Send + 'static>(
+    pub(crate) async fn run<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Caller) -> Result<T> + Send + 'static,
+        work: impl FnOnce(IsAwaited<'_>) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let waiting = Arc::new(());
-        let caller = Caller(Arc::downgrade(&waiting));
-        let work = move || if caller.is_waiting() { work(&caller) } else { Err(abandoned()) };
+        let caller = Arc::downgrade(&waiting);
+        let is_awaited = move || caller.strong_count() > 0;
+        let work = move || if is_awaited() { work(&is_awaited) } else { Err(abandoned()) };
         let Some(runtime) = &self.runtime else { return Err(abandoned()) };
         let done = runtime.spawn_blocking(work).await;
         drop(waiting);
@@ -76,24 +77,11 @@ impl Drop for Threads {
     }
 }
 
-/// The caller that waits for the result of a call.
-#[derive(Debug)]
-pub(super) struct Caller(Weak<()>);
-
-impl Caller {
-    #[cfg(test)]
-    pub(super) fn waiting(until: &Arc<()>) -> Self {
-        Self(Arc::downgrade(until))
-    }
-
-    /// Whether the caller still waits.
-    pub(super) fn is_waiting(&self) -> bool {
-        self.0.strong_count() > 0
-    }
-}
+/// Whether the caller still waits for the result of a call.
+pub(crate) type IsAwaited<'a> = &'a dyn Fn() -> bool;
 
 /// The result of a call whose caller has stopped waiting. It is never shown.
-pub(super) fn abandoned() -> Error {
+pub(crate) fn abandoned() -> Error {
     generic("the caller no longer waits for this")
 }
 

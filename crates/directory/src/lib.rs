@@ -1,4 +1,4 @@
-//! An object store in a directory, which any number of processes can share.
+#![doc = include_str!("../README.md")]
 
 mod file_system;
 #[cfg(test)]
@@ -9,12 +9,13 @@ mod path;
 mod threads;
 mod version;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::fmt;
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path as FilePath, PathBuf};
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -29,17 +30,19 @@ use object_store::{
     PutResult, Result, UploadPart,
 };
 
-pub use crate::storage::directory::path::OutsideRoot;
-
-use crate::runtime::mutex::Mutex;
-use crate::storage::directory::file_system::FileSystem;
-pub(crate) use crate::storage::directory::file_system::is_local;
-use crate::storage::directory::list::{last_modified, object_meta};
-use crate::storage::directory::object::{DirectoryObject, ObservedObject, Reference, Staged};
-use crate::storage::directory::path::{Root, STORE, file_error, generic, not_found};
-use crate::storage::directory::threads::{Caller, Threads, abandoned};
+use crate::file_system::FileSystem;
+pub use crate::file_system::is_local;
+use crate::object::{DirectoryObject, ObservedObject, Staged};
+pub use crate::path::DirectoryError;
+use crate::path::{Root, STORE, file_error, generic, not_found};
+use crate::threads::{IsAwaited, Threads, abandoned};
+use crate::version::{NewVersion, last_modified};
 
 const SWEEP_EVERY_SECONDS: u64 = 60;
+/// The clock of local file systems advances at least this often.
+const TICK: Duration = Duration::from_millis(10);
+/// The tick of file systems without fractions of a second: 2 s on FAT, 1 s on many others.
+const COARSE_TICK: Duration = Duration::from_secs(2);
 
 /// An [`ObjectStore`] over a directory, with atomic create and conditional update.
 ///
@@ -70,29 +73,29 @@ const SWEEP_EVERY_SECONDS: u64 = 60;
 /// # Symbolic links
 ///
 /// Directories may be links that stay inside the root. Listings skip them. Other links to directories fail
-/// with [`Error::PermissionDenied`]. Its source is [`OutsideRoot`] if the link leads out of the root. An
-/// object cannot be a link.
+/// with [`Error::PermissionDenied`]. Its source is [`DirectoryError::OutsideRoot`] if the link leads out of
+/// the root. An object cannot be a link.
 ///
 /// # Cancel safety
 ///
 /// A running operation completes on a thread of the store even if its future is dropped. So a dropped write
 /// may take effect later, but never in part. An operation that still waits for a thread is cancelled.
 #[derive(Debug, Clone)]
-pub struct DirectoryStore {
-    inner: Arc<DirectoryInner>,
-    threads: Arc<Threads>,
-}
+pub struct DirectoryStore(Arc<Directory>);
 
 #[derive(Debug)]
-struct DirectoryInner {
+struct Directory {
+    threads: Threads,
     root: Root,
     file_system: FileSystem,
+    /// Whether the last timestamp had a fraction of a second.
+    has_fractions: AtomicBool,
     /// The time of the last sweep of each directory, in seconds by the file system's clock.
     swept: Mutex<HashMap<PathBuf, i64>>,
 }
 
 impl DirectoryStore {
-    /// Opens the store in `root`. Blocks for some file operations.
+    /// Opens the store in `root`. Blocks for some file operations, and writes nothing.
     ///
     /// # Errors
     ///
@@ -101,7 +104,14 @@ impl DirectoryStore {
     /// - [`Error::PermissionDenied`]: this user cannot enter the directory.
     /// - [`Error::Generic`]: `root` is not a directory.
     pub fn open(root: impl Into<PathBuf>) -> Result<Self> {
-        Self::open_root(Root::open(&root.into())?)
+        let root = Root::open(&root.into())?;
+        let failed = |error| file_error(root.path(), error);
+        let meta = std::fs::metadata(root.path()).map_err(failed)?;
+        let file_system = FileSystem::of(root.path(), &meta)?;
+        // The client of a share may invent the time of a directory.
+        let has_fractions = AtomicBool::new(file_system.is_local && meta.mtime_nsec() != 0);
+        let (threads, swept) = (Threads::start().map_err(failed)?, Mutex::default());
+        Ok(Self(Arc::new(Directory { threads, root, file_system, has_fractions, swept })))
     }
 
     /// Like [`open`](Self::open), but creates `root` if it is missing.
@@ -111,51 +121,27 @@ impl DirectoryStore {
     /// Those of [`open`](Self::open). [`Error::PermissionDenied`] also if this user cannot create the
     /// directory.
     pub fn create(root: impl Into<PathBuf>) -> Result<Self> {
-        Self::open_root(Root::create(&root.into())?)
+        let root = root.into();
+        path::create_root(&root).map_err(|error| file_error(&root, error))?;
+        Self::open(root)
     }
 
-    fn open_root(root: Root) -> Result<Self> {
-        let failed = |error| file_error(root.path(), error);
-        let meta = std::fs::metadata(root.path()).map_err(failed)?;
-        let clock = Staged::clock_and_fractions(root.path());
-        let fractions = clock.as_ref().is_ok_and(|(_, fractions)| *fractions);
-        let file_system = FileSystem::of(root.path(), &meta, fractions)
-            .map_err(|error| Error::NotSupported { source: error.into() })?;
-        let threads = Threads::start().map_err(failed)?;
-        let inner = DirectoryInner { root, file_system, swept: Mutex::default() };
-        match clock {
-            Ok((now, _)) => inner.sweep(inner.root.path(), &now),
-            // Without write permission, the store is still useful for reads.
-            Err(error) => {
-                tracing::debug!(root = %inner.root.path().display(), %error, "cannot sweep");
-            }
-        }
-        Ok(Self { inner: Arc::new(inner), threads: Arc::new(threads) })
+    /// The path of the directory, and the type and source of its mount. `None` if it [`is_local`].
+    pub fn share(&self) -> Option<String> {
+        let FileSystem { is_local, mount } = &self.0.file_system;
+        (!is_local).then(|| format!("{} {mount}", self.0.root.path().display()))
     }
 
-    /// Whether the file system is local to this machine.
-    pub(crate) fn is_local(&self) -> bool {
-        self.inner.file_system.is_local
-    }
-
-    /// The path of the directory, and the type and source of its mount. Blocks for some file operations.
-    pub(crate) fn place(&self) -> String {
-        let root = self.inner.root.path();
-        let mount = |meta| file_system::kind(&meta).unwrap_or_else(|| meta.dev().to_string());
-        let mount = std::fs::metadata(root).map(mount).unwrap_or_default();
-        // The options come last, and differ between clients.
-        format!("{} {}", root.display(), mount.rsplit_once(' ').map_or(&*mount, |(it, _)| it))
-    }
-
-    /// How far [`store_time`](Self::store_time) and `last_modified` may be behind.
-    pub(crate) fn tick(&self) -> Duration {
-        self.inner.file_system.tick
+    /// How far [`store_time`](Self::store_time) and `last_modified` may be behind: 10 ms or 2 s. Before the
+    /// first `store_time`, it may be 2 s on any file system.
+    pub fn tick(&self) -> Duration {
+        if self.0.has_fractions.load(Ordering::Relaxed) { TICK } else { COARSE_TICK }
     }
 
     /// The file system's present time, read from a temporary file.
     ///
-    /// Compare it with the `last_modified` of objects, even if another machine keeps the time. Both may be up
-    /// to 10 ms behind, or 2 s on file systems without fractions of a second.
+    /// Compare it with the `last_modified` of objects, even if another machine keeps the time. Both may be a
+    /// [`tick`](Self::tick) behind.
     ///
     /// # Errors
     ///
@@ -166,27 +152,30 @@ impl DirectoryStore {
     ///
     /// Changes no object.
     pub async fn store_time(&self) -> Result<DateTime<Utc>> {
-        self.run_blocking(|inner, _| {
+        self.run(|inner, _| {
             let failed = |error| file_error(inner.root.path(), error);
             let now = Staged::clock(inner.root.path()).map_err(failed)?;
+            inner.has_fractions.store(now.mtime_nsec() != 0, Ordering::Relaxed);
+            inner.sweep(inner.root.path(), &now);
             Ok(last_modified(&now))
         })
         .await
     }
 
     /// Runs `work` on a thread of this directory.
-    async fn run_blocking<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&DirectoryInner, &Caller) -> Result<T> + Send + 'static,
-    ) -> Result<T> {
-        let inner = Arc::clone(&self.inner);
-        self.threads.run(move |caller| work(&inner, caller)).await
+    fn run<T, W>(&self, work: W) -> impl Future<Output = Result<T>> + use<T, W>
+    where
+        T: Send + 'static,
+        W: FnOnce(&Directory, IsAwaited<'_>) -> Result<T> + Send + 'static,
+    {
+        let (store, inner) = (self.clone(), Arc::clone(&self.0));
+        async move { store.0.threads.run(move |is_awaited| work(&inner, is_awaited)).await }
     }
 }
 
 impl fmt::Display for DirectoryStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{STORE}({})", self.inner.root.path().display())
+        write!(f, "{STORE}({})", self.0.root.path().display())
     }
 }
 
@@ -205,10 +194,7 @@ impl ObjectStore for DirectoryStore {
         options: PutOptions,
     ) -> Result<PutResult> {
         let location = location.clone();
-        self.run_blocking(move |inner, caller| {
-            inner.put(&location, &payload, &options.mode, &options.attributes, caller)
-        })
-        .await
+        self.run(move |inner, is_awaited| inner.put(&location, payload, &options, is_awaited)).await
     }
 
     /// Keeps the parts in memory, and writes the object on completion.
@@ -230,7 +216,7 @@ impl ObjectStore for DirectoryStore {
     /// [`Error::NotFound`], also for directories and the store's own files.
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
         let location = location.clone();
-        self.run_blocking(move |inner, _| inner.get(&location, &options)).await
+        self.run(move |inner, _| inner.get(&location, &options)).await
     }
 
     /// Yields [`Error::NotFound`] for an object that does not exist.
@@ -239,39 +225,21 @@ impl ObjectStore for DirectoryStore {
         locations: BoxStream<'static, Result<Path>>,
     ) -> BoxStream<'static, Result<Path>> {
         let store = self.clone();
-        locations
-            .map(move |location| {
-                let store = store.clone();
-                async move {
-                    let location = location?;
-                    store
-                        .run_blocking(move |inner, caller| {
-                            inner.delete(&location, caller).map(|()| location)
-                        })
-                        .await
-                }
-            })
-            .buffered(10)
-            .boxed()
+        let delete = move |location: Result<Path>| {
+            store.run(|inner, is_awaited| inner.delete(location?, is_awaited))
+        };
+        locations.map(delete).buffered(10).boxed()
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        let store = self.clone();
         let prefix = prefix.cloned().unwrap_or_default();
-        stream::once(async move {
-            let listed = store
-                .run_blocking(move |inner, _| list::all(&inner.root, inner.file_system, &prefix))
-                .await?;
-            Ok::<_, Error>(stream::iter(listed.into_iter().map(Ok)))
-        })
-        .try_flatten()
-        .boxed()
+        let listed = stream::once(self.run(move |inner, _| inner.list_all(&prefix)));
+        listed.map_ok(|objects| stream::iter(objects).map(Ok)).try_flatten().boxed()
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
         let prefix = prefix.cloned().unwrap_or_default();
-        self.run_blocking(move |inner, _| list::level(&inner.root, inner.file_system, &prefix))
-            .await
+        self.run(move |inner, _| inner.list_level(&prefix)).await
     }
 
     /// Copies the attributes, too.
@@ -290,35 +258,31 @@ impl ObjectStore for DirectoryStore {
     }
 }
 
-impl DirectoryInner {
+impl Directory {
     fn put(
         &self,
         location: &Path,
-        payload: &PutPayload,
-        mode: &PutMode,
-        attributes: &Attributes,
-        caller: &Caller,
+        payload: PutPayload,
+        options: &PutOptions,
+        is_awaited: IsAwaited<'_>,
     ) -> Result<PutResult> {
-        let attributes = encode(attributes)?;
+        let new = NewVersion::new(payload, &options.attributes)?;
         let object = self.object(location, true)?;
         let failed = |error| file_error(object.path(), error);
-        while caller.is_waiting() {
+        while is_awaited() {
             let observed = object.observe().map_err(failed)?;
             // This saves a write that is certain to fail. The rename decides the others.
-            check_mode(location, mode, observed.as_ref())?;
+            check_mode(location, &options.mode, observed.as_ref())?;
             let written = match observed.as_ref().filter(|observed| !observed.is_empty()) {
-                Some(observed) => object.replace(observed, payload, &attributes),
-                None => object.create(payload, &attributes, self.root.path()),
+                Some(observed) => object.replace(observed, &new),
+                None => object.create(&new, self.root.path()),
             };
             if let Some(tag) = written.map_err(failed)? {
                 if observed.is_none() {
                     self.sweep_beside(&object);
                 }
-                return Ok(PutResult {
-                    e_tag: Some(tag.e_tag()),
-                    version: None,
-                    extensions: Default::default(),
-                });
+                let e_tag = Some(tag.e_tag());
+                return Ok(PutResult { e_tag, version: None, extensions: Default::default() });
             }
         }
         Err(abandoned())
@@ -330,7 +294,7 @@ impl DirectoryInner {
         let Some((tag, version)) = object.current().map_err(failed)? else {
             return Err(not_found(location, format!("{:?} holds no object", object.path())));
         };
-        let meta = object_meta(location.clone(), tag, &version);
+        let meta = version.object_meta(location.clone(), tag);
         options.check_preconditions(&meta)?;
         let range = match &options.range {
             Some(range) => range.as_range(meta.size).map_err(generic)?,
@@ -350,27 +314,24 @@ impl DirectoryInner {
         })
     }
 
-    fn delete(&self, location: &Path, caller: &Caller) -> Result<()> {
-        let object = self.object(location, false)?;
+    fn delete(&self, location: Path, is_awaited: IsAwaited<'_>) -> Result<Path> {
+        let object = self.object(&location, false)?;
         let failed = |error| file_error(object.path(), error);
-        while caller.is_waiting() {
-            match object.observe().map_err(failed)? {
-                Some(observed @ ObservedObject { reference: Some(Reference::Now(_)), .. }) => {
-                    if object.delete(&observed).map_err(failed)? {
-                        return Ok(());
-                    }
-                }
-                _ => return Err(not_found(location, "there is no object")),
+        while is_awaited() {
+            let observed = object.observe().map_err(failed)?.filter(|it| it.current().is_some());
+            let observed = observed.ok_or_else(|| not_found(&location, "there is no object"))?;
+            if object.delete(&observed).map_err(failed)? {
+                return Ok(location);
             }
         }
         Err(abandoned())
     }
 
-    fn object(&self, location: &Path, create: bool) -> Result<DirectoryObject> {
-        Ok(DirectoryObject::at(self.root.locate(location, create)?, self.file_system))
+    fn object(&self, location: &Path, create: bool) -> Result<DirectoryObject<'_>> {
+        Ok(DirectoryObject::at(self.root.locate(location, create)?, &self.file_system))
     }
 
-    fn sweep_beside(&self, object: &DirectoryObject) {
+    fn sweep_beside(&self, object: &DirectoryObject<'_>) {
         if let (Some(parent), Ok(meta)) = (object.path().parent(), object.path().metadata()) {
             self.sweep(parent, &meta);
         }
@@ -380,18 +341,12 @@ impl DirectoryInner {
     /// success.
     fn sweep(&self, directory: &FilePath, now: &Metadata) {
         let now = now.mtime();
-        let due = {
-            let mut swept = self.swept.lock();
-            let last = swept.get(directory).copied();
-            let due = last.is_none_or(|last| now.abs_diff(last) >= SWEEP_EVERY_SECONDS);
-            if due {
-                swept.insert(directory.to_owned(), now);
-            }
-            due
-        };
-        if !due {
+        let mut swept = self.swept.lock().unwrap_or_else(PoisonError::into_inner);
+        if swept.get(directory).is_some_and(|last| now.abs_diff(*last) < SWEEP_EVERY_SECONDS) {
             return;
         }
+        swept.insert(directory.to_owned(), now);
+        drop(swept);
         if let Err(error) = object::sweep(directory, now) {
             tracing::debug!(directory = %directory.display(), %error, "sweep failed");
         }
@@ -400,27 +355,20 @@ impl DirectoryInner {
 
 /// Refuses a write that `mode` does not allow over the `observed` object.
 fn check_mode(location: &Path, mode: &PutMode, observed: Option<&ObservedObject>) -> Result<()> {
-    let current = match observed.and_then(|observed| observed.reference) {
-        Some(Reference::Now(tag)) => Some(tag.e_tag()),
-        _ => None,
-    };
+    let current = observed.and_then(ObservedObject::current).map(|tag| tag.e_tag());
     let path = location.to_string();
     match (mode, current) {
         (PutMode::Overwrite, _) | (PutMode::Create, None) => Ok(()),
         (PutMode::Create, Some(_)) => {
             Err(Error::AlreadyExists { path, source: "the object exists".into() })
         }
-        (PutMode::Update(version), current) => match (&version.e_tag, current) {
-            (None, _) => Err(generic(format!("updating {location} requires an ETag"))),
-            (Some(expected), Some(current)) if *expected == current => Ok(()),
-            (Some(expected), Some(current)) => {
-                let source = format!("the object's ETag is {current}, not {expected}").into();
-                Err(Error::Precondition { path, source })
-            }
-            (Some(_), None) => {
-                Err(Error::Precondition { path, source: "there is no object".into() })
-            }
-        },
+        (PutMode::Update(expected), _) if expected.e_tag.is_none() => {
+            Err(generic(format!("updating {location} requires an ETag")))
+        }
+        (PutMode::Update(expected), current) if expected.e_tag == current => Ok(()),
+        (PutMode::Update(_), _) => {
+            Err(Error::Precondition { path, source: "that version is not current".into() })
+        }
     }
 }
 
@@ -450,10 +398,4 @@ impl MultipartUpload for Upload {
         self.parts.clear();
         Ok(())
     }
-}
-
-fn encode(attributes: &Attributes) -> Result<BTreeMap<String, String>> {
-    version::encode_attributes(attributes).map_err(|attribute| Error::NotSupported {
-        source: format!("{STORE} cannot keep the attribute {attribute:?}").into(),
-    })
 }

@@ -18,34 +18,33 @@
 //! `flock` would give the same guarantee on local file systems only. Several network file systems grant it on
 //! each client separately.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::{self, File, Metadata, OpenOptions, Permissions};
 use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use object_store::PutPayload;
 use rustix::fs::{Dir, DirEntry, OFlags};
 use rustix::io::Errno;
 
-use crate::runtime::rng::{Randomness, SystemRandomness};
-use crate::storage::directory::file_system::FileSystem;
-use crate::storage::directory::version::{self, StoredVersion};
+use crate::file_system::FileSystem;
+use crate::path::found;
+use crate::version::{NewVersion, StoredVersion};
 
 #[cfg(test)]
-use crate::storage::directory::interleavings::pause_point;
+use crate::interleavings::pause_point;
 /// A point at which tests pause a writer.
 #[cfg(not(test))]
 fn pause_point() {}
 
 /// The beginning of the store's own names, which are never objects.
-pub(super) const RESERVED: &str = ".leaselock-";
+pub(crate) const RESERVED: &str = ".leaselock-";
 const TEMPORARY: &str = ".tmp";
 
 /// The end of the name of an object's directory. Paths that `object_store` makes from text never contain it.
-pub(super) const OBJECT: char = '#';
+pub(crate) const OBJECT: char = '#';
 
 const NOW: &str = "now.";
 const GONE: &str = "gone.";
@@ -66,11 +65,12 @@ const STALE_SECONDS: i64 = 10 * 60;
 
 /// The random name of one write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Tag(u128);
+pub(crate) struct Tag(u128);
 
 impl Tag {
     fn random() -> Self {
-        Self(SystemRandomness.bits())
+        let half = || u128::from(getrandom::u64().expect("the operating system has randomness"));
+        Self((half() << 64) | half())
     }
 
     fn parse(text: &str) -> Option<Self> {
@@ -78,7 +78,7 @@ impl Tag {
         digits.then(|| u128::from_str_radix(text, 16).ok().map(Self))?
     }
 
-    pub(super) fn e_tag(self) -> String {
+    pub(crate) fn e_tag(self) -> String {
         format!("\"{self}\"")
     }
 }
@@ -90,7 +90,7 @@ impl fmt::Display for Tag {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Reference {
+enum Reference {
     /// Refers to the current version.
     Now(Tag),
     /// Refers to no version: the object was deleted.
@@ -108,38 +108,43 @@ impl Reference {
 
 /// The content of an object's directory.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct ObservedObject {
+pub(crate) struct ObservedObject {
     /// `None` shortly before the directory of a deleted object is removed, too.
-    pub(super) reference: Option<Reference>,
+    reference: Option<Reference>,
     versions: BTreeSet<Tag>,
 }
 
 impl ObservedObject {
+    /// The current version, unless the object was deleted.
+    pub(crate) fn current(&self) -> Option<Tag> {
+        if let Some(Reference::Now(tag)) = self.reference { Some(tag) } else { None }
+    }
+
     /// Whether only the empty directory of a deleted object is left. A new object may replace it.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.reference.is_none() && self.versions.is_empty()
     }
 }
 
 /// The directory of one object, which need not exist.
 #[derive(Debug)]
-pub(super) struct DirectoryObject {
+pub(crate) struct DirectoryObject<'a> {
     path: PathBuf,
-    file_system: FileSystem,
+    file_system: &'a FileSystem,
 }
 
-impl DirectoryObject {
-    pub(super) fn at(path: PathBuf, file_system: FileSystem) -> Self {
+impl<'a> DirectoryObject<'a> {
+    pub(crate) fn at(path: PathBuf, file_system: &'a FileSystem) -> Self {
         Self { path, file_system }
     }
 
-    pub(super) fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
     /// Lists the directory until its state is consistent. Returns `None` if there is no directory.
-    pub(super) fn observe(&self) -> io::Result<Option<ObservedObject>> {
-        if self.file_system.lists_late {
+    pub(crate) fn observe(&self) -> io::Result<Option<ObservedObject>> {
+        if self.file_system.lists_late() {
             // A change by this machine refreshes the listing. A user without write permission sees changes
             // late. If a process is killed here, the next one removes the directory.
             let name = self.path.join("look");
@@ -170,10 +175,7 @@ impl DirectoryObject {
 
     fn list(&self) -> io::Result<Option<(Vec<Reference>, BTreeSet<Tag>)>> {
         pause_point();
-        let entries = match fs::read_dir(&self.path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            entries => entries?,
-        };
+        let Some(entries) = found(fs::read_dir(&self.path))? else { return Ok(None) };
         let (mut references, mut versions) = (Vec::new(), BTreeSet::new());
         for entry in entries {
             let name = entry?.file_name();
@@ -186,14 +188,10 @@ impl DirectoryObject {
     }
 
     /// The current version, or `None` if there is no object.
-    pub(super) fn current(&self) -> io::Result<Option<(Tag, StoredVersion)>> {
+    pub(crate) fn current(&self) -> io::Result<Option<(Tag, StoredVersion)>> {
         for attempt in 0..MAX_LISTINGS {
             pause_before(attempt);
-            let Some(ObservedObject { reference: Some(Reference::Now(tag)), .. }) =
-                self.observe()?
-            else {
-                return Ok(None);
-            };
+            let Some(tag) = self.observe()?.and_then(|it| it.current()) else { return Ok(None) };
             match StoredVersion::open(&self.version(tag)) {
                 // Some file systems show only the beginning of a new file at first.
                 Ok(version) if version.is_whole() || attempt + 1 == MAX_LISTINGS => {
@@ -215,11 +213,10 @@ impl DirectoryObject {
     /// # Errors
     ///
     /// After an error, the object may be the old or the new one.
-    pub(super) fn replace(
+    pub(crate) fn replace(
         &self,
         observed: &ObservedObject,
-        body: &PutPayload,
-        attributes: &BTreeMap<String, String>,
+        new: &NewVersion,
     ) -> io::Result<Option<Tag>> {
         let Some(reference) = observed.reference else {
             // Only versions of a deleted object are left. A listing cannot miss a reference for this long,
@@ -233,17 +230,11 @@ impl DirectoryObject {
         pause_point();
         let tag = Tag::random();
         let lost = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
-        let written =
-            version::write(&self.version(tag), body, attributes, self.file_system.is_local)
-                .and_then(|file| match file {
-                    // A writer that has already lost skips the sync, which would only slow down the winner's
-                    // disk.
-                    Some(_) if !self.reference_exists(reference)? => {
-                        Err(io::ErrorKind::NotFound.into())
-                    }
-                    Some(file) => file.sync_all(),
-                    None => Ok(()),
-                });
+        let written = match new.write(&self.version(tag), self.file_system.is_local) {
+            // A writer that has already lost skips the sync, which would only slow down the winner's disk.
+            Ok(Some(file)) => self.find(reference).and_then(|_| file.sync_all()),
+            written => written.map(drop),
+        };
         pause_point();
         let renamed = match written {
             Ok(()) => self.rename_reference(reference, Reference::Now(tag)),
@@ -268,24 +259,19 @@ impl DirectoryObject {
     /// # Errors
     ///
     /// After an error, the object may exist or not.
-    pub(super) fn create(
-        &self,
-        body: &PutPayload,
-        attributes: &BTreeMap<String, String>,
-        root: &Path,
-    ) -> io::Result<Option<Tag>> {
+    pub(crate) fn create(&self, new: &NewVersion, root: &Path) -> io::Result<Option<Tag>> {
         let parent = self.path.parent().unwrap_or(root);
         let staged = Staged::directory(parent)?;
         let tag = Tag::random();
         let version = staged.path.join(format!("{VERSION}{tag}"));
-        if let Some(file) = version::write(&version, body, attributes, self.file_system.is_local)? {
+        if let Some(file) = new.write(&version, self.file_system.is_local)? {
             file.sync_all()?;
         }
         File::create_new(staged.path.join(Reference::Now(tag).name()))?;
         sync(&staged.path)?;
         pause_point();
         if let Err(error) = fs::rename(&staged.path, &self.path) {
-            if !self.reference_exists(Reference::Now(tag))? {
+            if found(self.find(Reference::Now(tag)))?.is_none() {
                 return self.clear_leftovers(error);
             }
         }
@@ -319,7 +305,7 @@ impl DirectoryObject {
     }
 
     /// Deletes the `observed` object. Returns false if another process was faster.
-    pub(super) fn delete(&self, observed: &ObservedObject) -> io::Result<bool> {
+    pub(crate) fn delete(&self, observed: &ObservedObject) -> io::Result<bool> {
         let Some(reference @ Reference::Now(_)) = observed.reference else { return Ok(false) };
         let gone = Reference::Gone(Tag::random());
         pause_point();
@@ -351,30 +337,13 @@ impl DirectoryObject {
     ///
     /// [`NotFound`](io::ErrorKind::NotFound): the rename did not happen, and never will.
     fn rename_reference(&self, from: Reference, to: Reference) -> io::Result<()> {
-        match fs::rename(self.path.join(from.name()), self.path.join(to.name())) {
-            // The client may have sent the rename twice, because the first response got lost.
-            Err(error) => {
-                if self.reference_exists(to)? {
-                    Ok(())
-                } else {
-                    Err(error)
-                }
-            }
-            done => done,
-        }
+        let renamed = fs::rename(self.path.join(from.name()), self.path.join(to.name()));
+        // The client may have sent the rename twice, because the first response got lost.
+        if renamed.is_err() && found(self.find(to))?.is_some() { Ok(()) } else { renamed }
     }
 
-    /// Whether this reference exists.
-    ///
-    /// # Errors
-    ///
-    /// Never [`NotFound`](io::ErrorKind::NotFound).
-    fn reference_exists(&self, reference: Reference) -> io::Result<bool> {
-        match fs::symlink_metadata(self.path.join(reference.name())) {
-            Ok(_) => Ok(true),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-            Err(error) => Err(error),
-        }
+    fn find(&self, reference: Reference) -> io::Result<Metadata> {
+        fs::symlink_metadata(self.path.join(reference.name()))
     }
 
     /// Removes the versions that were observed before this write. Failures are ignored: the next writer
@@ -399,7 +368,7 @@ fn pause_before(attempt: u32) {
 
 /// A file or directory with a temporary name. Dropping it removes what still has that name.
 #[derive(Debug)]
-pub(super) struct Staged {
+pub(crate) struct Staged {
     path: PathBuf,
 }
 
@@ -416,51 +385,24 @@ impl Staged {
     }
 
     /// The metadata of a new file, whose `mtime` is the file system's present time.
-    pub(super) fn clock(parent: &Path) -> io::Result<Metadata> {
+    pub(crate) fn clock(parent: &Path) -> io::Result<Metadata> {
         File::create_new(&Self::new(parent).path)?.metadata()
-    }
-
-    /// Like [`clock`](Self::clock). Also returns whether the file system keeps fractions of a second.
-    pub(super) fn clock_and_fractions(parent: &Path) -> io::Result<(Metadata, bool)> {
-        let staged = Self::new(parent);
-        let file = File::create_new(&staged.path)?;
-        let now = file.metadata()?;
-        let written = now.modified()? - Duration::from_nanos(123_456_789);
-        let read = file.set_modified(written).and_then(|()| file.metadata()?.modified());
-        // File systems keep 1 ns, 100 ns or 1 µs of a fraction.
-        let is_near = |read: SystemTime| {
-            let difference = read.duration_since(written).or(written.duration_since(read));
-            difference.is_ok_and(|difference| difference < Duration::from_millis(1))
-        };
-        Ok((now, read.is_ok_and(is_near)))
     }
 }
 
 impl Drop for Staged {
     fn drop(&mut self) {
-        remove(&self.path);
+        // After a rename, nothing has this name.
+        let _ = fs::remove_file(&self.path).or_else(|_| fs::remove_dir_all(&self.path));
     }
 }
 
-fn remove(path: &Path) {
-    // After a rename, nothing has this name.
-    if fs::remove_file(path).is_err() {
-        let _ = fs::remove_dir_all(path);
-    }
-}
-
-/// Creates a directory for all users of its parent. It has the right owner and mode from the first moment.
-///
-/// # Errors
-///
-/// [`AlreadyExists`](io::ErrorKind::AlreadyExists) if another process was faster.
-pub(super) fn create_directory(path: &Path) -> io::Result<()> {
-    let parent = path.parent().ok_or(io::ErrorKind::AlreadyExists)?;
-    let staged = Staged::directory(parent)?;
-    fs::rename(&staged.path, path).map_err(|error| match fs::symlink_metadata(path) {
-        Ok(_) => io::ErrorKind::AlreadyExists.into(),
-        Err(_) => error,
-    })
+/// Creates a directory for all users of its parent, unless another process is faster. It has the right owner
+/// and mode from the first moment.
+pub(crate) fn create_directory(path: &Path) -> io::Result<Metadata> {
+    let staged = Staged::directory(path.parent().unwrap_or(path))?;
+    let renamed = fs::rename(&staged.path, path);
+    fs::symlink_metadata(path).map_err(|missing| renamed.err().unwrap_or(missing))
 }
 
 /// Gives a new directory the owner, group and mode of its parent.
@@ -489,7 +431,7 @@ fn inherit_owner(path: &Path, parent: &Metadata) -> io::Result<()> {
 
 /// Removes temporary names that killed processes left in `directory`. `now` is the file system's time in
 /// seconds since the epoch.
-pub(super) fn sweep(directory: &Path, now: i64) -> io::Result<()> {
+pub(crate) fn sweep(directory: &Path, now: i64) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let name = entry.file_name();
@@ -509,7 +451,7 @@ pub(super) fn sweep(directory: &Path, now: i64) -> io::Result<()> {
     Ok(())
 }
 
-pub(super) fn sync(directory: &Path) -> io::Result<()> {
+pub(crate) fn sync(directory: &Path) -> io::Result<()> {
     match File::open(directory)?.sync_all() {
         // Some network file systems do not support this call. Their renames are synchronous.
         Err(error) if error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) => Ok(()),

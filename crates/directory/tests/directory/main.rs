@@ -2,6 +2,8 @@
 #![cfg(unix)]
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "a test")]
 
+mod processes;
+
 use std::fs;
 use std::fs::Permissions;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
@@ -11,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use leaselock::directory::{DirectoryStore, OutsideRoot};
+use leaselock_directory::{DirectoryError, DirectoryStore};
 use object_store::path::Path;
 use object_store::{
     Attribute, AttributeValue, Attributes, Error, GetOptions, ObjectStore, ObjectStoreExt, PutMode,
@@ -244,7 +246,6 @@ fn race(
     winners.into_iter().next().unwrap()
 }
 
-/// Versions before the first release kept each record in a plain file.
 #[tokio::test]
 async fn plain_file_blocks_an_object_of_its_name() {
     let (directory, store) = store();
@@ -302,7 +303,7 @@ async fn incomplete_file_is_read_only_after_a_wait() {
         tokio::time::sleep(Duration::from_millis(50)).await;
         replace(&whole);
     };
-    assert_eq!(futures::join!(reading, completing).0.0, body);
+    assert_eq!(tokio::join!(reading, completing).0.0, body);
     replace(&whole[..whole.len() - 4]);
     let (remaining, e_tag, _) = read(&store, &path).await;
     assert_eq!(remaining, body[..body.len() - 4]);
@@ -333,8 +334,7 @@ async fn links_out_of_the_root_are_refused() {
             let Err(Error::PermissionDenied { source, .. }) = result else {
                 panic!("{name}: {result:?}");
             };
-            let outside = source.downcast_ref::<OutsideRoot>().unwrap();
-            assert_eq!(outside.root, root);
+            assert!(matches!(source.downcast_ref(), Some(DirectoryError::OutsideRoot(_))));
         }
     }
     let listed: Result<Vec<_>> = store.list(Some(&Path::from("out"))).try_collect().await;
@@ -417,13 +417,16 @@ async fn only_old_files_of_killed_writers_are_removed() {
         file.set_modified(now - Duration::from_secs(age)).unwrap();
         path
     };
+    store.store_time().await.unwrap();
     let stale = make(".leaselock-1.tmp", 601);
     let young = make(".leaselock-2.tmp", 500);
     let other = make("old.tmp", 601);
 
     store.put(&Path::from("a"), "x".into()).await.unwrap();
     assert!(stale.exists(), "files are removed at most once a minute");
-    drop(DirectoryStore::open(directory.path()).unwrap());
+    let next = DirectoryStore::open(directory.path()).unwrap();
+    assert!(stale.exists(), "opening changes nothing");
+    next.put(&Path::from("b"), "x".into()).await.unwrap();
     assert!(!stale.exists() && young.exists() && other.exists());
 }
 
@@ -439,6 +442,16 @@ async fn store_time_is_the_time_of_the_file_system() {
         assert!(before <= modified && modified <= after);
     }
     assert_eq!(files(directory.path()), ["a#"]);
+}
+
+#[tokio::test]
+async fn tick_is_coarse_until_a_timestamp_has_a_fraction() {
+    let directory = tempfile::tempdir().unwrap();
+    fs::File::open(directory.path()).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    let store = DirectoryStore::open(directory.path()).unwrap();
+    assert_eq!(store.tick(), Duration::from_secs(2));
+    let has_fraction = store.store_time().await.unwrap().timestamp_subsec_nanos() != 0;
+    assert_eq!(store.tick() == Duration::from_millis(10), has_fraction);
 }
 
 #[tokio::test]

@@ -1,15 +1,14 @@
 //! Tests that run two writers of one object in every possible order of their file operations.
 
 use std::cell::RefCell;
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 
 use object_store::path::Path;
-use object_store::{Attributes, Error, GetOptions, PutMode, PutPayload, Result, UpdateVersion};
+use object_store::{Error, GetOptions, PutMode, Result, UpdateVersion};
 use tempfile::TempDir;
 
-use crate::storage::directory::{Caller, DirectoryStore};
+use crate::DirectoryStore;
 
 thread_local!(static PAUSES: RefCell<Option<PausedThread>> = const { RefCell::new(None) });
 
@@ -20,7 +19,7 @@ struct PausedThread {
 }
 
 /// Pauses the writer. The store calls this before each operation that other writers can notice.
-pub(super) fn pause_point() {
+pub(crate) fn pause_point() {
     PAUSES.with_borrow(|pauses| {
         if let Some(pauses) = pauses {
             pauses.paused.send(()).unwrap();
@@ -57,19 +56,13 @@ impl World {
     }
 
     fn put(&self, body: &str, mode: PutMode) -> Result<String> {
-        let waiting = Arc::new(());
-        let caller = Caller::waiting(&waiting);
-        let body = PutPayload::from(body.to_owned());
-        let put = self.store.inner.put(&path(), &body, &mode, &Attributes::new(), &caller);
+        let put = self.store.0.put(&path(), body.to_owned().into(), &mode.into(), &|| true);
         put.map(|put| put.e_tag.unwrap())
     }
 
     fn act(&self, act: &Act, body: &str) -> Result<()> {
         let mode = match act {
-            Act::Delete => {
-                let waiting = Arc::new(());
-                return self.store.inner.delete(&path(), &Caller::waiting(&waiting));
-            }
+            Act::Delete => return self.store.0.delete(path(), &|| true).map(drop),
             Act::Create => PutMode::Create,
             Act::Overwrite => PutMode::Overwrite,
             Act::Update => {
@@ -81,7 +74,7 @@ impl World {
 
     /// The body that a reader finds. An incomplete object panics.
     fn body(&self) -> Option<String> {
-        match self.store.inner.get(&path(), &GetOptions::default()) {
+        match self.store.0.get(&path(), &GetOptions::default()) {
             Ok(got) => {
                 let body = futures::executor::block_on(got.bytes()).unwrap();
                 Some(String::from_utf8(body.to_vec()).unwrap())

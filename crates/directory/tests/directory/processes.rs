@@ -1,13 +1,11 @@
 //! `DirectoryStore` used by several processes at once, some of which are killed.
 //!
 //! Each process runs this test binary again, with its role in an environment variable.
-#![cfg(unix)]
-#![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "a test")]
 
 use std::path::Path as FilePath;
 use std::process::{Child, Command, Stdio};
 
-use leaselock::directory::DirectoryStore;
+use leaselock_directory::DirectoryStore;
 use object_store::path::Path;
 use object_store::{
     Attribute, AttributeValue, Attributes, Error, ObjectStore, ObjectStoreExt, PutMode, PutOptions,
@@ -89,7 +87,7 @@ impl Drop for Process {
 
 fn spawn(role: &str, root: &FilePath, padding: usize) -> Process {
     let child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "child_process", "--nocapture"])
+        .args(["--exact", "processes::child_process", "--nocapture"])
         .env(ROLE, role)
         .env(ROOT, root)
         .env(PADDING, padding.to_string())

@@ -1,0 +1,16 @@
+//! Prints the findings about `LocalFileSystem`, which cannot update conditionally.
+//!
+//! `cargo run -p leaselock-check --example report`
+
+use leaselock_check::{Check, Depth};
+use object_store::local::LocalFileSystem;
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let root = tempfile::tempdir()?;
+    let store = LocalFileSystem::new_with_prefix(root.path())?;
+    for finding in Check::new(&store, "scratch".into()).run(Depth::Report).await.findings {
+        println!("{:<10} {:<40} {}", finding.verdict.as_str(), finding.check, finding.seen);
+    }
+    Ok(())
+}

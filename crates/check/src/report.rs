@@ -1,0 +1,159 @@
+//! The result of a check: whether a store can hold locks, step by step.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use object_store::{PutMode, UpdateVersion};
+use serde_json::json;
+
+use crate::Failure;
+
+// The consequences of failed steps are noun phrases, so that they fit after "the result would be".
+pub(crate) const TWO_HOLDERS: &str = "two holders of one lock at once";
+pub(crate) const NO_LOCKS: &str = "locks that cannot be acquired, renewed or released";
+
+/// The report about one store.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Diagnosis<E = object_store::Error> {
+    /// The result of each step, in order.
+    pub findings: Vec<Finding<E>>,
+    /// The store's properties, as far as the steps have shown them.
+    pub dialect: Dialect,
+}
+
+/// The differences between stores that can hold locks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Dialect {
+    /// Whether the bucket keeps versions. Google's always seem to.
+    pub has_versions: bool,
+    /// Whether conditions need ETags without their quotes. Ceph and stores based on it refuse every update
+    /// with quotes. Cloudflare R2 refuses every update without them.
+    pub bare_e_tags: bool,
+    /// Whether the store keeps the metadata of objects.
+    pub keeps_metadata: bool,
+}
+
+/// The result of one step.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Finding<E = object_store::Error> {
+    /// The step, in a few words.
+    pub check: &'static str,
+    /// Whether the step passed.
+    pub verdict: Verdict,
+    /// The store's behaviour.
+    pub seen: String,
+    /// The effect on locks, if the step did not pass.
+    pub consequence: Option<&'static str>,
+    /// The error, if the step ended with one.
+    pub error: Option<E>,
+    /// The duration of the whole step. The requests of a race are sent at the same time.
+    pub took: Duration,
+}
+
+/// Whether a step passed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Verdict {
+    /// The store did the right thing.
+    Passed,
+    /// Locks work, but something else does not work, or costs more.
+    Warning,
+    /// The store gave no clear answer. Try again.
+    Unclear,
+    /// The store cannot hold locks, or not with these credentials.
+    Failed,
+    /// An earlier step failed, so this one did not run.
+    NotTried,
+}
+
+impl Dialect {
+    /// The condition that an object has the `expected` version, or is absent, as this store takes it.
+    pub fn condition(self, expected: Option<UpdateVersion>) -> PutMode {
+        let Some(mut version) = expected else { return PutMode::Create };
+        if self.bare_e_tags {
+            version.e_tag = version.e_tag.map(|it| it.trim_matches('"').to_owned());
+        }
+        PutMode::Update(version)
+    }
+}
+
+impl Verdict {
+    /// The verdict as a word in lower case, such as `not_tried`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Passed => "passed",
+            Self::Warning => "warning",
+            Self::Unclear => "unclear",
+            Self::Failed => "failed",
+            Self::NotTried => "not_tried",
+        }
+    }
+}
+
+impl<E> Finding<E> {
+    /// Whether the step failed, or was unclear.
+    pub fn speaks_against(&self) -> bool {
+        matches!(self.verdict, Verdict::Failed | Verdict::Unclear)
+    }
+
+    /// A finding that gets its step and its duration when it joins the report.
+    pub(crate) fn new(verdict: Verdict, seen: impl Into<String>) -> Self {
+        let seen = seen.into();
+        Self { check: "", verdict, seen, consequence: None, error: None, took: Duration::ZERO }
+    }
+
+    pub(crate) fn passed(seen: impl Into<String>) -> Self {
+        Self::new(Verdict::Passed, seen)
+    }
+
+    pub(crate) fn failed(seen: impl Into<String>, consequence: &'static str) -> Self {
+        Self { consequence: Some(consequence), ..Self::new(Verdict::Failed, seen) }
+    }
+
+    pub(crate) fn warning(seen: impl Into<String>, consequence: &'static str) -> Self {
+        Self { consequence: Some(consequence), ..Self::new(Verdict::Warning, seen) }
+    }
+}
+
+impl<E: Display> From<Failure<E>> for Finding<E> {
+    /// A step that ended without a usable response.
+    fn from(failure: Failure<E>) -> Self {
+        let unclear =
+            Self { verdict: Verdict::Unclear, ..Self::failed("no clear answer", NO_LOCKS) };
+        match failure {
+            Failure::Refused | Failure::Absent => unclear,
+            Failure::Unclear(it) | Failure::Unreachable(it) => Self { error: Some(it), ..unclear },
+            Failure::NoVersion => Self::failed("the store sends no ETags", NO_LOCKS),
+            Failure::Rejected(error) => {
+                let failed = Self::failed(error.to_string(), NO_LOCKS);
+                Self { error: Some(error), ..failed }
+            }
+        }
+    }
+}
+
+impl<E: Display> Diagnosis<E> {
+    /// Whether the store can hold locks: no step failed, and none was unclear. Rare faults may stay
+    /// undetected.
+    pub fn is_fit(&self) -> bool {
+        !self.findings.iter().any(Finding::speaks_against)
+    }
+
+    /// The report as pretty JSON: `fit` and `findings`. Each finding has `check`, `verdict`, `seen`,
+    /// `consequence`, `error` and `took_ms`.
+    pub fn to_json(&self) -> String {
+        let findings = self.findings.iter().map(|finding| {
+            json!({
+                "check": finding.check,
+                "verdict": finding.verdict.as_str(),
+                "seen": finding.seen,
+                "consequence": finding.consequence,
+                "error": finding.error.as_ref().map(ToString::to_string),
+                "took_ms": finding.took.as_secs_f64() * 1000.0,
+            })
+        });
+        format!("{:#}", json!({ "fit": self.is_fit(), "findings": findings.collect::<Vec<_>>() }))
+    }
+}

@@ -1,0 +1,411 @@
+//! The check from one process, step by step. It also races writers, because some stores honour the conditions
+//! of sequential writes only.
+
+use std::fmt::Display;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use futures::future::join_all;
+use object_store::path::Path;
+use object_store::{Attribute, Attributes, ObjectMeta, PutMode, PutOptions, UpdateVersion};
+
+use crate::report::{NO_LOCKS, TWO_HOLDERS};
+use crate::{Answer, Diagnosis, Dialect, Failure, Finding, Object, Subject, Verdict};
+
+/// How many writers race.
+const RACERS: usize = 16;
+/// The races of one step. On one core, s3s-fs 0.14.1 has passed 15 in a row.
+const RACES: u32 = 20;
+/// No race of a step begins later. Some stores delay the writers of one object by seconds.
+const RACING_TIME: Duration = Duration::from_secs(15);
+/// How often a request without a clear answer is sent.
+const ATTEMPTS: u32 = 3;
+/// The pause before that. Some stores accept one write a second to an object.
+const PAUSE: Duration = Duration::from_millis(1100);
+/// How far this machine's clock may be off without a warning.
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
+
+/// MinIO did that before the release of 2025-09-07. No process deletes the record of a lock, but such a server
+/// also ignores all conditions while too few of its drives have the object.
+const OLD_MINIO: &str = "two holders of one lock while nodes or drives of an old MinIO restart";
+
+/// The steps of a check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Depth {
+    /// Only whether the store keeps metadata: 3 requests.
+    Metadata,
+    /// The conditions of sequential writes, up to the first failure: about 10 requests.
+    Short,
+    /// Also races and metadata: about 750 requests.
+    Full,
+    /// Also the steps that can only warn. It continues after a failure, if it can.
+    Report,
+}
+
+/// One check of a store.
+#[expect(missing_debug_implementations, reason = "a subject need not have one")]
+pub struct Check<'a, E> {
+    pub(crate) store: &'a dyn Subject<E>,
+    pub(crate) folder: Path,
+    pub(crate) diagnosis: Diagnosis<E>,
+    /// When the current step began.
+    began: Duration,
+}
+
+impl<'a, E: Display> Check<'a, E> {
+    /// Prepares a check with scratch objects in `folder`. Other objects there stay untouched.
+    pub fn new(store: &'a dyn Subject<E>, folder: Path) -> Self {
+        let diagnosis = Diagnosis { findings: Vec::new(), dialect: Dialect::default() };
+        Self { store, folder, diagnosis, began: store.now().0 }
+    }
+
+    /// Runs the steps. Faults of the store are findings.
+    ///
+    /// # Cancel safety
+    /// Dropping the future may leave scratch objects.
+    pub async fn run(mut self, depth: Depth) -> Diagnosis<E> {
+        if depth == Depth::Metadata {
+            self.metadata().await;
+            return self.diagnosis;
+        }
+        let key = self.scratch_key();
+        self.steps(&key, depth).await;
+        self.store.remove(&key).await;
+        if depth == Depth::Report {
+            for check in &STEPS[self.diagnosis.findings.len()..] {
+                self.add(check, Ok(Finding::new(Verdict::NotTried, "an earlier step failed")));
+            }
+        }
+        self.diagnosis
+    }
+
+    /// Returns `None` if a step has ended the check early.
+    async fn steps(&mut self, key: &Path, depth: Depth) -> Option<()> {
+        let is_report = depth == Depth::Report;
+        let require = |has_passed| (has_passed || is_report).then_some(());
+        let body = self.unique_body();
+        let created = self.put(key, None, body.clone()).await;
+        let created = self.accepted(CREATE, created, "although there is no object")?;
+        let read = self.get(key).await;
+        let is_minio = read.as_ref().is_ok_and(|object| object.server == "MinIO");
+        require(self.add(READ, judge_read(read, &body)))?;
+        let has_versions = created.version.as_ref().is_some_and(|version| version != "null");
+        self.diagnosis.dialect.has_versions = has_versions;
+        // Ceph ignores all conditions in such buckets.
+        let why = if has_versions { ", perhaps because of versioning" } else { "" };
+        let ignored = |what| Finding::failed(format!("{what} is ignored{why}"), TWO_HOLDERS);
+        require(self.add(CREATE_AGAIN, self.refused(key, None, ignored("If-None-Match")).await))?;
+        // A contender updates the version that it has read, and a proxy may change that.
+        let read = self.get(key).await.map_or(created, |object| version(object.meta));
+        let newer = self.update(key, &read).await?;
+        require(self.add(STALE, self.refused(key, Some(&read), ignored("If-Match")).await))?;
+        if is_report {
+            let missing = self.scratch_key();
+            let follows = if is_minio { OLD_MINIO } else { "holders write deleted records again" };
+            let made = Finding::warning("it made a new object", follows);
+            self.add(MISSING, self.refused(&missing, Some(&newer), made).await);
+            self.store.remove(&missing).await;
+            self.add(POLL, self.poll(key).await);
+        }
+        if depth != Depth::Short {
+            require(self.add(RACING_CREATES, self.races(true).await))?;
+            require(self.add(RACING_UPDATES, self.races(false).await))?;
+            self.metadata().await;
+        }
+        if is_report {
+            self.add(LIST, Ok(self.list(key).await));
+            self.add(TIME, Ok(self.time().await));
+            self.add(DELETE, self.delete(key).await);
+        }
+        Some(())
+    }
+
+    /// Ends a step, and returns whether it has passed.
+    pub(crate) fn add(&mut self, check: &'static str, result: Answer<Finding<E>, E>) -> bool {
+        let (finding, (now, _)) = (result.unwrap_or_else(Finding::from), self.store.now());
+        let took = now.saturating_sub(std::mem::replace(&mut self.began, now));
+        self.diagnosis.findings.push(Finding { check, took, ..finding });
+        finding.verdict == Verdict::Passed
+    }
+
+    /// Ends a step with a write that the store must accept.
+    fn accepted(
+        &mut self,
+        check: &'static str,
+        answer: Answer<UpdateVersion, E>,
+        why: &str,
+    ) -> Option<UpdateVersion> {
+        let written = answer.as_ref().ok().cloned();
+        let finding = match answer {
+            Ok(_) if self.diagnosis.dialect.bare_e_tags => {
+                Finding::passed("accepted, with the ETag sent without its quotes")
+            }
+            Ok(_) => Finding::passed("accepted"),
+            Err(Failure::Refused) => Finding::failed(format!("refused, {why}"), NO_LOCKS),
+            Err(failure) => failure.into(),
+        };
+        self.add(check, Ok(finding));
+        written
+    }
+
+    async fn update(&mut self, key: &Path, version: &UpdateVersion) -> Option<UpdateVersion> {
+        let mut answer = self.put(key, Some(version), self.unique_body()).await;
+        if matches!(answer, Err(Failure::Refused)) {
+            self.diagnosis.dialect.bare_e_tags = true;
+            answer = self.put(key, Some(version), self.unique_body()).await;
+            self.diagnosis.dialect.bare_e_tags = answer.is_ok();
+        }
+        // No `If-Match` matches a weak ETag (RFC 9110, 13.1.1).
+        let why = match version.e_tag.as_ref().is_some_and(|e_tag| e_tag.starts_with("W/")) {
+            true => "because reads have weak ETags (W/), perhaps from a proxy that compresses",
+            false => "although the version is current",
+        };
+        self.accepted(UPDATE, answer, why)
+    }
+
+    async fn refused(
+        &self,
+        key: &Path,
+        expected: Option<&UpdateVersion>,
+        otherwise: Finding<E>,
+    ) -> Answer<Finding<E>, E> {
+        match self.put(key, expected, self.unique_body()).await {
+            Err(Failure::Refused | Failure::Absent) => Ok(Finding::passed("refused")),
+            written => written.map(|_| otherwise),
+        }
+    }
+
+    async fn poll(&self, key: &Path) -> Answer<Finding<E>, E> {
+        let e_tag = self.get(key).await?.meta.e_tag;
+        match self.store.read(key, e_tag).await {
+            Err(Failure::Refused) => Ok(Finding::passed("not modified (304)")),
+            Err(failure) => Err(failure),
+            Ok(_) => {
+                Ok(Finding::warning("answered in full", "waiting for a lock costs more bytes"))
+            }
+        }
+    }
+
+    /// Repeats the race, because some stores only sometimes let a second writer win. Rarer faults stay
+    /// undetected, and so do those between several machines.
+    async fn races(&self, create: bool) -> Answer<Finding<E>, E> {
+        let mut races = 0;
+        while races == 0 || races < RACES && self.store.now().0 < self.began + RACING_TIME {
+            let key = self.scratch_key();
+            let finding = self.race(&key, create).await.unwrap_or_else(Finding::from);
+            self.store.remove(&key).await;
+            races += 1;
+            if finding.verdict != Verdict::Passed {
+                return Ok(Finding {
+                    seen: format!("{}, in race {races}", finding.seen),
+                    ..finding
+                });
+            }
+        }
+        Ok(Finding::passed(format!("1 of {RACERS} won, in each of {races} races")))
+    }
+
+    /// Races several writers. Exactly one should win.
+    async fn race(&self, key: &Path, create: bool) -> Answer<Finding<E>, E> {
+        let before = self.unique_body();
+        let old = if create { None } else { Some(self.put(key, None, before.clone()).await?) };
+        let write = |_| self.put_once(key, old.as_ref(), self.unique_body());
+        let (mut won, mut unclear) = (0, 0);
+        for _ in 0..ATTEMPTS {
+            for written in join_all((0..RACERS).map(write)).await {
+                match written {
+                    Ok(_) => won += 1,
+                    Err(Failure::Refused) => {}
+                    Err(Failure::Unclear(_) | Failure::NoVersion) => unclear += 1,
+                    Err(failure) => return Err(failure),
+                }
+            }
+            // The response to the winner may be lost.
+            if won == 0 {
+                won = match self.get(key).await {
+                    Err(Failure::Absent) => 0,
+                    read => usize::from(read?.body != before),
+                };
+            }
+            if won > 0 {
+                break;
+            }
+            self.store.sleep(PAUSE).await;
+        }
+        let text = match unclear {
+            0 => format!("{won} of {RACERS} won"),
+            _ => format!("{won} of {RACERS} won, {unclear} had no clear outcome"),
+        };
+        Ok(match (won, unclear) {
+            (1, _) => Finding::passed(text),
+            (0, 0) => Finding::failed(text, NO_LOCKS),
+            (0, _) => Finding { verdict: Verdict::Unclear, ..Finding::failed(text, NO_LOCKS) },
+            _ => Finding::failed(text, TWO_HOLDERS),
+        })
+    }
+
+    async fn metadata(&mut self) {
+        let name = Attribute::Metadata("leaselockcheck".into());
+        let lost = Finding::warning("not kept", "no fenced writes of objects; locks work");
+        let finding = match self.probe(Attributes::from_iter([(name.clone(), "kept")])).await {
+            Ok(it) if it.attributes.get(&name) == Some(&"kept".into()) => Finding::passed("kept"),
+            Ok(_) => lost,
+            Err(failure) => Finding { error: Finding::from(failure).error, ..lost },
+        };
+        self.diagnosis.dialect.keeps_metadata = self.add(METADATA, Ok(finding));
+    }
+
+    async fn list(&self, key: &Path) -> Finding<E> {
+        let missing = Finding::warning("it is not listed", "listings show nothing; locks work");
+        match self.store.listing(&self.folder).await {
+            Ok(all) if all.iter().any(|it| it.location == *key) => Finding::passed("it is listed"),
+            listed => Finding { error: listed.err(), ..missing },
+        }
+    }
+
+    async fn time(&self) -> Finding<E> {
+        let (_, before) = self.store.now();
+        let stamp = self.probe(Attributes::new()).await.map(|object| object.meta.last_modified);
+        // A missing header reads as the epoch.
+        let Some(stamp) = stamp.ok().filter(|it| it.timestamp() > 0).map(SystemTime::from) else {
+            let follows = "waiters take longer to take over from a dead holder";
+            return Finding::warning("the store does not tell its time", follows);
+        };
+        // Most stores round their stamps down to a second.
+        let ahead = before.duration_since(stamp + Duration::from_secs(1));
+        let (off, side) = match (ahead, stamp.duration_since(self.store.now().1)) {
+            (Ok(off), _) => (off, "ahead of"),
+            (_, Ok(off)) => (off, "behind"),
+            _ => return Finding::passed("this machine's clock agrees with it"),
+        };
+        let text = format!("this machine's clock is {off:.1?} {side} it");
+        match off > CLOCK_TOLERANCE {
+            true => Finding::warning(text, "displayed times are wrong; locks work"),
+            false => Finding::passed(text),
+        }
+    }
+
+    async fn delete(&self, key: &Path) -> Answer<Finding<E>, E> {
+        let follows = "scratch objects and records of sessions remain; locks work";
+        self.store.remove(key).await;
+        match self.get(key).await {
+            Err(Failure::Absent) => Ok(Finding::passed("it is gone")),
+            read => read.map(|_| Finding::warning("it still exists", follows)),
+        }
+    }
+
+    /// Writes, reads and deletes a scratch object. The read decides: no other process writes the object.
+    async fn probe(&self, attributes: Attributes) -> Answer<Object, E> {
+        let key = self.scratch_key();
+        let options = PutOptions { attributes, ..PutMode::Create.into() };
+        let written = self.store.write(&key, self.unique_body(), options).await;
+        let read = self.store.read(&key, None).await;
+        self.store.remove(&key).await;
+        read.map_err(|failure| written.err().unwrap_or(failure))
+    }
+
+    async fn get(&self, key: &Path) -> Answer<Object, E> {
+        self.clearly(|| self.store.read(key, None)).await
+    }
+
+    pub(crate) async fn put(
+        &self,
+        key: &Path,
+        expected: Option<&UpdateVersion>,
+        body: Bytes,
+    ) -> Answer<UpdateVersion, E> {
+        let written = self.clearly(|| self.put_once(key, expected, body.clone())).await;
+        let Err(Failure::Refused) = written else { return written };
+        // The refusal may be about a second copy of the request.
+        match self.get(key).await {
+            Ok(object) if object.body == body => Ok(version(object.meta)),
+            Ok(_) | Err(Failure::Absent) => Err(Failure::Refused),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    pub(crate) async fn put_once(
+        &self,
+        key: &Path,
+        expected: Option<&UpdateVersion>,
+        body: Bytes,
+    ) -> Answer<UpdateVersion, E> {
+        let mode = self.diagnosis.dialect.condition(expected.cloned());
+        Ok(self.store.write(key, body, mode.into()).await?.into())
+    }
+
+    /// Repeats a request without a clear answer. Two answers without a version are clear.
+    async fn clearly<T, F: Future<Output = Answer<T, E>>>(
+        &self,
+        request: impl Fn() -> F,
+    ) -> Answer<T, E> {
+        let mut lacked_version = false;
+        let mut attempts = 1..ATTEMPTS;
+        loop {
+            match request().await {
+                Err(Failure::NoVersion) if !lacked_version => lacked_version = true,
+                Err(Failure::Unclear(_)) if attempts.next().is_some() => {
+                    self.store.sleep(PAUSE).await
+                }
+                answer => return answer,
+            }
+        }
+    }
+
+    fn scratch_key(&self) -> Path {
+        self.folder.clone().join(format!("check-{:016x}", self.store.random()))
+    }
+
+    fn unique_body(&self) -> Bytes {
+        format!("{{\"leaselock\": \"{:016x}\"}}", self.store.random()).into()
+    }
+}
+
+fn judge_read<E>(read: Answer<Object, E>, written: &Bytes) -> Answer<Finding<E>, E> {
+    let fault = match read {
+        // moto runs on Python's development server.
+        Ok(object) if object.server.starts_with("Werkzeug/") => {
+            "this is the emulator moto, which sometimes lets several racing writers win"
+        }
+        Ok(object) if object.body == written => return Ok(Finding::passed("the same bytes")),
+        Ok(_) => "not the bytes that were written",
+        Err(Failure::Absent) => "not found yet",
+        Err(failure) => return Err(failure),
+    };
+    Ok(Finding::failed(fault, TWO_HOLDERS))
+}
+
+pub(crate) fn version(meta: ObjectMeta) -> UpdateVersion {
+    UpdateVersion { e_tag: meta.e_tag, version: meta.version }
+}
+
+const CREATE: &str = "create an object";
+const READ: &str = "read it";
+const CREATE_AGAIN: &str = "refuse to create it again";
+const UPDATE: &str = "update its version";
+const STALE: &str = "refuse an update of the version before";
+const MISSING: &str = "refuse an update of what is not there";
+const POLL: &str = "read it if it has changed";
+const RACING_CREATES: &str = "races of 16 creates";
+const RACING_UPDATES: &str = "races of 16 updates";
+const LIST: &str = "list it";
+const METADATA: &str = "keep metadata";
+const TIME: &str = "tell the time";
+const DELETE: &str = "delete it";
+
+/// All steps, in their order.
+const STEPS: [&str; 13] = [
+    CREATE,
+    READ,
+    CREATE_AGAIN,
+    UPDATE,
+    STALE,
+    MISSING,
+    POLL,
+    RACING_CREATES,
+    RACING_UPDATES,
+    METADATA,
+    LIST,
+    TIME,
+    DELETE,
+];

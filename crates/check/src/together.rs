@@ -1,0 +1,146 @@
+//! A race between two processes that use one store from two hosts, mounts, endpoints or regions.
+//!
+//! On some shares, and behind some endpoints, each side decides alone who wins. No check from one side shows
+//! that.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use object_store::UpdateVersion;
+use object_store::path::Path;
+
+use crate::Verdict::Unclear;
+use crate::steps::version;
+use crate::{Check, Diagnosis, Finding};
+
+const LOST_UPDATES: &str = "two holders of one lock at once, one at each end";
+const STOPPED: &str = "the other process has stopped";
+
+/// The pause between two reads of an object that the other side writes.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const RACING_TIME: Duration = Duration::from_secs(2);
+
+impl<E: Display> Check<'_, E> {
+    /// Waits at most `limit` for another process with the same folder and `name`, and races against it for two
+    /// seconds. Faults of the store are findings.
+    ///
+    /// # Cancel safety
+    /// Dropping the future may leave scratch objects, which make the next check with this name unclear.
+    pub async fn run_together(mut self, name: &str, limit: Duration) -> Diagnosis<E> {
+        const MEET: &str = "find the other process";
+        // Each side writes its id into one seat, its own first.
+        let mut seats = ["a", "b"].map(|seat| self.key(&format!("{name}-{seat}")));
+        let id = format!("{:016x}", self.store.random());
+        match self.meet(&mut seats, &id, limit).await {
+            Ok(other) => {
+                self.add(MEET, Ok(Finding::passed("it sees the same store")));
+                self.add("race against it", Ok(self.race_against(&id, &other, limit).await));
+                self.store.remove(&seats[1]).await;
+            }
+            Err(finding) => {
+                self.add(MEET, Ok(finding));
+                self.store.remove(&seats[0]).await;
+            }
+        }
+        self.diagnosis
+    }
+
+    /// Returns the id of the other process.
+    async fn meet(
+        &self,
+        seats: &mut [Path; 2],
+        id: &str,
+        limit: Duration,
+    ) -> Result<String, Finding<E>> {
+        if !self.create(&seats[0], id).await {
+            seats.reverse();
+            if !self.create(&seats[0], id).await {
+                // A killed process may have left both objects.
+                self.store.remove(&seats[1]).await;
+                let seen = "two other processes use this name, or the store accepts no writes";
+                return Err(Finding::new(Unclear, format!("{seen}: try again")));
+            }
+        }
+        let end = self.store.now().0.saturating_add(limit);
+        loop {
+            // Both sides created this object, and one overwrote the other.
+            if self.text(&seats[0]).await.is_some_and(|(text, _)| text != id) {
+                return Err(Finding::failed("both created the same object", LOST_UPDATES));
+            }
+            if let Some(other) = self.await_text(&seats[1], POLL_INTERVAL).await {
+                return Ok(other);
+            }
+            if self.store.now().0 >= end {
+                let advice = "If the other one reports the same, they see different stores";
+                return Err(Finding::new(Unclear, format!("no other process appeared. {advice}")));
+            }
+        }
+    }
+
+    /// Both sides increment one number. If both replace the same version, an increment is lost. Unclear updates
+    /// cannot cause a loss: they only make the number larger.
+    async fn race_against(&self, id: &str, other: &str, limit: Duration) -> Finding<E> {
+        // The keys contain the ids, so that objects of an earlier race do not count.
+        let counter = self.key(&format!("{}-count", id.min(other)));
+        if id < other {
+            self.create(&counter, "0").await;
+        }
+        if self.await_text(&counter, limit).await.is_none() {
+            return Finding::new(Unclear, STOPPED);
+        }
+        let now = || self.store.now().0;
+        let (mut won, end) = (0, now() + RACING_TIME);
+        while now() < end {
+            let began = now();
+            let Some((text, version)) = self.text(&counter).await else { continue };
+            let next = format!("{} {}", count(&text) + 1, self.store.random());
+            won += u64::from(self.put_once(&counter, Some(&version), next.into()).await.is_ok());
+            // The side that is nearer to the store must let the other one win, too.
+            let factor = 4.0 * self.store.random() as f64 / u64::MAX as f64;
+            self.store.sleep(now().saturating_sub(began).mul_f64(factor)).await;
+        }
+        self.create(&self.key(id), &won.to_string()).await;
+        let theirs = self.await_text(&self.key(other), limit).await.as_deref().map(count);
+        let counted = self.text(&counter).await.map_or(0, |(text, _)| count(&text));
+        // Each side deletes the objects of the other one, which it has read. The last one also deletes the
+        // number.
+        self.store.remove(&self.key(other)).await;
+        if self.text(&self.key(id)).await.is_none() {
+            self.store.remove(&counter).await;
+        }
+        let Some(theirs) = theirs else { return Finding::new(Unclear, STOPPED) };
+        let text = format!("it won {theirs} updates, this process {won}");
+        match (won + theirs).saturating_sub(counted) {
+            0 if won > 0 && theirs > 0 => Finding::passed(format!("{text}, and none was lost")),
+            0 => Finding::new(Unclear, "one process never won: try again"),
+            lost => Finding::failed(format!("{text}, and {lost} were lost"), LOST_UPDATES),
+        }
+    }
+
+    fn key(&self, name: &str) -> Path {
+        self.folder.clone().join(format!("meet-{name}"))
+    }
+
+    async fn create(&self, key: &Path, text: &str) -> bool {
+        self.put(key, None, text.to_owned().into()).await.is_ok()
+    }
+
+    async fn text(&self, key: &Path) -> Option<(String, UpdateVersion)> {
+        let object = self.store.read(key, None).await.ok()?;
+        Some((String::from_utf8(object.body.into()).ok()?, version(object.meta)))
+    }
+
+    async fn await_text(&self, key: &Path, limit: Duration) -> Option<String> {
+        let end = self.store.now().0.saturating_add(limit);
+        loop {
+            match self.text(key).await {
+                None if self.store.now().0 < end => self.store.sleep(POLL_INTERVAL).await,
+                found => return found.map(|(text, _)| text),
+            }
+        }
+    }
+}
+
+fn count(text: &str) -> u64 {
+    text.split(' ').next().and_then(|number| number.parse().ok()).unwrap_or_default()
+}

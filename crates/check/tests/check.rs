@@ -1,0 +1,135 @@
+//! The check on stores that honour conditions, and on stores that do not.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use leaselock_check::{Answer, Check, Depth, Diagnosis, Failure, Object, Subject, Verdict};
+use object_store::local::LocalFileSystem;
+use object_store::memory::InMemory;
+use object_store::path::Path;
+use object_store::{Error, ObjectMeta, PutMode, PutOptions, PutResult};
+
+enum Fault {
+    IgnoresConditions,
+    /// Other writers get in between the test of a condition and its write.
+    NotAtomic,
+    /// Only updates are not atomic, and take a while.
+    SlowUpdates,
+    /// Each write arrives twice, and the client gets the second answer.
+    Copies,
+}
+
+struct Faulty(InMemory, Fault);
+
+#[async_trait]
+impl Subject<Error> for Faulty {
+    async fn write(
+        &self,
+        key: &Path,
+        body: Bytes,
+        mut options: PutOptions,
+    ) -> Answer<PutResult, Error> {
+        let expected = match &options.mode {
+            PutMode::Update(version) => version.e_tag.clone(),
+            _ => None,
+        };
+        match self.1 {
+            Fault::IgnoresConditions => options.mode = PutMode::Overwrite,
+            Fault::Copies => drop(self.0.write(key, body.clone(), options.clone()).await),
+            Fault::SlowUpdates if expected.is_none() => {}
+            Fault::NotAtomic | Fault::SlowUpdates => {
+                if self.read(key, None).await.ok().and_then(|it| it.meta.e_tag) != expected {
+                    return Err(Failure::Refused);
+                }
+                self.sleep(Duration::from_millis(2)).await;
+                options.mode = PutMode::Overwrite;
+            }
+        }
+        self.0.write(key, body, options).await
+    }
+
+    async fn read(&self, key: &Path, if_none_match: Option<String>) -> Answer<Object, Error> {
+        self.0.read(key, if_none_match).await
+    }
+
+    async fn remove(&self, key: &Path) {
+        self.0.remove(key).await;
+    }
+
+    async fn listing(&self, folder: &Path) -> Result<Vec<ObjectMeta>, Error> {
+        self.0.listing(folder).await
+    }
+}
+
+fn check(store: &dyn Subject<Error>) -> Check<'_, Error> {
+    Check::new(store, "scratch".into())
+}
+
+fn steps(diagnosis: &Diagnosis, verdict: Verdict) -> Vec<&str> {
+    diagnosis.findings.iter().filter(|it| it.verdict == verdict).map(|it| it.check).collect()
+}
+
+async fn together(stores: [&dyn Subject<Error>; 2], limit: Duration) -> Vec<Diagnosis> {
+    futures::future::join_all(stores.map(|store| check(store).run_together("here", limit))).await
+}
+
+#[tokio::test]
+async fn fit_store_passes_at_every_depth_and_stays_clean() {
+    let store = InMemory::new();
+    for (depth, count) in
+        [(Depth::Metadata, 1), (Depth::Short, 5), (Depth::Full, 8), (Depth::Report, 13)]
+    {
+        let diagnosis = check(&store).run(depth).await;
+        assert_eq!(steps(&diagnosis, Verdict::Passed).len(), count, "{diagnosis:?}");
+        assert_eq!(diagnosis.findings.len(), count);
+        assert_eq!(store.listing(&Path::default()).await.expect("lists"), []);
+    }
+}
+
+#[tokio::test]
+async fn store_without_updates_fails_and_skips_the_rest() {
+    let root = tempfile::tempdir().expect("is made");
+    let store = LocalFileSystem::new_with_prefix(root.path()).expect("opens");
+    let diagnosis = check(&store).run(Depth::Report).await;
+    assert_eq!(steps(&diagnosis, Verdict::Failed), ["update its version"]);
+    assert_eq!(steps(&diagnosis, Verdict::NotTried).len(), 9);
+}
+
+#[tokio::test]
+async fn only_a_report_continues_after_an_ignored_condition() {
+    let store = Faulty(InMemory::new(), Fault::IgnoresConditions);
+    for (depth, failures) in [(Depth::Full, 1), (Depth::Report, 4)] {
+        assert_eq!(steps(&check(&store).run(depth).await, Verdict::Failed).len(), failures);
+    }
+}
+
+#[tokio::test]
+async fn races_detect_conditions_without_atomicity() {
+    let diagnosis = check(&Faulty(InMemory::new(), Fault::NotAtomic)).run(Depth::Report).await;
+    assert_eq!(steps(&diagnosis, Verdict::Failed), ["races of 16 creates", "races of 16 updates"]);
+    let json = diagnosis.to_json();
+    assert!(json.contains("\"fit\": false") && json.contains("two holders"), "{json}");
+}
+
+#[tokio::test]
+async fn refused_copies_fail_no_step() {
+    let diagnosis = check(&Faulty(InMemory::new(), Fault::Copies)).run(Depth::Report).await;
+    assert_eq!(steps(&diagnosis, Verdict::Passed).len(), 13, "{diagnosis:?}");
+}
+
+#[tokio::test]
+async fn joint_check_detects_two_winners() {
+    for (fault, seen) in [(Fault::NotAtomic, "both created"), (Fault::SlowUpdates, "were lost")] {
+        let store = Faulty(InMemory::new(), fault);
+        let found = together([&store, &store], Duration::from_secs(4)).await;
+        assert!(found.iter().any(|it| !it.is_fit() && it.to_json().contains(seen)), "{found:?}");
+    }
+}
+
+#[tokio::test]
+async fn joint_check_of_different_stores_is_unclear() {
+    for diagnosis in together([&InMemory::new(), &InMemory::new()], Duration::ZERO).await {
+        assert_eq!(steps(&diagnosis, Verdict::Unclear), ["find the other process"]);
+    }
+}

@@ -1,0 +1,193 @@
+//! One version of an object: a line of JSON about it, then its body.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs::{self, File, Metadata, OpenOptions, Permissions};
+use std::io::{self, BufRead, BufReader, Write};
+use std::ops::Range;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, symlink};
+use std::path::Path;
+
+use bytes::Bytes;
+use chrono::{DateTime, Utc};
+use object_store::{Attribute, Attributes, Error, ObjectMeta, PutPayload};
+use rustix::fs::OFlags;
+use serde::{Deserialize, Serialize};
+
+use crate::object::Tag;
+use crate::path::generic;
+
+/// The names of attributes in the line about the object. Metadata has `metadata:` before its name.
+const NAMES: [(Attribute, &str); 6] = [
+    (Attribute::ContentDisposition, "content-disposition"),
+    (Attribute::ContentEncoding, "content-encoding"),
+    (Attribute::ContentLanguage, "content-language"),
+    (Attribute::ContentType, "content-type"),
+    (Attribute::CacheControl, "cache-control"),
+    (Attribute::StorageClass, "storage-class"),
+];
+
+/// The longest target of a symbolic link on Linux. Some file systems allow only a quarter of it.
+const LONGEST_LINK: usize = 4095;
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Head {
+    /// The size of the body in bytes.
+    size: u64,
+    attributes: BTreeMap<String, String>,
+}
+
+#[derive(Debug)]
+pub(crate) struct StoredVersion {
+    /// `None` for a link, whose target was read completely.
+    file: Option<File>,
+    meta: Metadata,
+    /// The bytes that were read, from the beginning.
+    read: Vec<u8>,
+    /// The offset of the body.
+    start: u64,
+    head: Head,
+}
+
+/// The bytes of a version to write.
+pub(crate) struct NewVersion(PutPayload);
+
+impl NewVersion {
+    pub(crate) fn new(body: PutPayload, attributes: &Attributes) -> Result<Self, Error> {
+        let head = Head { size: body.content_length() as u64, attributes: encode(attributes)? };
+        let line = serde_json::to_string(&head).map_err(generic)? + "\n";
+        Ok(Self([line.into()].into_iter().chain(body).collect()))
+    }
+
+    /// Writes the version, and returns the file to sync, if any.
+    ///
+    /// With `links`, a short version becomes the target of a symbolic link, which needs no sync of its own.
+    /// Local file systems make the targets of links durable when the directory is synced.
+    pub(crate) fn write(&self, path: &Path, links: bool) -> io::Result<Option<File>> {
+        // The target may be too long for this file system, or contain a byte that no target can have.
+        let link = || symlink(OsStr::from_bytes(&Bytes::from(self.0.clone())), path);
+        if links && self.0.content_length() <= LONGEST_LINK && link().is_ok() {
+            return Ok(None);
+        }
+        let mut file = File::create_new(path)?;
+        self.0.iter().try_for_each(|chunk| file.write_all(chunk))?;
+        // All users who can search the directory may read the file. A file system without modes needs no
+        // permission.
+        let _ = file.set_permissions(Permissions::from_mode(0o444));
+        Ok(Some(file))
+    }
+}
+
+impl StoredVersion {
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
+        match fs::read_link(path) {
+            Ok(target) => {
+                let meta = fs::symlink_metadata(path)?;
+                Ok(Self::parse(None, meta, target.into_os_string().into_vec()))
+            }
+            // The version is a file, not a link.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => Self::open_file(path),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn open_file(path: &Path) -> io::Result<Self> {
+        // With NONBLOCK, opening a pipe does not wait for its writer.
+        let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK;
+        // The flags are small positive numbers on every Unix.
+        let file = OpenOptions::new().read(true).custom_flags(flags.bits() as i32).open(path)?;
+        let meta = file.metadata()?;
+        if !meta.is_file() {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "not a plain file"));
+        }
+        let (mut reader, mut read) = (BufReader::new(file), Vec::new());
+        reader.read_until(b'\n', &mut read)?;
+        // A small body came with the same read.
+        read.extend(reader.buffer());
+        Ok(Self::parse(Some(reader.into_inner()), meta, read))
+    }
+
+    /// Parses the line about the object.
+    fn parse(file: Option<File>, meta: Metadata, read: Vec<u8>) -> Self {
+        let end = read.iter().position(|byte| *byte == b'\n');
+        let parsed = end.and_then(|end| Some((end, serde_json::from_slice(&read[..end]).ok()?)));
+        let (start, head) = match parsed {
+            Some((end, head)) => (end as u64 + 1, head),
+            None => (0, Head { size: u64::MAX, ..Head::default() }),
+        };
+        Self { file, meta, read, start, head }
+    }
+
+    /// Whether the version is complete. Otherwise, the body is the part that exists.
+    pub(crate) fn is_whole(&self) -> bool {
+        self.head.size == self.size()
+    }
+
+    /// The size of the body in bytes.
+    fn size(&self) -> u64 {
+        self.meta.len().saturating_sub(self.start)
+    }
+
+    pub(crate) fn object_meta(&self, location: object_store::path::Path, tag: Tag) -> ObjectMeta {
+        let (last_modified, e_tag) = (last_modified(&self.meta), Some(tag.e_tag()));
+        ObjectMeta { location, last_modified, size: self.size(), e_tag, version: None }
+    }
+
+    pub(crate) fn body(&self, range: Range<u64>) -> io::Result<Bytes> {
+        let (start, end) = (self.start + range.start, self.start + range.end);
+        let to_usize = |number: u64| usize::try_from(number).map_err(io::Error::other);
+        if let Some(read) = self.read.get(to_usize(start)?..to_usize(end)?) {
+            return Ok(read.to_vec().into());
+        }
+        let mut body = vec![0; to_usize(end - start)?];
+        let file = self.file.as_ref().ok_or(io::ErrorKind::UnexpectedEof)?;
+        file.read_exact_at(&mut body, start)?;
+        Ok(body.into())
+    }
+
+    pub(crate) fn attributes(&self) -> Attributes {
+        decode(&self.head.attributes)
+    }
+}
+
+pub(crate) fn last_modified(meta: &Metadata) -> DateTime<Utc> {
+    let nanoseconds = u32::try_from(meta.mtime_nsec()).unwrap_or_default();
+    DateTime::from_timestamp(meta.mtime(), nanoseconds).unwrap_or_default()
+}
+
+fn encode(attributes: &Attributes) -> Result<BTreeMap<String, String>, Error> {
+    let name = |it: &Attribute| match (it, NAMES.iter().find(|(known, _)| known == it)) {
+        (Attribute::Metadata(name), _) => Ok(format!("metadata:{name}")),
+        (_, Some((_, name))) => Ok((*name).to_owned()),
+        _ => Err(Error::NotSupported { source: format!("the attribute {it:?}").into() }),
+    };
+    attributes.iter().map(|(attribute, value)| Ok((name(attribute)?, value.to_string()))).collect()
+}
+
+/// Ignores the names of newer versions.
+fn decode(encoded: &BTreeMap<String, String>) -> Attributes {
+    let attribute = |name: &str| match name.strip_prefix("metadata:") {
+        Some(name) => Some(Attribute::Metadata(name.to_owned().into())),
+        None => NAMES.into_iter().find(|(_, known)| *known == name).map(|(it, _)| it),
+    };
+    encoded.iter().filter_map(|(name, value)| Some((attribute(name)?, value.clone()))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn attributes_survive_and_unknown_ones_are_ignored() {
+        let attributes = Attributes::from_iter([
+            (Attribute::ContentType, "application/json"),
+            (Attribute::Metadata("content-type".into()), "other"),
+            (Attribute::Metadata("metadata:a".into()), ""),
+        ]);
+        let mut encoded = encode(&attributes).unwrap();
+        assert_eq!(encoded.len(), 3);
+        encoded.insert("from-a-newer-version".to_owned(), "x".to_owned());
+        assert_eq!(decode(&encoded), attributes);
+    }
+}
