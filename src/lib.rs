@@ -60,7 +60,7 @@
 //! - [`Store::election`]: one of many candidates leads, and every process can see which.
 //! - [`Store::shards`]: live workers divide numbered shards among themselves.
 //! - [`Store::latch`]: opens when enough different members have arrived, and stays open.
-//! - [`Store::barrier`]: opens each time that all members have arrived.
+//! - [`Store::barrier`]: a latch for each round.
 //! - [`LeaseStore`]: a lease as plain data, without threads or timers, for storage engines.
 //! - [`block_on`]: all of this in programs without async.
 //!
@@ -124,15 +124,13 @@ pub use lease::renewal::ReleaseOutcome;
 pub use lease::state::{LeasePhase, LeaseStatus, LeaseWatch, LossReason};
 pub use lease_store::{LeaseGrant, LeaseStore};
 pub use leaselock_directory as directory;
-pub use primitives::barrier::Barrier;
 pub use primitives::break_lease::{Break, BreakOutcome};
 pub use primitives::detached::DetachedLease;
 pub use primitives::election::{Election, Leader, Leadership};
-pub use primitives::latch::Latch;
+pub use primitives::latch::{Barrier, Latch, LatchInfo, LatchWaitResult};
 pub use primitives::lock::Lock;
 pub use primitives::lock_all::{MultiLock, MultiLockGuard};
 pub use primitives::once::Once;
-pub use primitives::rendezvous::{BarrierInfo, BarrierMember, BarrierStatus, BarrierWaitResult};
 pub use primitives::rwlock::{RwLock, RwLockWriteGuard};
 pub use primitives::semaphore::Semaphore;
 pub use primitives::session::{Session, SessionBuilder};

@@ -16,9 +16,8 @@ use crate::fencing::Objects;
 use crate::inspect::lock_info::LockInfo;
 use crate::lease::context::Context;
 use crate::lease::host::HostQueues;
-use crate::primitives::barrier::Barrier;
 use crate::primitives::election::Election;
-use crate::primitives::latch::Latch;
+use crate::primitives::latch::{Barrier, Latch};
 use crate::primitives::lock::Lock;
 use crate::primitives::lock_all::MultiLock;
 use crate::primitives::once::Once;
@@ -156,9 +155,9 @@ impl Store {
     }
 
     /// The barrier called `name`, where `parties` members wait for each other: 1 to 1,024. The first use
-    /// checks both arguments, and fails if the name belongs to a lock.
+    /// checks both arguments.
     pub fn barrier(&self, name: impl Into<String>, parties: u32) -> Barrier {
-        Barrier::new(Arc::clone(&self.client), name.into(), parties)
+        Barrier(self.latch(name, parties))
     }
 
     pub(crate) fn into_client(self) -> Arc<Client> {

@@ -8,14 +8,14 @@ use crate::store_settings::StoreSettings;
 
 mod acquire;
 mod inspect;
-mod rendezvous;
+mod latch;
 mod values;
 
 pub(crate) use acquire::{AcquireArgs, ElectArgs, HandleArgs, OnLost, RunArgs};
 pub(crate) use inspect::{
     BreakArgs, CompletionsArgs, DoctorArgs, HistoryArgs, LsArgs, ManualArgs, ShowArgs,
 };
-pub(crate) use rendezvous::{BarrierCommand, LatchCommand};
+pub(crate) use latch::{BarrierCommand, LatchCommand};
 pub(crate) use values::{DEFAULT_TTL, TTL, duration};
 
 const EXAMPLES: &str = include_str!("args/help/examples.txt");

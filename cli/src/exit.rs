@@ -11,7 +11,7 @@ pub(crate) const BUSY: u8 = 75;
 pub(crate) const LOST: u8 = 120;
 /// CMD finished, but the lease was lost or broken by then.
 pub(crate) const OVERRUN: u8 = 121;
-/// `break`: the lock is not held, or not by this token. `latch`, `barrier`: another epoch.
+/// `break`: the lock is not held, or not by this token.
 pub(crate) const REFUSED: u8 = 1;
 /// `EX_USAGE`
 pub(crate) const USAGE: u8 = 64;
@@ -94,9 +94,6 @@ fn code_and_hint(kind: ErrorKind) -> (u8, Option<&'static str>) {
             USAGE,
             Some("use the same number in every command with this semaphore, latch or barrier"),
         ),
-        ErrorKind::EpochMismatch { .. } => {
-            (REFUSED, Some("`leaselock latch show` and `barrier show` print the current epoch"))
-        }
         ErrorKind::Lost => (LOST, None),
         ErrorKind::Unavailable => (
             UNAVAILABLE,

@@ -22,6 +22,7 @@ mod history;
 mod identity;
 mod init;
 mod job;
+mod latch;
 mod log;
 mod ls;
 mod manual;
@@ -29,7 +30,6 @@ mod outer;
 mod output;
 mod owned_file;
 mod process;
-mod rendezvous;
 mod report;
 mod request;
 mod run;
@@ -77,8 +77,8 @@ fn main() -> ExitCode {
         Command::Show(args) => block_on(show::show(global, &args)),
         Command::History(args) => block_on(history::history(global, &args)),
         Command::Break(args) => block_on(break_lock::break_lock(global, &args)),
-        Command::Latch(command) => block_on(rendezvous::latch(global, &command)),
-        Command::Barrier(command) => block_on(rendezvous::barrier(global, &command)),
+        Command::Latch(command) => block_on(latch::latch(global, &command)),
+        Command::Barrier(command) => block_on(latch::barrier(global, &command)),
         Command::Init => block_on(init::init(global)),
         Command::Doctor(args) => block_on(doctor::doctor(global, &args)),
         Command::Config => show_config::show_config(global, &settings),

@@ -36,7 +36,6 @@ fn check_record(kind: Kind, limit: usize, input: &[u8]) {
 /// Checks the limits of values in `docs/PROTOCOL.md`.
 pub fn assert_plausible(record: &Record) {
     const LARGEST_TOKEN: u64 = 1 << 52;
-    const LARGEST_EPOCH: u64 = (1 << 53) - 2;
     assert!(record.token.get() <= LARGEST_TOKEN);
     assert!(record.holders.len() <= 128 && record.history.len() <= 16);
     assert!(record.waiters.len() <= 64);
@@ -48,13 +47,12 @@ pub fn assert_plausible(record: &Record) {
         assert!(done.owner.label.len() <= 128 && done.owner.host.len() <= 255);
         assert!(done.owner.note.as_ref().is_none_or(|note| note.len() <= 1024));
     }
-    assert_eq!(record.rendezvous.is_some(), matches!(record.kind, Kind::Latch | Kind::Barrier));
-    if let Some(gathering) = &record.rendezvous {
+    assert!(record.kind == Kind::Latch || record.arrived.is_empty());
+    if record.kind == Kind::Latch {
         assert!(record.holders.is_empty() && (1..=1024).contains(&record.limit));
-        let room = record.limit as usize - usize::from(record.kind == Kind::Barrier);
-        assert!(gathering.epoch <= LARGEST_EPOCH && gathering.arrived.len() <= room);
-        let members: BTreeSet<_> = gathering.arrived.iter().map(|one| &one.member).collect();
-        assert_eq!(members.len(), gathering.arrived.len());
+        assert!(record.arrived.len() <= record.limit as usize);
+        let members: BTreeSet<_> = record.arrived.iter().map(|one| &one.member).collect();
+        assert_eq!(members.len(), record.arrived.len());
         assert!(members.iter().all(|member| (1..=128).contains(&member.len())));
     }
     for lease in &record.holders {

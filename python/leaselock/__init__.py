@@ -50,32 +50,7 @@ from ._leaselock import (
     __version__,
 )
 from ._once import Once
-from .errors import (
-    AlreadyExists,
-    Conflict,
-    EpochMismatch,
-    Fenced,
-    Forked,
-    InvalidName,
-    InvalidOptions,
-    InvalidUrl,
-    LeaselockError,
-    LimitMismatch,
-    Lost,
-    MissingCredentials,
-    NotHeld,
-    OutsideRoot,
-    PermissionDenied,
-    ShutDown,
-    StoreAbsent,
-    Timeout,
-    TokenMismatch,
-    Unavailable,
-    Unconfirmed,
-    UnfitStore,
-    UnreadableRecord,
-    WrongKind,
-)
+from .errors import *  # noqa: F403 (__all__ names them)
 
 __all__ = [
     "AlreadyExists",
@@ -83,7 +58,6 @@ __all__ = [
     "Claimed",
     "Conflict",
     "Election",
-    "EpochMismatch",
     "Fence",
     "Fenced",
     "Forked",

@@ -2,24 +2,17 @@
 
 from __future__ import annotations
 
-from .errors import LeaselockError, Lost
+from .errors import Lost
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     import asyncio
-    from typing import Any, Awaitable, Callable, Coroutine, Protocol, TypeVar
+    from typing import Any, Awaitable, Callable, TypeVar
 
     from . import _leaselock
 
     T = TypeVar("T")
-
-    class Lease(Protocol):
-        @property
-        def loss(self) -> str | None: ...
-        def check(self) -> None: ...
-        def lost_async(self) -> Coroutine[Any, Any, str | None]: ...
-
-    L = TypeVar("L", bound=Lease)
+    L = TypeVar("L", bound=_leaselock.Leased)
 
 
 async def awaited(call: _leaselock.Call) -> Any:
@@ -72,7 +65,11 @@ async def enter(self: L) -> L:
     return self
 
 
-async def run_async(self: Lease, work: Awaitable[T]) -> T:
+def leave(self: Any, *exception: object) -> Awaitable[None]:
+    return awaited(self._leave(exception[0] is not None))
+
+
+async def run_async(self: _leaselock.Leased, work: Awaitable[T]) -> T:
     """Await `work` and return its result.
 
     If the lease is lost, cancel `work` and raise `Lost`.
@@ -146,17 +143,9 @@ async def lead_async(
             guard._abandon()
             raise
         except BaseException as error:
-            await _release(guard)
+            await guard._leave(True).start()
             if isinstance(error, Lost) and guard.loss is not None:
                 continue
             raise
-        await _release(guard)
+        await guard._leave(True).start()  # The result matters more than an error here.
         return result
-
-
-async def _release(guard: _leaselock.Guard) -> None:
-    """Release the lock. The outcome of the work matters more than an error here."""
-    try:
-        await guard.release_async()
-    except LeaselockError:
-        pass

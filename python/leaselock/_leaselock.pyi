@@ -2,8 +2,9 @@
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
-from types import TracebackType
 from typing import Any, Generic, Optional, Protocol, TypedDict, TypeVar, Union, final
+
+from typing_extensions import Self, Unpack
 
 from ._once import Once
 
@@ -28,13 +29,14 @@ class DetachedLease(TypedDict):
     ttl: float
     deadline: float
 
-class BarrierStatus(TypedDict):
-    """The state of a latch or a barrier."""
+class LatchInfo(TypedDict):
+    """The state of a latch."""
 
-    epoch: int
+    name: str
     arrived: int
     needed: int
     open: bool
+    members: list[dict[str, str]]
 
 class BreakOutcome(TypedDict):
     """The outcome of a forced release."""
@@ -89,7 +91,70 @@ class Polling:
     @classmethod
     def fast(cls) -> Polling: ...
 
-class Guard:
+# Keyword arguments. `Store.lock` and `Lock.break_lease` describe them.
+class BreakOptions(TypedDict, total=False):
+    expect: Optional[int]
+    force: bool
+    now: bool
+    reason: Optional[str]
+    by: Optional[str]
+
+class LeaseOptions(TypedDict, total=False):
+    ttl: Optional[Seconds]
+    owner: Optional[str]
+
+class SessionOptions(LeaseOptions, total=False):
+    renew_every: Optional[Seconds]
+
+class SessionLockOptions(TypedDict, total=False):
+    timeout: Optional[Seconds]
+    owner: Optional[str]
+    note: Optional[str]
+    polling: Optional[Polling]
+
+class AcquireOptions(LeaseOptions, total=False):
+    timeout: Optional[Seconds]
+    note: Optional[str]
+
+class HoldOptions(AcquireOptions, total=False):
+    max_hold: Optional[Seconds]
+
+class SharedOptions(HoldOptions, total=False):
+    polling: Optional[Polling]
+
+class OnceOptions(HoldOptions, total=False):
+    retention: Optional[Seconds]
+
+class QuorumOptions(HoldOptions, SessionOptions, total=False):
+    payload: Any
+
+class ElectionOptions(AcquireOptions, SessionOptions, total=False):
+    identity: Optional[str]
+    payload: Any
+
+class LockOptions(SharedOptions, ElectionOptions, total=False):
+    min_hold: Optional[Seconds]
+    heartbeat_every: Optional[Seconds]
+    fair: bool
+    auto_renew: bool
+    store_clock: bool
+    local_handoff: bool
+    queue_after_lost_race: bool
+
+class Leased:
+    @property
+    def is_held(self) -> bool: ...
+    @property
+    def loss(self) -> Optional[str]: ...
+    def check(self) -> None: ...
+    def on_lost(self, callback: Callable[[str], object]) -> None: ...
+    async def lost_async(self) -> Optional[str]: ...
+    def __enter__(self) -> Self: ...
+    def __exit__(self, *exception: object) -> None: ...
+    async def __aenter__(self) -> Self: ...
+    async def __aexit__(self, *exception: object) -> None: ...
+
+class Guard(Leased):
     @property
     def name(self) -> str: ...
     @property
@@ -99,14 +164,9 @@ class Guard:
     @property
     def id(self) -> Optional[str]: ...
     @property
-    def is_held(self) -> bool: ...
-    @property
     def is_at_risk(self) -> bool: ...
     @property
     def remaining(self) -> float: ...
-    @property
-    def loss(self) -> Optional[str]: ...
-    def check(self) -> None: ...
     def heartbeat(self) -> None: ...
     @property
     def previous(self) -> Optional[dict[str, Any]]: ...
@@ -122,8 +182,6 @@ class Guard:
     def release(self) -> bool: ...
     async def release_async(self) -> bool: ...
     def _abandon(self) -> None: ...
-    def on_lost(self, callback: Callable[[str], object]) -> None: ...
-    async def lost_async(self) -> Optional[str]: ...
     async def at_risk_async(self) -> bool: ...
     async def run_async(self, work: Awaitable[T]) -> T: ...
     def fence(
@@ -138,20 +196,7 @@ class Guard:
     async def downgrade_async(self) -> Guard: ...
     def detach(self) -> DetachedLease: ...
     async def detach_async(self) -> DetachedLease: ...
-    def __enter__(self) -> Guard: ...
-    def __exit__(
-        self,
-        exc_type: Optional[type[BaseException]],
-        _exc: Optional[BaseException],
-        _traceback: Optional[TracebackType],
-    ) -> None: ...
-    async def __aenter__(self) -> Guard: ...
-    async def __aexit__(
-        self,
-        exc_type: Optional[type[BaseException]],
-        _exc: Optional[BaseException],
-        _traceback: Optional[TracebackType],
-    ) -> None: ...
+    def _leave(self, raised: bool) -> Call: ...
 
 class Lock:
     @property
@@ -176,42 +221,16 @@ class Lock:
     async def resume_async(self, holder: str) -> Guard: ...
     def release_detached(self, holder: str) -> None: ...
     async def release_detached_async(self, holder: str) -> None: ...
-    def break_lease(
-        self,
-        *,
-        expect: Optional[int] = None,
-        force: bool = False,
-        now: bool = False,
-        reason: Optional[str] = None,
-        by: Optional[str] = None,
-    ) -> BreakOutcome: ...
-    async def break_lease_async(
-        self,
-        *,
-        expect: Optional[int] = None,
-        force: bool = False,
-        now: bool = False,
-        reason: Optional[str] = None,
-        by: Optional[str] = None,
-    ) -> BreakOutcome: ...
+    def break_lease(self, **options: Unpack[BreakOptions]) -> BreakOutcome: ...
+    async def break_lease_async(self, **options: Unpack[BreakOptions]) -> BreakOutcome: ...
     def __enter__(self) -> Guard: ...
-    def __exit__(
-        self,
-        exc_type: Optional[type[BaseException]],
-        _exc: Optional[BaseException],
-        _traceback: Optional[TracebackType],
-    ) -> None: ...
+    def __exit__(self, *exception: object) -> None: ...
     def _acquire(self, timeout: Optional[Seconds] = None, *, forever: bool = False) -> Call: ...
     def _wait(self, call: Call) -> Optional[Guard]: ...
     def _keep(self, guard: Optional[Guard], in_block: bool) -> Optional[Guard]: ...
     def _warn_of_own_wait(self, others: list[int]) -> None: ...
     async def __aenter__(self) -> Guard: ...
-    async def __aexit__(
-        self,
-        exc_type: Optional[type[BaseException]],
-        _exc: Optional[BaseException],
-        _traceback: Optional[TracebackType],
-    ) -> None: ...
+    async def __aexit__(self, *exception: object) -> None: ...
 
 @final
 class Election(Lock):
@@ -244,42 +263,28 @@ class Claimed:
 
 @final
 class Latch:
-    def arrive(self, member: str) -> BarrierStatus: ...
-    async def arrive_async(self, member: str) -> BarrierStatus: ...
-    def wait(self, timeout: Optional[Seconds] = None) -> int: ...
-    async def wait_async(self, timeout: Optional[Seconds] = None) -> int: ...
-    def inspect(self) -> dict[str, Any]: ...
-    async def inspect_async(self) -> dict[str, Any]: ...
-    def reset(self, *, epoch: Optional[int] = None) -> int: ...
-    async def reset_async(self, *, epoch: Optional[int] = None) -> int: ...
+    def arrive(self, member: str) -> LatchInfo: ...
+    async def arrive_async(self, member: str) -> LatchInfo: ...
+    def wait(self, timeout: Optional[Seconds] = None) -> None: ...
+    async def wait_async(self, timeout: Optional[Seconds] = None) -> None: ...
+    def inspect(self) -> LatchInfo: ...
+    async def inspect_async(self) -> LatchInfo: ...
 
 @final
 class Barrier:
-    def arrive(self, member: str) -> BarrierStatus: ...
-    async def arrive_async(self, member: str) -> BarrierStatus: ...
-    def wait(
-        self, member: str, timeout: Optional[Seconds] = None, *, epoch: Optional[int] = None
-    ) -> int: ...
-    async def wait_async(
-        self, member: str, timeout: Optional[Seconds] = None, *, epoch: Optional[int] = None
-    ) -> int: ...
-    def inspect(self) -> dict[str, Any]: ...
-    async def inspect_async(self) -> dict[str, Any]: ...
+    def round(self, round: int) -> Latch: ...
+    def wait(self, round: int, member: str, timeout: Optional[Seconds] = None) -> None: ...
+    async def wait_async(self, round: int, member: str, timeout: Optional[Seconds] = None) -> None: ...
 
 @final
-class Run:
-    @property
-    def is_held(self) -> bool: ...
+class Run(Leased):
     @property
     def token(self) -> int: ...
-    @property
-    def loss(self) -> Optional[str]: ...
-    def check(self) -> None: ...
-    async def lost_async(self) -> Optional[str]: ...
     def finish(self, result: Any) -> None: ...
     async def finish_async(self, result: Any) -> None: ...
     def abandon(self) -> None: ...
     async def abandon_async(self) -> None: ...
+    def _leave(self, raised: bool) -> Call: ...
 
 class NativeOnce:
     def __new__(cls: type[T], store: Store, key: str, **options: Any) -> T: ...
@@ -289,92 +294,21 @@ class NativeOnce:
     async def start_async(self) -> Union[Run, dict[str, Any]]: ...
     def inspect(self) -> dict[str, Any]: ...
     async def inspect_async(self) -> dict[str, Any]: ...
-    def forget(
-        self,
-        *,
-        expect: Optional[int] = None,
-        force: bool = False,
-        now: bool = False,
-        reason: Optional[str] = None,
-        by: Optional[str] = None,
-    ) -> BreakOutcome: ...
-    async def forget_async(
-        self,
-        *,
-        expect: Optional[int] = None,
-        force: bool = False,
-        now: bool = False,
-        reason: Optional[str] = None,
-        by: Optional[str] = None,
-    ) -> BreakOutcome: ...
+    def forget(self, **options: Unpack[BreakOptions]) -> BreakOutcome: ...
+    async def forget_async(self, **options: Unpack[BreakOptions]) -> BreakOutcome: ...
 
 @final
-class Session:
-    @property
-    def is_held(self) -> bool: ...
+class Session(Leased):
     @property
     def id(self) -> str: ...
     @property
     def remaining(self) -> float: ...
-    @property
-    def loss(self) -> Optional[str]: ...
-    def check(self) -> None: ...
-    def on_lost(self, callback: Callable[[str], object]) -> None: ...
-    async def lost_async(self) -> Optional[str]: ...
-    def lock(
-        self,
-        name: str,
-        *,
-        timeout: Optional[Seconds] = None,
-        owner: Optional[str] = None,
-        note: Optional[str] = None,
-        polling: Optional[Polling] = None,
-    ) -> Lock: ...
-    def read_lock(
-        self,
-        name: str,
-        *,
-        timeout: Optional[Seconds] = None,
-        owner: Optional[str] = None,
-        note: Optional[str] = None,
-        polling: Optional[Polling] = None,
-    ) -> Lock: ...
-    def write_lock(
-        self,
-        name: str,
-        *,
-        timeout: Optional[Seconds] = None,
-        owner: Optional[str] = None,
-        note: Optional[str] = None,
-        polling: Optional[Polling] = None,
-    ) -> Lock: ...
-    def semaphore(
-        self,
-        name: str,
-        limit: int,
-        *,
-        permits: int = 1,
-        timeout: Optional[Seconds] = None,
-        owner: Optional[str] = None,
-        note: Optional[str] = None,
-        polling: Optional[Polling] = None,
-    ) -> Lock: ...
+    def lock(self, name: str, **options: Unpack[SessionLockOptions]) -> Lock: ...
+    def read_lock(self, name: str, **options: Unpack[SessionLockOptions]) -> Lock: ...
+    def write_lock(self, name: str, **options: Unpack[SessionLockOptions]) -> Lock: ...
+    def semaphore(self, name: str, limit: int, *, permits: int = 1, **options: Unpack[SessionLockOptions]) -> Lock: ...
     def close(self) -> None: ...
     async def close_async(self) -> None: ...
-    def __enter__(self) -> Session: ...
-    def __exit__(
-        self,
-        exc_type: Optional[type[BaseException]],
-        _exc: Optional[BaseException],
-        _traceback: Optional[TracebackType],
-    ) -> None: ...
-    async def __aenter__(self) -> Session: ...
-    async def __aexit__(
-        self,
-        exc_type: Optional[type[BaseException]],
-        _exc: Optional[BaseException],
-        _traceback: Optional[TracebackType],
-    ) -> None: ...
 
 @final
 class Shards:
@@ -384,10 +318,9 @@ class Shards:
     async def members_async(self) -> list[Member]: ...
 
 @final
-class ShardWorker:
+class ShardWorker(Leased):
     @property
     def is_member(self) -> bool: ...
-    def check(self) -> None: ...
     def set_payload(self, payload: Any) -> None: ...
     async def set_payload_async(self, payload: Any) -> None: ...
     def leave(self) -> None: ...
@@ -396,20 +329,6 @@ class ShardWorker:
     def __next__(self) -> Shard: ...
     def __aiter__(self) -> ShardWorker: ...
     async def __anext__(self) -> Shard: ...
-    def __enter__(self) -> ShardWorker: ...
-    def __exit__(
-        self,
-        exc_type: Optional[type[BaseException]],
-        _exc: Optional[BaseException],
-        _traceback: Optional[TracebackType],
-    ) -> None: ...
-    async def __aenter__(self) -> ShardWorker: ...
-    async def __aexit__(
-        self,
-        exc_type: Optional[type[BaseException]],
-        _exc: Optional[BaseException],
-        _traceback: Optional[TracebackType],
-    ) -> None: ...
 
 @final
 class Shard(Guard):
@@ -419,8 +338,6 @@ class Shard(Guard):
     def is_revoked(self) -> bool: ...
     async def revoked_async(self) -> None: ...
     def _deliver(self) -> None: ...
-    def __enter__(self) -> Shard: ...
-    async def __aenter__(self) -> Shard: ...
 
 @final
 class Objects:
@@ -439,117 +356,16 @@ class Objects:
 class Store:
     @property
     def url(self) -> str: ...
-    def lock(
-        self,
-        name: str,
-        *,
-        ttl: Optional[Seconds] = None,
-        timeout: Optional[Seconds] = None,
-        renew_every: Optional[Seconds] = None,
-        owner: Optional[str] = None,
-        note: Optional[str] = None,
-        identity: Optional[str] = None,
-        max_hold: Optional[Seconds] = None,
-        min_hold: Optional[Seconds] = None,
-        heartbeat_every: Optional[Seconds] = None,
-        payload: Any = None,
-        fair: bool = False,
-        auto_renew: bool = True,
-        store_clock: bool = True,
-        local_handoff: bool = True,
-        queue_after_lost_race: bool = True,
-        polling: Optional[Polling] = None,
-    ) -> Lock: ...
-    def read_lock(
-        self,
-        name: str,
-        *,
-        ttl: Optional[Seconds] = None,
-        timeout: Optional[Seconds] = None,
-        owner: Optional[str] = None,
-        note: Optional[str] = None,
-        max_hold: Optional[Seconds] = None,
-        polling: Optional[Polling] = None,
-    ) -> Lock: ...
-    def write_lock(
-        self,
-        name: str,
-        *,
-        ttl: Optional[Seconds] = None,
-        timeout: Optional[Seconds] = None,
-        owner: Optional[str] = None,
-        note: Optional[str] = None,
-        max_hold: Optional[Seconds] = None,
-        polling: Optional[Polling] = None,
-    ) -> Lock: ...
-    def semaphore(
-        self,
-        name: str,
-        limit: int,
-        *,
-        permits: int = 1,
-        ttl: Optional[Seconds] = None,
-        timeout: Optional[Seconds] = None,
-        owner: Optional[str] = None,
-        note: Optional[str] = None,
-        max_hold: Optional[Seconds] = None,
-        polling: Optional[Polling] = None,
-    ) -> Lock: ...
-    def lock_all(
-        self,
-        names: Sequence[str],
-        *,
-        ttl: Optional[Seconds] = None,
-        timeout: Optional[Seconds] = None,
-        owner: Optional[str] = None,
-        note: Optional[str] = None,
-        max_hold: Optional[Seconds] = None,
-    ) -> Lock: ...
-    def election(
-        self,
-        name: str,
-        *,
-        ttl: Optional[Seconds] = None,
-        timeout: Optional[Seconds] = None,
-        renew_every: Optional[Seconds] = None,
-        owner: Optional[str] = None,
-        note: Optional[str] = None,
-        identity: Optional[str] = None,
-        payload: Any = None,
-    ) -> Election: ...
-    def once(
-        self,
-        key: str,
-        *,
-        ttl: Optional[Seconds] = None,
-        timeout: Optional[Seconds] = None,
-        retention: Optional[Seconds] = None,
-        owner: Optional[str] = None,
-        note: Optional[str] = None,
-        max_hold: Optional[Seconds] = None,
-    ) -> Once: ...
-    def session(
-        self,
-        *,
-        ttl: Optional[Seconds] = None,
-        renew_every: Optional[Seconds] = None,
-        owner: Optional[str] = None,
-    ) -> Session: ...
-    async def session_async(
-        self,
-        *,
-        ttl: Optional[Seconds] = None,
-        renew_every: Optional[Seconds] = None,
-        owner: Optional[str] = None,
-    ) -> Session: ...
-    def shards(
-        self,
-        name: str,
-        count: int,
-        *,
-        ttl: Optional[Seconds] = None,
-        owner: Optional[str] = None,
-    ) -> Shards: ...
+    def lock(self, name: str, **options: Unpack[LockOptions]) -> Lock: ...
+    def read_lock(self, name: str, **options: Unpack[SharedOptions]) -> Lock: ...
+    def write_lock(self, name: str, **options: Unpack[SharedOptions]) -> Lock: ...
+    def semaphore(self, name: str, limit: int, *, permits: int = 1, **options: Unpack[SharedOptions]) -> Lock: ...
+    def lock_all(self, names: Sequence[str], **options: Unpack[HoldOptions]) -> Lock: ...
+    def election(self, name: str, **options: Unpack[ElectionOptions]) -> Election: ...
+    def once(self, key: str, **options: Unpack[OnceOptions]) -> Once: ...
+    def session(self, **options: Unpack[SessionOptions]) -> Session: ...
+    async def session_async(self, **options: Unpack[SessionOptions]) -> Session: ...
+    def shards(self, name: str, count: int, **options: Unpack[LeaseOptions]) -> Shards: ...
     def latch(self, name: str, needed: int) -> Latch: ...
     def barrier(self, name: str, parties: int) -> Barrier: ...
     def names(self, prefix: str = "") -> Items[str]: ...
@@ -563,18 +379,7 @@ class Store:
 @final
 class Quorum:
     def __new__(cls, stores: Sequence[Store]) -> Quorum: ...
-    def lock(
-        self,
-        name: str,
-        *,
-        ttl: Optional[Seconds] = None,
-        timeout: Optional[Seconds] = None,
-        renew_every: Optional[Seconds] = None,
-        owner: Optional[str] = None,
-        note: Optional[str] = None,
-        max_hold: Optional[Seconds] = None,
-        payload: Any = None,
-    ) -> Lock: ...
+    def lock(self, name: str, **options: Unpack[QuorumOptions]) -> Lock: ...
 
 def open(
     url: str,

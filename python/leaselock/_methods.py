@@ -12,12 +12,12 @@ if TYPE_CHECKING:
 # These native methods return a Call that has not begun. Each becomes a blocking method, and a coroutine with the
 # suffix `_async`.
 CALLS = {
-    native.Barrier: "arrive wait inspect",
+    native.Barrier: "wait",
     native.Claimed: "put",
     native.Election: "leader",
     native.Fence: "put_new put_fenced claim",
     native.Guard: "renew confirm set_payload release downgrade detach",
-    native.Latch: "arrive wait inspect reset",
+    native.Latch: "arrive wait inspect",
     native.Lock: "release locked inspect resize release_detached break_lease",
     native.NativeOnce: "start inspect forget",
     native.Objects: "read put_new",
@@ -63,9 +63,8 @@ for kind, name, method in [
     (native.Election, "lead_async", _asyncio.lead_async),
     (native.Lock, "__aenter__", _asyncio.enter_lock),
     (native.Lock, "__call__", _decorator.locked),
-    (native.Guard, "__aenter__", _asyncio.enter),
-    (native.Session, "__aenter__", _asyncio.enter),
-    (native.ShardWorker, "__aenter__", _asyncio.enter),
+    (native.Leased, "__aenter__", _asyncio.enter),
+    (native.Leased, "__aexit__", _asyncio.leave),
 ]:
     method.__name__, method.__qualname__ = name, f"{kind.__name__}.{name}"
     method.__annotations__ = {}  # help() would show them as quoted texts.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from ._leaselock import NativeOnce
-from .errors import LeaselockError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -48,15 +47,9 @@ class Once(NativeOnce):
         if isinstance(started, dict):
             recorded: T = started["result"]
             return recorded
-        try:
+        with started:
             result = work(*arguments, **named)
             started.finish(result)
-        except BaseException:
-            try:
-                started.abandon()
-            except LeaselockError:
-                pass  # The first exception matters more. The lease expires.
-            raise
         return result
 
     async def run_async(self, work: Callable[..., Coroutine[Any, Any, T]], *arguments: Any, **named: Any) -> T:
@@ -88,10 +81,7 @@ class Once(NativeOnce):
         except GeneratorExit:  # The event loop has ended. The dropped run releases its lease.
             raise
         except BaseException:
-            try:
-                await started.abandon_async()
-            except LeaselockError:
-                pass
+            await started._leave(True).start()
             raise
         return results[0]
 

@@ -69,10 +69,6 @@ class LimitMismatch(LeaselockError, ValueError):
     """Others use the semaphore, latch or barrier with another number."""
 
 
-class EpochMismatch(LeaselockError):
-    """The latch or barrier is in another epoch."""
-
-
 class TokenMismatch(LeaselockError):
     """Another holder has acquired the lock since."""
 

@@ -6,23 +6,18 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
+use crate::options::{Keywords, Options, with};
+
 /// # Errors
 /// Neither a token nor `force` selects the holder.
-pub(crate) fn order(
-    expect: Option<u64>,
-    force: bool,
-    now: bool,
-    reason: Option<String>,
-    by: Option<String>,
-) -> PyResult<Break> {
-    let order = match (expect.map(FencingToken::new), force) {
+pub(crate) fn order(options: Option<&Keywords<'_>>) -> PyResult<Break> {
+    let options = Options::parse(options, "expect force now reason by")?;
+    let order = match (options.expect.map(FencingToken::new), options.force) {
         (Some(Some(token)), _) => Break::expecting(token),
-        (None, true) => Break::force(),
+        (None, Some(true)) => Break::force(),
         _ => return Err(PyValueError::new_err("pass expect=TOKEN of the holder, or force=True")),
     };
-    let order = if now { order.now() } else { order };
-    let order = reason.into_iter().fold(order, Break::reason);
-    Ok(by.into_iter().fold(order, Break::by))
+    Ok(with!(if options.now == Some(true) { order.now() } else { order }, options; ; reason by))
 }
 
 pub(crate) fn outcome(py: Python<'_>, outcome: BreakOutcome) -> PyResult<Py<PyAny>> {

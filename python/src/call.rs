@@ -62,9 +62,7 @@ impl Call {
         let work = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
         work.ok_or_else(|| PyRuntimeError::new_err("this call has already begun"))
     }
-}
 
-impl Call {
     /// Waits on the calling thread, at most `limit`. Returns whether the call has ended. [`wait`](Self::wait)
     /// continues it.
     pub(crate) fn wait_at_most(&self, py: Python<'_>, limit: Duration) -> PyResult<bool> {

@@ -3,10 +3,11 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use leaselock::{PastHolder, Payload};
+use leaselock::Payload;
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyBytes, PyDict};
+use serde::Serialize;
 use serde_json::value::RawValue;
 
 /// A time: seconds as a number, or a `datetime.timedelta`.
@@ -73,17 +74,10 @@ pub(crate) fn from_json(py: Python<'_>, json: &str) -> PyResult<Py<PyAny>> {
     Ok(py.import("json")?.call_method1("loads", (json,))?.unbind())
 }
 
-/// An entry of a lock's history.
-pub(crate) fn from_past(py: Python<'_>, past: &PastHolder) -> PyResult<Py<PyAny>> {
-    let json = serde_json::to_string(past);
+/// Any value of the library, by way of JSON.
+pub(crate) fn value(py: Python<'_>, value: impl Serialize) -> PyResult<Py<PyAny>> {
+    let json = serde_json::to_string(&value);
     from_json(py, &json.map_err(|error| PyValueError::new_err(error.to_string()))?)
-}
-
-pub(crate) fn from_payload(
-    py: Python<'_>,
-    payload: Option<Payload>,
-) -> PyResult<Option<Py<PyAny>>> {
-    payload.map(|payload| from_json(py, &payload.to_json())).transpose()
 }
 
 /// Seconds since 1970.

@@ -49,7 +49,7 @@ fn leader(py: Python<'_>, leader: Option<Leader>) -> PyResult<Py<PyAny>> {
     dict.set_item("term", leader.term.get())?;
     dict.set_item("id", leader.id.to_string())?;
     dict.set_item("owner", leader.owner.to_string())?;
-    dict.set_item("payload", convert::from_payload(py, leader.payload)?)?;
+    dict.set_item("payload", convert::value(py, leader.payload)?)?;
     dict.set_item("since", convert::timestamp(leader.since))?;
     dict.into_py_any(py)
 }

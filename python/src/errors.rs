@@ -6,7 +6,10 @@ use pyo3::prelude::*;
 /// The exception for an error of the library, with its hint.
 pub(crate) fn raise(error: Error) -> PyErr {
     let hint = error.hint().map(|hint| format!(" (hint: {hint})")).unwrap_or_default();
-    exception(class(error.kind()), &format!("{error:#}{hint}"))
+    // Each exception has the name of its kind.
+    let kind = format!("{:?}", error.kind());
+    let class = kind.split(' ').next().filter(|_| error.kind() != ErrorKind::Internal);
+    exception(class.unwrap_or("LeaselockError"), &format!("{error:#}{hint}"))
 }
 
 pub(crate) fn lost(reason: &LossReason) -> PyErr {
@@ -38,31 +41,4 @@ fn exception(class: &str, message: &str) -> PyErr {
             .and_then(|class| class.call1((message,)));
         made.map_or_else(|error| error, PyErr::from_value)
     })
-}
-
-fn class(kind: ErrorKind) -> &'static str {
-    match kind {
-        ErrorKind::InvalidName => "InvalidName",
-        ErrorKind::InvalidOptions => "InvalidOptions",
-        ErrorKind::InvalidUrl => "InvalidUrl",
-        ErrorKind::TokenMismatch => "TokenMismatch",
-        ErrorKind::NotHeld => "NotHeld",
-        ErrorKind::WrongKind => "WrongKind",
-        ErrorKind::LimitMismatch { .. } => "LimitMismatch",
-        ErrorKind::EpochMismatch { .. } => "EpochMismatch",
-        ErrorKind::Lost => "Lost",
-        ErrorKind::Fenced { .. } => "Fenced",
-        ErrorKind::Conflict => "Conflict",
-        ErrorKind::AlreadyExists => "AlreadyExists",
-        ErrorKind::Unavailable => "Unavailable",
-        ErrorKind::Unconfirmed => "Unconfirmed",
-        ErrorKind::MissingCredentials => "MissingCredentials",
-        ErrorKind::PermissionDenied => "PermissionDenied",
-        ErrorKind::StoreAbsent => "StoreAbsent",
-        ErrorKind::UnfitStore => "UnfitStore",
-        ErrorKind::UnreadableRecord => "UnreadableRecord",
-        ErrorKind::OutsideRoot => "OutsideRoot",
-        ErrorKind::ShutDown => "ShutDown",
-        _ => "LeaselockError",
-    }
 }

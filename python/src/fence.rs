@@ -100,7 +100,11 @@ impl Fence {
 #[pyclass(frozen, module = "leaselock")]
 #[derive(Debug)]
 pub(crate) struct Claimed {
+    /// The path of the object.
+    #[pyo3(get)]
     path: String,
+    /// The token that claimed it.
+    #[pyo3(get)]
     token: u64,
     /// Locked during a write.
     claimed: ForkLocal<Arc<Mutex<fencing::Claimed>>>,
@@ -114,18 +118,6 @@ impl Claimed {
 
 #[pymethods]
 impl Claimed {
-    /// The path of the object.
-    #[getter]
-    fn path(&self) -> &str {
-        &self.path
-    }
-
-    /// The token that claimed it.
-    #[getter]
-    fn token(&self) -> u64 {
-        self.token
-    }
-
     /// The content: bytes, or None before the first write. Raises
     /// `RuntimeError` during a write.
     #[getter]

@@ -13,7 +13,7 @@ use pyo3::exceptions::{
     PyAttributeError, PyResourceWarning, PyRuntimeError, PyTypeError, PyValueError,
 };
 use pyo3::prelude::*;
-use pyo3::types::{PyDict, PyTuple};
+use pyo3::types::PyDict;
 use tokio::sync::RwLock;
 
 use crate::call::Call;
@@ -22,21 +22,27 @@ use crate::fence::{self, Fence};
 use crate::forks::{ForkLocal, ForkLocalSlot};
 use crate::held::Held;
 use crate::kept::{self, Owner};
-use crate::lease::{self, Lease};
+use crate::lease::{self, Lease, Leased};
 use crate::objects::Objects;
 use crate::origin::SharedStore;
 use crate::request::Request;
 use crate::{errors, gil};
 
 /// A lock that was acquired. It is held as long as `is_held` is true.
-#[pyclass(frozen, subclass, weakref, module = "leaselock")]
+#[pyclass(frozen, extends = Leased, subclass, weakref, module = "leaselock")]
 #[derive(Debug)]
 pub(crate) struct Guard {
+    /// The name of the lock. Several names are separated by commas.
+    #[pyo3(get)]
     name: String,
     store: Arc<SharedStore>,
     /// Whether another process can resume the lease.
     is_detachable: bool,
+    /// The fencing token of each lock, by name.
+    #[pyo3(get)]
     tokens: BTreeMap<String, u64>,
+    /// The identity of this acquisition, a UUID. None for several locks.
+    #[pyo3(get)]
     id: Option<String>,
     previous: Option<PastHolder>,
     pub(crate) lease: Arc<Lease>,
@@ -85,21 +91,23 @@ fn warn_of_drop(py: Python<'_>, name: &str) {
 }
 
 impl Guard {
-    pub(crate) fn new(request: &Request, held: Held) -> Self {
+    pub(crate) fn new(py: Python<'_>, request: &Request, held: Held) -> PyResult<Py<Self>> {
         let (name, store) = (request.name.clone(), Arc::clone(&request.store));
-        Self::of(name, store, request.is_detachable(), held)
+        Py::new(py, Self::of(name, store, request.is_detachable(), held))
     }
 
-    pub(crate) fn of_shard(store: Arc<SharedStore>, shard: Shard) -> Self {
-        Self::of(shard.name().to_owned(), store, false, Held::Shard(shard))
-    }
-
-    fn of(name: String, store: Arc<SharedStore>, is_detachable: bool, held: Held) -> Self {
-        Self {
+    pub(crate) fn of(
+        name: String,
+        store: Arc<SharedStore>,
+        is_detachable: bool,
+        held: Held,
+    ) -> PyClassInitializer<Self> {
+        let lease = Lease::new(format!("the lease of {name}"), held.watch());
+        Arc::clone(&lease).base_of(Self {
             tokens: held.tokens(),
             previous: held.previous(),
             id: held.one_or_all().ok().map(|guard| guard.id().to_string()),
-            lease: Lease::new(format!("the lease of {name}"), held.watch()).into(),
+            lease,
             name,
             store,
             is_detachable,
@@ -107,7 +115,7 @@ impl Guard {
             renewals: Arc::default(),
             is_released: Arc::default(),
             is_delivered: AtomicBool::new(false),
-        }
+        })
     }
 
     /// Notes that a program has received the guard.
@@ -194,17 +202,6 @@ impl Guard {
         })
     }
 
-    /// Releases the lock at the end of a block. An exception of the block matters more than an error here.
-    pub(crate) fn leave(&self, raised: bool) -> PyResult<Call> {
-        let release = match self.release_once() {
-            Err(_) if raised => return Ok(Call::done(async { Ok(()) })),
-            release => release?,
-        };
-        Ok(Call::raw(release, move |py, release| {
-            lease::released(release, raised).map(|_| py.None())
-        }))
-    }
-
     fn send(&self, held: &Arc<Held>, request: GuardRequest) -> Call {
         // A call that nothing awaits must not prevent the release.
         let held = Arc::downgrade(held);
@@ -229,12 +226,6 @@ impl Guard {
 
 #[pymethods]
 impl Guard {
-    /// The name of the lock. Several names are separated by commas.
-    #[getter]
-    fn name(&self) -> &str {
-        &self.name
-    }
-
     /// The fencing token. It is larger than the token of each earlier
     /// acquisition. Several locks have several `tokens`.
     #[getter]
@@ -242,25 +233,6 @@ impl Guard {
         let token = self.tokens.values().next().copied().filter(|_| self.id.is_some());
         let message = "the guard of several locks has no token, but tokens";
         token.ok_or_else(|| PyAttributeError::new_err(message))
-    }
-
-    /// The fencing token of each lock, by name.
-    #[getter]
-    fn tokens(&self) -> BTreeMap<String, u64> {
-        self.tokens.clone()
-    }
-
-    /// The identity of this acquisition, a UUID. None for several locks.
-    #[getter]
-    fn id(&self) -> Option<&str> {
-        self.id.as_deref()
-    }
-
-    /// Whether the lock is held now, by the clocks of this process. This sends
-    /// no request. False is final.
-    #[getter]
-    pub(crate) fn is_held(&self) -> bool {
-        self.lease.is_held()
     }
 
     /// Whether half of the TTL has passed without a renewal. Do not start new
@@ -275,12 +247,6 @@ impl Guard {
     #[getter]
     fn remaining(&self) -> f64 {
         self.held.lock().get().map_or(0.0, |held| held.remaining())
-    }
-
-    /// Why the lease was lost. None while it is held, and after a release.
-    #[getter]
-    fn loss(&self) -> Option<String> {
-        self.lease.loss()
     }
 
     /// Raises `Lost` unless the lock is held. Call it in loops.
@@ -314,8 +280,8 @@ impl Guard {
     /// `Lock.inspect`. None for the first holder. If `ended` is "expired" or
     /// "broken", the last holder may have left work behind.
     #[getter]
-    fn previous(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
-        self.previous.as_ref().map(|past| convert::from_past(py, past)).transpose()
+    fn previous(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        convert::value(py, &self.previous)
     }
 
     /// Since when another process has waited for the lock, by its wall clock: a
@@ -350,20 +316,6 @@ impl Guard {
     /// Releases the lock in the background.
     fn _abandon(&self) {
         drop(self.held.lock().take());
-    }
-
-    /// Calls `callback` with the reason if the lease is lost, on its own
-    /// thread. A release cancels that. The callback keeps alive what it refers
-    /// to, for example this guard.
-    fn on_lost(&self, callback: &Bound<'_, PyAny>) -> PyResult<()> {
-        self.held()?;
-        self.lease.on_lost(callback)
-    }
-
-    /// Waits until the lease is lost, and returns the reason. Returns None
-    /// after a release.
-    fn lost_async(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        self.lease.lost(py)
     }
 
     /// Waits until `is_at_risk` is true, and returns True. Returns False if the
@@ -414,8 +366,8 @@ impl Guard {
         }
         let Held::Write(guard) = self.take()? else { return Err(self.lease.over()) };
         let (name, store) = (self.name.clone(), Arc::clone(&self.store));
-        Ok(Call::new(guard.downgrade(), |_, reader| {
-            Ok(Self::of(name, store, false, Held::Lock(reader)))
+        Ok(Call::new(guard.downgrade(), |py, reader| {
+            Py::new(py, Self::of(name, store, false, Held::Lock(reader)))
         }))
     }
 
@@ -441,27 +393,6 @@ impl Guard {
         }))
     }
 
-    fn __reduce__(&self) -> PyResult<()> {
-        let message =
-            "a guard belongs to its process: pass guard.token to others, or acquire the lock there";
-        Err(PyTypeError::new_err(message))
-    }
-
-    fn __enter__(slf: Py<Self>) -> PyResult<Py<Self>> {
-        slf.get().held()?;
-        Ok(slf)
-    }
-
-    #[pyo3(signature = (*exception))]
-    fn __exit__(&self, exception: &Bound<'_, PyTuple>) -> PyResult<Py<PyAny>> {
-        self.leave(lease::has_raised(exception))?.wait(exception.py())
-    }
-
-    #[pyo3(signature = (*exception))]
-    fn __aexit__(&self, exception: &Bound<'_, PyTuple>) -> PyResult<Py<PyAny>> {
-        self.leave(lease::has_raised(exception))?.coroutine(exception.py())
-    }
-
     fn __repr__(&self) -> String {
         let token =
             self.token().map_or_else(|_| format!("{:?}", self.tokens), |token| token.to_string());
@@ -474,5 +405,16 @@ impl Guard {
             Some(_) => "ended".to_owned(),
         };
         format!("<leaselock.Guard {:?} token {token}, {phase}>", self.name)
+    }
+
+    /// Releases the lock at the end of a block. An exception of the block matters more than an error here.
+    pub(crate) fn _leave(&self, raised: bool) -> PyResult<Call> {
+        let release = match self.release_once() {
+            Err(_) if raised => return Ok(Call::done(async { Ok(()) })),
+            release => release?,
+        };
+        Ok(Call::raw(release, move |py, release| {
+            lease::released(release, raised).map(|_| py.None())
+        }))
     }
 }

@@ -65,7 +65,7 @@ impl KeptGuards {
     }
 
     pub(crate) fn is_held(&self) -> bool {
-        self.lock().iter().any(|kept| kept.guard.get().is_held())
+        self.lock().iter().any(|kept| kept.guard.get().lease.is_held())
     }
 
     /// The guard that `Lock.release` releases: the last one of `owner`, or else the last one that is held.
@@ -79,7 +79,7 @@ impl KeptGuards {
         let place = last(Guard::needs_release, false)
             // A second release must not reach a guard of another thread.
             .or_else(|| last(|_| true, false))
-            .or_else(|| last(Guard::is_held, true))?;
+            .or_else(|| last(|guard| guard.lease.is_held(), true))?;
         // A block still has to leave its guard.
         let in_block = kept[place].in_block;
         Some(if in_block { kept[place].guard.clone_ref(py) } else { kept.remove(place).guard })
@@ -93,7 +93,7 @@ impl KeptGuards {
             kept.iter().rposition(|kept| kept.in_block && test(kept))
         };
         let place = last(&|kept| Some(kept.owner) == owner)
-            .or_else(|| last(&|kept| kept.guard.get().is_held()))
+            .or_else(|| last(&|kept| kept.guard.get().lease.is_held()))
             .or_else(|| last(&|_| true))?;
         Some(kept.remove(place).guard)
     }

@@ -1,6 +1,9 @@
-//! The common part of guards, sessions and runs.
+//! The common part of guards, sessions, runs and workers.
+
+use std::sync::Arc;
 
 use leaselock::{LeasePhase, LeaseWatch, ReleaseOutcome};
+use pyo3::PyClass;
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
@@ -8,6 +11,81 @@ use pyo3::types::PyTuple;
 use crate::call::Call;
 use crate::forks::ForkLocal;
 use crate::{callbacks, errors, gil};
+
+/// The base of everything that has a lease: guards, sessions, runs and workers.
+#[pyclass(frozen, subclass, module = "leaselock")]
+#[derive(Debug)]
+pub(crate) struct Leased(Arc<Lease>);
+
+#[pymethods]
+impl Leased {
+    /// Whether the lease is held now, by the clocks of this process. This sends
+    /// no request. False is final.
+    #[getter]
+    fn is_held(&self) -> bool {
+        self.0.is_held()
+    }
+
+    /// Why the lease was lost. None while it is held, and after a release.
+    #[getter]
+    fn loss(&self) -> Option<String> {
+        self.0.loss()
+    }
+
+    /// Raises `Lost` unless the lease is held. Call it in loops.
+    fn check(&self) -> PyResult<()> {
+        self.0.check()
+    }
+
+    /// Calls `callback` with the reason if the lease is lost, on its own
+    /// thread. A release cancels that. The callback keeps alive what it refers
+    /// to, for example this object. Raises `Lost` if the lease has ended.
+    fn on_lost(&self, callback: &Bound<'_, PyAny>) -> PyResult<()> {
+        self.0.check()?;
+        if !callback.is_callable() {
+            return Err(PyTypeError::new_err("expected a function"));
+        }
+        let inspect = callback.py().import("inspect")?;
+        if inspect.call_method1("iscoroutinefunction", (callback,))?.extract()? {
+            let message =
+                "expected a function, not a coroutine function: await lost_async() in a task";
+            return Err(PyTypeError::new_err(message));
+        }
+        let (watch, callback) = (self.0.watch()?, callback.clone().unbind());
+        callbacks::spawn(async move {
+            let Some(reason) = end(watch).await else { return };
+            callbacks::call_back(move || {
+                gil::attach(|py| {
+                    if let Err(error) = callback.call1(py, (reason,)) {
+                        error.write_unraisable(py, Some(callback.bind(py)));
+                    }
+                });
+            });
+        });
+        Ok(())
+    }
+
+    /// Waits until the lease is lost, and returns the reason. Returns None
+    /// after a release.
+    fn lost_async(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        Call::raw(end(self.0.watch()?), |_, reason| Ok(reason)).coroutine(py)
+    }
+
+    fn __reduce__(&self) -> PyResult<()> {
+        let advice = "pass guard.token to others, or get a lease in each process";
+        Err(PyTypeError::new_err(format!("{} belongs to its process: {advice}", self.0.what)))
+    }
+
+    fn __enter__(slf: Bound<'_, Self>) -> PyResult<Bound<'_, Self>> {
+        slf.call_method0("check").map(|_| slf)
+    }
+
+    /// Each subclass has a method `_leave`, which returns a `Call`.
+    #[pyo3(signature = (*exception))]
+    fn __exit__(slf: &Bound<'_, Self>, exception: &Bound<'_, PyTuple>) -> PyResult<()> {
+        slf.call_method1("_leave", (has_raised(exception),))?.call_method0("wait").map(drop)
+    }
+}
 
 /// The state of a lease.
 #[derive(Debug)]
@@ -18,8 +96,16 @@ pub(crate) struct Lease {
 }
 
 impl Lease {
-    pub(crate) fn new(what: String, watch: LeaseWatch) -> Self {
-        Self { what, watch: ForkLocal::new(watch) }
+    pub(crate) fn new(what: String, watch: LeaseWatch) -> Arc<Self> {
+        Arc::new(Self { what, watch: ForkLocal::new(watch) })
+    }
+
+    /// An object of a subclass of [`Leased`].
+    pub(crate) fn base_of<T: PyClass<BaseType = Leased>>(
+        self: Arc<Self>,
+        object: T,
+    ) -> PyClassInitializer<T> {
+        PyClassInitializer::from(Leased(self)).add_subclass(object)
     }
 
     /// `None` in a forked child.
@@ -55,11 +141,6 @@ impl Lease {
         self.watch.get().cloned().ok_or_else(|| self.over())
     }
 
-    /// A coroutine that returns the reason of the loss, or None after a release.
-    pub(crate) fn lost(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        Call::raw(end(self.watch()?), |_, reason| Ok(reason)).coroutine(py)
-    }
-
     /// The output of `work`, or `None` if the lease ends before.
     pub(crate) fn unless_over<W: Future + Send + 'static>(
         &self,
@@ -86,34 +167,6 @@ impl Lease {
             phase == LeasePhase::AtRisk
         };
         Call::raw(work, |_, is_at_risk| Ok(is_at_risk)).coroutine(py)
-    }
-
-    /// Calls `callback` with the reason if the lease is lost.
-    ///
-    /// # Errors
-    /// `callback` is not a function, or a coroutine function, which a call would only begin.
-    pub(crate) fn on_lost(&self, callback: &Bound<'_, PyAny>) -> PyResult<()> {
-        if !callback.is_callable() {
-            return Err(PyTypeError::new_err("expected a function"));
-        }
-        let inspect = callback.py().import("inspect")?;
-        if inspect.call_method1("iscoroutinefunction", (callback,))?.extract()? {
-            let message =
-                "expected a function, not a coroutine function: await lost_async() in a task";
-            return Err(PyTypeError::new_err(message));
-        }
-        let (watch, callback) = (self.watch()?, callback.clone().unbind());
-        callbacks::spawn(async move {
-            let Some(reason) = end(watch).await else { return };
-            callbacks::call_back(move || {
-                gil::attach(|py| {
-                    if let Err(error) = callback.call1(py, (reason,)) {
-                        error.write_unraisable(py, Some(callback.bind(py)));
-                    }
-                });
-            });
-        });
-        Ok(())
     }
 }
 

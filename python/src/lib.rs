@@ -18,6 +18,7 @@ mod guard;
 mod held;
 mod items;
 mod kept;
+mod latch;
 mod lease;
 mod lock;
 mod log;
@@ -26,7 +27,6 @@ mod once;
 mod options;
 mod origin;
 mod pickle;
-mod rendezvous;
 mod request;
 mod session;
 mod shards;
@@ -43,35 +43,24 @@ use pyo3::prelude::*;
 #[pymodule]
 mod _leaselock {
     #[pymodule_export]
-    use crate::call::Call;
-    #[pymodule_export]
-    use crate::election::Election;
-    #[pymodule_export]
-    use crate::fence::{Claimed, Fence};
-    #[pymodule_export]
-    use crate::forks::forked;
-    #[pymodule_export]
-    use crate::guard::Guard;
-    #[pymodule_export]
-    use crate::items::Items;
-    #[pymodule_export]
-    use crate::lock::Lock;
-    #[pymodule_export]
-    use crate::log::log_to_python;
-    #[pymodule_export]
-    use crate::objects::Objects;
-    #[pymodule_export]
-    use crate::once::{NativeOnce, Run};
-    #[pymodule_export]
-    use crate::options::Polling;
-    #[pymodule_export]
-    use crate::rendezvous::{Barrier, Latch};
-    #[pymodule_export]
-    use crate::session::Session;
-    #[pymodule_export]
-    use crate::shards::{Shard, ShardWorker, Shards};
-    #[pymodule_export]
-    use crate::store::{Quorum, Store, end, open};
+    use crate::{
+        call::Call,
+        election::Election,
+        fence::{Claimed, Fence},
+        forks::forked,
+        guard::Guard,
+        items::Items,
+        latch::{Barrier, Latch},
+        lease::Leased,
+        lock::Lock,
+        log::log_to_python,
+        objects::Objects,
+        once::{NativeOnce, Run},
+        options::Polling,
+        session::Session,
+        shards::{Shard, ShardWorker, Shards},
+        store::{Quorum, Store, end, open},
+    };
 
     #[pymodule_init]
     fn init(module: &pyo3::Bound<'_, pyo3::types::PyModule>) -> pyo3::PyResult<()> {

@@ -14,6 +14,7 @@ use crate::convert::{self, Seconds};
 use crate::guard::Guard;
 use crate::held::Held;
 use crate::kept::{self, KeptGuards, Owner};
+use crate::options::Keywords;
 use crate::pickle::Recipe;
 use crate::request::{Kind, Primitive, Request, quorum_info};
 use crate::{break_lease, errors, lease};
@@ -86,7 +87,7 @@ impl Lock {
         let guard = self.kept.leave_block(Owner::present(py).ok());
         let guard =
             guard.ok_or_else(|| PyRuntimeError::new_err("this block has not been entered"))?;
-        guard.get().leave(lease::has_raised(exception))
+        guard.get()._leave(lease::has_raised(exception))
     }
 
     /// The record of one lock, of whatever kind.
@@ -131,8 +132,8 @@ impl Lock {
     fn acquire(&self, py: Python<'_>, timeout: Option<Seconds>, forever: bool) -> PyResult<Call> {
         let request = Arc::clone(&self.request);
         let limit = timeout.or(request.options.timeout).filter(|_| !forever).map(|time| time.0);
-        Ok(Call::new(request.primitive(py)?.acquire(limit), move |_, acquired| match acquired {
-            Ok(held) => Ok(Guard::new(&request, held)),
+        Ok(Call::new(request.primitive(py)?.acquire(limit), move |py, acquired| match acquired {
+            Ok(held) => Guard::new(py, &request, held),
             Err(state) => Err(errors::timeout(&request.name, &state)),
         }))
     }
@@ -142,8 +143,8 @@ impl Lock {
     fn try_acquire(&self, py: Python<'_>) -> PyResult<Call> {
         let request = Arc::clone(&self.request);
         let work = request.primitive(py)?.acquire(Some(Duration::ZERO));
-        Ok(Call::new(work, move |_, acquired| {
-            Ok(acquired.ok().map(|held| Guard::new(&request, held)))
+        Ok(Call::new(work, move |py, acquired| {
+            acquired.ok().map(|held| Guard::new(py, &request, held)).transpose()
         }))
     }
 
@@ -181,9 +182,7 @@ impl Lock {
             return Ok(Call::new(async move { lock.inspect().await }, quorum_info));
         }
         let lock = self.record(py, "inspect")?;
-        Ok(Call::new(async move { lock.inspect().await }, |py, info| {
-            convert::from_json(py, &info.to_json())
-        }))
+        Ok(Call::new(async move { lock.inspect().await }, convert::value))
     }
 
     /// Changes the limit of a semaphore. Present holders keep their permits.
@@ -200,8 +199,8 @@ impl Lock {
     fn resume(&self, py: Python<'_>, holder: &str) -> PyResult<Call> {
         let (lock, holder) = (self.plain(py, "resume")?, parse_holder(holder)?);
         let request = Arc::clone(&self.request);
-        Ok(Call::new(async move { lock.resume(holder).await }, move |_, guard| {
-            Ok(Guard::new(&request, Held::Lock(guard)))
+        Ok(Call::new(async move { lock.resume(holder).await }, move |py, guard| {
+            Guard::new(py, &request, Held::Lock(guard))
         }))
     }
 
@@ -218,17 +217,9 @@ impl Lock {
     /// holder. The history keeps `reason` and `by`. Returns a dict: token, the
     /// id and owner of the holder, and `pending`: its TTL in seconds if it has
     /// yet to stop.
-    #[pyo3(signature = (*, expect = None, force = false, now = false, reason = None, by = None))]
-    fn break_lease(
-        &self,
-        py: Python<'_>,
-        expect: Option<u64>,
-        force: bool,
-        now: bool,
-        reason: Option<String>,
-        by: Option<String>,
-    ) -> PyResult<Call> {
-        let order = break_lease::order(expect, force, now, reason, by)?;
+    #[pyo3(signature = (**options), text_signature = "($self, *, expect=None, force=False, now=False, reason=None, by=None)")]
+    fn break_lease(&self, py: Python<'_>, options: Option<&Keywords<'_>>) -> PyResult<Call> {
+        let order = break_lease::order(options)?;
         let lock = self.record(py, "break_lease")?;
         Ok(Call::new(async move { lock.break_lease(order).await }, break_lease::outcome))
     }
@@ -288,7 +279,5 @@ impl Lock {
 }
 
 fn parse_holder(text: &str) -> PyResult<HolderId> {
-    text.parse().map_err(|error: leaselock::error::ParseHolderIdError| {
-        PyValueError::new_err(error.to_string())
-    })
+    text.parse::<HolderId>().map_err(|error| PyValueError::new_err(error.to_string()))
 }

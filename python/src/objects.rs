@@ -3,14 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
 use crate::call::Call;
 use crate::origin::SharedStore;
 use crate::pickle::{self, Recipe};
-use crate::store::Store;
 use crate::{callbacks, convert, errors, gil};
 
 /// Objects on a store. Paths begin where the names of locks begin: below
@@ -62,8 +60,7 @@ fn updated(py: Python<'_>, (updated, raised): Updated) -> PyResult<Option<Py<PyB
 #[pymethods]
 impl Objects {
     fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<Recipe<'py>> {
-        let store = Store(Arc::clone(&self.0)).into_bound_py_any(py)?;
-        pickle::recipe(store.getattr("objects")?, (), None)
+        pickle::recipe(pickle::method(py, &self.0, "objects")?, (), None)
     }
 
     /// Reads an object. Returns bytes, or None if there is none.

@@ -9,10 +9,13 @@ use pyo3::types::{PyDict, PyType};
 use crate::convert::{Json, Seconds};
 use crate::pickle::{self, Recipe};
 
+/// The keyword arguments of a call.
+pub(crate) type Keywords<'py> = Bound<'py, PyDict>;
+
 /// Defines [`Options`].
 macro_rules! options {
     ($($type:ty: $($name:ident)+;)+) => {
-        /// Keyword arguments of the methods that make a lock. The library has the defaults.
+        /// Keyword arguments of the methods that make or break a lock. The library has the defaults.
         #[derive(Clone, Debug, Default)]
         pub(crate) struct Options {
             $($(pub(crate) $name: Option<$type>,)+)+
@@ -34,10 +37,11 @@ macro_rules! options {
 
 options! {
     Seconds: ttl timeout renew_every max_hold min_hold heartbeat_every retention;
-    String: owner note identity;
+    String: owner note identity reason by;
+    u64: expect;
     Json: payload;
     Polling: polling;
-    bool: fair auto_renew store_clock local_handoff queue_after_lost_race;
+    bool: fair auto_renew store_clock local_handoff queue_after_lost_race force now;
 }
 
 impl Options {
@@ -45,7 +49,7 @@ impl Options {
     ///
     /// # Errors
     /// The method does not accept a name, or a value has the wrong type.
-    pub(crate) fn parse(given: Option<&Bound<'_, PyDict>>, accepted: &str) -> PyResult<Self> {
+    pub(crate) fn parse(given: Option<&Keywords<'_>>, accepted: &str) -> PyResult<Self> {
         let copy = given.map(|given| given.copy()).transpose()?;
         let given_copy = copy.map(|copy| Arc::new(copy.unbind()));
         let mut options = Self { given: given_copy, ..Self::default() };

@@ -83,7 +83,7 @@ impl SharedStore {
 /// A session, which is taken out when it is closed.
 #[derive(Debug)]
 pub(crate) struct SharedSession {
-    pub(crate) lease: Lease,
+    pub(crate) lease: Arc<Lease>,
     pub(crate) session: ForkLocalSlot<leaselock::Session>,
 }
 

@@ -3,13 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leaselock::{
-    Election, FencingToken, LockState, MultiLock, QuorumInfo, QuorumLock, Result, RwLock, Semaphore,
-};
+use leaselock::{Election, MultiLock, QuorumInfo, QuorumLock, Result, RwLock, Semaphore};
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
-use pyo3::types::{PyDict, PyList};
+use serde_json::json;
 
 use crate::held::{Acquired, Held};
 use crate::options::{Options, with};
@@ -170,23 +168,16 @@ impl Primitive {
 
 /// The records of all stores of a quorum, as a dict.
 pub(crate) fn quorum_info(py: Python<'_>, info: QuorumInfo) -> PyResult<Py<PyAny>> {
-    let members = PyList::empty(py);
-    for member in info.members {
-        let (lock, problem) = match member.answer {
-            Ok(lock) => (Some(convert::from_json(py, &lock.to_json())?), None),
-            Err(error) => (None, Some(format!("{error:#}"))),
-        };
-        let dict = PyDict::new(py);
-        dict.set_item("url", member.url)?;
-        dict.set_item("lock", lock)?;
-        dict.set_item("problem", problem)?;
-        members.append(dict)?;
-    }
-    let dict = PyDict::new(py);
-    dict.set_item("name", info.name)?;
-    dict.set_item("state", info.state.map(LockState::as_str))?;
-    dict.set_item("token", info.token.map(FencingToken::get))?;
-    dict.set_item("holder", info.holder.map(|holder| holder.owner.to_string()))?;
-    dict.set_item("members", members)?;
-    dict.into_py_any(py)
+    let members = info.members.into_iter().map(|member| {
+        let problem = member.answer.as_ref().err().map(|error| format!("{error:#}"));
+        json!({ "url": member.url, "lock": member.answer.ok(), "problem": problem })
+    });
+    let info = json!({
+        "name": info.name,
+        "state": info.state,
+        "token": info.token,
+        "holder": info.holder.map(|holder| holder.owner.to_string()),
+        "members": members.collect::<Vec<_>>(),
+    });
+    convert::value(py, info)
 }

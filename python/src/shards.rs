@@ -10,7 +10,7 @@ use leaselock::{LeasePhase, LeaseWatch, Member, Payload};
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::{PyStopAsyncIteration, PyStopIteration};
 use pyo3::prelude::*;
-use pyo3::types::{PyDict, PyTuple};
+use pyo3::types::PyDict;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Mutex, oneshot};
 
@@ -18,11 +18,11 @@ use crate::call::Call;
 use crate::convert::{self, Json};
 use crate::forks::ForkLocal;
 use crate::guard::Guard;
-use crate::lease::{self, Lease};
+use crate::held::Held;
+use crate::lease::{Lease, Leased};
 use crate::options::{Options, with};
 use crate::origin::SharedStore;
 use crate::pickle::{self, Recipe};
-use crate::store::Store;
 use crate::{callbacks, errors};
 
 /// How long a worker waits for its shards before the log names them.
@@ -62,8 +62,8 @@ impl Shards {
     /// the group has another number of shards.
     fn join(&self, py: Python<'_>) -> PyResult<Call> {
         let (shards, store) = (self.live(py)?, Arc::clone(&self.store));
-        Ok(Call::new(async move { shards.join().await }, |_, worker| {
-            Ok(ShardWorker::new(store, worker))
+        Ok(Call::new(async move { shards.join().await }, |py, worker| {
+            Py::new(py, ShardWorker::new(store, worker))
         }))
     }
 
@@ -78,7 +78,7 @@ impl Shards {
     }
 
     fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<Recipe<'py>> {
-        let method = Store(Arc::clone(&self.store)).into_bound_py_any(py)?.getattr("shards")?;
+        let method = pickle::method(py, &self.store, "shards")?;
         pickle::recipe(method, (&self.name, self.count), Some(&self.options.given(py)?))
     }
 }
@@ -87,7 +87,7 @@ fn member(py: Python<'_>, member: Member) -> PyResult<Py<PyAny>> {
     let dict = PyDict::new(py);
     dict.set_item("id", member.id.to_string())?;
     dict.set_item("owner", member.owner.to_string())?;
-    dict.set_item("payload", convert::from_payload(py, member.payload)?)?;
+    dict.set_item("payload", convert::value(py, member.payload)?)?;
     dict.set_item("shards", Vec::from_iter(member.shards))?;
     dict.set_item("since", convert::timestamp(member.since))?;
     dict.into_py_any(py)
@@ -98,7 +98,7 @@ fn member(py: Python<'_>, member: Member) -> PyResult<Py<PyAny>> {
 /// leaves, and raises `Lost` if the lease is lost. At the end of a `with`
 /// block, the worker leaves. After an exception, the block waits for that at
 /// most 2 s.
-#[pyclass(frozen, module = "leaselock")]
+#[pyclass(frozen, extends = Leased, module = "leaselock")]
 #[derive(Debug)]
 pub(crate) struct ShardWorker {
     store: Arc<SharedStore>,
@@ -172,17 +172,17 @@ async fn name_held(taken: &BTreeMap<u32, LeaseWatch>) {
 }
 
 impl ShardWorker {
-    fn new(store: Arc<SharedStore>, worker: leaselock::ShardWorker) -> Self {
+    fn new(store: Arc<SharedStore>, worker: leaselock::ShardWorker) -> PyClassInitializer<Self> {
         let lease = Lease::new("the worker".to_owned(), worker.watch());
         let (orders, received) = unbounded_channel();
         let (sender, shards) = unbounded_channel();
         callbacks::spawn(serve(worker, received, sender));
-        Self {
+        Arc::clone(&lease).base_of(Self {
             store,
-            lease: Arc::new(lease),
+            lease,
             shards: ForkLocal::new(Arc::new(Mutex::new(shards))),
             orders: ForkLocal::new(orders),
-        }
+        })
     }
 
     /// Gives an order, and waits for the answer. `None` after the end of the worker.
@@ -216,29 +216,11 @@ impl ShardWorker {
         Ok(Call::raw(next, move |py, shard| match shard.flatten() {
             Some(shard) => {
                 let number = shard.number();
-                let guard = PyClassInitializer::from(Guard::of_shard(store, shard));
+                let guard = Guard::of(shard.name().to_owned(), store, false, Held::Shard(shard));
                 Py::new(py, guard.add_subclass(Shard { number }))
             }
             None if lease.loss().is_some() => Err(lease.over()),
             None => Err(end()),
-        }))
-    }
-
-    /// Leaves the group. An exception of the block matters more than an error here.
-    fn leave_group(&self, has_raised: bool) -> PyResult<Call> {
-        let shards = self.shards.get().cloned().ok_or_else(|| self.lease.over())?;
-        let (left, lease) =
-            (self.order(move |done| Order::Leave { has_raised, done })?, Arc::clone(&self.lease));
-        let work = async move {
-            // Shards that the program has not taken need no work.
-            let rest = async { while shards.lock().await.recv().await.is_some() {} };
-            future::join(left, rest).await.0.unwrap_or(Ok(()))
-        };
-        Ok(Call::raw(work, move |py, left| match left {
-            _ if has_raised => Ok(py.None()),
-            Err(error) => Err(errors::raise(error)),
-            Ok(()) if lease.loss().is_some() => Err(lease.over()),
-            Ok(()) => Ok(py.None()),
         }))
     }
 }
@@ -271,7 +253,7 @@ impl ShardWorker {
     /// Revokes all shards of this worker, waits until the program has released
     /// them, and leaves the group. Raises `Lost` if the lease was lost before.
     fn leave(&self) -> PyResult<Call> {
-        self.leave_group(false)
+        self._leave(false)
     }
 
     fn __iter__(slf: Py<Self>) -> Py<Self> {
@@ -294,19 +276,22 @@ impl ShardWorker {
         Ok(py.import("leaselock._asyncio")?.call_method1("next_shard", (call,))?.unbind())
     }
 
-    fn __enter__(slf: Py<Self>) -> PyResult<Py<Self>> {
-        slf.get().check()?;
-        Ok(slf)
-    }
-
-    #[pyo3(signature = (*exception))]
-    fn __exit__(&self, exception: &Bound<'_, PyTuple>) -> PyResult<Py<PyAny>> {
-        self.leave_group(lease::has_raised(exception))?.wait(exception.py())
-    }
-
-    #[pyo3(signature = (*exception))]
-    fn __aexit__(&self, exception: &Bound<'_, PyTuple>) -> PyResult<Py<PyAny>> {
-        self.leave_group(lease::has_raised(exception))?.coroutine(exception.py())
+    /// Leaves the group. An exception of the block matters more than an error here.
+    fn _leave(&self, has_raised: bool) -> PyResult<Call> {
+        let shards = self.shards.get().cloned().ok_or_else(|| self.lease.over())?;
+        let (left, lease) =
+            (self.order(move |done| Order::Leave { has_raised, done })?, Arc::clone(&self.lease));
+        let work = async move {
+            // Shards that the program has not taken need no work.
+            let rest = async { while shards.lock().await.recv().await.is_some() {} };
+            future::join(left, rest).await.0.unwrap_or(Ok(()))
+        };
+        Ok(Call::raw(work, move |py, left| match left {
+            _ if has_raised => Ok(py.None()),
+            Err(error) => Err(errors::raise(error)),
+            Ok(()) if lease.loss().is_some() => Err(lease.over()),
+            Ok(()) => Ok(py.None()),
+        }))
     }
 }
 
@@ -316,35 +301,26 @@ impl ShardWorker {
 #[pyclass(frozen, extends = Guard, module = "leaselock")]
 #[derive(Debug)]
 pub(crate) struct Shard {
+    /// The number of the shard, from 0.
+    #[pyo3(get)]
     number: u32,
 }
 
 #[pymethods]
 impl Shard {
-    /// The number of the shard, from 0.
-    #[getter]
-    fn number(&self) -> u32 {
-        self.number
-    }
-
     /// Whether to stop: another worker should get the shard, or it is not held
     /// any more. Finish what you have begun, and release the shard.
     #[getter]
     fn is_revoked(slf: &Bound<'_, Self>) -> bool {
         let guard = slf.as_super().get();
-        !guard.is_held() || guard.read_shard(leaselock::Shard::is_revoked).unwrap_or(true)
+        !guard.lease.is_held() || guard.read_shard(leaselock::Shard::is_revoked).unwrap_or(true)
     }
 
     /// Waits until `is_revoked` is true.
     fn revoked_async(slf: &Bound<'_, Self>) -> PyResult<Py<PyAny>> {
         let guard = slf.as_super().get();
         let revoked = guard.read_shard(|shard| shard.revoked().boxed());
-        let ended = guard.lease.unless_over(async move {
-            match revoked {
-                Some(revoked) => revoked.await,
-                None => future::pending().await,
-            }
-        })?;
+        let ended = guard.lease.unless_over(revoked.unwrap_or(future::pending().boxed()))?;
         Call::raw(ended, |py, _| Ok(py.None())).coroutine(slf.py())
     }
 

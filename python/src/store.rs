@@ -8,18 +8,17 @@ use futures::StreamExt;
 use futures::future::join_all;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use pyo3::types::PyDict;
 
 use crate::call::Call;
 use crate::election::Election;
 use crate::forks::ForkLocalSlot;
 use crate::items::Items;
+use crate::latch::{Barrier, Latch};
 use crate::lock::Lock;
 use crate::objects::Objects;
-use crate::options::{Options, with};
+use crate::options::{Keywords, Options, with};
 use crate::origin::SharedStore;
 use crate::pickle::{self, Recipe};
-use crate::rendezvous::{Barrier, Latch};
 use crate::request::{Kind, Request};
 use crate::session::Session;
 use crate::shards::Shards;
@@ -69,7 +68,7 @@ impl Store {
         &self,
         name: String,
         kind: Kind,
-        options: Option<&Bound<'_, PyDict>>,
+        options: Option<&Keywords<'_>>,
         accepted: &str,
     ) -> PyResult<Lock> {
         let options = Options::parse(options, accepted)?;
@@ -115,7 +114,7 @@ impl Store {
             identity=None, max_hold=None, min_hold=None, heartbeat_every=None, payload=None, fair=False, auto_renew=True, \
             store_clock=True, local_handoff=True, queue_after_lost_race=True, polling=None)",
     )]
-    fn lock(&self, name: String, options: Option<&Bound<'_, PyDict>>) -> PyResult<Lock> {
+    fn lock(&self, name: String, options: Option<&Keywords<'_>>) -> PyResult<Lock> {
         let accepted = "ttl timeout renew_every owner note identity max_hold min_hold heartbeat_every payload fair \
                         auto_renew store_clock local_handoff queue_after_lost_race polling";
         self.request(name, Kind::Lock, options, accepted)
@@ -126,7 +125,7 @@ impl Store {
         signature = (name, **options),
         text_signature = "($self, name, *, ttl=None, timeout=None, owner=None, note=None, max_hold=None, polling=None)",
     )]
-    fn read_lock(&self, name: String, options: Option<&Bound<'_, PyDict>>) -> PyResult<Lock> {
+    fn read_lock(&self, name: String, options: Option<&Keywords<'_>>) -> PyResult<Lock> {
         self.request(name, Kind::Read, options, SHARED)
     }
 
@@ -135,7 +134,7 @@ impl Store {
         signature = (name, **options),
         text_signature = "($self, name, *, ttl=None, timeout=None, owner=None, note=None, max_hold=None, polling=None)",
     )]
-    fn write_lock(&self, name: String, options: Option<&Bound<'_, PyDict>>) -> PyResult<Lock> {
+    fn write_lock(&self, name: String, options: Option<&Keywords<'_>>) -> PyResult<Lock> {
         self.request(name, Kind::Write, options, SHARED)
     }
 
@@ -151,7 +150,7 @@ impl Store {
         name: String,
         limit: u32,
         permits: u32,
-        options: Option<&Bound<'_, PyDict>>,
+        options: Option<&Keywords<'_>>,
     ) -> PyResult<Lock> {
         self.request(name, Kind::Semaphore { limit, permits }, options, SHARED)
     }
@@ -161,7 +160,7 @@ impl Store {
         signature = (names, **options),
         text_signature = "($self, names, *, ttl=None, timeout=None, owner=None, note=None, max_hold=None)",
     )]
-    fn lock_all(&self, names: Vec<String>, options: Option<&Bound<'_, PyDict>>) -> PyResult<Lock> {
+    fn lock_all(&self, names: Vec<String>, options: Option<&Keywords<'_>>) -> PyResult<Lock> {
         let name = names.join(", ");
         self.request(name, Kind::All(names), options, "ttl timeout owner note max_hold")
     }
@@ -177,7 +176,7 @@ impl Store {
         &self,
         py: Python<'_>,
         name: String,
-        options: Option<&Bound<'_, PyDict>>,
+        options: Option<&Keywords<'_>>,
     ) -> PyResult<Py<Election>> {
         let accepted = "ttl timeout renew_every owner note identity payload";
         let lock = self.request(name, Kind::Election, options, accepted)?;
@@ -196,7 +195,7 @@ impl Store {
     fn once(
         slf: &Bound<'_, Self>,
         key: &str,
-        options: Option<&Bound<'_, PyDict>>,
+        options: Option<&Keywords<'_>>,
     ) -> PyResult<Py<PyAny>> {
         let once = slf.py().import("leaselock._once")?.getattr("Once")?;
         Ok(once.call((slf, key), options)?.unbind())
@@ -205,11 +204,11 @@ impl Store {
     /// A session: one lease for thousands of locks. Use it in a `with` block,
     /// or close it.
     #[pyo3(signature = (**options), text_signature = "($self, *, ttl=None, renew_every=None, owner=None)")]
-    fn session(&self, py: Python<'_>, options: Option<&Bound<'_, PyDict>>) -> PyResult<Call> {
+    fn session(&self, py: Python<'_>, options: Option<&Keywords<'_>>) -> PyResult<Call> {
         let options = Options::parse(options, "ttl renew_every owner")?;
         let builder = with!(self.0.live(py)?.session(), options; ttl renew_every; owner);
         let store = Arc::clone(&self.0);
-        Ok(Call::new(builder.open(), |_, session| Ok(Session::new(store, session))))
+        Ok(Call::new(builder.open(), |py, session| Session::new(py, store, session)))
     }
 
     /// `count` numbered shards of some work, such as the partitions of a table.
@@ -220,12 +219,7 @@ impl Store {
         signature = (name, count, **options),
         text_signature = "($self, name, count, *, ttl=None, owner=None)",
     )]
-    fn shards(
-        &self,
-        name: String,
-        count: u32,
-        options: Option<&Bound<'_, PyDict>>,
-    ) -> PyResult<Shards> {
+    fn shards(&self, name: String, count: u32, options: Option<&Keywords<'_>>) -> PyResult<Shards> {
         let options = Options::parse(options, "ttl owner")?;
         Ok(Shards { store: Arc::clone(&self.0), name, count, options })
     }
@@ -236,9 +230,9 @@ impl Store {
         Latch { store: Arc::clone(&self.0), name, needed }
     }
 
-    /// A barrier. It opens each time that all `parties` members have arrived.
+    /// A barrier. `parties` members wait for each other in each round.
     fn barrier(&self, name: String, parties: u32) -> Barrier {
-        Barrier { store: Arc::clone(&self.0), name, parties }
+        Barrier(self.latch(name, parties))
     }
 
     /// The objects on the store, such as those that a fence writes.
@@ -258,7 +252,7 @@ impl Store {
     #[pyo3(signature = (prefix = ""))]
     fn list(&self, py: Python<'_>, prefix: &str) -> PyResult<Items> {
         let found = self.0.live(py)?.list(prefix).boxed();
-        Ok(Items::new(found, |py, info| convert::from_json(py, &info.to_json())))
+        Ok(Items::new(found, convert::value))
     }
 
     /// Checks whether the store supports locks. Returns a dict with the fields
@@ -323,12 +317,7 @@ impl Quorum {
         text_signature = "($self, name, *, ttl=None, timeout=None, renew_every=None, owner=None, note=None, \
             max_hold=None, payload=None)",
     )]
-    fn lock(
-        &self,
-        py: Python<'_>,
-        name: String,
-        options: Option<&Bound<'_, PyDict>>,
-    ) -> PyResult<Lock> {
+    fn lock(&self, py: Python<'_>, name: String, options: Option<&Keywords<'_>>) -> PyResult<Lock> {
         let accepted = "ttl timeout renew_every owner note max_hold payload";
         let options = Options::parse(options, accepted)?;
         let Some(store) = self.0.first().cloned() else {

@@ -140,10 +140,10 @@ def test_latches_and_barriers_are_awaitable(store):
         waiting = asyncio.ensure_future(latch.wait_async())
         await asyncio.sleep(0.05)
         latch.arrive("m")
-        assert await waiting == 0
-        assert await store.barrier("b", 1).wait_async("m") == 0
+        assert await waiting is None
+        assert await store.barrier("b", 1).wait_async(0, "m") is None
         with pytest.raises(leaselock.Timeout):
-            await store.barrier("c", 2).wait_async("m", 0.05)
+            await store.barrier("c", 2).wait_async(0, "m", 0.05)
 
     run(main())
 
@@ -209,12 +209,12 @@ def test_each_waiting_method_has_a_coroutine():
         leaselock.Claimed: set(),
         leaselock.Objects: set(),
         leaselock.Latch: set(),
-        leaselock.Barrier: set(),
+        leaselock.Barrier: {"round"},
         leaselock.Once: set(),
-        leaselock.Run: {"check", "lost_async"},
+        leaselock.Run: {"check", "on_lost", "lost_async"},
         leaselock.Session: {"lock", "read_lock", "write_lock", "semaphore", "check", "on_lost", "lost_async"},
         leaselock.Shards: set(),
-        leaselock.ShardWorker: {"check"},
+        leaselock.ShardWorker: {"check", "on_lost", "lost_async"},
         leaselock.Store: {
             *("lock", "read_lock", "write_lock", "semaphore", "lock_all", "election", "once", "shards"),
             *("latch", "barrier", "list", "names", "objects"),
@@ -289,11 +289,8 @@ def test_lists_diagnosis_latches_and_barriers_in_asyncio(store):
         latch = store.latch("latch", 1)
         assert (await latch.arrive_async("m"))["open"]
         assert (await latch.inspect_async())["arrived"] == 1
-        assert await latch.reset_async(epoch=0) == 1
-        assert await latch.reset_async(epoch=0) == 1
         barrier = store.barrier("barrier", 2)
-        assert (await barrier.arrive_async("m"))["arrived"] == 1
-        assert (await barrier.inspect_async())["epoch"] == 0
+        assert (await barrier.round(0).arrive_async("m"))["arrived"] == 1
         await store.shutdown_async()
         with pytest.raises(leaselock.ShutDown):
             await store.lock("x").acquire_async()

@@ -42,8 +42,8 @@ def test_stores_and_what_they_make_can_be_pickled(store, tmp_path):
     with copy(store.shards("s", 1, ttl=7)).join() as worker:
         assert next(worker).release()
     copy(store.latch("l", 1)).arrive("m")
-    assert copy(store.latch("l", 1)).wait(PATIENCE) == 0
-    assert copy(store.barrier("b", 1)).wait("m", PATIENCE) == 0
+    assert copy(store.latch("l", 1)).wait(PATIENCE) is None
+    assert copy(store.barrier("b", 1)).wait(0, "m", PATIENCE) is None
     assert copy(store.once("o", ttl=3)).run(lambda: 7) == store.once("o").run(lambda: 8) == 7
 
 

@@ -165,17 +165,15 @@ def test_later_holder_fences_out_the_earlier_one(store):
 
 def test_latches_and_barriers_open(store):
     latch = store.latch("loaded", 2)
-    assert latch.arrive("a") == {"epoch": 0, "arrived": 1, "needed": 2, "open": False}
+    assert latch.arrive("a").items() >= {"arrived": 1, "needed": 2, "open": False}.items()
     with pytest.raises(leaselock.Timeout, match="1 of 2"):
         latch.wait(0.1)
     latch.arrive("b")
-    assert latch.wait() == 0
+    latch.wait()
     assert latch.inspect()["open"] is True
-    assert latch.reset() == 1
     barrier = store.barrier("round", 1)
-    assert [barrier.wait("m"), barrier.wait("m", epoch=1)] == [0, 1]
-    assert barrier.inspect()["epoch"] == 2
-    assert barrier.arrive("m")["epoch"] == 2
+    barrier.wait(0, "m")
+    assert [barrier.round(number).inspect()["open"] for number in (0, 1)] == [True, False]
 
 
 def test_concurrent_updates_all_count(url):

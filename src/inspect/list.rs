@@ -10,7 +10,7 @@ use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
 use object_store::ObjectMeta;
 use object_store::path::Path;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 use crate::inspect::lock_info::LockInfo;
 use crate::lease::context::Context;
@@ -21,11 +21,6 @@ use crate::types::error::{Error, ErrorKind, Result, shut_down};
 
 /// The largest number of locks that are being read, or wait for the caller.
 const AHEAD: usize = 16;
-
-enum Message<T> {
-    Item(Result<T>),
-    End,
-}
 
 /// A lock's name and the key of its record.
 type Listed = Result<(String, Path)>;
@@ -58,11 +53,29 @@ impl Context {
         prefix: &str,
         read: impl Fn(Listed) -> F + Send + 'static,
     ) -> BoxStream<'static, Result<T>> {
-        let (send, receive) = mpsc::channel(AHEAD);
-        let (context, prefix) = (Arc::clone(self), prefix.to_owned());
+        let (context, prefix, closing) = (Arc::clone(self), prefix.to_owned(), self.closing());
+        let items = self.stream(AHEAD, |send| async move {
+            send_all(context.names_and_keys(kind, &prefix), read, send).await;
+        });
+        let cut_short = stream::once(async move {
+            let message = "the listing is incomplete: its task has ended early";
+            let internal = Error::new(ErrorKind::Internal, message);
+            Some(Err(if *closing.borrow() { shut_down() } else { internal }))
+        });
+        items.chain(cut_short).scan((), |(), item| ready(item)).boxed()
+    }
+
+    /// The items that a task sends, at most `ahead` of the reader. The task ends with the stream, or at a shutdown.
+    pub(crate) fn stream<T: Send + 'static, F: Future<Output = ()> + Send + 'static>(
+        self: &Arc<Self>,
+        ahead: usize,
+        task: impl FnOnce(mpsc::Sender<T>) -> F,
+    ) -> BoxStream<'static, T> {
+        let (send, mut receive) = mpsc::channel(ahead);
+        let (work, context) = (task(send.clone()), Arc::clone(self));
         self.spawn(async move {
+            // The stream may outlive all handles of its store.
             let mut closing = context.closing();
-            let work = send_all(context.names_and_keys(kind, &prefix), read, send.clone());
             tokio::select! {
                 biased;
                 _ = closing.wait_for(|closing| *closing) => {}
@@ -70,7 +83,7 @@ impl Context {
                 () = work => {}
             }
         });
-        received(receive, self.closing())
+        stream::poll_fn(move |waker| receive.poll_recv(waker)).boxed()
     }
 
     fn names_and_keys(self: &Arc<Self>, kind: Kind, prefix: &str) -> BoxStream<'static, Listed> {
@@ -101,11 +114,11 @@ pub(crate) async fn read(store: Arc<RecordStore>, listed: Listed) -> Result<Lock
     Ok(LockInfo::of_read(&name, &read, now, &store))
 }
 
-/// Reads and sends all locks, and then the end.
+/// Reads and sends all locks, and then `None` as the end.
 async fn send_all<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
     listed: BoxStream<'static, Listed>,
     read: impl Fn(Listed) -> F + Send + 'static,
-    send: mpsc::Sender<Message<T>>,
+    send: mpsc::Sender<Option<Result<T>>>,
 ) {
     let room = send.clone();
     // Room for the answer is reserved before the read. A slow caller therefore never stalls a request under
@@ -116,30 +129,10 @@ async fn send_all<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'sta
         .buffered(AHEAD)
         .for_each(|(room, item)| {
             if let Ok(room) = room {
-                room.send(Message::Item(item));
+                room.send(Some(item));
             }
             ready(())
         })
         .await;
-    let _ = send.send(Message::End).await;
-}
-
-/// The items of a task as a stream. If its end is missing, the last item is an error.
-fn received<T: Send + 'static>(
-    receive: mpsc::Receiver<Message<T>>,
-    closing: watch::Receiver<bool>,
-) -> BoxStream<'static, Result<T>> {
-    stream::unfold(Some((receive, closing)), async |listing| {
-        let (mut receive, closing) = listing?;
-        match receive.recv().await {
-            Some(Message::Item(item)) => Some((item, Some((receive, closing)))),
-            Some(Message::End) => None,
-            None if *closing.borrow() => Some((Err(shut_down()), None)),
-            None => {
-                let message = "the listing is incomplete: its task has ended early";
-                Some((Err(Error::new(ErrorKind::Internal, message)), None))
-            }
-        }
-    })
-    .boxed()
+    let _ = send.send(None).await;
 }

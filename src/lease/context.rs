@@ -108,6 +108,24 @@ impl Context {
         })
     }
 
+    /// As [`call`](Self::call), for work that only reads and waits. A shutdown drops it, and so does the caller.
+    pub(crate) async fn call_cancellable<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Result<T> {
+        let (_waiting, caller) = oneshot::channel::<()>();
+        let mut closing = self.closing();
+        let work = async move {
+            tokio::select! {
+                biased;
+                _ = closing.wait_for(|closing| *closing) => Err(shut_down()),
+                _ = caller => Err(shut_down()),
+                output = work => output,
+            }
+        };
+        self.call(work).await
+    }
+
     /// # Errors
     /// The store is shut down.
     pub(crate) fn ensure_open(&self) -> Result<()> {

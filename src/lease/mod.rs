@@ -2,7 +2,6 @@
 
 pub(crate) mod cache;
 pub(crate) mod cleanup;
-pub(crate) mod composite;
 pub(crate) mod context;
 pub(crate) mod first_token;
 pub(crate) mod guard;

@@ -326,7 +326,7 @@ fn check_expected(name: &str, record: &Record, expected: Option<FencingToken>) -
     let holders = record.holders.iter().map(|lease| lease.token);
     let present: Vec<_> = holders.chain(record.done.as_ref().map(|done| done.token)).collect();
     if present.is_empty() {
-        let why = match record.kind.is_rendezvous() {
+        let why = match record.kind == Kind::Latch {
             true => format!("it is {}, which nobody holds", record.kind.described()),
             false => "nobody holds it".to_owned(),
         };

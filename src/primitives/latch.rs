@@ -1,30 +1,29 @@
-//! [`Latch`]: opens when enough members have arrived, and stays open.
+//! [`Latch`] opens when enough members have arrived. [`Barrier`] names a latch for each round.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::Serialize;
+
 use crate::acquire::client::Client;
-use crate::primitives::rendezvous::{
-    BarrierInfo, BarrierStatus, BarrierWaitResult, Rendezvous, rendezvous_methods,
-};
-use crate::record::Kind;
-use crate::types::error::Result;
+use crate::acquire::{AcquireRequest, Wait};
+use crate::lease::options::UNHURRIED;
+use crate::primitives::poller::{Poller, StoreOutage};
+use crate::primitives::rewrite::rewrite;
+use crate::protocol::latch::{arrive, is_open};
+use crate::record::{Arrival, Kind, MAX_MEMBERS, Record, to_pretty_json};
+use crate::runtime::backoff::{Backoff, POLLING};
+use crate::storage::USUAL_REQUEST;
+use crate::types::error::{Error, ErrorKind, Result};
 
 /// Opens when enough different members have arrived, and stays open: "run the merge when all 16 shards are
-/// there". Cheap to clone. Nothing is sent before the first arrival.
+/// there". Cheap to clone. Nothing is sent before the first call.
 ///
-/// A member has a name of 1 to 128 bytes without control characters, and counts once. If a shard crashes and
-/// arrives again under the same name, nothing changes. A latch waits for 1 to 1,024 members. Arrivals do not
-/// expire, and no process has to stay alive.
-///
-/// [`reset`](Self::reset) closes the latch and begins its next **epoch**. Epochs count from 0. For nightly
-/// work, a new name for each night (`merge/2026-11-21`) is simpler: a late arrival cannot count for the next
-/// night.
+/// A member has a name of 1 to 128 bytes without control characters. It counts once, also if it crashes and
+/// arrives again. Arrivals do not expire, and no process has to stay alive. Repeated work needs a new name each time.
 ///
 /// All waiters continue when the latch opens. To run the work behind it only once, add
-/// [`Store::once`](crate::Store::once). If the record is deleted, waiters get
-/// [`EpochMismatch`](crate::ErrorKind::EpochMismatch), and later callers find a closed latch without
-/// arrivals.
+/// [`Store::once`](crate::Store::once). A latch whose record is deleted is closed, and has no arrivals.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -33,59 +32,93 @@ use crate::types::error::Result;
 /// let latch = store.latch("merge/2026-11-21", 2);
 /// latch.arrive("shard-0").await?;
 /// latch.arrive("shard-0").await?; // after a crash: counts once
-/// let status = latch.arrive("shard-1").await?;
-/// assert!(status.is_open && status.arrived == 2);
+/// assert!(latch.arrive("shard-1").await?.is_open);
 /// latch.wait().await?; // returns at once
 /// # Ok(())
 /// # }
 /// ```
 #[derive(Clone, Debug)]
 pub struct Latch {
-    rendezvous: Rendezvous,
+    client: Arc<Client>,
+    name: String,
+    needed: u32,
+}
+
+/// A latch at the time of a read.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct LatchInfo {
+    /// The name.
+    pub name: String,
+    /// The number of different members that have arrived.
+    pub arrived: u32,
+    /// The number of members that it waits for. Without a record, that of this handle.
+    pub needed: u32,
+    /// Whether all have arrived.
+    #[serde(rename = "open")]
+    pub is_open: bool,
+    /// The members, in the order of their arrival.
+    pub members: Vec<Arrival>,
+}
+
+/// The result of a wait with a limit.
+#[derive(Clone, Debug)]
+#[must_use = "the wait may have timed out"]
+pub enum LatchWaitResult {
+    /// All members have arrived.
+    Open(LatchInfo),
+    /// Members were missing at the limit.
+    TimedOut(LatchInfo),
+}
+
+impl LatchInfo {
+    /// The fields as indented JSON. Times are in RFC 3339.
+    pub fn to_json(&self) -> String {
+        to_pretty_json(self)
+    }
 }
 
 impl Latch {
     pub(crate) fn new(client: Arc<Client>, name: String, needed: u32) -> Self {
-        Self { rendezvous: Rendezvous::new(client, Kind::Latch, name, needed) }
+        Self { client, name, needed }
     }
 
-    /// The number of members that it waits for.
-    pub fn needed(&self) -> u32 {
-        self.rendezvous.needed
+    /// The name.
+    pub fn name(&self) -> &str {
+        &self.name
     }
 
-    /// Arrives in the present epoch, without waiting for others.
-    ///
-    /// The first arrival of a member costs one read and one write, and more if many arrive at once. Another
-    /// arrival, or one at an open latch, writes nothing.
+    /// Arrives, without waiting for others. The first arrival of a member costs one read and one write, and more if
+    /// many arrive at once. Another arrival, or one at an open latch, writes nothing.
     ///
     /// # Errors
-    /// - [`InvalidOptions`](crate::ErrorKind::InvalidOptions): the member's name or the number of members is
-    ///   out of bounds. Or all names together need more than 256 KiB.
-    /// - [`LimitMismatch`](crate::ErrorKind::LimitMismatch): the record has another number of members.
-    /// - [`WrongKind`](crate::ErrorKind::WrongKind): the name belongs to another primitive.
-    /// - [`EpochMismatch`](crate::ErrorKind::EpochMismatch): the epoch was reset, or the record deleted,
-    ///   during this call.
-    /// - [`Unconfirmed`](crate::ErrorKind::Unconfirmed): the arrival may count. It is safe to arrive again.
-    /// - As [`Lock::acquire`](crate::Lock::acquire) for all other faults of the store or the record.
+    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the member's name or the number of members is out of
+    ///   bounds. Or all names together need more than 256 KiB.
+    /// - [`LimitMismatch`](ErrorKind::LimitMismatch): the record has another number of members.
+    /// - As [`Lock::acquire`](crate::Lock::acquire). The arrival may count then. It is safe to arrive again.
     ///
     /// # Cancel safety
     /// Dropping the future does not undo an arrival. A write that has begun is completed in the background.
-    pub async fn arrive(&self, member: impl Into<String>) -> Result<BarrierStatus> {
-        self.rendezvous.run(Some(member.into()), None, None).await
+    pub async fn arrive(&self, member: impl Into<String>) -> Result<LatchInfo> {
+        let member = member.into();
+        if let Some(fault) = Arrival::fault(&member) {
+            let message = format!(
+                "a member's name has 1 to 128 bytes without control characters; found {fault}"
+            );
+            return Err(Error::new(ErrorKind::InvalidOptions, message));
+        }
+        self.client.call_cancellable(Box::pin(self.clone().enter(self.poller()?, member))).await
     }
 
-    /// Waits until the latch is open, and returns its epoch. Polls with conditional reads, at first up to 100
-    /// ms apart, and later up to 3 s.
+    /// Waits until the latch is open. Polls with conditional reads, at first up to 100 ms apart, and later up to 3 s.
     ///
     /// # Errors
-    /// As [`arrive`](Self::arrive). [`EpochMismatch`](crate::ErrorKind::EpochMismatch) means that the epoch
-    /// was reset before it opened. An epoch that opened, and was reset between two polls, counts as open.
+    /// As [`arrive`](Self::arrive).
     ///
     /// # Cancel safety
     /// Cancel safe.
-    pub async fn wait(&self) -> Result<u64> {
-        self.rendezvous.wait(None, None).await
+    pub async fn wait(&self) -> Result<()> {
+        self.wait_timeout(None).await.map(drop)
     }
 
     /// As [`wait`](Self::wait), for at most `limit`.
@@ -98,48 +131,158 @@ impl Latch {
     pub async fn wait_timeout(
         &self,
         limit: impl Into<Option<Duration>>,
-    ) -> Result<BarrierWaitResult> {
-        self.rendezvous.wait_timeout(None, None, limit.into()).await
+    ) -> Result<LatchWaitResult> {
+        let wait = Wait::of(limit.into(), &**self.client.store.clock());
+        self.client.call_cancellable(Box::pin(self.clone().poll(self.poller()?, wait))).await
     }
 
     /// Arrives, and waits until the latch is open.
     ///
     /// # Errors
-    /// As [`arrive`](Self::arrive) and [`wait`](Self::wait). After an error the arrival may count.
+    /// As [`arrive`](Self::arrive).
     ///
     /// # Cancel safety
     /// As [`arrive`](Self::arrive).
-    pub async fn arrive_and_wait(&self, member: impl Into<String>) -> Result<u64> {
-        self.rendezvous.wait(Some(member.into()), None).await
+    pub async fn arrive_and_wait(&self, member: impl Into<String>) -> Result<()> {
+        if self.arrive(member).await?.is_open { Ok(()) } else { self.wait().await }
     }
 
-    /// Ends the present epoch, open or not, and returns the next one, which has no arrivals.
-    ///
-    /// The next epoch waits for this handle's number of members, which may differ from the former one. A
-    /// latch without any arrival stays in epoch 0. Of several resets of one epoch, only one has an effect.
-    /// Waiters for an epoch that had not opened get an error.
+    /// Reads the record once. The number of members on record may differ from this handle's.
     ///
     /// # Errors
-    /// As [`arrive`](Self::arrive), but the number of members may differ.
+    /// The name is invalid or belongs to another primitive, the record is damaged, or the store does not answer.
     ///
     /// # Cancel safety
-    /// Dropping the future does not stop a reset that has begun.
-    pub async fn reset(&self) -> Result<u64> {
-        self.rendezvous.reset(None).await
+    /// Cancel safe.
+    pub async fn inspect(&self) -> Result<LatchInfo> {
+        let (latch, mut poller) = (self.clone(), self.poller()?);
+        let read = async move { latch.info(poller.poll(UNHURRIED).await?) };
+        self.client.call_cancellable(Box::pin(read)).await
     }
 
-    /// As [`reset`](Self::reset), but ends only this epoch. It has no effect on a later one, so it is safe to
-    /// repeat.
+    fn poller(&self) -> Result<Poller> {
+        if !(1..=MAX_MEMBERS).contains(&self.needed) {
+            let message =
+                format!("a latch waits for 1 to {MAX_MEMBERS} members, not for {}", self.needed);
+            return Err(Error::new(ErrorKind::InvalidOptions, message));
+        }
+        Poller::new(&self.client.store, Kind::Latch, &self.name)
+    }
+
+    /// Repeats an arrival while the store fails for a short time, or other members are faster.
+    async fn enter(self, mut poller: Poller, member: String) -> Result<LatchInfo> {
+        let (clock, mut pauses) = (self.client.store.clock(), self.client.store.backoff());
+        let (mut outage, mut arrived) = (StoreOutage::default(), 0);
+        loop {
+            let failure = match self.write(member.clone()).await {
+                Ok(Some(record)) => return self.info(Some(&record)),
+                Err(error) if error.kind() != ErrorKind::Unavailable => return Err(error),
+                unwritten => unwritten.err(),
+            };
+            match (poller.poll(UNHURRIED).await.and_then(|found| self.info(found)), failure) {
+                (Ok(info), None) => return Ok(info),
+                (Ok(info), _) if std::mem::replace(&mut arrived, info.arrived) < info.arrived => {
+                    outage.end()
+                }
+                (_, Some(error)) | (Err(error), None) => {
+                    if !outage.allows_retry(&error, clock.now().boot, Wait::Forever) {
+                        return Err(error);
+                    }
+                }
+            }
+            clock.sleep_until(clock.now().boot.plus(pauses.next())).await;
+        }
+    }
+
+    /// Returns the record with the arrival, unless no write was needed.
+    async fn write(&self, member: String) -> Result<Option<Record>> {
+        let (latch, store) = (self.clone(), Arc::clone(&self.client.store));
+        if !store.is_known_fit() {
+            // The check outlasts its caller.
+            self.client.call(async move { store.ensure_supported().await }).await?;
+        }
+        let target =
+            AcquireRequest::alone(Arc::clone(&self.client), Kind::Latch, self.name.clone());
+        let written = rewrite(&target, move |found, nonce, now| {
+            latch.matching(found)?;
+            Ok(arrive(found, latch.needed, &member, nonce, now))
+        });
+        Ok(written.await?.map(|written| written.record))
+    }
+
+    async fn poll(self, mut poller: Poller, wait: Wait) -> Result<LatchWaitResult> {
+        let clock = self.client.store.clock();
+        let mut pauses = Backoff::new(POLLING, Arc::clone(self.client.store.rng()));
+        let (mut outage, mut arrived) = (StoreOutage::default(), 0);
+        loop {
+            let sent = clock.now().boot;
+            let limit = wait.cut(sent.plus(UNHURRIED)).since(sent).max(USUAL_REQUEST);
+            let polled = poller.poll(limit).await.and_then(|found| self.matching(found));
+            let now = clock.now().boot;
+            match polled {
+                Ok(info) if info.is_open => return Ok(LatchWaitResult::Open(info)),
+                Ok(info) if wait.is_over(now) => return Ok(LatchWaitResult::TimedOut(info)),
+                Ok(info) => {
+                    outage.end();
+                    if std::mem::replace(&mut arrived, info.arrived) != info.arrived {
+                        pauses.reset();
+                    }
+                }
+                Err(error) if outage.allows_retry(&error, now, wait) => {}
+                Err(error) => return Err(error),
+            }
+            clock.sleep_until(wait.cut(now.plus(pauses.next()))).await;
+        }
+    }
+
+    fn info(&self, found: Option<&Record>) -> Result<LatchInfo> {
+        if let Some(other) = found.filter(|record| record.kind != Kind::Latch) {
+            let message = format!("{:?} is {}, not a latch", self.name, other.kind.described());
+            return Err(Error::new(ErrorKind::WrongKind, message));
+        }
+        let members = found.map(|record| record.arrived.clone()).unwrap_or_default();
+        Ok(LatchInfo {
+            name: self.name.clone(),
+            arrived: members.len() as u32,
+            needed: found.map_or(self.needed, |record| record.limit),
+            is_open: found.is_some_and(is_open),
+            members,
+        })
+    }
+
+    /// As [`info`](Self::info), but refuses another number of members.
+    fn matching(&self, found: Option<&Record>) -> Result<LatchInfo> {
+        let info = self.info(found)?;
+        let (name, stored) = (&self.name, info.needed);
+        if stored != self.needed {
+            let message = format!("{name:?} waits for {stored} members, not for {}", self.needed);
+            return Err(Error::new(ErrorKind::LimitMismatch { stored }, message));
+        }
+        Ok(info)
+    }
+}
+
+/// A fixed number of members wait for each other, round after round. Cheap to clone.
+///
+/// Round 7 of the barrier `steps` is the [`Latch`] `steps/7`. So each round leaves a small record, and a round that
+/// has passed is safe to repeat after a crash.
+#[derive(Clone, Debug)]
+pub struct Barrier(pub(crate) Latch);
+
+impl Barrier {
+    /// The latch of a round: to arrive without waiting, to wait with a limit, or to inspect it.
+    pub fn round(&self, round: u64) -> Latch {
+        Latch { name: format!("{}/{round}", self.0.name), ..self.0.clone() }
+    }
+
+    /// Arrives in this round, and waits until all members have.
     ///
     /// # Errors
-    /// As [`reset`](Self::reset); also [`EpochMismatch`](crate::ErrorKind::EpochMismatch) if the epoch has
-    /// not begun.
+    /// As [`Latch::arrive`].
     ///
     /// # Cancel safety
-    /// Dropping the future does not stop a reset that has begun.
-    pub async fn reset_from(&self, epoch: u64) -> Result<u64> {
-        self.rendezvous.reset(Some(epoch)).await
+    /// Dropping the future does not undo an arrival. Call again to continue.
+    pub async fn wait(&self, round: u64, member: impl Into<String>) -> Result<()> {
+        self.round(round).arrive_and_wait(member).await
     }
-
-    rendezvous_methods!();
 }

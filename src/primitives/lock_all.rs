@@ -18,7 +18,6 @@ use crate::acquire::client::Client;
 use crate::acquire::outcome::Attempt;
 use crate::acquire::{Wait, contend, waiting_methods};
 use crate::fencing::{Fence, Objects};
-use crate::lease::composite::release_all;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::{LeaseConfig, LockOptions};
 use crate::lease::renewal::{ReleaseOutcome, lost};
@@ -279,4 +278,33 @@ impl MultiLockGuard {
 
 async fn first<T>(futures: Vec<BoxFuture<'static, T>>) -> T {
     select_all(futures).await.0
+}
+
+/// Releases all guards at once, and waits until `needed` releases are confirmed.
+///
+/// The whole had been lost before if too few guards can have had an entry. Otherwise too few confirmations
+/// leave the outcome unknown.
+pub(crate) async fn release_all(guards: Vec<LockGuard>, needed: usize) -> Result<ReleaseOutcome> {
+    let (mut released, mut not_lost) = (0, guards.len());
+    let (mut loss, mut failure) = (None, None);
+    // A dropped future stops no release.
+    let mut answers: FuturesUnordered<_> = guards.into_iter().map(LockGuard::release).collect();
+    while let Some(answer) = answers.next().await {
+        match answer {
+            Ok(ReleaseOutcome::Released) => released += 1,
+            Ok(ReleaseOutcome::Unconfirmed) => {}
+            Ok(ReleaseOutcome::AlreadyLost(reason)) => {
+                not_lost -= 1;
+                loss.get_or_insert(reason);
+            }
+            Err(error) => failure = failure.or(Some(error)),
+        }
+        if released >= needed {
+            return Ok(ReleaseOutcome::Released);
+        }
+    }
+    match loss.filter(|_| not_lost < needed) {
+        Some(reason) => Ok(ReleaseOutcome::AlreadyLost(reason)),
+        None => failure.map_or(Ok(ReleaseOutcome::Unconfirmed), Err),
+    }
 }

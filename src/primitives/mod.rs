@@ -1,6 +1,5 @@
 //! Locks, and everything that is built on them.
 
-pub(crate) mod barrier;
 pub(crate) mod break_lease;
 pub(crate) mod detached;
 pub mod election;
@@ -10,7 +9,7 @@ pub(crate) mod lock;
 pub(crate) mod lock_all;
 pub(crate) mod methods;
 pub mod once;
-pub(crate) mod rendezvous;
+pub(crate) mod poller;
 mod rewrite;
 pub(crate) mod rwlock;
 pub(crate) mod semaphore;

@@ -7,11 +7,11 @@
 pub mod expiry;
 pub mod fencing;
 pub mod handoff;
+pub mod latch;
 pub mod lock;
 pub mod once;
 pub mod queue;
 pub mod quorum;
-pub mod rendezvous;
 pub mod session;
 pub mod shards;
 #[cfg(test)]

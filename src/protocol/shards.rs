@@ -68,6 +68,11 @@ impl Assignment {
         Self { count, ..Self::default() }
     }
 
+    /// The assignment in a group's record, if there is one.
+    pub fn on_record(record: &Record) -> Option<Self> {
+        record.payload.as_ref()?.deserialize().ok()
+    }
+
     /// The shards of `member`, with their tokens.
     pub fn of(&self, member: HolderId) -> BTreeMap<u32, FencingToken> {
         let own = self.grants.iter().filter(|grant| grant.member == member);

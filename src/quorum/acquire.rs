@@ -1,19 +1,18 @@
 //! One acquisition: rounds, with pauses in between.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::{FutureExt, join_all, select_all};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
 use crate::acquire::Wait;
 use crate::acquire::client::Client;
 use crate::acquire::outcome::Attempt;
 use crate::inspect::lock_info::LockInfo;
-use crate::lease::composite::CompositeSpec;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::{LeaseConfig, LockOptions};
-use crate::quorum::repair::Repair;
+use crate::primitives::poller::StoreOutage;
+use crate::quorum::lease::guard_of;
 use crate::quorum::round::{QuorumContext, Round, RoundFailure};
 use crate::quorum::{Quorum, no_majority};
 use crate::record::key;
@@ -22,8 +21,6 @@ use crate::runtime::clock::{BootTime, timeout};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::token::FencingToken;
 
-/// Without a limit, a call fails after no majority has answered for this time.
-const LONGEST_OUTAGE: Duration = Duration::from_secs(30);
 /// Rounds of a call that does not wait, if others are faster and no holder is visible.
 const ROUNDS: u32 = 4;
 
@@ -47,25 +44,27 @@ pub(super) async fn contend(
         terms: LeaseConfig { max_hold: None, ..terms.clone() },
         needed: quorum.majority(),
     };
-    // Dropped with this future, which tells the task that the caller has stopped waiting.
-    let (_waiting, caller) = watch::channel(());
     let rng = quorum.members[0].store.rng();
     let acquire = QuorumAcquire {
         context: Arc::new(context),
         terms,
         limit,
-        caller,
         polling: Backoff::new(POLLING, Arc::clone(rng)),
         retrying: Backoff::new(RETRYING, Arc::clone(rng)),
         last_holder: None,
-        failing_since: None,
+        outage: StoreOutage::default(),
         overtaken: 0,
     };
-    let (send, answer) = oneshot::channel();
+    let (mut send, answer) = oneshot::channel();
     // The task writes nothing itself. One store's shutdown must not wait for another store.
     quorum.members[0].spawn_inline_untracked(async move {
+        let attempt = tokio::select! {
+            biased;
+            () = send.closed() => return,
+            attempt = acquire.run() => attempt,
+        };
         // A guard that nobody receives releases itself.
-        let _ = send.send(acquire.run().await);
+        let _ = send.send(attempt);
     });
     answer.await.unwrap_or_else(|_| {
         Err(Error::new(ErrorKind::Internal, "the task that acquires the lock has ended"))
@@ -77,14 +76,12 @@ struct QuorumAcquire {
     /// For the composite, with its longest hold.
     terms: LeaseConfig,
     limit: Wait,
-    /// Closed when the caller has stopped waiting.
-    caller: watch::Receiver<()>,
     /// Between rounds that found a holder.
     polling: Backoff,
     /// Between rounds that found none, or no majority.
     retrying: Backoff,
     last_holder: Option<FencingToken>,
-    failing_since: Option<BootTime>,
+    outage: StoreOutage,
     /// Rounds in which others were faster.
     overtaken: u32,
 }
@@ -97,52 +94,20 @@ impl QuorumAcquire {
         };
         loop {
             let mut round = Round::begin(Arc::clone(&self.context));
-            if self.unless_cancelled(round.run(limit)).await? {
-                match self.combine(round) {
+            if round.run(limit).await {
+                match guard_of(round, &self.terms) {
                     Ok(guard) => return Ok(Attempt::Acquired(guard)),
-                    Err(guards) => self.release(guards).await?,
+                    Err(guards) => self.release(guards).await,
                 }
                 continue;
             }
             let (guards, failure) = round.lost();
             // Our entries would block the next round.
-            self.release(guards).await?;
+            self.release(guards).await;
             if let Some(info) = self.pause_after(failure).await? {
                 return Ok(Attempt::Held(info));
             }
         }
-    }
-
-    /// The guard of a round that was won, or its members if too many were lost meanwhile.
-    fn combine(&self, mut round: Round) -> Result<LockGuard, Vec<LockGuard>> {
-        let context = &self.context;
-        let (guards, late) = round.won();
-        let mut leases = vec![None; context.members.len()];
-        let mut members = Vec::with_capacity(guards.len());
-        for (number, guard) in guards {
-            leases[number] = Some(Arc::clone(guard.state()));
-            members.push(guard);
-        }
-        let held = members.iter().filter(|member| member.is_held()).count();
-        let Some(token) = members.first().map(LockGuard::token) else { return Err(members) };
-        if held < context.needed {
-            return Err(members);
-        }
-        debug_assert!(members.iter().all(|member| member.token() == token), "one round, one token");
-        let spec = CompositeSpec {
-            name: context.name.clone(),
-            id: round.id,
-            token,
-            terms: self.terms.clone(),
-            needed: context.needed,
-        };
-        let client = &context.members[0].0;
-        let (guard, joining) = spec.of(client, members);
-        tracing::info!(lock = %context.name, %token, "acquired by a majority");
-        let lease = Arc::clone(guard.state());
-        let repair = Repair::new(Arc::clone(context), round, lease, leases, &late, joining);
-        client.spawn_untracked(repair.run());
-        Ok(guard)
     }
 
     /// Pauses before the next round. Returns the holder if the wait is over.
@@ -150,7 +115,7 @@ impl QuorumAcquire {
         let now = self.context.clock().now().boot;
         let is_over = self.limit.is_over(now);
         if !matches!(failure, RoundFailure::Unreachable(..)) {
-            self.failing_since = None;
+            self.outage.end();
         }
         let resume = match failure {
             RoundFailure::Taken(info, _) if is_over => return Ok(Some(info)),
@@ -179,53 +144,32 @@ impl QuorumAcquire {
                 now.plus(self.retrying.next())
             }
             RoundFailure::Unreachable(answered, failures) => {
-                let since = *self.failing_since.get_or_insert(now);
-                let is_spent = match self.limit {
-                    Wait::Forever => now.since(since) >= LONGEST_OUTAGE,
-                    _ => is_over,
-                };
                 let error = no_majority(answered, self.context.members.len(), failures);
-                if is_spent || error.kind() != ErrorKind::Unavailable {
+                if !self.outage.allows_retry(&error, now, self.limit) {
                     return Err(error);
                 }
                 now.plus(self.retrying.next())
             }
         };
-        self.sleep_until(self.limit.cut(resume)).await?;
+        self.sleep_until(self.limit.cut(resume)).await;
         Ok(None)
     }
 
     /// Releases the entries of a round, and waits for at most the usual time of a request.
-    async fn release(&self, guards: Vec<LockGuard>) -> Result<()> {
-        if guards.is_empty() {
-            return Ok(());
-        }
+    async fn release(&self, guards: Vec<LockGuard>) {
         let released = join_all(guards.into_iter().map(LockGuard::release));
         // Dropping a release does not stop it.
         let limit = self.context.terms.usual_request();
-        let released = timeout(&**self.context.clock(), limit, released);
-        self.unless_cancelled(released).await.map(drop)
+        let _ = timeout(&**self.context.clock(), limit, released).await;
     }
 
     /// Sleeps, but not beyond the next shutdown of a store.
-    async fn sleep_until(&self, resume: BootTime) -> Result<()> {
+    async fn sleep_until(&self, resume: BootTime) {
         let open = self.context.members.iter().map(|(client, _)| client.closing());
         let open = open.filter(|closing| !*closing.borrow()).map(|mut closing| {
             async move { drop(closing.wait_for(|closing| *closing).await) }.boxed()
         });
         let ends = [self.context.clock().sleep_until(resume)].into_iter().chain(open);
-        self.unless_cancelled(select_all(ends)).await.map(drop)
-    }
-
-    async fn unless_cancelled<T>(&self, work: impl Future<Output = T>) -> Result<T> {
-        let mut caller = self.caller.clone();
-        tokio::select! {
-            biased;
-            // Nothing is ever sent: the only change is the sender's end.
-            _ = caller.changed() => {
-                Err(Error::new(ErrorKind::Internal, "the caller has stopped waiting"))
-            }
-            output = work => Ok(output),
-        }
+        let _ = select_all(ends).await;
     }
 }

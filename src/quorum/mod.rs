@@ -8,11 +8,11 @@
 //!
 //! `docs/PROTOCOL.md` has the argument, and the effect of deleted records.
 //!
-//! `round` is one attempt, `acquire` repeats it, `repair` adds missing stores later, and `view` is for
+//! `round` is one attempt, `acquire` repeats it, `lease` keeps a majority, and `view` is for
 //! readers. Nothing here writes: each member is a task of its own store's client.
 
 mod acquire;
-mod repair;
+mod lease;
 mod round;
 mod view;
 

@@ -61,12 +61,12 @@ type Report = (usize, MemberReport);
 
 #[derive(Debug)]
 pub(super) struct Round {
-    context: Arc<QuorumContext>,
+    pub(super) context: Arc<QuorumContext>,
     pub(super) id: HolderId,
     /// The last report of each member.
-    reports: Vec<Option<MemberReport>>,
+    pub(super) reports: Vec<Option<MemberReport>>,
     proposal: watch::Sender<Option<FencingToken>>,
-    received: mpsc::UnboundedReceiver<Report>,
+    pub(super) received: mpsc::UnboundedReceiver<Report>,
     sender: mpsc::UnboundedSender<Report>,
     /// Closed with the round: members stop reading.
     caller: watch::Sender<()>,
@@ -106,12 +106,20 @@ impl Round {
         MemberVote::new(client, name, key.clone(), terms, id, self.caller.subscribe())
     }
 
-    /// Starts to acquire a missing member with the acquisition's token.
-    pub(super) fn join(&self, number: usize, token: FencingToken) {
-        let (vote, sender) = (self.vote(number), self.sender.clone());
-        self.context.members[number].0.spawn(async move {
-            let _ = sender.send((number, report_of(vote.join(token).await)));
-        });
+    /// Starts to acquire the missing members with the acquisition's token.
+    pub(super) fn join_missing(&mut self, token: FencingToken) {
+        for number in 0..self.reports.len() {
+            match &self.reports[number] {
+                // Its attempt continues.
+                None | Some(MemberReport::Open(_)) => continue,
+                Some(MemberReport::Landed(guard)) if guard.state().is_in_use() => continue,
+                Some(_) => self.reports[number] = None,
+            }
+            let (vote, sender) = (self.vote(number), self.sender.clone());
+            self.context.members[number].0.spawn(async move {
+                let _ = sender.send((number, report_of(vote.join(token).await)));
+            });
+        }
     }
 
     /// Runs until a majority has voted or cannot, or until `limit`. Returns whether the round is won.
@@ -126,7 +134,7 @@ impl Round {
             let needed = self.context.needed;
             let silent = self.reports.iter().filter(|report| report.is_none()).count();
             let open = self.count(|report| matches!(report, MemberReport::Open(_)));
-            let landed = self.count(|report| matches!(report, MemberReport::Landed(_)));
+            let landed = self.guards().count();
             if landed >= needed {
                 return true;
             }
@@ -147,8 +155,8 @@ impl Round {
             };
             tokio::select! {
                 biased;
-                (number, report) = receive(&mut self.received) => self.reports[number] = Some(report),
-                () = until(&clock, end) => {
+                Some((number, report)) = self.received.recv() => self.reports[number] = Some(report),
+                () = clock.sleep_until(end.unwrap_or(begun)), if end.is_some() => {
                     // The checks that a majority needs come on top of the limit, with the read after them.
                     if answered >= needed || proposed.is_some() || !self.awaits_check(&unchecked) {
                         return false;
@@ -179,24 +187,29 @@ impl Round {
         self.proposal.send_replace(reported.chain(known).max());
     }
 
-    /// The guards with their members' numbers, and the members that can still report.
-    pub(super) fn won(&mut self) -> (Vec<(usize, LockGuard)>, Vec<usize>) {
-        let (mut guards, mut late) = (Vec::new(), Vec::new());
-        for (number, report) in self.reports.iter_mut().enumerate() {
-            match report.take() {
-                Some(MemberReport::Landed(guard)) => guards.push((number, guard)),
-                None | Some(MemberReport::Open(_)) => late.push(number),
-                Some(
-                    MemberReport::Taken { .. } | MemberReport::Refused(_) | MemberReport::Failed(_),
-                ) => {}
-            }
-        }
-        (guards, late)
+    /// The guards of the members that have voted.
+    pub(super) fn guards(&self) -> impl Iterator<Item = &LockGuard> {
+        self.reports.iter().filter_map(|report| match report {
+            Some(MemberReport::Landed(guard)) => Some(guard),
+            _ => None,
+        })
     }
 
-    /// The next report of a round that was won.
-    pub(super) async fn report(&mut self) -> Report {
-        receive(&mut self.received).await
+    /// Stops the members that have not voted yet.
+    pub(super) fn close(&mut self) {
+        (self.proposal, self.caller) = Default::default();
+        // This releases the votes that were not received.
+        self.received = mpsc::unbounded_channel().1;
+    }
+
+    /// Closes the round, and returns its guards.
+    pub(super) fn take_guards(&mut self) -> Vec<LockGuard> {
+        self.close();
+        let guards = self.reports.drain(..).filter_map(|report| match report {
+            Some(MemberReport::Landed(guard)) => Some(guard),
+            _ => None,
+        });
+        guards.collect()
     }
 
     /// The guards to release, and why the round was lost.
@@ -290,21 +303,6 @@ fn report_of(result: Result<VoteOutcome>) -> MemberReport {
         Ok(VoteOutcome::Landed(guard)) => MemberReport::Landed(guard),
         Ok(VoteOutcome::Refused(info)) => MemberReport::Refused(info),
         Err(error) => MemberReport::Failed(error),
-    }
-}
-
-async fn receive(received: &mut mpsc::UnboundedReceiver<Report>) -> Report {
-    match received.recv().await {
-        Some(report) => report,
-        // Impossible: the round has a sender.
-        None => std::future::pending().await,
-    }
-}
-
-async fn until(clock: &Arc<dyn Clock>, end: Option<BootTime>) {
-    match end {
-        Some(end) => clock.sleep_until(end).await,
-        None => std::future::pending().await,
     }
 }
 

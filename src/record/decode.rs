@@ -8,20 +8,23 @@ use chrono::DateTime;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
+use crate::record::encode::clamp_to_rfc3339;
 use crate::record::{
-    Arrival, BreakMark, Done, EPOCHS, Ended, FORMAT, Fault, Kind, Lease, MAX_HISTORY, MAX_HOLDERS,
+    Arrival, BreakMark, Done, Ended, FORMAT, Fault, Kind, Lease, MAX_HISTORY, MAX_HOLDERS,
     MAX_MEMBER, MAX_MEMBERS, MAX_PERMITS, MAX_RETENTION, MAX_TTL, MAX_WAITERS, MIN_RETENTION,
-    MIN_TTL, Mode, Payload, Record, RecordError, RendezvousState, TOKENS, Tenure, Ticket,
-    UnknownFields, clamp_to_rfc3339,
+    MIN_TTL, Mode, Payload, Record, RecordError, SharedTenure, TOKENS, Tenure, Ticket,
+    UnknownFields,
 };
 use crate::types::holder::{HolderId, Identity, Nonce, Owner};
 use crate::types::time::WallTime;
 use crate::types::token::FencingToken;
 
+type Decoded<T> = Result<T, RecordError>;
+
 /// The longest free text in bytes: the reason of a break, or its author.
 const MAX_TEXT: usize = 1024;
 
-pub(super) fn record(expected: Kind, bytes: &[u8]) -> Result<Record, RecordError> {
+pub(super) fn record(expected: Kind, bytes: &[u8]) -> Decoded<Record> {
     if bytes.len() > expected.max_bytes() {
         let limit = expected.max_bytes() as u64;
         let fault = Fault::TooLarge { size: bytes.len() as u64, limit };
@@ -43,51 +46,38 @@ pub(super) fn record(expected: Kind, bytes: &[u8]) -> Result<Record, RecordError
     let nonce = fields.parsed::<Nonce>("nonce", "32 hexadecimal digits")?;
     let limit = match kind {
         Kind::Semaphore => fields.count("limit", MAX_PERMITS, "1 to 65536")?,
-        Kind::Latch | Kind::Barrier => fields.count("limit", MAX_MEMBERS, "1 to 1024")?,
+        Kind::Latch => fields.count("limit", MAX_MEMBERS, "1 to 1024")?,
         _ => fields.count("limit", 1, "1")?,
     };
     let holders = holders(&mut fields, kind, token)?;
-    let payload = match fields.take("payload") {
-        None | Some(Value::Null) => None,
-        Some(value) => Some(Payload(value)),
-    };
     let done = match kind {
-        Kind::Once => fields.optional("done", |fields, key| done(fields, key, token))?,
+        Kind::Once => fields.optional("done", |fields, key| done(fields.object(key)?, token))?,
         _ => None,
     };
     if done.is_some() && !holders.is_empty() {
         let fault = unexpected("nothing while the work runs", "a result".to_owned());
         return Err(fields.error("done", fault));
     }
-    let rendezvous = match kind.is_rendezvous() {
-        true => Some(rendezvous(&mut fields, kind, limit)?),
-        false => None,
-    };
-    let waiters = fields.list("waiters", MAX_WAITERS, "at most 64 waiters")?;
-    let wanted_since = fields.optional("wanted_since", Fields::time)?;
-    let breaks = fields.optional("breaks", |fields, key| fields.list(key, usize::MAX, "a list"))?;
-    let history = fields.list("history", MAX_HISTORY, "at most 16 tenures")?;
+    let marks = |fields: &mut Fields, key: &str| fields.list(key, usize::MAX, "a list", break_mark);
+    let ticket = |entry| ticket(entry, kind);
     Ok(Record {
         kind,
         token,
         nonce,
         holders,
         limit,
-        payload,
+        payload: fields.optional("payload", Fields::required)?.map(Payload),
         done,
-        rendezvous,
-        waiters: waiters.into_iter().map(|entry| ticket(entry, kind)).collect::<Result<_, _>>()?,
-        history: history
-            .into_iter()
-            .map(|past| tenure(past).map(Into::into))
-            .collect::<Result<_, _>>()?,
-        wanted_since,
-        breaks: breaks.into_iter().flatten().map(break_mark).collect::<Result<_, _>>()?,
+        arrived: if kind == Kind::Latch { arrivals(&mut fields, limit)? } else { Vec::new() },
+        waiters: fields.list("waiters", MAX_WAITERS, "at most 64 waiters", ticket)?,
+        wanted_since: fields.optional("wanted_since", Fields::time)?,
+        breaks: fields.optional("breaks", marks)?.unwrap_or_default(),
+        history: fields.list("history", MAX_HISTORY, "at most 16 tenures", tenure)?,
         unknown: fields.rest(),
     })
 }
 
-fn kind(fields: &mut Fields, expected: Kind) -> Result<Kind, RecordError> {
+fn kind(fields: &mut Fields, expected: Kind) -> Decoded<Kind> {
     let found = fields.text("kind", 64)?;
     Kind::ALL
         .into_iter()
@@ -95,22 +85,13 @@ fn kind(fields: &mut Fields, expected: Kind) -> Result<Kind, RecordError> {
         .ok_or_else(|| fields.error("kind", Fault::WrongKind { found, expected }))
 }
 
-fn holders(
-    fields: &mut Fields,
-    kind: Kind,
-    highest: FencingToken,
-) -> Result<Vec<Lease>, RecordError> {
-    let range = match kind.max_holders() {
-        0 => "no holders",
-        1 => "at most one holder",
-        MAX_HOLDERS => "at most 128 holders",
-        _ => "fewer holders",
+fn holders(fields: &mut Fields, kind: Kind, highest: FencingToken) -> Decoded<Vec<Lease>> {
+    let (most, range) = match kind {
+        Kind::Latch => (0, "no holders"),
+        Kind::Lock | Kind::Once | Kind::Session => (1, "at most one holder"),
+        Kind::RwLock | Kind::Semaphore => (MAX_HOLDERS, "at most 128 holders"),
     };
-    let holders = fields.list("holders", kind.max_holders(), range)?;
-    let holders = holders
-        .into_iter()
-        .map(|entry| lease(entry, kind, highest))
-        .collect::<Result<Vec<_>, _>>()?;
+    let holders = fields.list("holders", most, range, |entry| lease(entry, kind, highest))?;
     let exclusive = holders.iter().position(|lease| lease.mode == Mode::Exclusive);
     if let Some(index) = exclusive.filter(|_| holders.len() > 1) {
         let found = format!("\"exclusive\" beside {} others", holders.len() - 1);
@@ -120,66 +101,47 @@ fn holders(
     Ok(holders)
 }
 
-fn lease(
-    (path, value): PathValue,
-    kind: Kind,
-    highest: FencingToken,
-) -> Result<Lease, RecordError> {
-    let mut fields = Fields::new(path, value)?;
-    let id = fields.parsed("id", "a UUID")?;
-    let token = fields.token_up_to("token", highest)?;
+fn lease(mut fields: Fields, kind: Kind, highest: FencingToken) -> Decoded<Lease> {
+    let id = fields.id("id")?;
     let (mode, permits) = share(&mut fields, kind)?;
-    let session = fields.optional("session", |fields, key| fields.parsed(key, "a UUID"))?;
-    let ttl = fields.ttl("ttl_ms")?;
-    let first_ttl = fields.optional("first_ttl_ms", Fields::ttl)?;
     let renewals = fields.integer("renewals", 0..=Lease::MAX_RENEWALS, "0 to 2^64 - 2")?;
-    let acquired_at = fields.time("acquired_at")?;
-    let renewed_at = fields.time("renewed_at")?;
-    let renews_at = fields.optional("renews_at", Fields::time)?;
-    let expires_at = fields.time("expires_at")?;
-    let released_at = fields.optional("released_at", Fields::time)?;
     let stamped_at = fields.optional("stamped_at", Fields::time)?;
     let stamped = fields.lenient("stamped_renewals", Value::as_u64).zip(stamped_at);
-    let identity = fields.lenient("identity", |found| Identity::deserialize(found).ok());
     let (owner, owner_unknown) = owner(&mut fields)?;
     Ok(Lease {
         id,
-        token,
+        token: fields.token_up_to("token", highest)?,
         mode,
         permits,
-        session,
-        ttl,
-        first_ttl,
+        session: fields.optional("session", Fields::id)?,
+        ttl: fields.ttl("ttl_ms")?,
+        first_ttl: fields.optional("first_ttl_ms", Fields::ttl)?,
         renewals,
-        acquired_at,
-        renewed_at,
-        renews_at,
-        expires_at,
-        released_at,
+        acquired_at: fields.time("acquired_at")?,
+        renewed_at: fields.time("renewed_at")?,
+        renews_at: fields.optional("renews_at", Fields::time)?,
+        expires_at: fields.time("expires_at")?,
+        released_at: fields.optional("released_at", Fields::time)?,
         owner,
-        identity,
+        identity: fields.lenient("identity", |found| Identity::deserialize(found).ok()),
         stamped: stamped.filter(|(count, _)| *count == renewals),
         unknown: fields.rest(),
         owner_unknown,
     })
 }
 
-fn ticket((path, value): PathValue, kind: Kind) -> Result<Ticket, RecordError> {
-    let mut fields = Fields::new(path, value)?;
-    let id = fields.parsed("id", "a UUID")?;
-    let session = fields.parsed::<HolderId>("session", "a UUID")?;
+fn ticket(mut fields: Fields, kind: Kind) -> Decoded<Ticket> {
+    let id = fields.id("id")?;
     let (mode, permits) = share(&mut fields, kind)?;
-    let ttl = fields.ttl("ttl_ms")?;
-    let since = fields.time("since")?;
     let (owner, owner_unknown) = owner(&mut fields)?;
     let first_lease = fields.lenient("first_lease", |value| value.as_bool().filter(|known| *known));
     Ok(Ticket {
         id,
-        session,
+        session: fields.id("session")?,
         mode,
         permits,
-        ttl,
-        since,
+        ttl: fields.ttl("ttl_ms")?,
+        since: fields.time("since")?,
         owner,
         first_lease: first_lease.is_some(),
         earliest_token: fields.optional("earliest_token", Fields::token)?,
@@ -189,7 +151,7 @@ fn ticket((path, value): PathValue, kind: Kind) -> Result<Ticket, RecordError> {
 }
 
 /// The mode and the permits of a holder or waiter.
-fn share(fields: &mut Fields, kind: Kind) -> Result<(Mode, u32), RecordError> {
+fn share(fields: &mut Fields, kind: Kind) -> Decoded<(Mode, u32)> {
     let word = fields.text("mode", 64)?;
     let (allowed, expected): (&[Mode], _) = match kind {
         Kind::RwLock => (&[Mode::Exclusive, Mode::Shared], "\"exclusive\" or \"shared\""),
@@ -206,68 +168,41 @@ fn share(fields: &mut Fields, kind: Kind) -> Result<(Mode, u32), RecordError> {
     Ok((mode, permits))
 }
 
-fn done(fields: &mut Fields, key: &str, highest: FencingToken) -> Result<Done, RecordError> {
-    let path = fields.path_of(key);
-    let value = fields.required(key)?;
-    let mut fields = Fields::new(path, value)?;
-    let result = fields.required("result")?;
-    let at = fields.time("at")?;
-    let token = fields.token_up_to("token", highest)?;
-    let shortest = MIN_RETENTION.as_millis() as u64;
-    let longest = MAX_RETENTION.as_millis() as u64;
-    let retention = fields.optional("retention_ms", |fields, key| {
-        fields.integer(key, shortest..=longest, "1000 to 3155760000000")
-    })?;
+fn done(mut fields: Fields, highest: FencingToken) -> Decoded<Done> {
+    let allowed = MIN_RETENTION.as_millis() as u64..=MAX_RETENTION.as_millis() as u64;
     let (owner, owner_unknown) = owner(&mut fields)?;
     Ok(Done {
-        result: Payload(result),
-        at,
-        token,
+        result: Payload(fields.required("result")?),
+        at: fields.time("at")?,
+        token: fields.token_up_to("token", highest)?,
         owner,
-        retention: retention.map(Duration::from_millis),
+        retention: fields.optional("retention_ms", |fields, key| {
+            fields.integer(key, allowed, "1000 to 3155760000000").map(Duration::from_millis)
+        })?,
         unknown: fields.rest(),
         owner_unknown,
     })
 }
 
-fn rendezvous(fields: &mut Fields, kind: Kind, limit: u32) -> Result<RendezvousState, RecordError> {
-    let series = fields.parsed::<Nonce>("series", "32 hexadecimal digits")?;
-    let epoch = fields.integer("epoch", 0..=RendezvousState::LAST_EPOCH, EPOCHS)?;
-    // A barrier at which all members have arrived is in its next epoch.
-    let (most, range) = match kind {
-        Kind::Barrier => (limit - 1, "fewer than `limit` members"),
-        _ => (limit, "at most `limit` members"),
-    };
-    let entries = fields.list("arrived", most as usize, range)?;
-    let mut arrived: Vec<Arrival> = Vec::with_capacity(entries.len());
-    let mut seen = HashSet::with_capacity(entries.len());
-    for entry in entries {
-        let path = entry.0.clone();
-        let entry = arrival(entry)?;
-        if !seen.insert(entry.member.clone()) {
-            let fault = unexpected("another member", format!("{:?} again", entry.member));
-            return Err(RecordError { path: format!("{path}.member"), fault });
+fn arrivals(fields: &mut Fields, limit: u32) -> Decoded<Vec<Arrival>> {
+    let mut seen = HashSet::new();
+    fields.list("arrived", limit as usize, "at most `limit` members", |mut fields| {
+        let member = fields.text("member", MAX_MEMBER)?;
+        if let Some(fault) = Arrival::fault(&member) {
+            return Err(fields.error("member", unexpected("a member's name", fault.to_owned())));
         }
-        arrived.push(entry);
-    }
-    Ok(RendezvousState { series, epoch, arrived })
+        if !seen.insert(member.clone()) {
+            let fault = unexpected("another member", format!("{member:?} again"));
+            return Err(fields.error("member", fault));
+        }
+        Ok(Arrival { member, at: fields.time("at")?, unknown: fields.rest() })
+    })
 }
 
-fn arrival((path, value): PathValue) -> Result<Arrival, RecordError> {
-    let mut fields = Fields::new(path, value)?;
-    let member = fields.text("member", MAX_MEMBER)?;
-    if let Some(fault) = Arrival::fault(&member) {
-        return Err(fields.error("member", unexpected("a member's name", fault.to_owned())));
-    }
-    let at = fields.time("at")?;
-    Ok(Arrival { member, at, unknown: fields.rest() })
-}
-
-fn tenure((path, value): PathValue) -> Result<Tenure, RecordError> {
-    let mut fields = Fields::new(path, value)?;
+fn tenure(mut fields: Fields) -> Decoded<SharedTenure> {
     let (owner, owner_unknown) = owner(&mut fields)?;
-    Ok(Tenure {
-        id: fields.parsed("id", "a UUID")?,
+    Ok(SharedTenure::from(Tenure {
+        id: fields.id("id")?,
         token: fields.token("token")?,
         owner,
         from: fields.time("from")?,
@@ -277,32 +212,24 @@ fn tenure((path, value): PathValue) -> Result<Tenure, RecordError> {
         reason: fields.optional("reason", |fields, key| fields.text(key, MAX_TEXT))?,
         unknown: fields.rest(),
         owner_unknown,
-    })
+    }))
 }
 
-fn break_mark((path, value): PathValue) -> Result<BreakMark, RecordError> {
-    let mut fields = Fields::new(path, value)?;
+fn break_mark(mut fields: Fields) -> Decoded<BreakMark> {
     Ok(BreakMark {
-        id: fields.parsed("id", "a UUID")?,
+        id: fields.id("id")?,
         by: fields.optional("by", |fields, key| fields.text(key, MAX_TEXT))?,
         reason: fields.optional("reason", |fields, key| fields.text(key, MAX_TEXT))?,
     })
 }
 
 fn ended(word: String) -> Ended {
-    match word.as_str() {
-        "released" => Ended::Released,
-        "expired" => Ended::Expired,
-        "broken" => Ended::Broken,
-        "finished" => Ended::Finished,
-        _ => Ended::Other(word),
-    }
+    let known = [Ended::Released, Ended::Expired, Ended::Broken, Ended::Finished];
+    known.into_iter().find(|ended| ended.as_str() == word).unwrap_or(Ended::Other(word))
 }
 
-fn owner(fields: &mut Fields) -> Result<(Owner, UnknownFields), RecordError> {
-    let path = fields.path_of("owner");
-    let value = fields.required("owner")?;
-    let mut fields = Fields::new(path, value)?;
+fn owner(fields: &mut Fields) -> Decoded<(Owner, UnknownFields)> {
+    let mut fields = fields.object("owner")?;
     let owner = Owner {
         label: fields.text("label", Owner::MAX_LABEL)?,
         host: fields.text("host", Owner::MAX_HOST)?,
@@ -315,9 +242,6 @@ fn owner(fields: &mut Fields) -> Result<(Owner, UnknownFields), RecordError> {
     Ok((owner, fields.rest()))
 }
 
-/// A value and its path in the document.
-type PathValue = (String, Value);
-
 /// The fields of one object. Each read removes one, and the rest are unknown fields.
 struct Fields {
     path: String,
@@ -325,7 +249,7 @@ struct Fields {
 }
 
 impl Fields {
-    fn new(path: String, value: Value) -> Result<Self, RecordError> {
+    fn new(path: String, value: Value) -> Decoded<Self> {
         match value {
             Value::Object(map) => Ok(Self { path, map }),
             other => Err(RecordError { path, fault: unexpected("an object", describe(&other)) }),
@@ -344,23 +268,26 @@ impl Fields {
         RecordError { path: self.path_of(key), fault }
     }
 
-    fn take(&mut self, key: &str) -> Option<Value> {
-        self.map.remove(key)
+    fn object(&mut self, key: &str) -> Decoded<Self> {
+        Self::new(self.path_of(key), self.required(key)?)
     }
 
-    fn required(&mut self, key: &str) -> Result<Value, RecordError> {
-        self.take(key).ok_or_else(|| self.error(key, Fault::Missing))
+    fn id(&mut self, key: &str) -> Decoded<HolderId> {
+        self.parsed(key, "a UUID")
+    }
+
+    fn required(&mut self, key: &str) -> Decoded<Value> {
+        self.map.remove(key).ok_or_else(|| self.error(key, Fault::Missing))
     }
 
     /// A field that may be absent or null.
     fn optional<T>(
         &mut self,
         key: &str,
-        read: impl FnOnce(&mut Self, &str) -> Result<T, RecordError>,
-    ) -> Result<Option<T>, RecordError> {
+        read: impl FnOnce(&mut Self, &str) -> Decoded<T>,
+    ) -> Decoded<Option<T>> {
         match self.map.get(key) {
-            None => Ok(None),
-            Some(Value::Null) => {
+            None | Some(Value::Null) => {
                 self.map.remove(key);
                 Ok(None)
             }
@@ -380,7 +307,7 @@ impl Fields {
         key: &str,
         allowed: std::ops::RangeInclusive<u64>,
         range: &'static str,
-    ) -> Result<u64, RecordError> {
+    ) -> Decoded<u64> {
         let value = self.required(key)?;
         let found = || describe(&value);
         match value.as_u64() {
@@ -393,29 +320,22 @@ impl Fields {
     }
 
     /// A count of at least one.
-    fn count(&mut self, key: &str, most: u32, range: &'static str) -> Result<u32, RecordError> {
+    fn count(&mut self, key: &str, most: u32, range: &'static str) -> Decoded<u32> {
         let count = self.integer(key, 1..=u64::from(most), range)?;
         Ok(u32::try_from(count).unwrap_or(most))
     }
 
-    fn ttl(&mut self, key: &str) -> Result<Duration, RecordError> {
+    fn ttl(&mut self, key: &str) -> Decoded<Duration> {
         let shortest = MIN_TTL.as_millis() as u64;
         let longest = MAX_TTL.as_millis() as u64;
         self.integer(key, shortest..=longest, "1000 to 86400000").map(Duration::from_millis)
     }
 
-    fn token(&mut self, key: &str) -> Result<FencingToken, RecordError> {
-        let range = TOKENS;
-        let number = self.integer(key, 0..=FencingToken::LAST.get(), range)?;
-        FencingToken::new(number)
-            .ok_or_else(|| self.error(key, Fault::OutOfRange { found: number.to_string(), range }))
+    fn token(&mut self, key: &str) -> Decoded<FencingToken> {
+        Ok(FencingToken::ZERO.plus(self.integer(key, 0..=FencingToken::LAST.get(), TOKENS)?))
     }
 
-    fn token_up_to(
-        &mut self,
-        key: &str,
-        highest: FencingToken,
-    ) -> Result<FencingToken, RecordError> {
+    fn token_up_to(&mut self, key: &str, highest: FencingToken) -> Decoded<FencingToken> {
         let token = self.token(key)?;
         if token > highest {
             let range = "up to the record's own token";
@@ -424,7 +344,7 @@ impl Fields {
         Ok(token)
     }
 
-    fn text(&mut self, key: &str, limit: usize) -> Result<String, RecordError> {
+    fn text(&mut self, key: &str, limit: usize) -> Decoded<String> {
         match self.required(key)? {
             Value::String(text) if text.len() <= limit => Ok(text),
             Value::String(text) => {
@@ -435,35 +355,35 @@ impl Fields {
         }
     }
 
-    fn parsed<T: FromStr>(&mut self, key: &str, expected: &'static str) -> Result<T, RecordError> {
+    fn parsed<T: FromStr>(&mut self, key: &str, expected: &'static str) -> Decoded<T> {
         let text = self.text(key, 128)?;
         text.parse().map_err(|_| self.error(key, unexpected(expected, format!("{text:?}"))))
     }
 
-    fn time(&mut self, key: &str) -> Result<WallTime, RecordError> {
+    fn time(&mut self, key: &str) -> Decoded<WallTime> {
         let text = self.text(key, 64)?;
         DateTime::parse_from_rfc3339(&text)
             .map(|time| clamp_to_rfc3339(WallTime::from_micros(time.timestamp_micros())))
             .map_err(|_| self.error(key, unexpected("an RFC 3339 time", format!("{text:?}"))))
     }
 
-    fn list(
+    fn list<T>(
         &mut self,
         key: &str,
         limit: usize,
         range: &'static str,
-    ) -> Result<Vec<PathValue>, RecordError> {
+        mut read: impl FnMut(Self) -> Decoded<T>,
+    ) -> Decoded<Vec<T>> {
         let path = self.path_of(key);
         match self.required(key)? {
             Value::Array(values) if values.len() > limit => {
                 let found = values.len().to_string();
                 Err(self.error(key, Fault::OutOfRange { found, range }))
             }
-            Value::Array(values) => Ok(values
-                .into_iter()
-                .enumerate()
-                .map(|(index, value)| (format!("{path}[{index}]"), value))
-                .collect()),
+            Value::Array(values) => (0..)
+                .zip(values)
+                .map(|(index, value)| read(Self::new(format!("{path}[{index}]"), value)?))
+                .collect(),
             other => Err(self.error(key, unexpected("a list", describe(&other)))),
         }
     }

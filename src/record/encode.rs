@@ -1,305 +1,257 @@
 //! Encodes a [`Record`] as JSON. The fields have the order in which people read them.
 
-use std::time::Duration;
+use std::time::SystemTime;
 
-use serde::ser::{Error as _, SerializeSeq};
-use serde::{Serialize, Serializer};
-use serde_json::Value;
-use serde_json::value::to_raw_value;
+use chrono::{DateTime, Datelike, Timelike};
+use serde::ser::{Serialize, SerializeMap, Serializer};
 
 use crate::record::{
-    Arrival, BreakMark, Done, EPOCHS, FORMAT, Fault, Lease, Record, RecordError, RendezvousState,
-    Rfc3339, SharedTenure, TOKENS, Tenure, Ticket, UnknownFields,
+    Arrival, Done, FORMAT, Fault, Kind, Lease, Record, RecordError, SharedTenure, TOKENS, Tenure,
+    Ticket, UnknownFields,
 };
-use crate::types::holder::{HolderId, Identity, Owner};
+use crate::types::holder::Owner;
+use crate::types::time::WallTime;
 use crate::types::token::FencingToken;
-
-pub(super) fn record(record: &Record) -> Result<Vec<u8>, RecordError> {
-    check_counters(record)?;
-    let limit = record.kind.max_bytes();
-    let mut first_tenure = 0;
-    loop {
-        let bytes = serialize(record, first_tenure)?;
-        if bytes.len() <= limit {
-            return Ok(bytes);
-        }
-        if first_tenure == record.history.len() {
-            let fault = Fault::TooLarge { size: bytes.len() as u64, limit: limit as u64 };
-            return Err(RecordError { path: String::new(), fault });
-        }
-        first_tenure += 1;
-    }
-}
-
-/// Checks the counters. Only they can leave their range by a change: all other values were checked when they
-/// were read or set.
-fn check_counters(record: &Record) -> Result<(), RecordError> {
-    let epoch = record.rendezvous.as_ref().map_or(0, |rendezvous| rendezvous.epoch);
-    let counters = [
-        ("token", record.token.get(), FencingToken::LAST.get(), TOKENS),
-        ("epoch", epoch, RendezvousState::LAST_EPOCH, EPOCHS),
-    ];
-    match counters.into_iter().find(|(_, counter, last, _)| counter > last) {
-        None => Ok(()),
-        Some((path, counter, _, range)) => {
-            let fault = Fault::OutOfRange { found: counter.to_string(), range };
-            Err(RecordError { path: path.to_owned(), fault })
-        }
-    }
-}
-
-fn serialize(record: &Record, first_tenure: usize) -> Result<Vec<u8>, RecordError> {
-    let document = Document {
-        format: FORMAT,
-        kind: record.kind.as_str(),
-        token: record.token.get(),
-        nonce: record.nonce.to_string(),
-        holders: record.holders.iter().map(holder).collect(),
-        limit: record.limit,
-        payload: record.payload.as_ref().map(|payload| &payload.0),
-        done: record.done.as_ref().map(done),
-        series: record.rendezvous.as_ref().map(|rendezvous| rendezvous.series.to_string()),
-        epoch: record.rendezvous.as_ref().map(|rendezvous| rendezvous.epoch),
-        arrived: record.rendezvous.as_ref().map(|all| all.arrived.iter().map(arrived).collect()),
-        waiters: record.waiters.iter().map(ticket).collect(),
-        wanted_since: record.wanted_since.map(Rfc3339::of),
-        breaks: &record.breaks,
-        history: Tenures(&record.history[first_tenure..]),
-        unknown: &record.unknown,
-    };
-    let mut body =
-        Vec::with_capacity(TYPICAL_BYTES + TYPICAL_TENURE_BYTES * document.history.0.len());
-    serde_json::to_writer(&mut body, &document).map_err(|error| RecordError {
-        path: String::new(),
-        fault: Fault::NotJson(error.to_string()),
-    })?;
-    // The bytes stay in memory while the lock is held, and some stores keep them as well.
-    body.shrink_to_fit();
-    Ok(body)
-}
 
 /// The usual size of a record, and of each of its tenures, in bytes.
 const TYPICAL_BYTES: usize = 768;
 const TYPICAL_TENURE_BYTES: usize = 256;
 
-fn holder(lease: &Lease) -> HolderEntry<'_> {
-    HolderEntry {
-        id: lease.id,
-        token: lease.token.get(),
-        mode: lease.mode.as_str(),
-        permits: lease.permits,
-        session: lease.session,
-        ttl_ms: whole_ms(lease.ttl),
-        first_ttl_ms: lease.first_ttl.map(whole_ms),
-        renewals: lease.renewals,
-        acquired_at: Rfc3339::of(lease.acquired_at),
-        renewed_at: Rfc3339::of(lease.renewed_at),
-        renews_at: lease.renews_at.map(Rfc3339::of),
-        expires_at: Rfc3339::of(lease.expires_at),
-        released_at: lease.released_at.map(Rfc3339::of),
-        stamped_at: lease.stamped_at().map(Rfc3339::of),
-        stamped_renewals: lease.stamped_at().map(|_| lease.renewals),
-        owner: owner(&lease.owner, &lease.owner_unknown),
-        identity: lease.identity.as_ref(),
-        unknown: &lease.unknown,
+pub(super) fn record(record: &Record) -> Result<Vec<u8>, RecordError> {
+    let error = |path: &str, fault| RecordError { path: path.to_owned(), fault };
+    // Only the token can leave its range by a change: all other values were checked when they were read or set.
+    if record.token > FencingToken::LAST {
+        let found = record.token.to_string();
+        return Err(error("token", Fault::OutOfRange { found, range: TOKENS }));
+    }
+    let limit = record.kind.max_bytes();
+    let mut body = Vec::with_capacity(TYPICAL_BYTES + TYPICAL_TENURE_BYTES * record.history.len());
+    for dropped in 0..=record.history.len() {
+        body.clear();
+        serde_json::to_writer(&mut body, &Document(record, &record.history[dropped..]))
+            .map_err(|cause| error("", Fault::NotJson(cause.to_string())))?;
+        if body.len() <= limit {
+            // The bytes stay in memory while the lock is held, and some stores keep them as well.
+            body.shrink_to_fit();
+            return Ok(body);
+        }
+    }
+    Err(error("", Fault::TooLarge { size: body.len() as u64, limit: limit as u64 }))
+}
+
+/// A record with the part of its history that fits.
+struct Document<'a>(&'a Record, &'a [SharedTenure]);
+
+impl Serialize for Document<'_> {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        let Self(record, history) = self;
+        let mut map = to.serialize_map(None)?;
+        map.serialize_entry("format", &FORMAT)?;
+        map.serialize_entry("kind", &record.kind)?;
+        map.serialize_entry("token", &record.token)?;
+        map.serialize_entry("nonce", &record.nonce.to_string())?;
+        map.serialize_entry("holders", &record.holders)?;
+        map.serialize_entry("limit", &record.limit)?;
+        map.serialize_entry("payload", &record.payload)?;
+        optional(&mut map, "done", record.done.as_ref())?;
+        optional(&mut map, "arrived", (record.kind == Kind::Latch).then_some(&record.arrived))?;
+        map.serialize_entry("waiters", &record.waiters)?;
+        optional(&mut map, "wanted_since", record.wanted_since.map(Rfc3339::of))?;
+        optional(&mut map, "breaks", (!record.breaks.is_empty()).then_some(&record.breaks))?;
+        map.serialize_entry("history", &history)?;
+        end(map, &record.unknown)
     }
 }
 
-fn ticket(ticket: &Ticket) -> TicketEntry<'_> {
-    TicketEntry {
-        id: ticket.id,
-        session: ticket.session,
-        mode: ticket.mode.as_str(),
-        permits: ticket.permits,
-        ttl_ms: whole_ms(ticket.ttl),
-        since: Rfc3339::of(ticket.since),
-        owner: owner(&ticket.owner, &ticket.owner_unknown),
-        first_lease: ticket.first_lease,
-        earliest_token: ticket.earliest_token.map(FencingToken::get),
-        unknown: &ticket.unknown,
+impl Serialize for Lease {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        let mut map = to.serialize_map(None)?;
+        map.serialize_entry("id", &self.id)?;
+        map.serialize_entry("token", &self.token)?;
+        map.serialize_entry("mode", &self.mode)?;
+        map.serialize_entry("permits", &self.permits)?;
+        optional(&mut map, "session", self.session)?;
+        map.serialize_entry("ttl_ms", &self.ttl.as_millis())?;
+        optional(&mut map, "first_ttl_ms", self.first_ttl.map(|time| time.as_millis()))?;
+        map.serialize_entry("renewals", &self.renewals)?;
+        map.serialize_entry("acquired_at", &Rfc3339::of(self.acquired_at))?;
+        map.serialize_entry("renewed_at", &Rfc3339::of(self.renewed_at))?;
+        optional(&mut map, "renews_at", self.renews_at.map(Rfc3339::of))?;
+        map.serialize_entry("expires_at", &Rfc3339::of(self.expires_at))?;
+        optional(&mut map, "released_at", self.released_at.map(Rfc3339::of))?;
+        optional(&mut map, "stamped_at", self.stamped_at().map(Rfc3339::of))?;
+        optional(&mut map, "stamped_renewals", self.stamped_at().map(|_| self.renewals))?;
+        map.serialize_entry("owner", &OwnerEntry(&self.owner, &self.owner_unknown))?;
+        optional(&mut map, "identity", self.identity.as_ref())?;
+        end(map, &self.unknown)
     }
 }
 
-fn done(done: &Done) -> DoneEntry<'_> {
-    DoneEntry {
-        result: &done.result.0,
-        at: Rfc3339::of(done.at),
-        token: done.token.get(),
-        owner: owner(&done.owner, &done.owner_unknown),
-        retention_ms: done.retention.map(whole_ms),
-        unknown: &done.unknown,
+impl Serialize for Ticket {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        let mut map = to.serialize_map(None)?;
+        map.serialize_entry("id", &self.id)?;
+        map.serialize_entry("session", &self.session)?;
+        map.serialize_entry("mode", &self.mode)?;
+        map.serialize_entry("permits", &self.permits)?;
+        map.serialize_entry("ttl_ms", &self.ttl.as_millis())?;
+        map.serialize_entry("since", &Rfc3339::of(self.since))?;
+        map.serialize_entry("owner", &OwnerEntry(&self.owner, &self.owner_unknown))?;
+        optional(&mut map, "first_lease", self.first_lease.then_some(true))?;
+        optional(&mut map, "earliest_token", self.earliest_token)?;
+        end(map, &self.unknown)
     }
 }
 
-fn arrived(arrived: &Arrival) -> ArrivalEntry<'_> {
-    ArrivalEntry { member: &arrived.member, at: Rfc3339::of(arrived.at), unknown: &arrived.unknown }
-}
-
-fn tenure(tenure: &Tenure) -> TenureEntry<'_> {
-    TenureEntry {
-        id: tenure.id,
-        token: tenure.token.get(),
-        owner: owner(&tenure.owner, &tenure.owner_unknown),
-        from: Rfc3339::of(tenure.from),
-        to: Rfc3339::of(tenure.to),
-        ended: tenure.ended.as_str(),
-        by: tenure.by.as_deref(),
-        reason: tenure.reason.as_deref(),
-        unknown: &tenure.unknown,
+impl Serialize for Done {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        let mut map = to.serialize_map(None)?;
+        map.serialize_entry("result", &self.result)?;
+        map.serialize_entry("at", &Rfc3339::of(self.at))?;
+        map.serialize_entry("token", &self.token)?;
+        map.serialize_entry("owner", &OwnerEntry(&self.owner, &self.owner_unknown))?;
+        optional(&mut map, "retention_ms", self.retention.map(|time| time.as_millis()))?;
+        end(map, &self.unknown)
     }
 }
 
-fn whole_ms(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+impl Serialize for Arrival {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        let mut map = to.serialize_map(None)?;
+        map.serialize_entry("member", &self.member)?;
+        map.serialize_entry("at", &Rfc3339::of(self.at))?;
+        end(map, &self.unknown)
+    }
 }
 
-fn owner<'a>(owner: &'a Owner, unknown: &'a UnknownFields) -> OwnerEntry<'a> {
-    OwnerEntry {
-        label: &owner.label,
-        host: &owner.host,
-        pid: owner.pid,
-        note: owner.note.as_deref(),
-        unknown,
+impl Serialize for Tenure {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        let mut map = to.serialize_map(None)?;
+        map.serialize_entry("id", &self.id)?;
+        map.serialize_entry("token", &self.token)?;
+        map.serialize_entry("owner", &OwnerEntry(&self.owner, &self.owner_unknown))?;
+        map.serialize_entry("from", &Rfc3339::of(self.from))?;
+        map.serialize_entry("to", &Rfc3339::of(self.to))?;
+        map.serialize_entry("ended", &self.ended.as_str())?;
+        optional(&mut map, "by", self.by.as_ref())?;
+        optional(&mut map, "reason", self.reason.as_ref())?;
+        end(map, &self.unknown)
+    }
+}
+
+struct OwnerEntry<'a>(&'a Owner, &'a UnknownFields);
+
+impl Serialize for OwnerEntry<'_> {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        let Self(owner, unknown) = self;
+        let mut map = to.serialize_map(None)?;
+        map.serialize_entry("label", &owner.label)?;
+        map.serialize_entry("host", &owner.host)?;
+        optional(&mut map, "pid", owner.pid)?;
+        optional(&mut map, "note", owner.note.as_ref())?;
+        end(map, unknown)
+    }
+}
+
+/// Writes a field unless it is absent.
+fn optional<M: SerializeMap>(
+    map: &mut M,
+    key: &str,
+    value: Option<impl Serialize>,
+) -> Result<(), M::Error> {
+    value.map_or(Ok(()), |value| map.serialize_entry(key, &value))
+}
+
+/// Ends an object with the fields that this version does not know.
+fn end<M: SerializeMap>(mut map: M, unknown: &UnknownFields) -> Result<M::Ok, M::Error> {
+    unknown.iter().try_for_each(|(key, value)| map.serialize_entry(key, value))?;
+    map.end()
+}
+
+/// Clamps a time to the years 0 to 9999, which RFC 3339 can express. So a very wrong clock cannot make a
+/// record unreadable.
+pub(super) fn clamp_to_rfc3339(at: WallTime) -> WallTime {
+    const FIRST: WallTime = WallTime::from_micros(-62_167_219_200_000_000);
+    const LAST: WallTime = WallTime::from_micros(253_402_300_799_999_999);
+    at.clamp(FIRST, LAST)
+}
+
+/// RFC 3339 with microseconds, in UTC. Each write of a record formats dozens of times. The general formatter
+/// would take longer than the rest of the write.
+#[derive(Clone, Copy)]
+struct Rfc3339([u8; 27]);
+
+impl Rfc3339 {
+    fn of(at: WallTime) -> Self {
+        let time =
+            DateTime::from_timestamp_micros(clamp_to_rfc3339(at).micros()).unwrap_or_default();
+        let (date, clock) = (time.date_naive(), time.time());
+        let mut text = *b"0000-00-00T00:00:00.000000Z";
+        let fields = [
+            (0..4, date.year().unsigned_abs()),
+            (5..7, date.month()),
+            (8..10, date.day()),
+            (11..13, clock.hour()),
+            (14..16, clock.minute()),
+            (17..19, clock.second()),
+            (20..26, clock.nanosecond() / 1000),
+        ];
+        for (place, mut number) in fields {
+            for digit in text[place].iter_mut().rev() {
+                *digit = b'0' + (number % 10) as u8;
+                number /= 10;
+            }
+        }
+        Self(text)
     }
 }
 
 impl Serialize for Rfc3339 {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(self.as_str())
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(std::str::from_utf8(&self.0).unwrap_or_default())
     }
 }
 
-struct Tenures<'a>(&'a [SharedTenure]);
+/// RFC 3339, or null.
+pub(crate) fn rfc3339_or_null<S: Serializer>(
+    at: &(impl Copy + Into<Option<SystemTime>>),
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    (*at).into().map(|at| Rfc3339::of(at.into())).serialize(serializer)
+}
 
-impl Serialize for Tenures<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut all = serializer.serialize_seq(Some(self.0.len()))?;
-        for past in self.0 {
-            let json = past.json(|past| to_raw_value(&tenure(past)));
-            all.serialize_element(json.map_err(S::Error::custom)?)?;
+/// Any serialisable view as indented JSON.
+pub(crate) fn to_pretty_json(view: &impl Serialize) -> String {
+    serde_json::to_string_pretty(view).unwrap_or_else(|error| format!("{{\"error\": \"{error}\"}}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use chrono::SecondsFormat;
+
+    use super::*;
+
+    fn rfc3339(at: WallTime) -> String {
+        String::from_utf8(Rfc3339::of(at).0.to_vec()).unwrap()
+    }
+
+    #[test]
+    fn times_equal_those_of_the_general_formatter() {
+        let mut micros = -62_167_219_200_000_000_i64;
+        while micros < 253_402_300_800_000_000 {
+            let time = DateTime::from_timestamp_micros(micros).unwrap();
+            let expected = time.to_rfc3339_opts(SecondsFormat::Micros, true);
+            assert_eq!(rfc3339(WallTime::from_micros(micros)), expected);
+            micros += 123_456_789_012_345;
         }
-        all.end()
     }
-}
 
-#[derive(Serialize)]
-struct Document<'a> {
-    format: u64,
-    kind: &'static str,
-    token: u64,
-    nonce: String,
-    holders: Vec<HolderEntry<'a>>,
-    limit: u32,
-    payload: Option<&'a Value>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    done: Option<DoneEntry<'a>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    series: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    epoch: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    arrived: Option<Vec<ArrivalEntry<'a>>>,
-    waiters: Vec<TicketEntry<'a>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    wanted_since: Option<Rfc3339>,
-    #[serde(skip_serializing_if = "<[_]>::is_empty")]
-    breaks: &'a [BreakMark],
-    history: Tenures<'a>,
-    #[serde(flatten)]
-    unknown: &'a UnknownFields,
-}
-
-#[derive(Serialize)]
-struct HolderEntry<'a> {
-    id: HolderId,
-    token: u64,
-    mode: &'static str,
-    permits: u32,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    session: Option<HolderId>,
-    ttl_ms: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    first_ttl_ms: Option<u64>,
-    renewals: u64,
-    acquired_at: Rfc3339,
-    renewed_at: Rfc3339,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    renews_at: Option<Rfc3339>,
-    expires_at: Rfc3339,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    released_at: Option<Rfc3339>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    stamped_at: Option<Rfc3339>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    stamped_renewals: Option<u64>,
-    owner: OwnerEntry<'a>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    identity: Option<&'a Identity>,
-    #[serde(flatten)]
-    unknown: &'a UnknownFields,
-}
-
-#[derive(Serialize)]
-struct TicketEntry<'a> {
-    id: HolderId,
-    session: HolderId,
-    mode: &'static str,
-    permits: u32,
-    ttl_ms: u64,
-    since: Rfc3339,
-    owner: OwnerEntry<'a>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    first_lease: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    earliest_token: Option<u64>,
-    #[serde(flatten)]
-    unknown: &'a UnknownFields,
-}
-
-#[derive(Serialize)]
-struct DoneEntry<'a> {
-    result: &'a Value,
-    at: Rfc3339,
-    token: u64,
-    owner: OwnerEntry<'a>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    retention_ms: Option<u64>,
-    #[serde(flatten)]
-    unknown: &'a UnknownFields,
-}
-
-#[derive(Serialize)]
-struct ArrivalEntry<'a> {
-    member: &'a str,
-    at: Rfc3339,
-    #[serde(flatten)]
-    unknown: &'a UnknownFields,
-}
-
-#[derive(Serialize)]
-struct TenureEntry<'a> {
-    id: HolderId,
-    token: u64,
-    owner: OwnerEntry<'a>,
-    from: Rfc3339,
-    to: Rfc3339,
-    ended: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    by: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    reason: Option<&'a str>,
-    #[serde(flatten)]
-    unknown: &'a UnknownFields,
-}
-
-#[derive(Serialize)]
-struct OwnerEntry<'a> {
-    label: &'a str,
-    host: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pid: Option<u32>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    note: Option<&'a str>,
-    #[serde(flatten)]
-    unknown: &'a UnknownFields,
+    #[test]
+    fn times_of_very_wrong_clocks_can_be_read() {
+        let written = |micros| rfc3339(WallTime::from_micros(micros));
+        assert_eq!(written(253_402_300_800_000_000), "9999-12-31T23:59:59.999999Z");
+        assert_eq!(written(i64::MAX), "9999-12-31T23:59:59.999999Z");
+        assert_eq!(written(-62_167_219_200_000_001), "0000-01-01T00:00:00.000000Z");
+        assert_eq!(written(i64::MIN), "0000-01-01T00:00:00.000000Z");
+    }
 }

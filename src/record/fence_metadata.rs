@@ -3,7 +3,7 @@
 //! Each name is one lower-case word. Azure accepts only identifiers, S3 ignores case, and some proxies drop
 //! headers with an underscore.
 
-use std::fmt::{self, Write};
+use std::fmt;
 use std::str::FromStr;
 
 use crate::record::{Fault, RecordError};
@@ -94,12 +94,8 @@ impl FenceMetadata {
 
     /// The stamp as metadata.
     pub(crate) fn encode(&self) -> Vec<(&'static str, String)> {
-        let mut write_ids = String::new();
-        for write_id in &self.write_ids {
-            let space = if write_ids.is_empty() { "" } else { " " };
-            let _ = write!(write_ids, "{space}{write_id}");
-        }
-        let mut metadata = vec![(TOKEN, self.token.to_string()), (WRITE_IDS, write_ids)];
+        let write_ids: Vec<_> = self.write_ids.iter().map(WriteId::to_string).collect();
+        let mut metadata = vec![(TOKEN, self.token.to_string()), (WRITE_IDS, write_ids.join(" "))];
         if self.empty {
             metadata.push((EMPTY, "true".to_owned()));
         }

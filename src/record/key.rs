@@ -1,6 +1,7 @@
 //! The names of locks and of `once` work, and their keys on the store.
 
 use object_store::path::{Path, PathPart};
+use percent_encoding::percent_decode_str;
 
 use crate::record::Kind;
 use crate::types::error::{Error, ErrorKind, Result};
@@ -73,8 +74,9 @@ pub(crate) fn lock_name(prefix: &Path, key: &Path) -> Option<String> {
 
 /// The same for the keys of any kind.
 pub(crate) fn record_name(kind: Kind, prefix: &Path, key: &Path) -> Option<String> {
-    let segments: Vec<_> = key.prefix_match(prefix)?.map(|part| decode(part.as_ref())).collect();
-    let name = segments.join("/").strip_suffix(suffix(kind))?.to_owned();
+    let below: Path = key.prefix_match(prefix)?.collect();
+    let file = percent_decode_str(below.as_ref()).decode_utf8_lossy();
+    let name = file.strip_suffix(suffix(kind))?.to_owned();
     // Another program's object may have a key that only decodes to the name.
     key_of(kind, prefix, &name).is_ok_and(|own| own == *key).then_some(name)
 }
@@ -141,33 +143,6 @@ pub(crate) fn look_alike(text: &str) -> Option<&'static str> {
         (!unicode_normalization::is_nfc(text))
             .then_some("characters that are not in Unicode's form NFC")
     }
-}
-
-/// Decodes the percent-encoding of `object_store` in a segment.
-fn decode(segment: &str) -> String {
-    let mut bytes = Vec::with_capacity(segment.len());
-    let mut rest = segment.as_bytes();
-    while let Some((&first, tail)) = rest.split_first() {
-        let escaped = match tail {
-            [high, low, ..] if first == b'%' => hex(*high).zip(hex(*low)),
-            _ => None,
-        };
-        match escaped {
-            Some((high, low)) => {
-                bytes.push(high << 4 | low);
-                rest = &tail[2..];
-            }
-            None => {
-                bytes.push(first);
-                rest = tail;
-            }
-        }
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
-}
-
-fn hex(digit: u8) -> Option<u8> {
-    char::from(digit).to_digit(16).and_then(|value| u8::try_from(value).ok())
 }
 
 /// A short form of a name for an error message.

@@ -4,34 +4,31 @@
 //! `docs/PROTOCOL.md` describes the format. A record that this version does not fully understand is never
 //! rewritten. The [`RecordError`] names the path and the fault, and the lock counts as held (hazard H10).
 
+mod arrival;
 mod decode;
 mod encode;
 mod error;
 mod fence_metadata;
 pub(crate) mod key;
-mod past_holder;
 mod payload;
 mod remains;
-mod rendezvous;
-mod rfc3339;
 mod tenure;
-mod ticket_name;
+mod ticket;
 
 use std::time::Duration;
 
 use serde::Serialize;
 
+pub use crate::record::arrival::{Arrival, MAX_MEMBER, MAX_MEMBERS};
+pub(crate) use crate::record::encode::{rfc3339_or_null, to_pretty_json};
 pub use crate::record::error::{Fault, RecordError};
 pub use crate::record::fence_metadata::{FenceMetadata, MAX_WRITE_IDS, WriteId};
 pub(crate) use crate::record::fence_metadata::{content_length, padding};
-pub use crate::record::past_holder::PastHolder;
-pub(crate) use crate::record::past_holder::rfc3339_or_null;
-pub use crate::record::payload::Payload;
+pub use crate::record::payload::{Done, Payload};
 pub(crate) use crate::record::remains::Remains;
-pub use crate::record::rendezvous::{Arrival, MAX_MEMBER, MAX_MEMBERS, RendezvousState};
-pub(crate) use crate::record::rfc3339::{Rfc3339, clamp_to_rfc3339, rfc3339};
-pub use crate::record::tenure::SharedTenure;
 pub(crate) use crate::record::tenure::hold_times;
+pub use crate::record::tenure::{Ended, PastHolder, SharedTenure, Tenure};
+pub use crate::record::ticket::Ticket;
 pub use crate::types::holder::{Identity, Nonce};
 
 use crate::types::holder::{HolderId, Owner};
@@ -50,16 +47,10 @@ pub const MAX_WAITERS: usize = 64;
 pub const MAX_PERMITS: u32 = 65_536;
 /// The range of tokens, for error messages.
 const TOKENS: &str = "0 to 2^52";
-/// The range of epochs, for error messages.
-const EPOCHS: &str = "0 to 2^53 - 2";
 /// The shortest TTL in a record.
 pub(crate) const MIN_TTL: Duration = Duration::from_secs(1);
 /// The longest TTL in a record.
 pub(crate) const MAX_TTL: Duration = Duration::from_secs(24 * 60 * 60);
-/// The shortest first lease under a session.
-const MIN_FIRST_TTL: Duration = Duration::from_secs(3);
-/// How many times longer than the wait before it a first lease is.
-const WAITS_PER_FIRST_TTL: u32 = 4;
 /// The shortest retention of a result.
 pub(crate) const MIN_RETENTION: Duration = Duration::from_secs(1);
 /// The longest retention of a result that is not kept forever: a hundred years.
@@ -80,8 +71,6 @@ pub enum Kind {
     Semaphore,
     /// Opens when enough members have arrived, and stays open.
     Latch,
-    /// Opens each time when all members have arrived.
-    Barrier,
     /// Work that runs once.
     Once,
     /// A session: one lease for everything that a process holds under it.
@@ -90,15 +79,8 @@ pub enum Kind {
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Self; 7] = [
-        Self::Lock,
-        Self::RwLock,
-        Self::Semaphore,
-        Self::Latch,
-        Self::Barrier,
-        Self::Once,
-        Self::Session,
-    ];
+    pub const ALL: [Self; 6] =
+        [Self::Lock, Self::RwLock, Self::Semaphore, Self::Latch, Self::Once, Self::Session];
 
     /// The kind's name in the record.
     pub const fn as_str(self) -> &'static str {
@@ -107,7 +89,6 @@ impl Kind {
             Self::RwLock => "rwlock",
             Self::Semaphore => "semaphore",
             Self::Latch => "latch",
-            Self::Barrier => "barrier",
             Self::Once => "once",
             Self::Session => "session",
         }
@@ -130,27 +111,12 @@ impl Kind {
         }
     }
 
-    /// The largest number of holders at once.
-    const fn max_holders(self) -> usize {
-        match self {
-            Self::Lock | Self::Once | Self::Session => 1,
-            Self::RwLock | Self::Semaphore => MAX_HOLDERS,
-            Self::Latch | Self::Barrier => 0,
-        }
-    }
-
-    /// Whether members arrive at this kind.
-    pub(crate) const fn is_rendezvous(self) -> bool {
-        matches!(self, Self::Latch | Self::Barrier)
-    }
-
     pub(crate) const fn described(self) -> &'static str {
         match self {
             Self::Lock => "a lock",
             Self::RwLock => "a lock for readers and writers",
             Self::Semaphore => "a semaphore",
             Self::Latch => "a latch",
-            Self::Barrier => "a barrier",
             Self::Once => "work that is run once",
             Self::Session => "a session",
         }
@@ -188,14 +154,14 @@ pub struct Record {
     pub nonce: Nonce,
     /// The leases of the holders. Empty if the lock is free.
     pub holders: Vec<Lease>,
-    /// The number of permits of a semaphore, or of members for which a latch or barrier waits. Otherwise 1.
+    /// The number of permits of a semaphore, or of members for which a latch waits. Otherwise 1.
     pub limit: u32,
     /// The last payload that a holder has set.
     pub payload: Option<Payload>,
     /// The result of work that runs once. Never set in a lock's record.
     pub done: Option<Done>,
-    /// The arrivals at a latch or barrier. `None` for other kinds.
-    pub rendezvous: Option<RendezvousState>,
+    /// The arrivals at a latch in their order, each member once.
+    pub arrived: Vec<Arrival>,
     /// The last tenures, oldest first.
     pub history: Vec<SharedTenure>,
     /// The queue of waiters. The first one enters next.
@@ -263,107 +229,13 @@ pub struct Lease {
     owner_unknown: UnknownFields,
 }
 
-/// A waiter's place in the queue. It lasts until its session ends.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Ticket {
-    /// The identity of the waiting acquisition.
-    pub id: HolderId,
-    /// The session that keeps the ticket alive, and later the lease.
-    pub session: HolderId,
-    /// The mode of the later lease.
-    pub mode: Mode,
-    /// The number of permits of the later lease.
-    pub permits: u32,
-    /// The duration of the session after each renewal.
-    pub ttl: Duration,
-    /// The start of the wait by the waiter's wall clock, for people.
-    pub since: WallTime,
-    /// The waiter's description.
-    pub owner: Owner,
-    /// Whether the waiter renews a first lease in time. Older versions do not know first leases.
-    pub first_lease: bool,
-    /// Only for the ticket of an object: the smallest token that its turn can have.
-    pub earliest_token: Option<FencingToken>,
-    unknown: UnknownFields,
-    owner_unknown: UnknownFields,
-}
-
-/// The result of work that has run.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Done {
-    /// The result.
-    pub result: Payload,
-    /// The time of the record by the runner's wall clock, for people.
-    pub at: WallTime,
-    /// The fencing token of the run.
-    pub token: FencingToken,
-    /// The runner's description.
-    pub owner: Owner,
-    /// How long the result is valid by the store's clock. Then the work may run again. `None` means forever.
-    pub retention: Option<Duration>,
-    unknown: UnknownFields,
-    owner_unknown: UnknownFields,
-}
-
-/// A tenure that has ended.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Tenure {
-    /// The identity of the acquisition.
-    pub id: HolderId,
-    /// Its fencing token.
-    pub token: FencingToken,
-    /// The holder's description.
-    pub owner: Owner,
-    /// The time of the acquisition by the holder's wall clock.
-    pub from: WallTime,
-    /// The time of the write that ended the tenure, by the writer's wall clock.
-    pub to: WallTime,
-    /// The way in which the tenure ended.
-    pub ended: Ended,
-    /// The author of the break, if there was one.
-    pub by: Option<String>,
-    /// The reason of the break, if its author gave one.
-    pub reason: Option<String>,
-    unknown: UnknownFields,
-    owner_unknown: UnknownFields,
-}
-
-/// The way in which a tenure ended.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Ended {
-    /// The holder released it.
-    Released,
-    /// The lease expired, and another holder took over.
-    Expired,
-    /// An operator broke the lease.
-    Broken,
-    /// The work was done, and its result was recorded.
-    Finished,
-    /// A way that only a newer version knows.
-    Other(String),
-}
-
-impl Ended {
-    /// The name in the record.
-    pub fn as_str(&self) -> &str {
-        match self {
-            Self::Released => "released",
-            Self::Expired => "expired",
-            Self::Broken => "broken",
-            Self::Finished => "finished",
-            Self::Other(word) => word,
-        }
-    }
-}
-
 impl Record {
     /// A free lock's record with the counter `token`.
     pub fn free(token: FencingToken, nonce: Nonce) -> Self {
         Self::free_of(Kind::Lock, token, nonce)
     }
 
-    /// A free record of this kind with the counter `token`. A latch or barrier has no arrivals.
+    /// A free record of this kind with the counter `token`.
     pub fn free_of(kind: Kind, token: FencingToken, nonce: Nonce) -> Self {
         Self {
             kind,
@@ -373,7 +245,7 @@ impl Record {
             limit: 1,
             payload: None,
             done: None,
-            rendezvous: kind.is_rendezvous().then(|| RendezvousState::new(nonce)),
+            arrived: Vec::new(),
             history: Vec::new(),
             waiters: Vec::new(),
             wanted_since: None,
@@ -512,26 +384,6 @@ impl Record {
     }
 }
 
-impl Done {
-    /// The tenure that `lease` becomes when it ends at `at`.
-    pub(crate) fn of(
-        lease: &Lease,
-        result: Payload,
-        retention: Option<Duration>,
-        at: WallTime,
-    ) -> Self {
-        Self {
-            result,
-            at,
-            token: lease.token,
-            owner: Owner { note: None, ..lease.owner.clone() },
-            retention,
-            unknown: UnknownFields::new(),
-            owner_unknown: lease.owner_unknown.clone(),
-        }
-    }
-}
-
 impl Lease {
     /// The largest count of renewals in a record.
     const MAX_RENEWALS: u64 = u64::MAX - 1;
@@ -601,63 +453,4 @@ impl Lease {
     pub(crate) fn own_ttl(&self) -> Option<Duration> {
         self.first_ttl.or_else(|| self.session.is_none().then_some(self.ttl))
     }
-}
-
-impl Ticket {
-    /// The ticket of an acquisition that has waited since `at`.
-    pub(crate) fn new(
-        id: HolderId,
-        session: HolderId,
-        mode: Mode,
-        permits: u32,
-        ttl: Duration,
-        at: WallTime,
-        owner: Owner,
-    ) -> Self {
-        let (unknown, owner_unknown) = (UnknownFields::new(), UnknownFields::new());
-        Self {
-            id,
-            session,
-            mode,
-            permits,
-            ttl,
-            since: at,
-            owner: Owner { note: None, ..owner },
-            first_lease: true,
-            earliest_token: None,
-            unknown,
-            owner_unknown,
-        }
-    }
-
-    /// The lease that replaces the ticket at `at`. If holds are usually `brief`, it begins with a first lease.
-    pub(crate) fn admitted(self, token: FencingToken, at: WallTime, brief: bool) -> Lease {
-        let first_ttl = self.first_ttl(at).filter(|_| brief && self.first_lease);
-        // An object may outlive its acquisition, so its session alone must not keep the entry (hazard H46).
-        let first_ttl = first_ttl.or(self.earliest_token.map(|_| self.ttl));
-        let own = Lease::acquired(self.id, token, first_ttl.unwrap_or(self.ttl), at, self.owner);
-        Lease {
-            mode: self.mode,
-            permits: self.permits,
-            session: Some(self.session),
-            ttl: self.ttl,
-            first_ttl,
-            owner_unknown: self.owner_unknown,
-            ..own
-        }
-    }
-
-    /// The duration of the first lease, which the holder counts from its first write. So it is several times
-    /// as long as the wait. After a long wait, there is none: its holder would have to renew it at once.
-    fn first_ttl(&self, at: WallTime) -> Option<Duration> {
-        // The clock of a waiter may be ahead. Its wait is unknown then.
-        let waited = (self.since <= at).then(|| at.since(self.since))?;
-        let ttl = waited.saturating_mul(WAITS_PER_FIRST_TTL).max(MIN_FIRST_TTL);
-        (ttl <= self.ttl / 2).then(|| Duration::from_millis(ttl.as_millis() as u64))
-    }
-}
-
-/// Any serialisable view as indented JSON.
-pub(crate) fn to_pretty_json(view: &impl Serialize) -> String {
-    serde_json::to_string_pretty(view).unwrap_or_else(|error| format!("{{\"error\": \"{error}\"}}"))
 }

@@ -1,18 +1,25 @@
 //! Values that a holder writes into the record for others to read.
 
 use std::fmt;
+use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
+use crate::record::{Lease, UnknownFields};
 use crate::types::error::{Error, ErrorKind, Result};
+use crate::types::holder::Owner;
+use crate::types::time::WallTime;
+use crate::types::token::FencingToken;
 
 /// A JSON value of up to 16 KiB. A holder sets it when it acquires or renews, and every process can read it
 /// with [`inspect`](crate::Lock::inspect). It stays after the release until the next holder replaces it.
 ///
 /// The result of [`Once`](crate::Once) is a payload too, of up to 64 KiB.
-#[derive(Clone, PartialEq)]
-pub struct Payload(pub(super) serde_json::Value);
+#[derive(Clone, PartialEq, Serialize)]
+#[serde(transparent)]
+pub struct Payload(pub(super) Value);
 
 impl Payload {
     /// The largest payload, in bytes of compact JSON.
@@ -25,7 +32,7 @@ impl Payload {
     /// # Errors
     /// [`InvalidOptions`](ErrorKind::InvalidOptions) when `text` is not JSON, or too large.
     pub fn from_json_str(text: &str) -> Result<Self> {
-        Self::checked(serde_json::from_str(text), PAYLOAD)
+        Self::checked(serde_json::from_str(text), "payload", Self::MAX_BYTES, 1)
     }
 
     /// A payload from `value`.
@@ -33,24 +40,28 @@ impl Payload {
     /// # Errors
     /// [`InvalidOptions`](ErrorKind::InvalidOptions) when `value` has no JSON form, or is too large.
     pub fn from_serialize(value: &impl Serialize) -> Result<Self> {
-        Self::checked(serde_json::to_value(value), PAYLOAD)
+        Self::checked(serde_json::to_value(value), "payload", Self::MAX_BYTES, 1)
     }
 
     /// The result of `once` work.
     pub(crate) fn result_of(value: &impl Serialize) -> Result<Self> {
-        Self::checked(serde_json::to_value(value), RESULT)
+        Self::checked(serde_json::to_value(value), "result", Self::MAX_RESULT_BYTES, 2)
     }
 
-    fn checked(value: serde_json::Result<serde_json::Value>, place: ValueField) -> Result<Self> {
-        let ValueField { what, most, opening, closing } = place;
+    fn checked(
+        value: serde_json::Result<Value>,
+        what: &str,
+        most: usize,
+        depth: usize,
+    ) -> Result<Self> {
         let invalid = |message: String| Error::new(ErrorKind::InvalidOptions, message);
         let payload = Self(
             value.map_err(|error| invalid(format!("the {what} is not JSON")).caused_by(error))?,
         );
         let text = payload.to_json();
         // Parsed at the depth that it has in the record: a reader refuses values with too many levels.
-        let nested = format!("{opening}{text}{closing}");
-        if serde_json::from_str::<serde_json::Value>(&nested).is_err() {
+        let nested = format!("{}{text}{}", "[".repeat(depth), "]".repeat(depth));
+        if serde_json::from_str::<Value>(&nested).is_err() {
             return Err(invalid(format!("the {what} is nested too deeply")));
         }
         let size = text.len();
@@ -76,28 +87,45 @@ impl Payload {
     }
 }
 
-/// The position of a value in the record.
-#[derive(Clone, Copy)]
-struct ValueField {
-    what: &'static str,
-    most: usize,
-    opening: &'static str,
-    closing: &'static str,
-}
-
-const PAYLOAD: ValueField =
-    ValueField { what: "payload", most: Payload::MAX_BYTES, opening: "[", closing: "]" };
-const RESULT: ValueField =
-    ValueField { what: "result", most: Payload::MAX_RESULT_BYTES, opening: "[[", closing: "]]" };
-
 impl fmt::Debug for Payload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
 }
 
-impl Serialize for Payload {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.0.serialize(serializer)
+/// The result of work that has run.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Done {
+    /// The result.
+    pub result: Payload,
+    /// The time of the record by the runner's wall clock, for people.
+    pub at: WallTime,
+    /// The fencing token of the run.
+    pub token: FencingToken,
+    /// The runner's description.
+    pub owner: Owner,
+    /// How long the result is valid by the store's clock. Then the work may run again. `None` means forever.
+    pub retention: Option<Duration>,
+    pub(super) unknown: UnknownFields,
+    pub(super) owner_unknown: UnknownFields,
+}
+
+impl Done {
+    /// The result that the holder of `lease` records at `at`.
+    pub(crate) fn of(
+        lease: &Lease,
+        result: Payload,
+        retention: Option<Duration>,
+        at: WallTime,
+    ) -> Self {
+        Self {
+            result,
+            at,
+            token: lease.token,
+            owner: Owner { note: None, ..lease.owner.clone() },
+            retention,
+            unknown: UnknownFields::new(),
+            owner_unknown: lease.owner_unknown.clone(),
+        }
     }
 }

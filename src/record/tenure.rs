@@ -1,13 +1,108 @@
-//! Past tenures, which several records share.
+//! The history of a record.
 
 use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use serde_json::value::RawValue;
+use serde::{Serialize, Serializer};
+use serde_json::value::{RawValue, to_raw_value};
 
-use crate::record::{Ended, Tenure};
+use crate::record::{UnknownFields, rfc3339_or_null};
+use crate::types::holder::{HolderId, Owner};
+use crate::types::time::WallTime;
+use crate::types::token::FencingToken;
+
+/// A tenure that has ended.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Tenure {
+    /// The identity of the acquisition.
+    pub id: HolderId,
+    /// Its fencing token.
+    pub token: FencingToken,
+    /// The holder's description.
+    pub owner: Owner,
+    /// The time of the acquisition by the holder's wall clock.
+    pub from: WallTime,
+    /// The time of the write that ended the tenure, by the writer's wall clock.
+    pub to: WallTime,
+    /// The way in which the tenure ended.
+    pub ended: Ended,
+    /// The author of the break, if there was one.
+    pub by: Option<String>,
+    /// The reason of the break, if its author gave one.
+    pub reason: Option<String>,
+    pub(super) unknown: UnknownFields,
+    pub(super) owner_unknown: UnknownFields,
+}
+
+/// The way in which a tenure ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Ended {
+    /// The holder released it.
+    Released,
+    /// The lease expired, and another holder took over.
+    Expired,
+    /// An operator broke the lease.
+    Broken,
+    /// The work was done, and its result was recorded.
+    Finished,
+    /// A way that only a newer version knows.
+    Other(String),
+}
+
+impl Ended {
+    /// The name in the record.
+    pub fn as_str(&self) -> &str {
+        match self {
+            Self::Released => "released",
+            Self::Expired => "expired",
+            Self::Broken => "broken",
+            Self::Finished => "finished",
+            Self::Other(word) => word,
+        }
+    }
+}
+
+/// A past holder.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct PastHolder {
+    /// The identity of the acquisition.
+    pub id: HolderId,
+    /// The fencing token.
+    pub token: FencingToken,
+    /// The owner.
+    pub owner: Owner,
+    /// The time of the acquisition, by the holder's wall clock.
+    #[serde(serialize_with = "rfc3339_or_null")]
+    pub from: SystemTime,
+    /// The time of the end, by the clock of the process that wrote it.
+    #[serde(serialize_with = "rfc3339_or_null")]
+    pub to: SystemTime,
+    /// How the hold ended: `released`, `expired`, `broken` or `finished`.
+    pub ended: String,
+    /// The name of the operator who released the lock by force.
+    pub by: Option<String>,
+    /// The operator's reason.
+    pub reason: Option<String>,
+}
+
+impl PastHolder {
+    pub(crate) fn of(tenure: &Tenure) -> Self {
+        Self {
+            id: tenure.id,
+            token: tenure.token,
+            owner: tenure.owner.clone(),
+            from: tenure.from.into(),
+            to: tenure.to.into(),
+            ended: tenure.ended.as_str().to_owned(),
+            by: tenure.by.clone(),
+            reason: tenure.reason.clone(),
+        }
+    }
+}
 
 /// A tenure that has ended. It never changes, so records share it, and its JSON is made once. Otherwise a
 /// lock with many short holds would spend most of its time on its history.
@@ -16,24 +111,14 @@ pub struct SharedTenure(Arc<TenureJson>);
 
 struct TenureJson {
     tenure: Tenure,
-    json: OnceLock<Box<RawValue>>,
+    json: OnceLock<Option<Box<RawValue>>>,
 }
 
-impl SharedTenure {
-    /// The JSON, which `write` makes at the first call.
-    ///
-    /// # Errors
-    /// Those of `write`.
-    pub(super) fn json(
-        &self,
-        write: impl FnOnce(&Tenure) -> serde_json::Result<Box<RawValue>>,
-    ) -> serde_json::Result<&RawValue> {
-        match self.0.json.get() {
-            Some(json) => Ok(json),
-            None => {
-                let json = write(&self.0.tenure)?;
-                Ok(self.0.json.get_or_init(|| json))
-            }
+impl Serialize for SharedTenure {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        match self.0.json.get_or_init(|| to_raw_value(&self.0.tenure).ok()) {
+            Some(json) => json.serialize(to),
+            None => self.0.tenure.serialize(to),
         }
     }
 }
@@ -76,10 +161,7 @@ pub(crate) fn hold_times(history: &[SharedTenure]) -> Vec<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::{Lease, Record};
-    use crate::types::holder::{HolderId, Nonce, Owner};
-    use crate::types::time::WallTime;
-    use crate::types::token::FencingToken;
+    use crate::record::{Lease, Nonce, Record};
 
     #[test]
     fn hold_times_are_sorted_and_come_from_the_whole_history() {

@@ -40,12 +40,6 @@ pub enum ErrorKind {
         /// The number on record.
         stored: u32,
     },
-    /// The latch or barrier is in another epoch than the caller's. The caller's epoch has not begun, was
-    /// reset before it opened, or was deleted with its record. Its arrivals do not count any more.
-    EpochMismatch {
-        /// The epoch on record. 0 if there is no record.
-        stored: u64,
-    },
     /// A symbolic link leads out of the directory of a `file://` store.
     OutsideRoot,
     /// The lease was lost while the work ran.

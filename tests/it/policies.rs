@@ -81,7 +81,7 @@ async fn work_as_holder(store: &Store) -> leaselock::Result<()> {
     store.semaphore("APP/licences", 2).acquire().await?.release().await?;
     store.election("APP/leader").campaign().await?.resign().await?;
     store.latch("APP/latch", 1).arrive_and_wait("only").await?;
-    store.barrier("APP/barrier", 1).wait("only").await?;
+    store.barrier("APP/barrier", 1).wait(0, "only").await?;
     let once = store.once("APP/close").run(async |_| Ok::<_, ()>(7)).await?;
     assert!(matches!(once, leaselock::once::Outcome::Ran(7)));
     let session = store.session().open().await?;
@@ -105,7 +105,7 @@ async fn work_as_observer(store: &Store) -> leaselock::Result<()> {
     Ok(())
 }
 
-/// The requests of `break`, `break --once`, `latch reset` and `doctor`.
+/// The requests of `break`, `break --once` and `doctor`.
 async fn work_as_operator(store: &Store, holder: &Store) -> leaselock::Result<()> {
     work_as_observer(store).await?;
     let held = holder.lock("APP/nightly").acquire().await?;
@@ -116,7 +116,6 @@ async fn work_as_operator(store: &Store, holder: &Store) -> leaselock::Result<()
     store.lock("APP/table").break_lease(Break::force()).await?;
     drop(held);
     store.once("APP/close").forget(Break::force()).await?;
-    store.latch("APP/latch", 1).reset().await?;
     assert!(store.diagnose().await?.is_fit());
     store.shutdown().await;
     Ok(())

@@ -11,7 +11,6 @@ const RWLOCK: &str = include_str!("golden/rwlock.json");
 const SEMAPHORE: &str = include_str!("golden/semaphore.json");
 const LATCH: &str = include_str!("golden/latch.json");
 const LATCH_OPEN: &str = include_str!("golden/latch_open.json");
-const BARRIER: &str = include_str!("golden/barrier.json");
 const SESSION: &str = include_str!("golden/session.json");
 const ONCE_RUNNING: &str = include_str!("golden/once_running.json");
 const ONCE_DONE: &str = include_str!("golden/once_done.json");
@@ -30,9 +29,8 @@ fn value(text: &str) -> serde_json::Value {
 
 #[test]
 fn golden_files_survive_a_rewrite() {
-    let rendezvous = [LATCH, LATCH_OPEN, BARRIER];
     let others = [FREE, HELD, LINGERING, UNKNOWN_FIELDS, QUEUED, RWLOCK, SEMAPHORE];
-    for text in others.into_iter().chain(rendezvous) {
+    for text in others.into_iter().chain([LATCH, LATCH_OPEN]) {
         let record = decode(text).expect("is a record");
         let written = String::from_utf8(record.encode().expect("is small")).expect("is text");
         assert_eq!(value(&written), value(text));
@@ -74,42 +72,30 @@ fn golden_files_of_shared_locks_are_read_correctly() {
 }
 
 #[test]
-fn golden_files_of_latches_and_barriers_are_read_correctly() {
+fn golden_files_of_latches_are_read_correctly() {
     let read = |text| decode(text).expect("is a record");
-    let gathering = |record: &Record| record.rendezvous.clone().expect("has one");
     let latch = read(LATCH);
-    assert_eq!((latch.kind, latch.limit, gathering(&latch).epoch), (Kind::Latch, 3, 2));
-    let names = |record| gathering(record).arrived.into_iter().map(|arrived| arrived.member);
-    assert_eq!(names(&latch).collect::<Vec<_>>(), ["shard-07", "shard \"é\""]);
-    assert!(gathering(&latch).has("shard-07") && !gathering(&latch).has("shard-7"));
-    assert_eq!(names(&read(LATCH_OPEN)).len(), 1);
-    let barrier = read(BARRIER);
-    assert_eq!((barrier.kind, gathering(&barrier).epoch), (Kind::Barrier, 917));
-    assert_eq!(gathering(&barrier).series.to_string(), "ffeeddccbbaa99887766554433221100");
-    // A lock's record has none of these fields. Under these names it has unknown fields, which stay.
+    assert_eq!((latch.kind, latch.limit), (Kind::Latch, 3));
+    let names: Vec<_> = latch.arrived.iter().map(|arrival| &arrival.member).collect();
+    assert_eq!(names, ["shard-07", "shard \"é\""]);
+    assert_eq!(read(LATCH_OPEN).arrived.len(), 1);
+    // In a lock's record, this is an unknown field, which stays.
     let mut strange = value(HELD);
-    for field in ["series", "epoch", "arrived"] {
-        strange[field] = "strange".into();
-    }
+    strange["arrived"] = "strange".into();
     let record = decode(&strange.to_string()).expect("is a record");
-    assert_eq!(record.rendezvous, None);
+    assert_eq!(record.arrived, []);
     let written = record.encode().expect("is small");
     assert_eq!(serde_json::from_slice::<serde_json::Value>(&written).expect("is JSON"), strange);
 }
 
 #[test]
-fn invalid_latches_and_barriers_are_refused_with_the_path() {
+fn invalid_latches_are_refused_with_the_path() {
     let long = format!("{:?}", "m".repeat(129));
     let faults = [
-        (LATCH, "/series", "\"12\"", "series: expected 32 hexadecimal digits, found \"12\""),
-        (LATCH, "/epoch", "-1", "epoch: -1 is out of range (0 to 2^53 - 2)"),
-        (LATCH, "/epoch", "9007199254740991", "epoch: 9007199254740991 is out of range"),
-        (LATCH, "/epoch", "null", "epoch: expected a whole number, found null"),
         (LATCH, "/limit", "0", "limit: 0 is out of range (1 to 1024)"),
         (LATCH, "/limit", "1025", "limit: 1025 is out of range (1 to 1024)"),
         (LATCH, "/limit", "1", "arrived: 2 is out of range (at most `limit` members)"),
-        (BARRIER, "/limit", "1", "arrived: 1 is out of range (fewer than `limit` members)"),
-        (BARRIER, "/arrived", "{}", "arrived: expected a list, found an object"),
+        (LATCH, "/arrived", "{}", "arrived: expected a list, found an object"),
         (LATCH, "/arrived/1", "7", "arrived[1]: expected an object, found 7"),
         (LATCH, "/arrived/0/at", "\"then\"", "arrived[0].at: expected an RFC 3339 time"),
         (LATCH, "/arrived/0/member", "null", "arrived[0].member: expected a text, found null"),
@@ -123,7 +109,7 @@ fn invalid_latches_and_barriers_are_refused_with_the_path() {
             "arrived[1].member: expected another member, found \"shard-07\" again",
         ),
         (LATCH, "/holders", "[1]", "holders: 1 is out of range (no holders)"),
-        (BARRIER, "/kind", "\"once\"", "kind: this is a \"once\", not a lock"),
+        (LATCH, "/kind", "\"once\"", "kind: this is a \"once\", not a lock"),
     ];
     for (text, place, wrong, message) in faults {
         let mut document = value(text);
@@ -131,8 +117,8 @@ fn invalid_latches_and_barriers_are_refused_with_the_path() {
         let error = decode(&document.to_string()).expect_err(place).to_string();
         assert!(error.starts_with(message), "{error}");
     }
-    for key in ["series", "epoch", "arrived"] {
-        let mut document = value(BARRIER);
+    for key in ["limit", "arrived"] {
+        let mut document = value(LATCH);
         document.as_object_mut().expect("is an object").remove(key).expect("was there");
         let error = decode(&document.to_string()).expect_err(key);
         assert_eq!(error.to_string(), format!("{key}: missing"));

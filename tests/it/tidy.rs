@@ -240,13 +240,13 @@ fn the_model_uses_only_the_protocol() {
 fn each_error_kind_has_an_exception_in_python() {
     let read =
         |path: &str| fs::read_to_string(root().join(path)).expect("is a file of the repository");
-    let (errors, raised) = (read("src/types/error.rs"), read("python/src/errors.rs"));
+    let (errors, raised) = (read("src/types/error.rs"), read("python/leaselock/errors.py"));
     let (_, kinds) = errors.split_once("pub enum ErrorKind {").expect("is defined there");
     let (kinds, _) = kinds.split_once("\n}").expect("ends");
     let kinds = kinds.lines().filter_map(|line| line.strip_prefix("    ")).map(word);
     let kinds: Vec<_> = kinds.filter(|word| word.starts_with(char::is_uppercase)).collect();
     assert!(kinds.len() > 15, "only {kinds:?} were found");
-    let missing = kinds.iter().filter(|kind| !raised.contains(&format!("\"{kind}\"")));
+    let missing = kinds.iter().filter(|kind| !raised.contains(&format!("class {kind}(")));
     // What should never happen is no kind of its own.
     assert_eq!(missing.collect::<Vec<_>>(), [&"Internal"]);
 }

@@ -172,18 +172,10 @@ fn other_objects_match_the_document() {
     let (schema, sandbox) = (Schema::read(), Sandbox::new());
     schema.prints("diagnosis", &sandbox, &["doctor", "--json"]);
     let latch = ["l", "--needed", "1", "--json"];
-    for (object, call, more) in [
-        ("barrier", "show", &["l", "--json"][..]),
-        ("arrival", "arrive", &[&latch[..], &["--member", "m"]].concat()),
-        ("arrival", "wait", &latch),
-        ("barrier", "show", &["l", "--json"]),
-        ("reset", "reset", &latch),
-    ] {
-        schema.prints(object, &sandbox, &[&["latch", call], more].concat());
+    let arrive = [&latch[..], &["--member", "m"]].concat();
+    for (call, more) in [("show", &["l", "--json"][..]), ("arrive", &arrive), ("wait", &latch)] {
+        schema.prints("latch", &sandbox, &[&["latch", call], more].concat());
     }
-    let barrier = ["b", "--parties", "1", "--member", "m", "--json"];
-    for call in ["arrive", "wait"] {
-        schema.prints("arrival", &sandbox, &[&["barrier", call], &barrier[..]].concat());
-    }
-    schema.prints("barrier", &sandbox, &["barrier", "show", "b", "--json"]);
+    let barrier = ["barrier", "wait", "b", "--parties=1", "--round=0", "--member=m", "--json"];
+    schema.prints("latch", &sandbox, &barrier);
 }

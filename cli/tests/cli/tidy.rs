@@ -10,7 +10,7 @@ const FLOORS: &[&str] = &[
     // commands
     "run",
     "handle",
-    "rendezvous",
+    "latch",
     "break_lock",
     "history",
     "show",

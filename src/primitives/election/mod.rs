@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use futures::{Stream, StreamExt};
-use tokio::sync::mpsc;
+use futures::Stream;
 
 use crate::acquire::client::Client;
 use crate::acquire::outcome::Attempt;
@@ -15,7 +14,7 @@ use crate::lease::renewal::ReleaseOutcome;
 #[cfg(doc)]
 use crate::primitives::lock::Lock;
 use crate::primitives::methods::{common_setters, record_methods, setters};
-use crate::record::key;
+use crate::primitives::poller::Poller;
 use crate::record::{Kind, Payload};
 use crate::types::error::{ErrorKind, Result};
 
@@ -27,7 +26,6 @@ use crate::primitives::election::health::ActiveTerms;
 pub use crate::primitives::election::health::CandidateHealth;
 pub use crate::primitives::election::leadership::Leadership;
 pub use crate::primitives::election::observe::Leader;
-use crate::primitives::election::observe::Observer;
 
 /// An election on a store, by name: of all its candidates, at most one leads. Cheap to clone. Nothing is sent
 /// before the first campaign.
@@ -135,9 +133,8 @@ impl Election {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn leader(&self) -> Result<Option<Leader>> {
-        let (client, name) = (Arc::clone(&self.target.client), self.name().to_owned());
-        let key = key::key(client.store.prefix(), &name)?;
-        self.target.client.call(async move { observe::leader(&client, &name, &key).await }).await
+        let mut poller = Poller::new(&self.target.client.store, Kind::Lock, self.name())?;
+        self.target.client.call(async move { observe::leader(&mut poller).await }).await
     }
 
     /// Streams the present leader, and then each change of term or payload. `None` means that nobody leads.
@@ -155,20 +152,9 @@ impl Election {
     /// answer is reported after 30 s. The stream continues, and ends only after an invalid name or a shutdown
     /// of the store.
     pub fn observe(&self) -> impl Stream<Item = Result<Option<Leader>>> + Send + Unpin + use<> {
+        let poller = Poller::new(&self.target.client.store, Kind::Lock, self.name());
         // A larger buffer would deliver outdated leaders.
-        let (send, receive) = mpsc::channel(1);
-        let client = &self.target.client;
-        match key::key(client.store.prefix(), self.name()) {
-            Ok(key) => {
-                let name = self.name().to_owned();
-                client.spawn(Observer::new(Arc::clone(client), name, key, send).run());
-            }
-            Err(error) => drop(send.try_send(Err(error))),
-        }
-        futures::stream::unfold(receive, |mut receive| async move {
-            receive.recv().await.map(|item| (item, receive))
-        })
-        .boxed()
+        self.target.client.stream(1, |receiver| observe::send_changes(poller, receiver))
     }
 
     /// The health of this candidate, for a liveness probe. It sends no request.

@@ -11,21 +11,21 @@ use std::time::SystemTime;
 use futures::future::try_join_all;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::acquire::Wait;
 use crate::acquire::client::Client;
 use crate::acquire::shared_session::open_session;
-use crate::acquire::{Wait, unreadable};
 use crate::lease::guard::LockGuard;
 use crate::lease::options::{LockOptions, UNHURRIED};
 use crate::lease::renewal::{ReleaseOutcome, lost};
 use crate::lease::state::{LeaseWatch, LossReason};
 use crate::lease::under_session::{SessionHandle, SessionRequest};
 use crate::primitives::methods::common_setters;
+use crate::primitives::poller::Poller;
 use crate::primitives::semaphore::Semaphore;
-use crate::primitives::shards::worker::{WorkerTask, assignment};
+use crate::primitives::shards::worker::WorkerTask;
 use crate::primitives::shards::writer::WorkerCommand;
-use crate::protocol::shards::MAX_SHARDS;
-use crate::record::{Kind, MAX_PERMITS, Payload, Record, key};
-use crate::storage::{Content, Read};
+use crate::protocol::shards::{Assignment, MAX_SHARDS};
+use crate::record::{Kind, MAX_PERMITS, Payload};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::{HolderId, Owner};
 
@@ -138,22 +138,17 @@ impl Shards {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn members(&self) -> Result<Vec<Member>> {
-        let client = Arc::clone(&self.client);
-        let (name, key) =
-            (self.name.clone(), key::key_of(Kind::Semaphore, client.store.prefix(), &self.name)?);
+        let store = Arc::clone(&self.client.store);
+        let mut group = Poller::new(&store, Kind::Semaphore, &self.name)?;
         let work = async move {
-            let Some(record) = found(&name, client.store.read(&key, UNHURRIED).await?)? else {
-                return Ok(Vec::new());
-            };
-            let assignment = assignment(&record).unwrap_or_default();
+            let Some(record) = group.poll(UNHURRIED).await? else { return Ok(Vec::new()) };
+            let assignment = Assignment::on_record(record).unwrap_or_default();
             let members = record.holders.iter().filter_map(|lease| Some((lease, lease.session?)));
             let members = members.map(|(lease, session)| {
-                let (client, name) = (Arc::clone(&client), name.clone());
+                let session = Poller::new(&store, Kind::Session, &session.to_string());
                 let shards = assignment.of(lease.id).into_keys().collect();
                 async move {
-                    let key =
-                        key::key_of(Kind::Session, client.store.prefix(), &session.to_string())?;
-                    let session = found(&name, client.store.read(&key, UNHURRIED).await?)?;
+                    let session = session?.poll(UNHURRIED).await?.cloned();
                     let open = session.filter(|record| !record.holders.is_empty());
                     Ok::<_, Error>(open.map(|record| Member {
                         id: lease.id,
@@ -167,14 +162,6 @@ impl Shards {
             Ok(try_join_all(members).await?.into_iter().flatten().collect())
         };
         self.client.call(work).await
-    }
-}
-
-fn found(name: &str, read: Read) -> Result<Option<Record>> {
-    match read.content {
-        Content::Absent => Ok(None),
-        Content::Record { record, .. } => Ok(Some(*record)),
-        Content::Unreadable { error, .. } => Err(unreadable(name, error)),
     }
 }
 

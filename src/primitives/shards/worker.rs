@@ -6,26 +6,25 @@ use std::time::{Duration, SystemTime};
 
 use futures::StreamExt;
 use futures::stream;
-use object_store::path::Path;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::acquire::AcquireRequest;
 use crate::acquire::client::Client;
 use crate::acquire::session_watcher::{MemberCheck, SessionWatcher};
-use crate::acquire::{AcquireRequest, unreadable};
 use crate::lease::guard::LockGuard;
 use crate::lease::options::{LeaseConfig, LockOptions};
 use crate::lease::renewal::{ReleaseOutcome, lost, until_renewal};
 use crate::lease::state::{LeaseState, LossReason};
 use crate::lease::under_session::SessionHandle;
-use crate::primitives::rewrite::{Found, WriteLimits, rewrite_at, rewrite_read, version};
+use crate::primitives::poller::Poller;
+use crate::primitives::rewrite::rewrite;
 use crate::primitives::shards::Shard;
 use crate::primitives::shards::writer::{ShardWriter, WorkerCommand};
 use crate::protocol::lock::{OwnEntry, confirm};
 use crate::protocol::session;
 use crate::protocol::shards::{Assignment, MAX_SHARDS, OwnPart, assign};
-use crate::record::{Ended, Kind, Record, key};
+use crate::record::{Ended, Kind, Record};
 use crate::runtime::clock::{BootTime, timeout};
-use crate::storage::{Content, Polled, Read};
 use crate::types::error::{Error, ErrorKind, Result, with_causes};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
@@ -50,15 +49,14 @@ struct WatchedMember {
 pub(super) struct WorkerTask {
     client: Arc<Client>,
     watcher: SessionWatcher,
-    name: String,
     count: u32,
-    key: Path,
+    poller: Poller,
     config: LeaseConfig,
     /// The entry in the group's record.
     membership: LockGuard,
     session: Arc<SessionHandle>,
     /// The group's record, and when this worker saw or made its last change.
-    group: Option<Read>,
+    group: Option<Record>,
     changed: BootTime,
     assignment: Assignment,
     next_read: BootTime,
@@ -71,18 +69,6 @@ pub(super) struct WorkerTask {
     commands: mpsc::WeakUnboundedSender<WorkerCommand>,
     shards: mpsc::UnboundedSender<Shard>,
     changes: watch::Sender<()>,
-}
-
-/// The assignment in a group's record, if there is one.
-pub(super) fn assignment(record: &Record) -> Option<Assignment> {
-    record.payload.as_ref()?.deserialize().ok()
-}
-
-fn record(group: &Read) -> Option<&Record> {
-    match &group.content {
-        Content::Record { record, .. } => Some(record),
-        Content::Absent | Content::Unreadable { .. } => None,
-    }
 }
 
 impl WorkerTask {
@@ -101,9 +87,8 @@ impl WorkerTask {
         let now = client.store.clock().now().boot;
         Ok(Self {
             watcher: SessionWatcher::new(target, &LockOptions::default())?,
-            name: target.name.clone(),
             count,
-            key: key::key_of(Kind::Semaphore, client.store.prefix(), &target.name)?,
+            poller: Poller::new(&client.store, Kind::Semaphore, &target.name)?,
             config,
             membership,
             session,
@@ -189,7 +174,7 @@ impl WorkerTask {
                 break;
             }
             if let Err(error) = self.update(leaving.is_some()).await {
-                tracing::debug!(group = %self.name, %error, "the shards were not updated");
+                tracing::debug!(group = %self.poller.name, %error, "the shards were not updated");
                 // Not at once.
                 self.watched = None;
                 self.next_read = clock.now().boot.plus(self.interval());
@@ -244,13 +229,7 @@ impl WorkerTask {
         }
         self.read().await?;
         let ended = dead.into_iter().map(|member| (member, Ended::Expired)).collect();
-        let rebalanced = self.rebalance(leaving, &ended).await;
-        if let Some(reason) = self.removal() {
-            // This also ends the shards, and the task.
-            self.session.state.end(reason.clone());
-            return Err(lost(&reason));
-        }
-        rebalanced?;
+        self.rebalance(leaving, ended).await?;
         self.hand_out(leaving);
         self.next_read = self.client.store.clock().now().boot.plus(self.until_read());
         Ok(())
@@ -268,24 +247,9 @@ impl WorkerTask {
         self.interval() * 9 / 4
     }
 
-    fn record(&self) -> Option<&Record> {
-        record(self.group.as_ref()?)
-    }
-
     fn members(&self) -> Vec<HolderId> {
-        let holders = self.record().map(|record| &record.holders);
+        let holders = self.group.as_ref().map(|record| &record.holders);
         holders.into_iter().flatten().map(|lease| lease.id).collect()
-    }
-
-    /// Why the record has no entry of this worker any more, as it was last read.
-    fn removal(&self) -> Option<LossReason> {
-        match &self.group.as_ref()?.content {
-            Content::Absent => Some(LossReason::RecordDeleted),
-            Content::Record { record, .. } => {
-                confirm(record, OwnEntry::on_record(record, self.member())).err().map(Into::into)
-            }
-            Content::Unreadable { .. } => None,
-        }
     }
 
     /// The members after this one whose sessions have ended, up to the next live one. Each member watches the next
@@ -294,7 +258,7 @@ impl WorkerTask {
         let (mut dead, member) = (Vec::new(), self.member());
         // The last member of a group has none to watch.
         let known = self.watched.take();
-        let Some(record) = self.group.as_ref().and_then(record) else { return Ok(dead) };
+        let Some(record) = &self.group else { return Ok(dead) };
         let own = record.holders.iter().position(|lease| lease.id == member).unwrap_or(0);
         let (before, after) = record.holders.split_at(own);
         for lease in after.iter().skip(1).chain(before) {
@@ -317,44 +281,42 @@ impl WorkerTask {
         Ok(dead)
     }
 
-    /// Reads the group's record if it has changed.
+    /// Reads the group's record if it has changed. The worker ends if it has no entry there.
     async fn read(&mut self) -> Result<()> {
-        let (store, limit) = (&self.client.store, self.config.request_timeout);
-        let read = match self.group.as_ref().and_then(version) {
-            Some(version) => match store.poll(&self.key, version, limit).await? {
-                Polled::Unchanged { .. } => return Ok(()),
-                Polled::Changed(read) => *read,
-            },
-            None => store.read(&self.key, limit).await?,
-        };
-        self.note(read);
+        let found = self.poller.poll(self.config.request_timeout).await?;
+        if let Err(reason) = with_member(found, self.membership.id()) {
+            // This also ends the shards, and the task.
+            self.session.state.end(reason);
+        }
+        if found.map(|record| record.nonce) != self.group.as_ref().map(|record| record.nonce) {
+            let group = found.cloned();
+            self.note(group);
+        }
         Ok(())
     }
 
     /// Notes a new version of the group's record.
-    fn note(&mut self, group: Read) {
-        self.group = Some(group);
+    fn note(&mut self, group: Option<Record>) {
+        let assigned = group.as_ref().and_then(Assignment::on_record);
+        self.assignment = assigned.unwrap_or_else(|| Assignment::new(self.count));
+        self.group = group;
         self.changed = self.client.store.clock().now().boot;
         self.next_read = self.changed;
-        let assigned = self.record().and_then(assignment);
-        self.assignment = assigned.unwrap_or_else(|| Assignment::new(self.count));
     }
 
     /// Writes another assignment, if one is needed.
-    async fn rebalance(&mut self, leaves: bool, ended: &BTreeMap<HolderId, Ended>) -> Result<()> {
-        let Some(mut group) = self.group.clone() else { return Ok(()) };
-        let (name, count, member) = (&self.name, self.count, self.member());
+    async fn rebalance(&mut self, leaves: bool, ended: BTreeMap<HolderId, Ended>) -> Result<()> {
+        let (name, count, member) = (self.poller.name.clone(), self.count, self.member());
+        let target = AcquireRequest::alone(Arc::clone(&self.client), Kind::Semaphore, name.clone());
         let finished = self.finished.keys().copied().collect();
         let watched = self.watched.map(|watched| (watched.id, watched.check.is_silent));
-        let own = OwnPart { member, finished: &finished, leaves, watched };
-        let decide = |found: Found<'_>, nonce, now| {
-            let found = found.map_err(|error| unreadable(name, error.clone()))?;
-            let record = found.ok_or_else(|| lost(&LossReason::RecordDeleted))?;
-            if !ended.contains_key(&member) {
-                confirm(record, OwnEntry::on_record(record, member))
-                    .map_err(|gone| lost(&gone.into()))?;
-            }
-            let present = assignment(record).unwrap_or_else(|| Assignment::new(count));
+        let decide = move |found: Option<&Record>, nonce, now| {
+            let own = OwnPart { member, finished: &finished, leaves, watched };
+            let record = match found {
+                Some(record) if ended.contains_key(&member) => record,
+                _ => with_member(found, member).map_err(|reason| lost(&reason))?,
+            };
+            let present = Assignment::on_record(record).unwrap_or_else(|| Assignment::new(count));
             if present.count != count {
                 let stored = present.count;
                 let message = format!("the group {name:?} has {stored} shards, not {count}");
@@ -366,19 +328,16 @@ impl WorkerTask {
             if next.is_none() && members.len() == record.holders.len() {
                 return Ok(None);
             }
-            assign(record, &next.unwrap_or(present), ended, nonce, now).map(Some)
+            assign(record, &next.unwrap_or(present), &ended, nonce, now).map(Some)
         };
-        let (request, total) = (self.config.request_timeout, self.config.ttl / 3);
-        let limits = WriteLimits { request, total };
-        let written = rewrite_read(&self.client, &self.key, name, &mut group, limits, decide).await;
-        if version(&group) != self.group.as_ref().and_then(version) {
-            self.note(group.clone());
-        }
-        if let Some(written) = written? {
+        // Most polls show nothing to change, and need no other request.
+        let store = &self.client.store;
+        if decide(self.group.as_ref(), store.nonce(), store.clock().now().wall)?.is_some() {
             let was_calm = self.assignment.silent.is_empty();
-            let (record, version) = (Box::new(written.record), written.version);
-            let content = Content::Record { record, version, last_modified: None };
-            self.note(Read { content, ..group });
+            match rewrite(&target, decide).await? {
+                Some(written) => self.note(Some(written.record)),
+                None => self.read().await?,
+            }
             if was_calm && !self.assignment.silent.is_empty() {
                 self.notify(|id| !self.assignment.silent.contains(&id));
             }
@@ -390,15 +349,14 @@ impl WorkerTask {
     /// Lets some of the other members read the group's record after their next renewal, and not only in their turn. This
     /// costs a read and a write for each of them.
     fn notify(&self, whom: impl Fn(HolderId) -> bool) {
-        let Some(record) = self.record() else { return };
+        let Some(record) = self.group.as_ref() else { return };
         let others =
             record.holders.iter().filter(|lease| lease.id != self.member() && whom(lease.id));
         let sessions: Vec<_> = others.filter_map(|lease| lease.session).collect();
         let client = Arc::clone(&self.client);
-        self.client.spawn(async move {
-            let notify = |session| notify(&client, session);
-            stream::iter(sessions).for_each_concurrent(AT_ONCE, notify).await;
-        });
+        self.client.spawn(stream::iter(sessions).for_each_concurrent(AT_ONCE, move |session| {
+            notify(AcquireRequest::alone(Arc::clone(&client), Kind::Session, session.to_string()))
+        }));
     }
 
     /// Answers those who wait until their shards are given up.
@@ -445,7 +403,7 @@ impl WorkerTask {
     fn shard(&self, number: u32, token: FencingToken) -> Option<(HeldShard, Shard)> {
         let (commands, store) = (self.commands.upgrade()?, &self.client.store);
         let (id, clock) = (HolderId::from_random(store.rng().bits()), Arc::clone(store.clock()));
-        let name = format!("{}/{number}", self.name);
+        let name = format!("{}/{number}", self.poller.name);
         let state = LeaseState::new(name, id, token, clock.now(), &self.config, clock);
         let state = Arc::new(state.under_session(Arc::clone(&self.session.state), None));
         let writer = Arc::new_cyclic(|writer: &Weak<ShardWriter>| ShardWriter {
@@ -479,9 +437,7 @@ impl WorkerTask {
     /// Proves that this worker is on record, and its session open.
     async fn confirm_worker(&mut self) -> Result<()> {
         self.read().await?;
-        if let Some(reason) = self.removal() {
-            return Err(lost(&reason));
-        }
+        with_member(self.group.as_ref(), self.member()).map_err(|reason| lost(&reason))?;
         self.session.confirm(&self.client.store, self.config.request_timeout).await
     }
 
@@ -494,7 +450,7 @@ impl WorkerTask {
         let may_write = self.session.state.is_held() || self.session.state.is_broken();
         let departed = if may_write && self.held.is_empty() {
             match self.read().await {
-                Ok(()) => self.rebalance(true, &ended).await,
+                Ok(()) => self.rebalance(true, ended).await,
                 Err(error) => Err(error),
             }
         } else {
@@ -508,14 +464,19 @@ impl WorkerTask {
     }
 }
 
+/// The group's record, or why it has no entry of `member` any more.
+fn with_member(found: Option<&Record>, member: HolderId) -> Result<&Record, LossReason> {
+    let record = found.ok_or(LossReason::RecordDeleted)?;
+    confirm(record, OwnEntry::on_record(record, member))?;
+    Ok(record)
+}
+
 /// Tells the owner of a session to read the group's record. Nothing depends on it: every member also reads by itself.
-async fn notify(client: &Client, session: HolderId) {
-    let name = session.to_string();
-    let Ok(key) = key::key_of(Kind::Session, client.store.prefix(), &name) else { return };
-    let decide = |found: Found<'_>, nonce, now| {
-        Ok(found.ok().flatten().and_then(|found| session::notify(found, nonce, now)))
-    };
-    if let Err(error) = rewrite_at(client, &key, &name, decide).await {
-        tracing::debug!(%session, %error, "a member was not notified");
+async fn notify(session: AcquireRequest) {
+    let written = rewrite(&session, |found, nonce, now| {
+        Ok(found.and_then(|found| session::notify(found, nonce, now)))
+    });
+    if let Err(error) = written.await {
+        tracing::debug!(session = %session.name, %error, "a member was not notified");
     }
 }

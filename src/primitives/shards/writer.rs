@@ -1,6 +1,5 @@
 //! What the guard of a shard asks of its worker.
 
-use std::fmt;
 use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot};
@@ -30,6 +29,7 @@ pub(super) enum WorkerCommand {
 }
 
 /// Writes for the guard of one shard: its worker does.
+#[derive(Debug)]
 pub(super) struct ShardWriter {
     pub(super) shard: u32,
     pub(super) guard: HolderId,
@@ -55,11 +55,5 @@ impl LeaseWriter for ShardWriter {
             }
             Command::Reserve { .. } | Command::Separate { .. } => {}
         }
-    }
-}
-
-impl fmt::Debug for ShardWriter {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ShardWriter").field("shard", &self.shard).finish_non_exhaustive()
     }
 }

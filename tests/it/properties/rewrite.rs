@@ -8,25 +8,22 @@ use leaselock::clock::{BootTime, ClockReading, WallTime};
 use leaselock::protocol::expiry::{
     Evidence, LeaseVerdict, Observations, Rule, SessionStatus, Sessions,
 };
+use leaselock::protocol::latch::arrive;
 use leaselock::protocol::lock::{
     Acquire, AcquireDecision, HolderDecision, OwnEntry, Renewal, acquire, break_lease, downgrade,
     release, renew, resize, void_entry,
 };
 use leaselock::protocol::once::{Finish, finish};
 use leaselock::protocol::queue::Share;
-use leaselock::protocol::rendezvous::{
-    Arrive, ArriveDecision, EpochQuery, ResetDecision, arrive, reset,
-};
 use leaselock::protocol::session;
 use leaselock::record::Nonce;
-use leaselock::record::{BreakMark, Kind, Mode, Record, RendezvousState};
+use leaselock::record::{BreakMark, Kind, Mode, Record};
 use leaselock::{FencingToken, HolderId, Owner, Payload};
 use serde_json::Value;
 
 use super::record::pointers;
 
-const GOLDEN: [&str; 13] = [
-    include_str!("../golden/barrier.json"),
+const GOLDEN: [&str; 12] = [
     include_str!("../golden/free.json"),
     include_str!("../golden/held.json"),
     include_str!("../golden/latch.json"),
@@ -97,10 +94,9 @@ fn decoded(bytes: &[u8]) -> Option<Record> {
         .find_map(|kind| Record::decode_of(kind, bytes).ok())
 }
 
-/// Checks that the written record can be read again. Only a newcomer may be refused, if no token or epoch is
+/// Checks that the written record can be read again. Only a newcomer may be refused, if no token is
 /// left for it.
 fn check(found: &Record, written: &Record, what: &str, place: &str) {
-    let epoch = |record: &Record| record.rendezvous.as_ref().map(|gathering| gathering.epoch);
     match written.encode() {
         Ok(bytes) => {
             let again = Record::decode_of(written.kind, &bytes);
@@ -114,12 +110,8 @@ fn check(found: &Record, written: &Record, what: &str, place: &str) {
             }
         }
         Err(error) => {
-            let is_last = match error.path.as_str() {
-                "token" => found.token == FencingToken::LAST,
-                "epoch" => epoch(found) == Some(RendezvousState::LAST_EPOCH),
-                _ => false,
-            };
-            let adds = ["acquire", "take over", "arrive", "reset"].contains(&what);
+            let is_last = error.path == "token" && found.token == FencingToken::LAST;
+            let adds = ["acquire", "take over"].contains(&what);
             assert!(is_last && adds, "{what}, {place}: {error}");
         }
     }
@@ -172,8 +164,9 @@ fn extremes(value: &Value) -> Vec<Value> {
 fn results_of_all_operations(found: &Record) -> Vec<(&'static str, Record)> {
     let wall = NOW.wall;
     let mut written = vec![("void", void_entry(found, new_id(), NONCE, wall))];
-    if found.rendezvous.is_some() {
-        written.extend(results_of_rendezvous(found));
+    if found.kind == Kind::Latch {
+        let arrived = arrive(Some(found), found.limit, &"m".repeat(128), NONCE, NOW.wall);
+        written.extend(arrived.map(|record| ("arrive", record)));
         return written;
     }
     let mark = |id| BreakMark { id, by: None, reason: None };
@@ -268,21 +261,4 @@ fn results_of_acquire(found: &Record) -> Vec<(&'static str, Record)> {
         }
     }
     written
-}
-
-fn results_of_rendezvous(found: &Record) -> Vec<(&'static str, Record)> {
-    let query = EpochQuery { kind: found.kind, needed: found.limit, epoch: None, seen: None };
-    let query = query.after(Some(found));
-    let member = "m".repeat(128);
-    let arrival =
-        Arrive { member: &member, nonce: NONCE, above: FencingToken::new(0).expect("is in range") };
-    let arrived = match arrive(Some(found), &query, arrival, NOW.wall) {
-        ArriveDecision::Write { record, .. } => Some(("arrive", *record)),
-        _ => None,
-    };
-    let reset = match reset(Some(found), &query, NONCE) {
-        ResetDecision::Write(record) => Some(("reset", *record)),
-        _ => None,
-    };
-    arrived.into_iter().chain(reset).collect()
 }

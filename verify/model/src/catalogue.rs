@@ -11,8 +11,8 @@ use crate::config::{
 };
 use crate::fence::{FenceSabotage, FenceWorld};
 use crate::first_lease::{FirstLeaseSabotage, FirstLeaseWorld};
+use crate::latch::{LatchSabotage, LatchWorld};
 use crate::quorum::{QuorumSabotage, QuorumWorld};
-use crate::rendezvous::{RendezvousSabotage, RendezvousWorld};
 use crate::session_locks::{ProcessConfig, SessionLockSabotage, SessionLockWorld};
 use crate::tickets::{TicketSabotage, TicketWorld};
 
@@ -87,53 +87,39 @@ pub(crate) fn fence_sabotages() -> Vec<(&'static str, FenceWorld)> {
     ]
 }
 
-const BARRIER: RendezvousWorld = RendezvousWorld {
-    kind: Kind::Barrier,
-    members: 3,
-    rounds: 2,
-    numbered: false,
-    faults: 1,
-    crashes: 0,
-    resets: 0,
-    deletions: 0,
-    sabotage: None,
-};
-const PAIR: RendezvousWorld = RendezvousWorld { members: 2, faults: 2, ..BARRIER };
-const NUMBERED: RendezvousWorld = RendezvousWorld { numbered: true, crashes: 1, ..PAIR };
-const DELETED: RendezvousWorld = RendezvousWorld { deletions: 1, ..NUMBERED };
-const LATCH: RendezvousWorld = RendezvousWorld { kind: Kind::Latch, rounds: 1, ..BARRIER };
-const RESET: RendezvousWorld = RendezvousWorld { members: 2, resets: 2, ..LATCH };
+const BARRIER: LatchWorld =
+    LatchWorld { members: 3, rounds: 2, faults: 1, crashes: 0, deletions: 0, sabotage: None };
+const PAIR: LatchWorld = LatchWorld { members: 2, faults: 2, ..BARRIER };
+const CRASHED: LatchWorld = LatchWorld { crashes: 1, ..PAIR };
+const DELETED: LatchWorld = LatchWorld { deletions: 1, ..CRASHED };
+const LATCH: LatchWorld = LatchWorld { rounds: 1, ..BARRIER };
 
 /// All worlds of latches and barriers, the standard ones first.
-pub(crate) fn rendezvous_worlds() -> Vec<Entry<RendezvousWorld>> {
+pub(crate) fn latch_worlds() -> Vec<Entry<LatchWorld>> {
     let entry = |name, states, world, deep| Entry { name, world, states, deep };
     vec![
         entry("barrier: three, two rounds", 519_902, BARRIER, false),
         entry("barrier: a pair, more faults", 22_010, PAIR, false),
-        entry("barrier: a crash, numbered rounds", 201_928, NUMBERED, false),
-        entry("barrier: a deletion", 132_419, RendezvousWorld { faults: 1, ..DELETED }, false),
+        entry("barrier: a crash", 201_928, CRASHED, false),
+        entry("barrier: a deletion", 132_419, LatchWorld { faults: 1, ..DELETED }, false),
         entry("latch: three", 15_317, LATCH, false),
-        entry("latch: a crash", 197_690, RendezvousWorld { crashes: 1, ..LATCH }, false),
-        entry("latch: resets", 2_290, RESET, false),
-        entry("latch: a deletion", 12_081, RendezvousWorld { deletions: 1, ..RESET }, false),
+        entry("latch: a crash", 197_690, LatchWorld { crashes: 1, ..LATCH }, false),
+        entry("latch: a deletion", 12_081, LatchWorld { deletions: 1, ..LATCH }, false),
         entry("barrier: a deletion, more faults", 1_135_787, DELETED, true),
-        entry("latch: crashes", 1_675_008, RendezvousWorld { crashes: 2, ..LATCH }, true),
+        entry("latch: crashes", 1_675_008, LatchWorld { crashes: 2, ..LATCH }, true),
     ]
 }
 
 /// Every sabotage of latches and barriers, in a world that can show it.
-pub(crate) fn rendezvous_sabotages() -> Vec<(&'static str, RendezvousWorld)> {
-    use RendezvousSabotage as S;
-    let with = |sabotage, world| RendezvousWorld { sabotage: Some(sabotage), ..world };
+pub(crate) fn latch_sabotages() -> Vec<(&'static str, LatchWorld)> {
+    use LatchSabotage as S;
+    let with = |sabotage, world| LatchWorld { sabotage: Some(sabotage), ..world };
     vec![
         ("barrier: member counted twice", with(S::CountedTwice, PAIR)),
-        ("barrier: epoch forgotten", with(S::EpochForgotten, PAIR)),
         ("barrier: unconditional write", with(S::Unconditional, PAIR)),
         ("barrier: no read-back", with(S::NoReadBack, PAIR)),
         ("barrier: not closed", with(S::NotClosed, BARRIER)),
-        ("barrier: series ignored", with(S::SeriesIgnored, DELETED)),
         ("latch: member counted twice", with(S::CountedTwice, LATCH)),
-        ("latch: reset taken for opening", with(S::ResetIgnored, RESET)),
     ]
 }
 

@@ -10,8 +10,8 @@ use crate::config::Config;
 use crate::coverage::{Coverage, Event};
 use crate::fence::FenceWorld;
 use crate::first_lease::FirstLeaseWorld;
+use crate::latch::LatchWorld;
 use crate::quorum::QuorumWorld;
-use crate::rendezvous::RendezvousWorld;
 use crate::session_locks::SessionLockWorld;
 use crate::tickets::TicketWorld;
 use crate::world::World;
@@ -62,7 +62,7 @@ pub(crate) fn check_fence(world: &FenceWorld) -> Checked {
 }
 
 /// The same for latches and barriers.
-pub(crate) fn check_rendezvous(world: &RendezvousWorld) -> Checked {
+pub(crate) fn check_latch(world: &LatchWorld) -> Checked {
     check_world(world)
 }
 

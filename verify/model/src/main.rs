@@ -25,7 +25,7 @@
 //! - [`session_locks`]: queues, read-write locks and semaphores under sessions;
 //! - [`quorum`]: a lock over several stores, of which a majority decides;
 //! - [`fence`]: objects that only the holder may change;
-//! - [`rendezvous`]: latches and barriers;
+//! - [`latch`]: latches and barriers;
 //! - [`breaks`]: a broken entry stays until its holder has stopped;
 //! - [`tickets`]: ticket objects, which a release adds to the queue;
 //! - [`first_lease`]: the short lease of a waiter that a release has let in.
@@ -58,9 +58,9 @@ mod coverage;
 mod decisions;
 mod fence;
 mod first_lease;
+mod latch;
 mod process;
 mod quorum;
-mod rendezvous;
 mod session_locks;
 mod state;
 mod store;
@@ -72,13 +72,13 @@ use std::process::ExitCode;
 
 use catalogue::{
     break_sabotages, break_worlds, fence_sabotages, fence_worlds, first_lease_sabotages,
-    first_lease_worlds, lock_sabotages, lock_worlds, quorum_sabotages, quorum_worlds,
-    rendezvous_sabotages, rendezvous_worlds, session_lock_sabotages, session_lock_worlds,
-    ticket_sabotages, ticket_worlds,
+    first_lease_worlds, latch_sabotages, latch_worlds, lock_sabotages, lock_worlds,
+    quorum_sabotages, quorum_worlds, session_lock_sabotages, session_lock_worlds, ticket_sabotages,
+    ticket_worlds,
 };
 use check::{
-    Checked, check, check_fence, check_first_lease, check_quorum, check_rendezvous,
-    check_session_locks, check_tickets, check_world,
+    Checked, check, check_fence, check_first_lease, check_latch, check_quorum, check_session_locks,
+    check_tickets, check_world,
 };
 
 fn main() -> ExitCode {
@@ -109,8 +109,8 @@ fn main() -> ExitCode {
     for entry in fence_worlds().iter().filter(|entry| chosen(entry.name, entry.deep)) {
         report(entry.name, check_fence(&entry.world), entry.states);
     }
-    for entry in rendezvous_worlds().iter().filter(|entry| chosen(entry.name, entry.deep)) {
-        report(entry.name, check_rendezvous(&entry.world), entry.states);
+    for entry in latch_worlds().iter().filter(|entry| chosen(entry.name, entry.deep)) {
+        report(entry.name, check_latch(&entry.world), entry.states);
     }
     for entry in session_lock_worlds().iter().filter(|entry| chosen(entry.name, entry.deep)) {
         report(entry.name, check_session_locks(&entry.world), entry.states);
@@ -139,7 +139,7 @@ fn main() -> ExitCode {
     println!("sabotages, each with its counterexample:");
     let locks = lock_sabotages().into_iter().filter(|(name, _)| wanted(name));
     let fences = fence_sabotages().into_iter().filter(|(name, _)| wanted(name));
-    let gatherings = rendezvous_sabotages().into_iter().filter(|(name, _)| wanted(name));
+    let gatherings = latch_sabotages().into_iter().filter(|(name, _)| wanted(name));
     let session_lock_worlds = session_lock_sabotages().into_iter().filter(|(name, _)| wanted(name));
     let quorum_worlds = quorum_sabotages().into_iter().filter(|(name, _)| wanted(name));
     let tickets = ticket_sabotages().into_iter().filter(|(name, _)| wanted(name));
@@ -148,7 +148,7 @@ fn main() -> ExitCode {
     let broken = locks
         .map(|(name, config)| (name, check(&config)))
         .chain(fences.map(|(name, world)| (name, check_fence(&world))))
-        .chain(gatherings.map(|(name, world)| (name, check_rendezvous(&world))))
+        .chain(gatherings.map(|(name, world)| (name, check_latch(&world))))
         .chain(session_lock_worlds.map(|(name, world)| (name, check_session_locks(&world))))
         .chain(quorum_worlds.map(|(name, world)| (name, check_quorum(&world))))
         .chain(breaks.map(|(name, world)| (name, check_world(&world))))

@@ -321,35 +321,17 @@ pub(crate) const ALL: &[Sabotage] = &[
     library(
         "member-counted-twice",
         "a member that arrives again counts again",
-        &[edit(
-            "src/protocol/rendezvous.rs",
-            "if rendezvous.has(arrival.member) {",
-            "if false && rendezvous.has(arrival.member) {",
-        )],
+        &[edit("src/protocol/latch.rs", "arrival.member == member", "false && arrival.member == member")],
     ),
     library(
         "refused-arrival-believed",
         "a member believes that its refused arrival counts",
-        &[edit(
-            "src/primitives/rendezvous.rs",
-            "let present = self.observe(*read)?;",
-            "let present = self.observe(*read)?;
-                if true { return Ok(Ok(present)); }",
-        )],
+        &[edit("src/primitives/latch.rs", "unwritten => unwritten.err(),", "unwritten => unwritten.err().filter(|_| false),")],
     ),
     library(
         "arrivals-carried-over",
-        "an epoch starts with an arrival of the last one",
-        &[edit("src/record/rendezvous.rs", "self.arrived.clear();", "self.arrived.truncate(1);")],
-    ),
-    library(
-        "reset-taken-for-opening",
-        "a waiter takes every end of a latch's epoch for its opening",
-        &[edit(
-            "src/protocol/rendezvous.rs",
-            "let all = passed == present - seen.epoch;",
-            "let all = passed < u64::MAX;",
-        )],
+        "all rounds of a barrier use one latch",
+        &[edit("src/primitives/latch.rs", "self.round(round).arrive_and_wait", "self.round(round.min(0)).arrive_and_wait")],
     ),
     library(
         "claim-skipped",
@@ -685,7 +667,7 @@ pub(crate) const ALL: &[Sabotage] = &[
         &[edit(
             "src/quorum/acquire.rs",
             "            // Our entries would block the next round.
-            self.release(guards).await?;",
+            self.release(guards).await;",
             "            std::mem::forget(guards);",
         )],
     ),

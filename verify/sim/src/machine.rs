@@ -156,7 +156,6 @@ impl World {
         let sleepers = std::mem::take(&mut machine.sleepers);
         self.note(Some(process), Kind::Dead, || "dies".into());
         self.referee.process_died(process);
-        self.referee.rendezvous_died(self.now, process);
         sleepers.into_values().collect()
     }
 

@@ -28,7 +28,7 @@ pub(crate) struct Plan {
     /// Lets many users of one store contend for its locks, with hand-offs inside the process.
     pub(crate) local_handoff: Option<HandoffPlan>,
     /// Adds a latch and a barrier for this number of members.
-    pub(crate) rendezvous: Option<u32>,
+    pub(crate) latches: Option<u32>,
     /// Adds a group of workers that share this number of shards.
     pub(crate) shards: Option<u32>,
     /// Whether some holders detach their leases and resume them.
@@ -184,7 +184,7 @@ impl Plan {
             elections: stream(seed, &[15]).chance(10),
             multi_lock: false,
             local_handoff: None,
-            rendezvous: None,
+            latches: None,
             shards: None,
             detaches: stream(seed, &[19]).chance(30),
             table: stream(seed, &[9]).chance(30),
@@ -198,7 +198,7 @@ impl Plan {
         };
         plan.multi_lock = plan.locks > 1 && stream(seed, &[16]).chance(50);
         plan.add_local_handoff(&mut stream(seed, &[17]));
-        plan.rendezvous = rendezvous(&mut stream(seed, &[14]), &plan);
+        plan.latches = latches(&mut stream(seed, &[14]), &plan);
         plan.shards = shards(&mut stream(seed, &[20]), &plan);
         plan.faults = faults::schedule(&plan, &mut stream(seed, &[2]));
         plan.faults.extend(faults::session_lock_breaks(&plan, &mut stream(seed, &[11])));
@@ -263,10 +263,10 @@ impl Plan {
     }
 
     /// Number of locks, as a measure of the time that everything takes. A quorum counts once more
-    /// for each store, and a rendezvous or a group for the wait for others.
+    /// for each store, and a latch or a group for the wait for others.
     pub(crate) fn keys(&self) -> usize {
         let quorum = if self.quorum { Self::QUORUM_STORES.len() } else { 0 };
-        let waits_for_others = self.rendezvous.is_some() || self.shards.is_some();
+        let waits_for_others = self.latches.is_some() || self.shards.is_some();
         self.quorum_lock() + quorum + if waits_for_others { 6 } else { 0 }
     }
 
@@ -359,7 +359,7 @@ fn session_locks(rng: &mut SmallRng) -> Option<SessionLocksPlan> {
 }
 
 /// Adds a latch and a barrier only to runs with plain locks.
-fn rendezvous(rng: &mut SmallRng, plan: &Plan) -> Option<u32> {
+fn latches(rng: &mut SmallRng, plan: &Plan) -> Option<u32> {
     let plain = plan.once.is_none() && plan.session_locks.is_none() && !plan.quorum;
     let plain = plain && plan.local_handoff.is_none();
     let members = rng.one_of(&[2, 3]).min(plan.processes.len() as u32);
@@ -369,7 +369,7 @@ fn rendezvous(rng: &mut SmallRng, plan: &Plan) -> Option<u32> {
 /// Adds a group of workers only to runs with plain locks, too.
 fn shards(rng: &mut SmallRng, plan: &Plan) -> Option<u32> {
     let plain = plan.once.is_none() && plan.session_locks.is_none() && !plan.quorum;
-    let plain = plain && plan.local_handoff.is_none() && plan.rendezvous.is_none();
+    let plain = plain && plan.local_handoff.is_none() && plan.latches.is_none();
     let count = rng.one_of(&[1, 3, 5, 8]);
     (plain && rng.chance(40)).then_some(count)
 }

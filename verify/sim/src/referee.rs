@@ -7,12 +7,12 @@ mod guards;
 mod history;
 mod knowledge;
 mod landing;
+mod latch;
 mod local_handoff;
 mod multi_lock;
 mod once;
 mod queue;
 mod quorum;
-mod rendezvous;
 mod sessions;
 mod shards;
 mod table;
@@ -34,7 +34,6 @@ use local_handoff::HandoffLease;
 use once::Results;
 use queue::Queue;
 use quorum::QuorumRole;
-use rendezvous::Rendezvous;
 use sessions::Sessions;
 use shards::ShardGroup;
 use table::Table;
@@ -42,8 +41,8 @@ use table::Table;
 pub(crate) use calls::{Mode, Outcome};
 pub(crate) use guards::Observer;
 pub(crate) use landing::Writer;
+pub(crate) use latch::{LatchCall, Latches};
 pub(crate) use local_handoff::HandoffGroup;
-pub(crate) use rendezvous::{Primitive, RendezvousReply, RendezvousRequest};
 pub(crate) use sessions::Claim;
 
 /// A broken promise.
@@ -91,7 +90,7 @@ pub(crate) struct Referee {
     store_clock: ClockControl,
     table: Table,
     sessions: Sessions,
-    rendezvous: Rendezvous,
+    pub(crate) latches: Latches,
     shards: ShardGroup,
 }
 
@@ -214,7 +213,7 @@ impl Referee {
             store_clock: plan.store.clock(),
             table: Table::default(),
             sessions: Sessions::default(),
-            rendezvous: Rendezvous::new(plan),
+            latches: Latches::new(plan),
             shards: ShardGroup::default(),
         }
     }

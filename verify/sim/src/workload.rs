@@ -2,12 +2,12 @@
 //! referee only what a program can see.
 
 mod detached;
+mod latch;
 mod local_handoff;
 mod lock_or_election;
 mod multi_lock;
 mod once;
 mod quorum;
-mod rendezvous;
 mod session_locks;
 mod shards;
 mod table;
@@ -109,7 +109,7 @@ impl User {
             self.final_session_locks().await;
             if !self.is_shut_down() {
                 self.final_quorum_lock().await;
-                self.final_rendezvous().await;
+                self.final_latch().await;
                 self.final_shards().await;
             }
         }
@@ -127,8 +127,8 @@ impl User {
         if self.plan.once.is_some() && self.rng.chance(50) {
             return self.once_round().await;
         }
-        if self.plan.rendezvous.is_some() && self.rng.chance(70) {
-            return self.rendezvous_round().await;
+        if self.plan.latches.is_some() && self.rng.chance(70) {
+            return self.latch_round().await;
         }
         if self.plan.shards.is_some() && self.rng.chance(80) {
             return self.shards_round().await;

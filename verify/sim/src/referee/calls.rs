@@ -114,9 +114,7 @@ impl Referee {
         let explained = match kind {
             ErrorKind::Unavailable | ErrorKind::PermissionDenied | ErrorKind::Lost => true,
             ErrorKind::ShutDown => shut_down,
-            ErrorKind::Unconfirmed => {
-                what == "a recording" || what == "the table" || what == "a rendezvous"
-            }
+            ErrorKind::Unconfirmed => what == "a recording" || what == "the table",
             ErrorKind::Fenced { .. } | ErrorKind::Conflict => what == "the table",
             ErrorKind::TokenMismatch => what == "a break",
             ErrorKind::NotHeld => what == "a break" || what == "a resize",

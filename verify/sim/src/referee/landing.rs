@@ -7,7 +7,7 @@ use leaselock::record::{Ended, Kind, Lease, Record};
 use super::local_handoff::HandoffLease;
 use super::quorum::QuorumRole;
 use super::shards::ShardGroup;
-use super::{Acquisition, HandoffGroup, Primitive, Referee};
+use super::{Acquisition, HandoffGroup, Latches, Referee};
 use crate::clock::Time;
 use crate::events::Events;
 use crate::faults::breaks_now;
@@ -43,8 +43,8 @@ impl Referee {
         events: &mut Events,
     ) {
         let process = writer.process;
-        if let Some(spot) = Primitive::of_key(key) {
-            return self.rendezvous_landed(now, process, spot, body);
+        if let Some(name) = Latches::name_of(key) {
+            return self.latch_landed(now, process, name, body);
         }
         if key == ShardGroup::KEY {
             return self.shards_landed(now, process, body);

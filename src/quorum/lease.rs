@@ -15,73 +15,47 @@
 //! **Hazard.** After a loss, some members may still be held while the work ends. They are released when the
 //! guard is dropped, or after the validity of a lease at the latest. Until then they keep other processes
 //! out, so that the work has the same time to end as after the loss of a single lease.
+//!
+//! **Repair.** A member that was slow or down, or lost its entry, joins later, by the rules for every contender.
+//! So the majority may change, but at each moment there is one. Each stay has a new identity: another process may
+//! have observed the last one for long enough. A broken member stays out. Otherwise a break would have to reach a
+//! majority between two renewals.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::FuturesUnordered;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::lease::context::Context;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LeaseConfig;
-use crate::lease::renewal::{Command, ReleaseOutcome, lost};
-use crate::lease::state::{LeaseState, LeaseWatch, LossReason};
+use crate::lease::renewal::{Command, ReleaseOutcome, lost, until_renewal};
+use crate::lease::state::{LeaseState, LossReason};
 use crate::lease::writer::LeaseWriter;
+use crate::primitives::lock_all::release_all;
 use crate::protocol::expiry::holder_validity;
-use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL, Clock};
+use crate::quorum::round::{MemberReport, Round};
+use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL};
 use crate::types::error::{Error, ErrorKind, Result};
-use crate::types::holder::HolderId;
-use crate::types::token::FencingToken;
 
-/// The parameters of a composite lease.
-#[derive(Debug)]
-pub(crate) struct CompositeSpec {
-    pub(crate) name: String,
-    pub(crate) id: HolderId,
-    pub(crate) token: FencingToken,
-    pub(crate) terms: LeaseConfig,
-    /// The number of members that have to be held.
-    pub(crate) needed: usize,
-}
-
-/// Adds members that were acquired later.
-pub(crate) type MemberSender = mpsc::UnboundedSender<LockGuard>;
-
-impl CompositeSpec {
-    /// The guard of the composite lease. It may already be lost, if a member is.
-    pub(crate) fn of(
-        self,
-        context: &Context,
-        members: Vec<LockGuard>,
-    ) -> (LockGuard, MemberSender) {
-        let clock = Arc::clone(context.store.clock());
-        let states = members.iter().map(|member| Arc::clone(member.state())).collect();
-        let state = Arc::new(LeaseState::composite(
-            self.name,
-            self.id,
-            self.token,
-            &self.terms,
-            Arc::clone(&clock),
-            (self.needed, states),
-        ));
-        let (sender, commands) = mpsc::unbounded_channel();
-        let (joining, joins) = mpsc::unbounded_channel();
-        let task = CompositeTask {
-            state: Arc::clone(&state),
-            clock,
-            ttl: self.terms.ttl,
-            needed: self.needed,
-            changes: members.iter().map(|member| change(member.watch())).collect(),
-            members,
-            commands,
-            joins,
-        };
-        context.spawn_untracked(task.run());
-        (LockGuard::new(state, Arc::new(CompositeWriter(sender))), joining)
+/// The guard of a round that was won. Returns the members if too many of them were lost meanwhile.
+pub(super) fn guard_of(mut round: Round, terms: &LeaseConfig) -> Result<LockGuard, Vec<LockGuard>> {
+    let context = Arc::clone(&round.context);
+    let held = round.guards().filter(|member| member.is_held());
+    let states: Vec<_> = held.map(|member| Arc::clone(member.state())).collect();
+    if states.len() < context.needed {
+        return Err(round.take_guards());
     }
+    let (name, token, clock) = (context.name.clone(), states[0].token, Arc::clone(context.clock()));
+    debug_assert!(states.iter().all(|member| member.token == token), "one round, one token");
+    tracing::info!(lock = %name, %token, "acquired by a majority");
+    let members = (context.needed, states);
+    let state = Arc::new(LeaseState::composite(name, round.id, token, terms, clock, members));
+    let (sender, commands) = mpsc::unbounded_channel();
+    let task = CompositeTask { state: Arc::clone(&state), round, commands };
+    context.members[0].0.spawn_untracked(task.run());
+    Ok(LockGuard::new(state, Arc::new(CompositeWriter(sender))))
 }
 
 #[derive(Debug)]
@@ -96,30 +70,33 @@ impl LeaseWriter for CompositeWriter {
 /// The task that follows the members, and executes the guard's commands on all of them.
 struct CompositeTask {
     state: Arc<LeaseState>,
-    clock: Arc<dyn Clock>,
-    ttl: Duration,
-    needed: usize,
-    /// In the order of their acquisition.
-    members: Vec<LockGuard>,
-    /// The next change of each live member.
-    changes: FuturesUnordered<BoxFuture<'static, LeaseWatch>>,
+    /// The round that was won. It has the guards of the members.
+    round: Round,
     commands: mpsc::UnboundedReceiver<Command>,
-    joins: mpsc::UnboundedReceiver<LockGuard>,
 }
 
 impl CompositeTask {
     async fn run(mut self) {
         let mut commands = FuturesUnordered::new();
         let mut release_at: Option<BootTime> = None;
+        let (clock, mut repair_at) = (Arc::clone(self.round.context.clock()), self.next_repair());
         loop {
+            let watches = self.round.guards().map(LockGuard::watch);
+            let mut changes: FuturesUnordered<_> =
+                watches.map(|mut watch| async move { watch.changed().await }).collect();
             self.state.apply_clock();
-            let now = self.clock.now().boot;
+            let now = clock.now().boot;
             let wake = if self.state.is_live() {
-                self.state.next_event()
+                if now >= repair_at {
+                    self.round.join_missing(self.state.token);
+                    repair_at = self.next_repair();
+                }
+                self.state.next_event().min(repair_at)
             } else {
-                let end = *release_at.get_or_insert(now.plus(holder_validity(self.ttl)));
+                self.round.close();
+                let end = *release_at.get_or_insert(now.plus(holder_validity(self.state.ttl)));
                 // A broken member keeps others out until the work has ended (hazard H47).
-                let is_over = !self.members.iter().any(|member| member.state().is_in_use());
+                let is_over = !self.round.guards().any(|member| member.state().is_in_use());
                 if now >= end || is_over || self.is_shut_down() {
                     return self.release_rest().await;
                 }
@@ -155,22 +132,32 @@ impl CompositeTask {
                     }
                     None => return self.release_rest().await,
                 },
-                Some(member) = self.joins.recv() => {
-                    self.changes.push(change(member.watch()));
-                    self.state.add_member(Arc::clone(member.state()));
-                    // Members that have ended need no release.
-                    self.members.retain(|member| member.state().is_in_use());
-                    self.members.push(member);
-                }
-                Some(watch) = self.changes.next() => {
-                    if watch.status().phase.is_live() {
-                        self.changes.push(change(watch));
-                    }
-                }
+                Some((number, report)) = self.round.received.recv() => self.note(number, report),
+                Some(_) = changes.next() => {}
                 Some(()) = commands.next() => {}
-                () = self.clock.sleep_until(wake) => {}
+                () = clock.sleep_until(wake) => {}
             }
         }
+    }
+
+    /// One interval of renewals from now, with jitter.
+    fn next_repair(&self) -> BootTime {
+        let context = &self.round.context;
+        let every = context.terms.renew_every.unwrap_or(context.terms.ttl / 3);
+        context.clock().now().boot.plus(until_renewal(every, &**context.members[0].0.store.rng()))
+    }
+
+    fn note(&mut self, number: usize, mut report: MemberReport) {
+        if let MemberReport::Landed(guard) = &report {
+            // Another holder may have had this member since the deadline (hazard H43).
+            if self.state.is_live() && !self.state.is_overdue() {
+                tracing::info!(lock = %self.state.name, member = number, "acquired one more member");
+                self.state.add_member(Arc::clone(guard.state()));
+            } else {
+                report = MemberReport::Failed(lost(&LossReason::Expired));
+            }
+        }
+        self.round.reports[number] = Some(report);
     }
 
     /// Starts a command on every member, and answers when enough of them are `done`. The others continue.
@@ -180,8 +167,8 @@ impl CompositeTask {
         start: impl Fn(&LockGuard) -> oneshot::Receiver<Result<()>>,
         to: oneshot::Sender<Result<()>>,
     ) -> BoxFuture<'static, ()> {
-        let (state, needed) = (Arc::clone(&self.state), self.needed);
-        let mut answers: FuturesUnordered<_> = self.members.iter().map(start).collect();
+        let (state, needed) = (Arc::clone(&self.state), self.round.context.needed);
+        let mut answers: FuturesUnordered<_> = self.round.guards().map(start).collect();
         let all = async move {
             let (mut succeeded, mut failed) = (0, None);
             while succeeded < needed {
@@ -213,8 +200,8 @@ impl CompositeTask {
 
     /// Whether a shutdown of the members' stores has released the lease.
     fn is_shut_down(&self) -> bool {
-        let live = self.members.iter().filter(|member| member.state().is_live()).count();
-        self.state.loss().is_none() && live < self.needed
+        let live = self.round.guards().filter(|member| member.state().is_live()).count();
+        self.state.loss().is_none() && live < self.round.context.needed
     }
 
     /// Releases the remaining members after a loss or a shutdown.
@@ -228,36 +215,7 @@ impl CompositeTask {
 
     /// Releases every member. The composite lease has ended before.
     async fn release(&mut self) -> Result<ReleaseOutcome> {
-        release_all(std::mem::take(&mut self.members), self.needed).await
-    }
-}
-
-/// Releases all guards at once, and waits until `needed` releases are confirmed.
-///
-/// The whole had been lost before if too few guards can have had an entry. Otherwise too few confirmations
-/// leave the outcome unknown.
-pub(crate) async fn release_all(guards: Vec<LockGuard>, needed: usize) -> Result<ReleaseOutcome> {
-    let (mut released, mut not_lost) = (0, guards.len());
-    let (mut loss, mut failure) = (None, None);
-    // A dropped future stops no release.
-    let mut answers: FuturesUnordered<_> = guards.into_iter().map(LockGuard::release).collect();
-    while let Some(answer) = answers.next().await {
-        match answer {
-            Ok(ReleaseOutcome::Released) => released += 1,
-            Ok(ReleaseOutcome::Unconfirmed) => {}
-            Ok(ReleaseOutcome::AlreadyLost(reason)) => {
-                not_lost -= 1;
-                loss.get_or_insert(reason);
-            }
-            Err(error) => failure = failure.or(Some(error)),
-        }
-        if released >= needed {
-            return Ok(ReleaseOutcome::Released);
-        }
-    }
-    match loss.filter(|_| not_lost < needed) {
-        Some(reason) => Ok(ReleaseOutcome::AlreadyLost(reason)),
-        None => failure.map_or(Ok(ReleaseOutcome::Unconfirmed), Err),
+        release_all(self.round.take_guards(), self.round.context.needed).await
     }
 }
 
@@ -266,16 +224,4 @@ impl Drop for CompositeTask {
     fn drop(&mut self) {
         self.state.end(LossReason::KeeperStopped);
     }
-}
-
-/// Completes with the watch at the next change of a member. Never completes after the end of the member was
-/// seen.
-fn change(mut watch: LeaseWatch) -> BoxFuture<'static, LeaseWatch> {
-    Box::pin(async move {
-        // A member that had ended before does not change again.
-        if watch.status().phase.is_live() {
-            watch.changed().await;
-        }
-        watch
-    })
 }

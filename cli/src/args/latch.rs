@@ -44,20 +44,6 @@ pub(crate) enum LatchCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Close the latch, and begin the next epoch without any member
-    Reset {
-        #[arg(value_name = "LATCH")]
-        name: String,
-        /// How many different members open the latch from now on; 1 to 1024
-        #[arg(long, value_name = "N")]
-        needed: u32,
-        /// Reset only this epoch, and leave a later one as it is
-        #[arg(long, value_name = "E")]
-        epoch: Option<u64>,
-        /// Print one JSON object
-        #[arg(long)]
-        json: bool,
-    },
 }
 
 #[derive(Debug, Subcommand)]
@@ -72,34 +58,12 @@ pub(crate) enum BarrierCommand {
         /// The member that arrives. The same work needs the same name when it runs again; no default
         #[arg(long, value_name = "NAME")]
         member: String,
-        /// The round, from 0. A round that has passed returns at once [default: the current one]
-        #[arg(long, value_name = "E")]
-        epoch: Option<u64>,
+        /// The number of the round. A round that has passed returns at once
+        #[arg(long, value_name = "R")]
+        round: u64,
         /// Wait at most this long, for example 30s or 5m [default: forever]
         #[arg(short, long, alias = "timeout", value_name = "DUR", value_parser = duration)]
         wait: Option<Duration>,
-        /// Print one JSON object
-        #[arg(long)]
-        json: bool,
-    },
-    /// Arrive in the current epoch, without waiting for other members
-    Arrive {
-        #[arg(value_name = "BARRIER")]
-        name: String,
-        /// How many members wait for each other; 1 to 1024
-        #[arg(long, value_name = "N")]
-        parties: u32,
-        /// The member that arrives. The same work needs the same name when it runs again; no default
-        #[arg(long, value_name = "NAME")]
-        member: String,
-        /// Print one JSON object
-        #[arg(long)]
-        json: bool,
-    },
-    /// Show the members that have arrived
-    Show {
-        #[arg(value_name = "BARRIER")]
-        name: String,
         /// Print one JSON object
         #[arg(long)]
         json: bool,

@@ -1,16 +1,97 @@
-//! The name of a ticket object. It has all that a [`Ticket`] for a lock has, so a listing suffices to read it.
+//! A waiter's ticket. The name of a ticket object has the whole ticket, so a listing suffices to read it.
 
 use std::time::Duration;
 
-use crate::record::{MAX_TTL, MIN_TTL, Mode, Ticket};
-use crate::types::holder::Owner;
+use crate::record::{Lease, MAX_TTL, MIN_TTL, Mode, UnknownFields};
+use crate::types::holder::{HolderId, Owner};
 use crate::types::time::WallTime;
 use crate::types::token::FencingToken;
 
 /// The longest escaped label and host name, in bytes. Longer ones are cut. A file name has up to 255 bytes.
 const MAX_TEXT: usize = 30;
+/// The shortest first lease under a session.
+const MIN_FIRST_TTL: Duration = Duration::from_secs(3);
+/// How many times longer than the wait before it a first lease is.
+const WAITS_PER_FIRST_TTL: u32 = 4;
+
+/// A waiter's place in the queue. It lasts until its session ends.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Ticket {
+    /// The identity of the waiting acquisition.
+    pub id: HolderId,
+    /// The session that keeps the ticket alive, and later the lease.
+    pub session: HolderId,
+    /// The mode of the later lease.
+    pub mode: Mode,
+    /// The number of permits of the later lease.
+    pub permits: u32,
+    /// The duration of the session after each renewal.
+    pub ttl: Duration,
+    /// The start of the wait by the waiter's wall clock, for people.
+    pub since: WallTime,
+    /// The waiter's description.
+    pub owner: Owner,
+    /// Whether the waiter renews a first lease in time. Older versions do not know first leases.
+    pub first_lease: bool,
+    /// Only for the ticket of an object: the smallest token that its turn can have.
+    pub earliest_token: Option<FencingToken>,
+    pub(super) unknown: UnknownFields,
+    pub(super) owner_unknown: UnknownFields,
+}
 
 impl Ticket {
+    /// The ticket of an acquisition that has waited since `at`.
+    pub(crate) fn new(
+        id: HolderId,
+        session: HolderId,
+        mode: Mode,
+        permits: u32,
+        ttl: Duration,
+        at: WallTime,
+        owner: Owner,
+    ) -> Self {
+        let (unknown, owner_unknown) = (UnknownFields::new(), UnknownFields::new());
+        Self {
+            id,
+            session,
+            mode,
+            permits,
+            ttl,
+            since: at,
+            owner: Owner { note: None, ..owner },
+            first_lease: true,
+            earliest_token: None,
+            unknown,
+            owner_unknown,
+        }
+    }
+
+    /// The lease that replaces the ticket at `at`. If holds are usually `brief`, it begins with a first lease.
+    pub(crate) fn admitted(self, token: FencingToken, at: WallTime, brief: bool) -> Lease {
+        let first_ttl = self.first_ttl(at).filter(|_| brief && self.first_lease);
+        // An object may outlive its acquisition, so its session alone must not keep the entry (hazard H46).
+        let first_ttl = first_ttl.or(self.earliest_token.map(|_| self.ttl));
+        let own = Lease::acquired(self.id, token, first_ttl.unwrap_or(self.ttl), at, self.owner);
+        Lease {
+            mode: self.mode,
+            permits: self.permits,
+            session: Some(self.session),
+            ttl: self.ttl,
+            first_ttl,
+            owner_unknown: self.owner_unknown,
+            ..own
+        }
+    }
+
+    /// The duration of the first lease, which the holder counts from its first write. So it is several times
+    /// as long as the wait. After a long wait, there is none: its holder would have to renew it at once.
+    fn first_ttl(&self, at: WallTime) -> Option<Duration> {
+        // The clock of a waiter may be ahead. Its wait is unknown then.
+        let waited = (self.since <= at).then(|| at.since(self.since))?;
+        let ttl = waited.saturating_mul(WAITS_PER_FIRST_TTL).max(MIN_FIRST_TTL);
+        (ttl <= self.ttl / 2).then(|| Duration::from_millis(ttl.as_millis() as u64))
+    }
+
     /// The name: id, session, TTL in milliseconds, microseconds since 1970, earliest token, process id, host and label.
     pub(crate) fn object_name(&self) -> String {
         let Self { id, session, owner, .. } = self;
@@ -75,7 +156,6 @@ fn unescape(text: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::holder::HolderId;
 
     fn ticket(label: &str, host: &str) -> Ticket {
         let [id, session] = [1, 2].map(HolderId::from_random);

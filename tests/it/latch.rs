@@ -7,9 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::{FutureExt, TryStreamExt};
-use leaselock::{
-    Barrier, BarrierStatus, BarrierWaitResult, Break, Error, ErrorKind, Latch, LockState, Store,
-};
+use leaselock::{Break, Error, ErrorKind, Latch, LatchInfo, LatchWaitResult, LockState, Store};
 use leaselock_test_support::clock::{ManualClock, eventually, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::on_every_store;
@@ -21,13 +19,12 @@ const LONG: Duration = Duration::from_secs(120);
 
 on_every_store!(
     latch_opens_when_its_last_member_arrives,
-    open_latch_stays_open_until_reset,
-    waiter_gets_an_error_when_its_epoch_is_reset,
+    open_latch_stays_open,
     barrier_keeps_members_in_the_same_round,
     numbered_round_can_be_repeated,
     other_kind_or_member_count_is_refused,
     latches_and_barriers_are_listed_and_cannot_be_broken,
-    deleted_record_ends_the_wait_and_tokens_still_rise,
+    deleted_latch_is_closed,
 );
 
 async fn latch(test_store: &TestStore, needed: u32) -> Latch {
@@ -38,14 +35,14 @@ async fn in_time<T>(work: impl Future<Output = T>) -> T {
     tokio::time::timeout(LONG, work).await.expect("in time")
 }
 
-fn members(info: &leaselock::BarrierInfo) -> Vec<&str> {
+fn members(info: &LatchInfo) -> Vec<&str> {
     info.members.iter().map(|member| member.member.as_str()).collect()
 }
 
 #[track_caller]
-fn assert_arrival(status: BarrierStatus, epoch: u64, arrived: u32, needed: u32) {
-    let found = (status.epoch, status.arrived, status.needed, status.is_open);
-    assert_eq!(found, (epoch, arrived, needed, arrived == needed));
+fn assert_arrival(status: LatchInfo, arrived: u32, needed: u32) {
+    let found = (status.arrived, status.needed, status.is_open);
+    assert_eq!(found, (arrived, needed, arrived == needed));
 }
 
 #[track_caller]
@@ -99,70 +96,32 @@ async fn latch_opens_when_its_last_member_arrives(test_store: TestStore) {
     let handle = latch(&test_store, SHARDS).await;
     let racing = (arrive(15, handle.clone()), arrive(15, handle.clone()), arrive(3, handle));
     let (one, two, three) = in_time(async { tokio::join!(racing.0, racing.1, racing.2) }).await;
-    assert_arrival(one, 0, 16, 16);
-    assert_arrival(two, 0, 16, 16);
+    assert_arrival(one, 16, 16);
+    assert_arrival(two, 16, 16);
     assert!(three.arrived >= 15, "{three:?}");
-    let passed = in_time(waiting).await.expect("no panic").expect("is open");
-    assert_eq!(passed, 0);
+    in_time(waiting).await.expect("no panic").expect("is open");
 }
 
-async fn open_latch_stays_open_until_reset(test_store: TestStore) {
+async fn open_latch_stays_open(test_store: TestStore) {
     let here = latch(&test_store, 2).await;
     let info = here.inspect().await.expect("reads");
-    assert_eq!((info.epoch, info.needed, info.is_open, info.token), (0, 2, false, None));
-    assert_eq!(here.reset().await.expect("is new already"), 0);
-    assert_arrival(here.arrive("a").await.expect("arrives"), 0, 1, 2);
-    assert_arrival(here.arrive("a").await.expect("arrives again"), 0, 1, 2);
+    assert_arrival(info, 0, 2);
+    assert_arrival(here.arrive("a").await.expect("arrives"), 1, 2);
+    assert_arrival(here.arrive("a").await.expect("arrives again"), 1, 2);
     let late = here.wait_timeout(Duration::from_millis(200)).await.expect("waits");
-    let BarrierWaitResult::TimedOut(status) = late else { panic!("one is not enough: {late:?}") };
-    assert_arrival(status, 0, 1, 2);
-    let passed = in_time(here.arrive_and_wait("b")).await.expect("opens it");
-    assert_eq!(passed, 0);
+    let LatchWaitResult::TimedOut(status) = late else { panic!("one is not enough: {late:?}") };
+    assert_arrival(status, 1, 2);
+    in_time(here.arrive_and_wait("b")).await.expect("opens it");
     for handle in [here.clone(), latch(&test_store, 2).await] {
-        assert_eq!(handle.wait().await.expect("is open"), 0);
+        handle.wait().await.expect("is open");
         let waited = handle.wait_timeout(Duration::ZERO).await.expect("is open");
-        assert!(matches!(waited, BarrierWaitResult::Passed(0)));
+        assert!(matches!(waited, LatchWaitResult::Open(_)));
         for member in ["a", "another"] {
-            assert_arrival(handle.arrive(member).await.expect("is open"), 0, 2, 2);
+            assert_arrival(handle.arrive(member).await.expect("is open"), 2, 2);
         }
     }
     let open = here.inspect().await.expect("reads");
     assert_eq!((members(&open), open.is_open), (vec!["a", "b"], true));
-    assert_eq!(here.reset().await.expect("resets"), 1);
-    let closed = here.inspect().await.expect("reads");
-    assert_eq!((closed.epoch, members(&closed), closed.is_open), (1, vec![], false));
-    assert_eq!(closed.token, open.token, "only an opening advances it");
-    assert_eq!(here.reset_from(0).await.expect("is past"), 1);
-    assert_kind(here.reset_from(2).await, ErrorKind::EpochMismatch { stored: 1 });
-    assert_arrival(here.arrive("b").await.expect("arrives"), 1, 1, 2);
-    // Two concurrent resets of the same epoch have one effect.
-    let handles = (latch(&test_store, 2).await, latch(&test_store, 2).await);
-    let both = tokio::join!(handles.0.reset_from(1), handles.1.reset_from(1));
-    assert_eq!((both.0.expect("resets"), both.1.expect("resets")), (2, 2));
-    // A reset may change the number of members.
-    assert_eq!(latch(&test_store, 1).await.reset().await.expect("resets"), 3);
-    assert_kind(here.wait().await, ErrorKind::LimitMismatch { stored: 1 });
-    assert_arrival(latch(&test_store, 1).await.arrive("b").await.expect("arrives"), 3, 1, 1);
-    assert!(here.inspect().await.expect("reads").token > open.token);
-}
-
-async fn waiter_gets_an_error_when_its_epoch_is_reset(test_store: TestStore) {
-    let handle = latch(&test_store, 2).await;
-    assert_arrival(handle.arrive("a").await.expect("arrives"), 0, 1, 2);
-    // The waiter arrives itself in the same call, so that it reads the record before the reset.
-    let other = latch(&test_store, 3).await;
-    assert_kind(other.wait().await, ErrorKind::LimitMismatch { stored: 2 });
-    let reset = handle.clone();
-    let waiting = handle.arrive_and_wait("a");
-    let resetting = async {
-        tokio::time::sleep(Duration::from_millis(300)).await;
-        reset.reset().await
-    };
-    let (waited, resetting) = in_time(async { tokio::join!(waiting, resetting) }).await;
-    assert_eq!(resetting.expect("resets"), 1);
-    let error = waited.expect_err("was reset before it opened");
-    assert_eq!(error.kind(), ErrorKind::EpochMismatch { stored: 1 });
-    assert!(error.to_string().contains("epoch 0 of \"merge\" was reset"), "{error}");
 }
 
 async fn barrier_keeps_members_in_the_same_round(test_store: TestStore) {
@@ -179,17 +138,10 @@ async fn barrier_keeps_members_in_the_same_round(test_store: TestStore) {
             let name = format!("member-{member}");
             for round in 0..ROUNDS {
                 ended[member].store(round + 1, Ordering::SeqCst);
-                // One member arrives twice, one numbers its rounds, one only waits.
-                let passed = match member {
-                    0 => {
-                        let arrival = barrier.arrive(&name).await.expect("arrives");
-                        assert_eq!(arrival.epoch, round);
-                        barrier.wait_at(round, &name).await
-                    }
-                    1 => barrier.wait_at(round, &name).await,
-                    _ => barrier.wait(&name).await,
-                };
-                assert_eq!(passed.expect("passes"), round);
+                if member == 0 {
+                    barrier.round(round).arrive(&name).await.expect("arrives twice");
+                }
+                barrier.wait(round, &name).await.expect("passes");
                 for other in ended.iter() {
                     assert!(other.load(Ordering::SeqCst) > round, "all have ended round {round}");
                 }
@@ -199,38 +151,16 @@ async fn barrier_keeps_members_in_the_same_round(test_store: TestStore) {
     for task in tasks {
         in_time(task).await.expect("no task fails");
     }
-    let barrier = test_store.open().await.barrier("rounds", PARTIES as u32);
-    assert_eq!(barrier.epoch().await.expect("reads"), ROUNDS);
-    let info = barrier.inspect().await.expect("reads");
-    assert_eq!((members(&info), info.is_open, info.needed), (vec![], false, 3));
 }
 
 async fn numbered_round_can_be_repeated(test_store: TestStore) {
-    let barrier = test_store.open().await.barrier("rounds", 2);
-    assert_kind(barrier.wait_at(1, "a").await, ErrorKind::EpochMismatch { stored: 0 });
-    let late = barrier.wait_timeout("a", Duration::from_millis(100)).await.expect("waits");
-    assert!(
-        matches!(late, BarrierWaitResult::TimedOut(BarrierStatus { epoch: 0, arrived: 1, .. })),
-        "{late:?}"
-    );
-    // The member crashes and restarts three times.
-    for _ in 0..3 {
-        let again: Barrier = test_store.open().await.barrier("rounds", 2);
-        assert_arrival(again.arrive("a").await.expect("arrives"), 0, 1, 2);
-        let late = again.wait_at_timeout(0, "a", Duration::ZERO).await.expect("waits");
-        assert!(matches!(late, BarrierWaitResult::TimedOut(_)), "one member is not two: {late:?}");
+    let store = test_store.open().await;
+    let barrier = store.barrier("rounds", 2);
+    assert_arrival(store.latch("rounds/7", 2).arrive("a").await.expect("arrives"), 1, 2);
+    for member in ["b", "a", "b"] {
+        in_time(barrier.wait(7, member)).await.expect("has passed");
     }
-    assert_arrival(barrier.arrive("b").await.expect("arrives"), 0, 2, 2);
-    assert_eq!(barrier.epoch().await.expect("reads"), 1);
-    for member in ["a", "b", "a", "b"] {
-        assert_eq!(barrier.wait_at(0, member).await.expect("has passed"), 0);
-    }
-    let info = barrier.inspect().await.expect("reads");
-    assert_eq!((info.epoch, members(&info)), (1, vec![]), "a repeated wait is no arrival");
-    assert_kind(barrier.wait_at(2, "a").await, ErrorKind::EpochMismatch { stored: 1 });
-    let pair = (barrier.wait_at(1, "a"), barrier.wait("b"));
-    let (one, two) = in_time(async { tokio::join!(pair.0, pair.1) }).await;
-    assert_eq!((one.expect("passes"), two.expect("passes")), (1, 1));
+    assert_arrival(barrier.round(8).inspect().await.expect("reads"), 0, 2);
 }
 
 async fn other_kind_or_member_count_is_refused(test_store: TestStore) {
@@ -239,25 +169,17 @@ async fn other_kind_or_member_count_is_refused(test_store: TestStore) {
     let lock = test_store.get("lock.lock").await;
     assert_kind(store.latch("lock", 2).arrive("a").await, ErrorKind::WrongKind);
     assert_kind(store.latch("lock", 2).wait().await, ErrorKind::WrongKind);
-    assert_kind(store.latch("lock", 2).reset().await, ErrorKind::WrongKind);
-    assert_kind(store.barrier("lock", 2).wait("a").await, ErrorKind::WrongKind);
-    assert_kind(store.barrier("lock", 2).inspect().await, ErrorKind::WrongKind);
+    assert_kind(store.latch("lock", 2).inspect().await, ErrorKind::WrongKind);
     assert_eq!(test_store.get("lock.lock").await, lock, "untouched");
     assert!(guard.is_held());
     store.latch("latch", 2).arrive("a").await.expect("arrives");
-    store.barrier("barrier", 2).arrive("a").await.expect("arrives");
-    let error = store.barrier("latch", 2).wait("a").await.expect_err("is a latch");
-    assert_eq!(error.kind(), ErrorKind::WrongKind);
-    assert_eq!(error.to_string(), "\"latch\" is a latch, not a barrier");
-    assert_kind(store.latch("barrier", 2).wait().await, ErrorKind::WrongKind);
     assert_kind(store.latch("latch", 3).arrive("b").await, LIMIT_OF_TWO);
     assert_kind(store.latch("latch", 3).wait().await, LIMIT_OF_TWO);
-    assert_kind(store.barrier("barrier", 1).wait_at(0, "b").await, LIMIT_OF_TWO);
     let info = store.latch("latch", 3).inspect().await.expect("reads any count");
     assert_eq!((info.needed, members(&info)), (2, vec!["a"]));
     test_store.put("odd.lock", b"nonsense").await;
     assert_kind(store.latch("odd", 2).arrive("a").await, ErrorKind::UnreadableRecord);
-    assert_kind(store.barrier("odd", 2).inspect().await, ErrorKind::UnreadableRecord);
+    assert_kind(store.latch("odd", 2).inspect().await, ErrorKind::UnreadableRecord);
 }
 
 const LIMIT_OF_TWO: ErrorKind = ErrorKind::LimitMismatch { stored: 2 };
@@ -265,12 +187,12 @@ const LIMIT_OF_TWO: ErrorKind = ErrorKind::LimitMismatch { stored: 2 };
 async fn latches_and_barriers_are_listed_and_cannot_be_broken(test_store: TestStore) {
     let store = test_store.open().await;
     store.latch("a/latch", 2).arrive("x").await.expect("arrives");
-    store.barrier("a/barrier", 2).arrive("x").await.expect("arrives");
+    store.barrier("a/b", 2).round(0).arrive("x").await.expect("arrives");
     let mut infos: Vec<_> = store.list("a/").try_collect().await.expect("lists");
     infos.sort_by(|one, other| one.name.cmp(&other.name));
     let listed: Vec<_> = infos.iter().map(|info| (info.name.as_str(), info.state)).collect();
-    assert_eq!(listed, [("a/barrier", LockState::Free), ("a/latch", LockState::Free)]);
-    for name in ["a/latch", "a/barrier"] {
+    assert_eq!(listed, [("a/b/0", LockState::Free), ("a/latch", LockState::Free)]);
+    for name in ["a/latch", "a/b/0"] {
         let error = store.lock(name).break_lease(Break::force()).await.expect_err("has no holder");
         assert_eq!(error.kind(), ErrorKind::NotHeld);
         assert!(error.to_string().contains(", which nobody holds"), "{error}");
@@ -282,33 +204,14 @@ async fn latches_and_barriers_are_listed_and_cannot_be_broken(test_store: TestSt
         (&1.into(), &2.into(), &false.into())
     );
     assert_eq!(json["members"][0]["member"], "x");
-    assert_eq!(json["token"], info.token.expect("has one").get());
 }
 
-async fn deleted_record_ends_the_wait_and_tokens_still_rise(test_store: TestStore) {
-    let barrier = test_store.open().await.barrier("x", 2);
-    let other = test_store.open().await.barrier("x", 2);
-    let (one, two) =
-        in_time(async { tokio::join!(barrier.wait_at(0, "a"), other.wait_at(0, "b")) }).await;
-    assert_eq!((one.expect("passes"), two.expect("passes")), (0, 0));
-    let token = barrier.inspect().await.expect("reads").token;
-    let deleting = async {
-        let arrived =
-            || other.inspect().map(|info| info.is_ok_and(|info| !info.members.is_empty()));
-        while !arrived().await {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        test_store.delete("x.lock").await;
-    };
-    let (waited, ()) = in_time(async { tokio::join!(barrier.wait_at(1, "a"), deleting) }).await;
-    assert_kind(waited, ErrorKind::EpochMismatch { stored: 0 });
-    // A numbered round after the deletion is refused. It does not start again from 0.
-    assert_kind(other.wait_at(1, "b").await, ErrorKind::EpochMismatch { stored: 0 });
-    // Stores date objects in whole seconds.
-    tokio::time::sleep(Duration::from_millis(2100)).await;
-    let fresh = test_store.open().await.barrier("x", 2);
-    assert_arrival(fresh.arrive("b").await.expect("arrives"), 0, 1, 2);
-    assert!(fresh.inspect().await.expect("reads").token > token);
+async fn deleted_latch_is_closed(test_store: TestStore) {
+    let latch = latch(&test_store, 2).await;
+    latch.arrive("a").await.expect("arrives");
+    assert!(latch.arrive("b").await.expect("arrives").is_open);
+    test_store.delete("merge.lock").await;
+    assert_arrival(latch.arrive("b").await.expect("arrives"), 1, 2);
 }
 
 // ------------------------------------------------------------- with manual clocks, and with faults
@@ -338,78 +241,31 @@ async fn arrival_with_a_lost_answer_counts_exactly_once() {
         let world = World::new();
         let clock = ManualClock::new();
         let latch = world.process(&clock).await.latch("x", 3);
-        let barrier = world.process(&clock).await.barrier("y", 2);
         for (number, member) in (1..).zip(["a", "b", "a", "c"]) {
             world.0.fail_next_puts(1, kind);
             let arrival = clock.passing(latch.arrive(member)).await;
             let arrived = [1, 2, 2, 3][number - 1];
-            assert_arrival(arrival.unwrap_or_else(|e| panic!("{kind:?}: {e:?}")), 0, arrived, 3);
+            assert_arrival(arrival.unwrap_or_else(|e| panic!("{kind:?}: {e:?}")), arrived, 3);
         }
-        for epoch in 0..3 {
-            for (member, arrived) in [("a", 1), ("a", 1), ("b", 2)] {
-                world.0.fail_next_puts(1, kind);
-                let arrival = clock.passing(barrier.arrive(member)).await;
-                assert_arrival(
-                    arrival.unwrap_or_else(|e| panic!("{kind:?}: {e:?}")),
-                    epoch,
-                    arrived,
-                    2,
-                );
-            }
-        }
-        world.0.fail_next_puts(1, kind);
-        let reset = clock.passing(latch.reset()).await;
-        assert_eq!(reset.unwrap_or_else(|e| panic!("{kind:?}: {e:?}")), 1);
-        assert_eq!(latch.inspect().await.expect("reads").epoch, 1, "{kind:?}");
     }
 }
 
-/// The arrival that completes an epoch lands. Its answer is late, and all reads fail for longer than the
-/// library checks the outcome of a write. Meanwhile another member arrives in the next epoch.
 #[tokio::test]
-async fn unconfirmed_arrival_does_not_count_in_the_next_epoch() {
-    let world = World::new();
-    let clock = ManualClock::new();
-    let barrier = world.process(&clock).await.barrier("x", 2);
-    assert_arrival(barrier.arrive("a").await.expect("arrives"), 0, 1, 2);
-    world.0.hold_put_answers();
-    let late = barrier.clone();
-    let waiting = tokio::spawn(async move { late.wait("b").await });
-    world.0.wait_for_held(1).await;
-    world.0.fail_gets(true);
-    // The write times out and the reads after it fail, so its outcome is unknown.
-    for _ in 0..20 {
-        clock.advance(SECOND);
-        run_ready_tasks().await;
-    }
-    assert!(!waiting.is_finished(), "it retries through an outage of 20 s");
-    world.0.fail_gets(false);
-    world.0.release_puts();
-    // The other member knows that epoch 0 is complete, and arrives in epoch 1.
-    let other = world.process(&ManualClock::new()).await.barrier("x", 2);
-    assert_arrival(other.arrive("a").await.expect("arrives"), 1, 1, 2);
-    let passed = clock.passing(waiting).await.expect("no panic").expect("has passed");
-    assert_eq!(passed, 0);
-    let info = other.inspect().await.expect("reads");
-    assert_eq!((info.epoch, members(&info)), (1, vec!["a"]), "b has not arrived in epoch 1");
-}
-
-#[tokio::test]
-async fn arrival_without_an_answer_is_reported_as_unconfirmed() {
+async fn arrival_without_an_answer_fails_and_can_be_repeated() {
     let world = World::new();
     let clock = ManualClock::new();
     let latch = world.process(&clock).await.latch("x", 2);
-    assert_arrival(latch.arrive("a").await.expect("arrives"), 0, 1, 2);
+    assert_arrival(latch.arrive("a").await.expect("arrives"), 1, 2);
     world.0.hold_put_answers();
     let arriving = latch.clone();
     let arriving = tokio::spawn(async move { arriving.arrive("b").await });
     world.0.wait_for_held(1).await;
     world.0.fail_gets(true);
     let error = clock.passing(arriving).await.expect("no panic").expect_err("in doubt");
-    assert_eq!(error.kind(), ErrorKind::Unconfirmed, "{error:?}");
+    assert_eq!(error.kind(), ErrorKind::Unavailable, "{error:?}");
     world.0.fail_gets(false);
     world.0.release_puts();
-    assert_arrival(latch.arrive("b").await.expect("again"), 0, 2, 2);
+    assert_arrival(latch.arrive("b").await.expect("again"), 2, 2);
     // An outage without a write in doubt is reported as an outage.
     world.0.fail_gets(true);
     let error = clock.passing(latch.arrive("c")).await.expect_err("no answer");
@@ -420,8 +276,8 @@ async fn arrival_without_an_answer_is_reported_as_unconfirmed() {
 async fn arrival_that_lands_late_counts_once() {
     let world = World::new();
     let clock = ManualClock::new();
-    let barrier = world.process(&clock).await.barrier("x", 2);
-    assert_arrival(barrier.arrive("a").await.expect("arrives"), 0, 1, 2);
+    let barrier = world.process(&clock).await.barrier("x", 2).round(0);
+    assert_arrival(barrier.arrive("a").await.expect("arrives"), 1, 2);
     world.0.hold_puts();
     let arriving = barrier.clone();
     let arriving = tokio::spawn(async move { arriving.arrive("b").await });
@@ -433,11 +289,11 @@ async fn arrival_that_lands_late_counts_once() {
     }
     world.0.release_puts();
     let arrival = clock.passing(arriving).await.expect("no panic").expect("arrives");
-    assert_arrival(arrival, 0, 2, 2);
+    assert_arrival(arrival, 2, 2);
     let landed = world.0.land_abandoned().await;
     assert!(!landed.is_empty() && landed.iter().all(Result::is_err), "{landed:?}");
     let info = barrier.inspect().await.expect("reads");
-    assert_eq!((info.epoch, members(&info)), (1, vec![]));
+    assert_eq!(members(&info), ["a", "b"]);
 }
 
 #[tokio::test]
@@ -445,7 +301,7 @@ async fn wait_ends_at_its_timeout_and_costs_conditional_reads() {
     let world = World::new();
     let clock = ManualClock::new();
     let latch = world.process(&clock).await.latch("x", 2);
-    assert_arrival(latch.arrive("a").await.expect("arrives"), 0, 1, 2);
+    assert_arrival(latch.arrive("a").await.expect("arrives"), 1, 2);
     world.0.reset();
     let waiting = latch.clone();
     let waiting = tokio::spawn(async move { waiting.wait_timeout(SECOND * 10).await });
@@ -457,7 +313,7 @@ async fn wait_ends_at_its_timeout_and_costs_conditional_reads() {
     }
     let waited = waiting.await.expect("no panic").expect("waits");
     assert!(
-        matches!(waited, BarrierWaitResult::TimedOut(BarrierStatus { arrived: 1, .. })),
+        matches!(waited, LatchWaitResult::TimedOut(LatchInfo { arrived: 1, .. })),
         "{waited:?}"
     );
     let counts = world.0.counts();
@@ -473,7 +329,7 @@ async fn wait_ends_at_its_timeout_and_costs_conditional_reads() {
         run_ready_tasks().await;
     }
     assert!(waiting.is_finished(), "polls come at most 3 s apart");
-    assert_eq!(waiting.await.expect("no panic").expect("is open"), 0);
+    waiting.await.expect("no panic").expect("is open");
 }
 
 #[tokio::test]
@@ -481,7 +337,7 @@ async fn waiter_survives_short_outages_and_fails_in_a_long_one() {
     let world = World::new();
     let clock = ManualClock::new();
     let latch = world.process(&clock).await.latch("x", 2);
-    assert_arrival(latch.arrive("a").await.expect("arrives"), 0, 1, 2);
+    assert_arrival(latch.arrive("a").await.expect("arrives"), 1, 2);
     let waiting = latch.clone();
     let mut waiting = tokio::spawn(async move { waiting.wait().await });
     run_ready_tasks().await;
@@ -533,11 +389,11 @@ async fn dropped_future_keeps_its_arrival_and_stops_polling() {
 }
 
 #[tokio::test]
-async fn arrival_costs_one_read_and_at_most_one_write() {
+async fn arrival_costs_two_requests() {
     let world = World::new();
     let clock = ManualClock::new();
     let latch = world.process(&clock).await.latch("x", 2);
-    let cost = async |arrival: Result<BarrierStatus, Error>| {
+    let cost = async |arrival: Result<LatchInfo, Error>| {
         arrival.expect("arrives");
         let counts = world.0.counts();
         world.0.reset();
@@ -546,11 +402,11 @@ async fn arrival_costs_one_read_and_at_most_one_write() {
     let arrival = latch.arrive("a").await;
     assert_eq!(cost(arrival).await, (1, 1));
     let arrival = latch.arrive("a").await;
-    assert_eq!(cost(arrival).await, (1, 0), "has arrived already");
+    assert_eq!(cost(arrival).await, (2, 0), "has arrived already");
     let arrival = latch.arrive("b").await;
     assert_eq!(cost(arrival).await, (1, 1));
     let arrival = latch.arrive("c").await;
-    assert_eq!(cost(arrival).await, (1, 0), "is open");
+    assert_eq!(cost(arrival).await, (2, 0), "is open");
 }
 
 #[tokio::test]
@@ -564,14 +420,13 @@ async fn invalid_members_and_counts_are_refused_without_a_request() {
         let error = store.latch("x", 2).arrive(member).await.expect_err(fault);
         assert_eq!(error.kind(), ErrorKind::InvalidOptions);
         assert!(error.to_string().contains(fault), "{error}");
-        assert_kind(store.barrier("x", 2).wait_at(0, member).await, ErrorKind::InvalidOptions);
+        assert_kind(store.barrier("x", 2).wait(0, member).await, ErrorKind::InvalidOptions);
     }
     for number in [0, 1025, u32::MAX] {
         let error = store.latch("x", number).wait().await.expect_err("out of bounds");
         assert_eq!(error.kind(), ErrorKind::InvalidOptions);
         assert!(error.to_string().contains("1 to 1024 members"), "{error}");
-        assert_kind(store.barrier("x", number).arrive("a").await, ErrorKind::InvalidOptions);
-        assert_kind(store.latch("x", number).reset().await, ErrorKind::InvalidOptions);
+        assert_kind(store.barrier("x", number).wait(0, "a").await, ErrorKind::InvalidOptions);
     }
     let error = store.latch("/x", 2).arrive("a").await.expect_err("no name");
     assert_eq!(error.kind(), ErrorKind::InvalidName);

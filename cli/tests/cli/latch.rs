@@ -4,7 +4,7 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::support::{Running, Sandbox, assert_code, boot, stderr, stdout, wait_for};
 
@@ -25,19 +25,18 @@ fn latch_opens_with_its_last_member() {
     for (member, arrived) in [("a", 1), ("b", 2), ("a", 2), ("b", 2)] {
         let output = arrive(&sandbox, member);
         assert_code(&output, 0);
-        let expected = json!({ "epoch": 0, "arrived": arrived, "needed": 3, "open": false });
-        assert_eq!(json(&output), expected);
+        assert_eq!(json(&output)["arrived"], arrived);
     }
     let before = boot();
     let late = ["latch", "wait", "merge", "--needed", "3", "--wait", "300ms"];
     let late = sandbox.output(&late);
     assert_code(&late, 75);
     assert!(boot() - before >= Duration::from_millis(300));
-    assert_eq!(stdout(&late), "merge: epoch 0: 2 of 3 have arrived\n");
+    assert_eq!(stdout(&late), "merge: 2 of 3 have arrived\n");
     assert_eq!(json(&arrive(&sandbox, "c"))["open"], true);
     let opened = waiting.output();
     assert_code(&opened, 0);
-    assert_eq!(stdout(&opened), "merge: epoch 0: all 3 have arrived\n");
+    assert_eq!(stdout(&opened), "merge: 3 of 3 have arrived\n");
     assert_eq!(json(&arrive(&sandbox, "d"))["arrived"], 3);
     let quiet = sandbox.output(&["latch", "wait", "merge", "--needed", "3", "-q", "--wait", "0s"]);
     assert_code(&quiet, 0);
@@ -45,7 +44,7 @@ fn latch_opens_with_its_last_member() {
 }
 
 #[test]
-fn latch_is_shown_and_reset() {
+fn latch_is_shown() {
     let sandbox = Sandbox::new();
     let nothing = sandbox.output(&["latch", "show", "merge"]);
     assert!(stdout(&nothing).contains("arrived     0 of 1"), "{}", stdout(&nothing));
@@ -54,7 +53,7 @@ fn latch_is_shown_and_reset() {
         assert_code(&arrive(&sandbox, member), code);
     }
     let text = stdout(&sandbox.output(&["latch", "show", "merge"]));
-    for part in ["latch       merge", "epoch       0", "arrived     2 of 3", "shard-1", "shard-2"] {
+    for part in ["latch       merge", "arrived     2 of 3", "shard-1", "shard-2"] {
         assert!(text.contains(part), "{part} is not in {text}");
     }
     assert_code(&arrive(&sandbox, "shard-3"), 0);
@@ -62,15 +61,6 @@ fn latch_is_shown_and_reset() {
     assert!(text.contains("3 of 3: open"), "{text}");
     let shown = json(&sandbox.output(&["latch", "show", "merge", "--json"]));
     assert_eq!((&shown["open"], &shown["members"][0]["member"]), (&true.into(), &"shard-1".into()));
-    let reset = |epoch: &str| {
-        sandbox.output(&["latch", "reset", "merge", "--needed", "3", "--epoch", epoch])
-    };
-    assert_eq!(stdout(&reset("0")), "merge: in epoch 1\n");
-    assert_eq!(stdout(&reset("0")), "merge: in epoch 1\n", "only once");
-    assert_code(&reset("2"), 1);
-    let again = sandbox.output(&["latch", "reset", "merge", "--needed", "3", "--json"]);
-    assert_eq!(json(&again), json!({ "epoch": 2 }));
-    assert_eq!(json(&arrive(&sandbox, "shard-1"))["arrived"], 1);
 }
 
 #[test]
@@ -82,28 +72,17 @@ fn barrier_works_round_after_round() {
         arguments.extend(more);
         Running::start(&mut sandbox.leaselock(&arguments))
     };
-    for epoch in 0..2 {
-        let number = epoch.to_string();
-        let first = wait("a", &["--epoch", &number]);
-        let second = wait("b", &[]);
-        for member in [first, second] {
+    for round in ["--round=0", "--round=1"] {
+        for member in [wait("a", &[round]), wait("b", &[round])] {
             let output = member.output();
             assert_code(&output, 0);
-            let passed = json!({ "epoch": epoch, "arrived": 2, "needed": 2, "open": true });
-            assert_eq!(json(&output), passed);
+            assert_eq!(json(&output)["open"], true);
         }
     }
-    assert_code(&wait("a", &["--epoch", "0"]).output(), 0);
-    let ahead = wait("a", &["--epoch", "3"]).output();
-    assert_code(&ahead, 1);
-    assert!(stderr(&ahead).contains("has not begun: it is in epoch 2"), "{}", stderr(&ahead));
-    let late = wait("a", &["--wait", "100ms"]).output();
+    assert_code(&wait("a", &["--round=0"]).output(), 0);
+    let late = wait("a", &["--round=2", "--wait", "100ms"]).output();
     assert_code(&late, 75);
     assert_eq!(json(&late)["arrived"], 1);
-    let arrive = ["barrier", "arrive", "b", "--parties", "2", "--member", "b"];
-    assert_eq!(stdout(&sandbox.output(&arrive)), "b: epoch 2: 2 of 2 have arrived\n");
-    let shown = json(&sandbox.output(&["barrier", "show", "b", "--json"]));
-    assert_eq!((&shown["epoch"], &shown["arrived"]), (&3.into(), &0.into()));
 }
 
 #[test]
@@ -113,9 +92,6 @@ fn wrong_members_and_kinds_are_refused() {
     let four = sandbox.output(&["latch", "arrive", "merge", "--needed", "4", "--member", "b"]);
     assert_code(&four, 64);
     assert!(stderr(&four).contains("waits for 3 members, not for 4"), "{}", stderr(&four));
-    let barrier = sandbox.output(&["barrier", "wait", "merge", "--parties", "3", "--member", "b"]);
-    assert_code(&barrier, 64);
-    assert!(stderr(&barrier).contains("is a latch, not a barrier"), "{}", stderr(&barrier));
     assert_code(&sandbox.output(&["run", "lock", "--", "true"]), 0);
     assert_code(&sandbox.output(&["latch", "wait", "lock", "--needed", "3"]), 64);
     for arguments in [
@@ -123,7 +99,7 @@ fn wrong_members_and_kinds_are_refused() {
         &["latch", "arrive", "x", "--member", "a"],
         &["latch", "arrive", "x", "--needed", "0", "--member", "a"],
         &["latch", "arrive", "x", "--needed", "3", "--member", ""],
-        &["barrier", "wait", "x", "--parties", "2", "--member", "a", "--wait", "soon"],
+        &["barrier", "wait", "x", "--parties", "2", "--member", "a"],
     ] {
         assert_code(&sandbox.output(arguments), 64);
     }
@@ -140,14 +116,14 @@ fn wrong_members_and_kinds_are_refused() {
 fn signal_ends_a_wait_but_the_arrival_stays() {
     for signal in [Signal::SIGINT, Signal::SIGTERM] {
         let sandbox = Sandbox::new();
-        let wait = ["barrier", "wait", "b", "--parties", "2", "--member", "a"];
+        let wait = ["barrier", "wait", "b", "--parties", "2", "--round=0", "--member", "a"];
         // A background job of a shell ignores INT, and the command would keep that.
         let direct = sandbox.leaselock(&wait);
         let mut command = Command::new("env");
         command.arg("--default-signal=INT,HUP").arg(direct.get_program()).args(direct.get_args());
         command.env("LEASELOCK_STORE", &sandbox.url).current_dir(sandbox.files());
         let waiting = Running::start(&mut command);
-        let arrived = || json(&sandbox.output(&["barrier", "show", "b", "--json"]))["arrived"] == 1;
+        let arrived = || json(&sandbox.output(&["latch", "show", "b/0", "--json"]))["arrived"] == 1;
         wait_for("the arrival", || arrived().then_some(()));
         waiting.signal(signal);
         assert_code(&waiting.output(), 128 + signal as i32);
