@@ -25,6 +25,8 @@ struct Contention {
     /// How often each process acquired the lock.
     acquired: Arc<Mutex<Vec<u64>>>,
     writes: Arc<AtomicU64>,
+    /// The longest call that has ended.
+    longest_wait: Arc<Mutex<Duration>>,
     /// How long each process holds the lock.
     hold: Duration,
     /// The number of a process that never joins the queue.
@@ -57,8 +59,8 @@ impl Contention {
             stores.push(clock.process(objects.as_store()).open().await.expect("opens"));
         }
         let acquired = Arc::new(Mutex::new(vec![0; processes]));
-        let hold = Duration::ZERO;
-        Self { clock, objects, stores, acquired, writes, hold, unqueued: None }
+        let (hold, longest_wait) = (Duration::ZERO, Arc::default());
+        Self { clock, objects, stores, acquired, writes, longest_wait, hold, unqueued: None }
     }
 
     /// A process with many tasks, and a last one with one task.
@@ -79,11 +81,17 @@ impl Contention {
             let (stop, held) = (Arc::clone(&stop), Arc::clone(&held));
             let (acquired, clock) = (Arc::clone(&self.acquired), self.clock.clone());
             let (hold, queues) = (self.hold, self.unqueued != Some(number));
+            let longest_wait = Arc::clone(&self.longest_wait);
             tokio::spawn(async move {
                 for call in number.. {
                     let limit = patience.filter(|_| call % 2 == 0);
                     let lock = store.lock("x").queue_after_lost_race(queues);
+                    let began = clock.now().boot;
                     let lock = lock.acquire_timeout(limit).await.expect("is asked");
+                    {
+                        let mut longest = longest_wait.lock().expect("no panic");
+                        *longest = clock.now().boot.since(began).max(*longest);
+                    }
                     if let Some(guard) = lock.acquired() {
                         assert!(!held.swap(true, Ordering::Relaxed), "two holders");
                         acquired.lock().expect("no panic")[number] += 1;
@@ -118,6 +126,7 @@ impl Contention {
     async fn measure(&self, time: Duration) -> (Vec<u64>, Counts) {
         let begun = self.acquired.lock().expect("no panic").clone();
         self.objects.reset();
+        *self.longest_wait.lock().expect("no panic") = Duration::ZERO;
         self.writes.store(0, Ordering::Relaxed);
         self.pass(time).await;
         let requests = self.objects.counts();
@@ -168,6 +177,34 @@ async fn turns_follow_each_other_as_fast_as_the_store_takes_writes() {
     );
     assert!(requests.total() <= all * 10, "{requests:?} for {all}");
     stop.store(true, Ordering::Relaxed);
+}
+
+#[tokio::test]
+async fn turns_keep_their_rate_if_refused_writes_count_against_the_limit() {
+    let (round_trip, time) = (Duration::from_millis(60), Duration::from_secs(20));
+    let mut contention =
+        Contention::at(PROCESSES, round_trip, Some(Duration::from_secs(1) / 15)).await;
+    // Without jitter, the first polls decide the rate of a whole run.
+    for (seed, store) in (1..).zip(&mut contention.stores) {
+        let process = contention.clock.process(contention.objects.as_store());
+        *store = process.seed(seed).open().await.expect("opens");
+    }
+    contention.objects.count_refused_writes();
+    let stop = contention.start(None);
+    contention.pass(Duration::from_secs(5)).await;
+    let (turns, requests) = contention.measure(time).await;
+    // Calls that still wait count too.
+    stop.store(true, Ordering::Relaxed);
+    contention.pass(time).await;
+    let all: u64 = turns.iter().sum();
+    // The baton of `benches/run` needs half a round trip each: for its write, until the next read, and for the answer.
+    let of_baton = all as f64 / time.div_duration_f64(round_trip * 3 / 2);
+    let each = requests.total() as f64 / all as f64;
+    let longest = *contention.longest_wait.lock().expect("no panic");
+    println!("{of_baton:.2} of the baton's rate, {each:.1} requests, longest wait {longest:?}");
+    assert!(of_baton >= 0.85, "{turns:?}");
+    assert!(each <= 8.0, "{requests:?}");
+    assert!(longest <= Duration::from_secs(2) && !turns.contains(&0), "{turns:?}");
 }
 
 #[tokio::test]

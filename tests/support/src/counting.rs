@@ -133,6 +133,7 @@ struct State {
     slow: Option<(ManualClock, Duration)>,
     stamps: Option<(ManualClock, BTreeMap<Path, SystemTime>)>,
     write_limit: Option<WriteLimit>,
+    refused_writes_count: bool,
 }
 
 /// How often each object can be written.
@@ -357,6 +358,11 @@ impl CountingStore {
         self.shared.state().write_limit = Some(WriteLimit { clock, interval, refilled });
     }
 
+    /// From now on, a write whose condition fails also counts against [`CountingStore::limit_writes`].
+    pub fn count_refused_writes(&self) {
+        self.shared.state().refused_writes_count = true;
+    }
+
     /// Passes half of the time that a request takes.
     async fn travel(&self) {
         let slow = self.shared.state().slow.clone();
@@ -489,7 +495,8 @@ impl ObjectStore for CountingStore {
             true => Err(generic("Server returned non-2xx status code: 429 Too Many Requests")),
             false => inner.put_opts(location, payload, options).await,
         };
-        if let Some(limit) = self.shared.state().write_limit.as_mut().filter(|_| result.is_ok()) {
+        let counts = result.is_ok() || (!too_early && self.shared.state().refused_writes_count);
+        if let Some(limit) = self.shared.state().write_limit.as_mut().filter(|_| counts) {
             limit.spend(location);
         }
         if let (Ok(_), Some((clock, stamps))) = (&result, &mut self.shared.state().stamps) {
