@@ -40,6 +40,15 @@ const WORDS: [(&str, &str); 12] = [
     ("not yet known", "unknown"),
 ];
 
+/// The most lines of each product, with comments and unit tests.
+const LIBRARY_LINES: usize = 33_110;
+const COMMAND_LINES: usize = 12_600;
+const PYTHON_LINES: usize = 5_660;
+/// The most lines of a file of the library before its unit tests.
+const FILE_LINES: usize = 670;
+/// The most words of `README.md`, `CONTRIBUTING.md` and `docs/*.md`, as `wc -w` counts them.
+const DOCUMENT_WORDS: usize = 25_000;
+
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
@@ -68,11 +77,25 @@ fn files(folder: &str, extensions: &[&str]) -> Vec<(PathBuf, String)> {
     found
 }
 
+/// The files of `src` and `crates/*/src`.
+fn library() -> Vec<(PathBuf, String)> {
+    let mut found = files(".", &[".rs"]);
+    found.retain(|(path, _)| {
+        let parts: Vec<_> = path.iter().filter_map(|part| part.to_str()).collect();
+        matches!(parts[..], ["src", ..] | ["crates", _, "src", ..])
+    });
+    assert!(found.len() > 50, "only {} files were found", found.len());
+    found
+}
+
+fn before_tests(text: &str) -> &str {
+    text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default()
+}
+
 /// The sources below `folder`, without comments and unit tests.
 fn sources(folder: &str) -> Vec<(PathBuf, String)> {
     let code = |text: String| {
-        let code = text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default();
-        let lines = code.lines().filter(|line| !line.trim_start().starts_with("//"));
+        let lines = before_tests(&text).lines().filter(|line| !line.trim_start().starts_with("//"));
         lines.collect::<Vec<_>>().join("\n")
     };
     files(folder, &[".rs"]).into_iter().map(|(path, text)| (path, code(text))).collect()
@@ -118,6 +141,39 @@ fn each_floor_imports_only_lower_floors() {
         }
     }
     assert_eq!(upward, [""; 0]);
+}
+
+#[test]
+fn each_product_keeps_its_budget_of_lines() {
+    let python = [files("python/src", &[".rs"]), files("python/leaselock", &[".py", ".pyi"])];
+    let products = [
+        ("the library", library(), LIBRARY_LINES),
+        ("the command", files("cli/src", &[""]), COMMAND_LINES),
+        ("the Python package", python.concat(), PYTHON_LINES),
+    ];
+    for (product, files, budget) in products {
+        let lines: usize = files.iter().map(|(_, text)| text.lines().count()).sum();
+        println!("{product} has {lines} lines");
+        assert!(lines <= budget, "{product} may have {budget}");
+    }
+}
+
+#[test]
+fn each_file_of_the_library_keeps_its_budget_of_lines() {
+    let sizes =
+        library().into_iter().map(|(path, text)| (path, before_tests(&text).lines().count()));
+    let long: Vec<_> = sizes.filter(|(_, lines)| *lines > FILE_LINES).collect();
+    assert_eq!(long, []);
+}
+
+#[test]
+fn documents_keep_their_budget_of_words() {
+    let read = |path| fs::read_to_string(root().join(path)).expect("is a file of the repository");
+    let pages = files("docs", &[".md"]).into_iter().map(|(_, text)| text);
+    let pages = pages.chain(["README.md", "CONTRIBUTING.md"].map(read));
+    let words: usize = pages.map(|text| text.split_whitespace().count()).sum();
+    println!("the documents have {words} words");
+    assert!(words <= DOCUMENT_WORDS, "they may have {DOCUMENT_WORDS}");
 }
 
 #[test]
