@@ -148,7 +148,7 @@ start_servers() {
 }
 
 # Starts a proxy that makes ministack as distant as a cloud, as the store `delayed-NAME`.
-start_latency_proxy() { # program name delay-in-ms [writes-per-second status]
+start_latency_proxy() { # program name delay-in-ms [writes-per-second status [count-refused]]
   local name=$2 port upstream url
   upstream=$(sed -n 's|.*aws_endpoint=http://\([0-9.:]*\).*|\1|p' <<<"$LEASELOCK_TEST_MINISTACK")
   port=$(localstack/stores free-ports 1)

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 
 use crate::competitors::leaselock::{Leaselock, Waiting};
-use crate::competitors::{baseline, baton, etcd, naive, postgres, redis, redlock, zookeeper};
+use crate::competitors::{baseline, baton, naive};
 use crate::lock_client::LockClient;
 use crate::test_store::TestStore;
 
@@ -104,7 +104,6 @@ impl Competitor {
     /// Connects. Leases last for `ttl`, if the competitor has leases.
     pub async fn open(&self, ttl: Duration) -> Result<Arc<dyn LockClient>> {
         let store = || self.store.as_ref().context("needs a store");
-        let address = || std::env::var(self.kind.variable()).context(self.kind.variable());
         let leaselock = async |waiting| Leaselock::open(waiting, store()?, ttl).await;
         Ok(match self.kind {
             Kind::Leaselock | Kind::OneMachine => Arc::new(leaselock(Waiting::Default).await?),
@@ -114,13 +113,27 @@ impl Competitor {
             Kind::Naive => Arc::new(naive::Naive::open(store()?)?),
             Kind::Baton => Arc::new(baton::Baton::open(store()?)?),
             Kind::Baseline => Arc::new(baseline::Baseline::open(store()?)?),
-            Kind::Redis => Arc::new(redis::Redis::open(&address()?, ttl).await?),
-            Kind::Redlock => Arc::new(redlock::Redlock::open(&address()?, ttl).await?),
-            Kind::Etcd => Arc::new(etcd::Etcd::open(&address()?, ttl).await?),
-            Kind::ZooKeeper => Arc::new(zookeeper::ZooKeeper::open(&address()?, ttl).await?),
-            Kind::Postgres => Arc::new(postgres::Postgres::open(&address()?).await?),
+            #[cfg(feature = "servers")]
+            peer => connect(peer, ttl).await?,
+            #[cfg(not(feature = "servers"))]
+            _ => bail!("{self} needs the feature `servers`"),
         })
     }
+}
+
+#[cfg(feature = "servers")]
+async fn connect(peer: Kind, ttl: Duration) -> Result<Arc<dyn LockClient>> {
+    use crate::competitors::{etcd, postgres, redis, redlock, zookeeper};
+
+    let address = std::env::var(peer.variable()).context(peer.variable())?;
+    Ok(match peer {
+        Kind::Redis => Arc::new(redis::Redis::open(&address, ttl).await?),
+        Kind::Redlock => Arc::new(redlock::Redlock::open(&address, ttl).await?),
+        Kind::Etcd => Arc::new(etcd::Etcd::open(&address, ttl).await?),
+        Kind::ZooKeeper => Arc::new(zookeeper::ZooKeeper::open(&address, ttl).await?),
+        Kind::Postgres => Arc::new(postgres::Postgres::open(&address).await?),
+        other => bail!("{} has no server", other.name()),
+    })
 }
 
 impl fmt::Display for Competitor {

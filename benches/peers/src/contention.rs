@@ -23,7 +23,6 @@ pub struct Contender {
     /// The wait before each acquisition, in milliseconds.
     pub waits: Vec<f64>,
     /// The wait that the end of the measurement cut off, in milliseconds.
-    #[serde(alias = "cut_off")]
     pub unfinished_wait: f64,
     /// Its requests to the store, if they are counted.
     pub requests: Option<Requests>,

@@ -26,12 +26,14 @@ const COUNTS: &str = "/latency-proxy/requests";
 const SLOW_DOWN: &str = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<Error><Code>SlowDown</Code>\
                          <Message>Please reduce your request rate.</Message></Error>";
 
-/// How often each object can be written or deleted. A write that the store itself refuses does not count.
+/// How often each object can be written or deleted.
 #[derive(Clone, Copy, Debug)]
 pub struct WriteLimit {
     pub per_second: f64,
     /// The answer to a write beyond the limit: 503 from S3, 429 from Google.
     pub status: StatusCode,
+    /// Whether a write counts although the store refuses it, as it does if a condition fails.
+    pub counts_refused: bool,
 }
 
 type Answer = Response<Either<Incoming, Full<Bytes>>>;
@@ -109,7 +111,8 @@ impl Proxy {
                 let target = format!("http://{}{target}", self.upstream);
                 *request.uri_mut() = target.parse::<Uri>()?;
                 let answer = self.client.request(request).await?;
-                if let Some(limit) = limit.filter(|_| !answer.status().is_success()) {
+                let is_refused = !answer.status().is_success();
+                if let Some(limit) = limit.filter(|limit| is_refused && !limit.counts_refused) {
                     self.state().refund(&object, limit.interval());
                 }
                 answer.map(Either::Left)

@@ -40,10 +40,12 @@ peers report FILE DIRECTORY
     prints the tables, updates them in DIRECTORY/PERFORMANCE.md, and writes DIRECTORY/benchmarks/*.svg
 peers worker NAME[:STORE] TTL-IN-MILLISECONDS
     runs one of the processes that `measure` starts
-peers latency-proxy ADDRESS UPSTREAM MILLISECONDS [WRITES-PER-SECOND STATUS]
+peers latency-proxy ADDRESS UPSTREAM MILLISECONDS [WRITES-PER-SECOND STATUS [count-refused]]
     forwards requests to UPSTREAM with a delay, and answers STATUS if an object is written more often";
 
 fn main() -> Result<()> {
+    // For the clients of stores that leaselock does not open.
+    rustls::crypto::ring::default_provider().install_default().expect("is the first provider");
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     match *arguments {
@@ -57,10 +59,13 @@ fn main() -> Result<()> {
             let delay = Duration::from_millis(delay.parse()?);
             let limit = match *limit {
                 [] => None,
-                [per_second, status] => Some(latency_proxy::WriteLimit {
-                    per_second: per_second.parse()?,
-                    status: status.parse()?,
-                }),
+                [per_second, status] | [per_second, status, "count-refused"] => {
+                    Some(latency_proxy::WriteLimit {
+                        per_second: per_second.parse()?,
+                        status: status.parse()?,
+                        counts_refused: limit.len() == 3,
+                    })
+                }
                 _ => bail!("{USAGE}"),
             };
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -124,7 +129,9 @@ async fn measure(options: Options) -> Result<()> {
         run.results = Results::read(&options.to)?;
         run.results.remove(&options.only);
     }
-    run.record_missing_servers();
+    if cfg!(feature = "servers") {
+        run.record_missing_servers();
+    }
     for scenario in scenarios::ALL {
         if options.only.is_empty() || options.only.iter().any(|name| name == scenario) {
             eprintln!("{scenario} ({} s)", clock::since(began).as_secs());
@@ -132,7 +139,10 @@ async fn measure(options: Options) -> Result<()> {
             // Written after each scenario, so that an interrupted run leaves results.
             let about = machine::about(run.plan.quick, clock::since(began), &load)?;
             if options.update {
-                let update = format!("{} at commit {}", about.date, about.commit);
+                let mut update = format!("{} at commit {}", about.date, about.commit);
+                if let Some(before) = about.versions.get("before") {
+                    update += &format!(", with {before} as *before*");
+                }
                 run.results.about.updates.insert(scenario.to_owned(), update);
             } else {
                 run.results.about = about;

@@ -40,6 +40,12 @@ impl Run {
         all.filter(|competitor| self.includes(competitor)).collect()
     }
 
+    /// leaselock on `store`, and its earlier build if the run has one.
+    pub fn builds(&self, store: &TestStore) -> Vec<Competitor> {
+        let builds = [Kind::Leaselock, Kind::Before].map(|kind| Competitor::on(kind, store));
+        builds.into_iter().filter(|build| self.includes(build)).collect()
+    }
+
     pub fn includes(&self, competitor: &Competitor) -> bool {
         competitor.is_available() && self.is_chosen(competitor)
     }

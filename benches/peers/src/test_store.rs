@@ -28,6 +28,13 @@ impl TestStore {
         [Self::Memory, Self::File].into_iter().chain(emulators).collect()
     }
 
+    /// All stores without a delay that results can name. Earlier runs also measured SeaweedFS.
+    pub fn reported() -> Vec<Self> {
+        let mut stores = Self::all();
+        stores.insert(3, Self::Emulator("seaweedfs".to_owned()));
+        stores
+    }
+
     pub fn is_available(&self) -> bool {
         self.url().is_ok()
     }
@@ -103,7 +110,7 @@ impl FromStr for TestStore {
         if let Some(name) = text.strip_prefix("delayed-") {
             return Ok(Self::Delayed(name.to_owned()));
         }
-        match Self::all().into_iter().find(|store| store.to_string() == text) {
+        match Self::reported().into_iter().find(|store| store.to_string() == text) {
             Some(store) => Ok(store),
             None => bail!("unknown store {text}"),
         }

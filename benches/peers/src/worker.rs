@@ -16,6 +16,10 @@ use crate::contention::{Contender, Window, contend};
 use crate::footprint::{self, Footprint, HeldBy};
 use crate::lock_client::{HeldLock, LockClient};
 use crate::referee::Referee;
+use crate::results::Figures;
+use crate::run::{Outcome, TTL};
+use crate::scenarios::in_memory;
+use crate::scenarios::shared::{self, Holders};
 use crate::test_store::TestStore;
 
 /// Longer than any command takes.
@@ -35,6 +39,10 @@ pub enum Command {
     ReportRenewals,
     /// Hold many locks at once.
     HoldMany { held_by: HeldBy, count: usize, length: Duration },
+    /// Let many tasks acquire one lock together, and then release it.
+    Share { name: String, holders: Holders },
+    /// Let tasks take turns with one lock in memory.
+    TakeTurns { tasks: usize, length: Duration },
 }
 
 /// A line from a worker.
@@ -44,8 +52,6 @@ pub enum Reply {
     /// The worker is connected, and has acquired and released a lock once.
     Ready,
     Contended {
-        // The aliases are the names in older builds, for `Kind::Before`.
-        #[serde(alias = "share")]
         contender: Contender,
     },
     Locked {
@@ -59,8 +65,9 @@ pub enum Reply {
         at: Nanos,
     },
     HeldMany(Footprint),
+    /// The figures of each case.
+    Measured(Vec<Figures>),
     Failed {
-        #[serde(alias = "why")]
         error: String,
     },
 }
@@ -76,6 +83,17 @@ impl Worker {
     /// Starts a worker and waits until it is ready.
     pub async fn start(competitor: &Competitor, ttl: Duration) -> Result<Self> {
         Self::start_ranked(competitor, ttl, 0, 1).await
+    }
+
+    /// Lets a new worker measure by itself, and returns the outcome of each case.
+    pub async fn measure(competitor: &Competitor, command: &Command) -> Result<Vec<Outcome>> {
+        let mut worker = Self::start(competitor, TTL).await?;
+        worker.send(command).await?;
+        let outcome = |figures| Outcome { figures, samples: Vec::new() };
+        match worker.reply().await? {
+            Reply::Measured(cases) => Ok(cases.into_iter().map(outcome).collect()),
+            other => bail!("expected figures, not {other:?}"),
+        }
     }
 
     /// Starts workers that will contend for the same locks.
@@ -164,15 +182,12 @@ impl Worker {
 
 /// The command `peers worker NAME[:STORE]`.
 fn program(competitor: &Competitor) -> Result<tokio::process::Command> {
-    if competitor.kind != Kind::Before {
-        let mut program = tokio::process::Command::new(std::env::current_exe()?);
-        program.args(["worker", &competitor.to_string()]);
-        return Ok(program);
-    }
-    let store = competitor.store.as_ref().context("needs a store")?;
-    let mut program = tokio::process::Command::new(std::env::var_os(BEFORE).context(BEFORE)?);
-    // All builds know this store, but not the latency proxies.
-    program.args(["worker", "leaselock:ministack"]).env("LEASELOCK_TEST_MINISTACK", store.url()?);
+    let (path, kind) = match competitor.kind {
+        Kind::Before => (std::env::var_os(BEFORE).context(BEFORE)?.into(), Kind::Leaselock),
+        kind => (std::env::current_exe()?, kind),
+    };
+    let mut program = tokio::process::Command::new(path);
+    program.args(["worker", &Competitor { kind, ..competitor.clone() }.to_string()]);
     Ok(program)
 }
 
@@ -229,6 +244,14 @@ async fn execute(
         Command::HoldMany { held_by, count, length } => {
             let store = competitor.store.as_ref().context("needs a store")?;
             Ok(Reply::HeldMany(footprint::measure(store, held_by, ttl, count, length).await?))
+        }
+        Command::Share { name, holders } => {
+            let store = competitor.store.as_ref().context("needs a store")?;
+            Ok(Reply::Measured(shared::measure(store, &name, holders).await?))
+        }
+        Command::TakeTurns { tasks, length } => {
+            let measuring = tokio::task::spawn_blocking(move || in_memory::measure(tasks, length));
+            Ok(Reply::Measured(vec![measuring.await??]))
         }
     }
 }

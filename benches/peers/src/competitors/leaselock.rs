@@ -35,7 +35,6 @@ pub struct Leaselock {
     waiting: Waiting,
     store: Store,
     ttl: Duration,
-    requests: RequestCounter,
 }
 
 struct Held {
@@ -46,7 +45,7 @@ struct Held {
 impl Leaselock {
     pub async fn open(waiting: Waiting, store: &TestStore, ttl: Duration) -> Result<Self> {
         let store = Store::builder(store.url()?).prefix("peers").open().await?;
-        Ok(Self { waiting, store, ttl, requests: RequestCounter::installed() })
+        Ok(Self { waiting, store, ttl })
     }
 
     pub fn store(&self) -> &Store {
@@ -79,7 +78,7 @@ impl LockClient for Leaselock {
     }
 
     fn requests(&self) -> Option<Requests> {
-        Some(self.requests.total())
+        Some(RequestCounter::installed().total())
     }
 }
 
@@ -104,7 +103,7 @@ impl HeldLock for Held {
 struct RequestCounter(Arc<Mutex<BTreeMap<String, Arc<AtomicU64>>>>);
 
 impl RequestCounter {
-    /// The counter of this process.
+    /// The counter of this process. It counts from its first use, so it slows no scenario that needs none.
     fn installed() -> Self {
         static INSTALLED: OnceLock<RequestCounter> = OnceLock::new();
         let install = || {

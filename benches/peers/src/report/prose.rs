@@ -1,5 +1,7 @@
 //! The sentences of the report, and its table of failures.
 
+use std::collections::BTreeMap;
+
 use super::charts::Chart;
 use super::summary::label;
 use super::table::{Table, number};
@@ -36,8 +38,12 @@ pub fn introduction(about: &About) -> String {
         about.system,
         versions.join(", ")
     );
+    let mut updates: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (scenario, update) in &about.updates {
-        text += &format!(" The part `{scenario}` is from {update}.");
+        updates.entry(update).or_default().push(format!("`{scenario}`"));
+    }
+    for (update, scenarios) in updates {
+        text += &format!(" The figures of {} are from {update}.", scenarios.join(", "));
     }
     let warning = if about.quick { "**This was a trial run: it has few values.**\n\n" } else { "" };
     format!("## Comparison with other locks\n\n{warning}{}\n", wrapped(&text))

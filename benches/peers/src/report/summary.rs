@@ -110,7 +110,7 @@ fn position(store: Option<&TestStore>) -> (u64, usize) {
     match store {
         Some(TestStore::Delayed(delay)) => (delay.parse().unwrap_or(u64::MAX), 0),
         Some(store) => {
-            (0, TestStore::all().iter().position(|one| one == store).unwrap_or_default())
+            (0, TestStore::reported().iter().position(|one| one == store).unwrap_or_default())
         }
         None => (0, 0),
     }
@@ -150,7 +150,6 @@ pub fn store_name(store: &TestStore) -> String {
         TestStore::Emulator(name) => match &**name {
             "ministack" => "ministack (S3)".to_owned(),
             "minio" => "MinIO (S3)".to_owned(),
-            // Earlier results have it.
             "seaweedfs" => "SeaweedFS (S3)".to_owned(),
             "azurite" => "Azurite (Azure)".to_owned(),
             "gcs" => "fake-gcs-server (GCS)".to_owned(),

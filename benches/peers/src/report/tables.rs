@@ -12,6 +12,8 @@ pub fn all(summary: &Summary<'_>) -> Vec<String> {
         raw_requests(summary),
         latency(summary),
         contention(summary),
+        shared(summary),
+        in_memory(summary),
         held(summary),
     ];
     tables.iter().filter_map(Table::markdown).collect()
@@ -27,7 +29,7 @@ fn competitors(summary: &Summary<'_>) -> Table {
         "hand-off, ms (longest)",
         "takeover, ms",
     ]);
-    let stores = TestStore::all().into_iter().filter(TestStore::is_shared);
+    let stores = TestStore::reported().into_iter().filter(TestStore::is_shared);
     let leaselock = stores.map(|store| Competitor::on(Kind::Leaselock, &store));
     let naive = Competitor::on(Kind::Naive, &TestStore::Emulator("ministack".to_owned()));
     let all = leaselock.chain([naive]).chain(Kind::PEERS.map(Competitor::peer));
@@ -62,7 +64,7 @@ fn raw_requests(summary: &Summary<'_>) -> Table {
         "acquire and release, over its raw requests",
         "the same for a new lock",
     ]);
-    for store in TestStore::all().into_iter().filter(TestStore::is_shared) {
+    for store in TestStore::reported().into_iter().filter(TestStore::is_shared) {
         let leaselock = Competitor::on(Kind::Leaselock, &store);
         let baseline = Competitor::on(Kind::Baseline, &store);
         let over = |case| summary.ratio("cycle", case, (&leaselock, &baseline), "p50_us");
@@ -102,47 +104,68 @@ fn latency(summary: &Summary<'_>) -> Table {
     table
 }
 
+/// Only the cases without a hold: they show the lock's own time.
 fn contention(summary: &Summary<'_>) -> Table {
     let mut table = Table::new([
         "8 processes, 1 lock, distant store",
         "per s",
         "of the baton's rate",
         "Jain",
-        "wait, ms: median / p99 / longest",
+        "wait, ms: median (longest)",
         "requests each",
-        "deletions among them",
     ]);
-    for case in summary.cases("contention") {
-        for competitor in summary.competitors("contention", &case) {
-            let figure = |name| summary.figure("contention", &case, &competitor, name);
-            let baton = Competitor { kind: Kind::Baton, ..competitor.clone() };
-            let pair = (&competitor, &baton);
-            let waits =
-                ["wait_p50_ms", "wait_p99_ms", "wait_max_ms"].map(|name| number(figure(name)));
-            table.row([
-                format!("{case}: {}", kind_name(competitor.kind)),
-                number(figure("rate_per_s")),
-                ratio(summary.ratio("contention", &case, pair, "rate_per_s")),
-                ratio(figure("jain")),
-                waits.join(" / "),
-                number(figure("requests")),
-                number(Some(figure("requests DELETE 204").unwrap_or_default())),
-            ]);
+    for scenario in ["contention", "throttled"] {
+        for case in summary.cases(scenario) {
+            let Some(cloud) = case.strip_suffix(", held 0 ms") else { continue };
+            for competitor in summary.competitors(scenario, &case) {
+                let figure = |name| summary.figure(scenario, &case, &competitor, name);
+                let baton = Competitor { kind: Kind::Baton, ..competitor.clone() };
+                let [median, longest] = ["wait_p50_ms", "wait_max_ms"].map(figure).map(number);
+                table.row([
+                    format!("{cloud}: {}", kind_name(competitor.kind)),
+                    number(figure("rate_per_s")),
+                    ratio(summary.ratio(scenario, &case, (&competitor, &baton), "rate_per_s")),
+                    ratio(figure("jain")),
+                    format!("{median} ({longest})"),
+                    number(figure("requests")),
+                ]);
+            }
         }
     }
     table
 }
 
+fn shared(summary: &Summary<'_>) -> Table {
+    let title = "100 tasks at once, store 50 ms away: requests (seconds)";
+    builds(summary, "shared", title, ["requests", "time_s"])
+}
+
+fn in_memory(summary: &Summary<'_>) -> Table {
+    builds(
+        summary,
+        "in_memory",
+        "1 lock in memory: acquisitions per s (Jain)",
+        ["rate_per_s", "jain"],
+    )
+}
+
 fn held(summary: &Summary<'_>) -> Table {
-    let mut table =
-        Table::new(["10,000 locks held by one process", "bytes each", "requests per second"]);
-    let leaselock = Competitor::on(Kind::Leaselock, &TestStore::Memory);
-    for (case, name) in [("leases", "each with its own lease"), ("session", "under one session")] {
-        let figure = |name| summary.figure("held", case, &leaselock, name);
-        if let Some(bytes) = figure("bytes_each") {
-            let cells = [Some(bytes), figure("requests_per_s")].map(number);
-            table.row(std::iter::once(name.to_owned()).chain(cells));
-        }
+    let title = "10,000 held locks: bytes each (requests per s)";
+    builds(summary, "held", title, ["bytes_each", "requests_per_s"])
+}
+
+/// A row for each case, and a column for each build of leaselock.
+fn builds(summary: &Summary<'_>, scenario: &str, title: &str, figures: [&str; 2]) -> Table {
+    let cases = summary.cases(scenario);
+    let builds = cases.first().map(|case| summary.competitors(scenario, case)).unwrap_or_default();
+    let names = builds.iter().map(|build| kind_name(build.kind));
+    let mut table = Table::new(std::iter::once(title).chain(names));
+    for case in &cases {
+        let cells = builds.iter().map(|build| {
+            let [value, detail] = figures.map(|name| summary.figure(scenario, case, build, name));
+            format!("{} ({})", number(value), number(detail))
+        });
+        table.row(std::iter::once(case.clone()).chain(cells));
     }
     table
 }

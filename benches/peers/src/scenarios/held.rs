@@ -3,7 +3,7 @@
 use anyhow::{Result, bail};
 use futures::future::join_all;
 
-use crate::competitor::{Competitor, Kind};
+use crate::competitor::Competitor;
 use crate::footprint::{Footprint, HeldBy};
 use crate::plan::Plan;
 use crate::results::Figures;
@@ -12,17 +12,16 @@ use crate::test_store::TestStore;
 use crate::worker::{Command, Reply, Worker};
 
 pub async fn run(run: &mut Run) {
-    let competitor = Competitor::on(Kind::Leaselock, &TestStore::Memory);
-    if !run.includes(&competitor) {
-        return;
-    }
-    let ways = [HeldBy::Leases, HeldBy::Session, HeldBy::Records];
-    // In parallel: this measures memory and counts, not speed.
-    let measured = join_all(ways.map(|held_by| measure(&competitor, held_by, &run.plan))).await;
-    let records = measured[2].as_ref().map_or(0.0, |footprint| footprint.bytes);
-    for (case, footprint) in ["leases", "session"].into_iter().zip(measured) {
-        let outcome = footprint.map(|footprint| figures(footprint, records, run.plan.held_locks));
-        run.record("held", case, &competitor, 0, outcome);
+    for competitor in run.builds(&TestStore::Memory) {
+        let ways = [HeldBy::Leases, HeldBy::Session, HeldBy::Records];
+        // In parallel: this measures memory and counts, not speed.
+        let measured = join_all(ways.map(|held_by| measure(&competitor, held_by, &run.plan))).await;
+        let records = measured[2].as_ref().map_or(0.0, |footprint| footprint.bytes);
+        for (case, footprint) in ["leases", "session"].into_iter().zip(measured) {
+            let outcome =
+                footprint.map(|footprint| figures(footprint, records, run.plan.held_locks));
+            run.record("held", case, &competitor, 0, outcome);
+        }
     }
 }
 

@@ -5,17 +5,20 @@ mod cycle;
 mod growth;
 mod handoff;
 mod held;
+pub mod in_memory;
 mod latency;
 mod many_locks;
 mod one_lock;
 mod processes;
+pub mod shared;
 mod takeover;
+mod throttled;
 
 use anyhow::{Result, bail};
 
 use crate::run::Run;
 
-pub const ALL: [&str; 10] = [
+pub const ALL: [&str; 13] = [
     "cycle",
     "many_locks",
     "one_lock",
@@ -26,6 +29,9 @@ pub const ALL: [&str; 10] = [
     "growth",
     "latency",
     "contention",
+    "throttled",
+    "shared",
+    "in_memory",
 ];
 
 pub async fn run(scenario: &str, run: &mut Run) -> Result<()> {
@@ -40,6 +46,9 @@ pub async fn run(scenario: &str, run: &mut Run) -> Result<()> {
         "growth" => growth::run(run).await,
         "latency" => latency::run(run).await,
         "contention" => contention::run(run).await,
+        "throttled" => throttled::run(run).await,
+        "shared" => shared::run(run).await,
+        "in_memory" => in_memory::run(run).await,
         other => bail!("unknown scenario {other}; there are {}", ALL.join(", ")),
     }
     Ok(())

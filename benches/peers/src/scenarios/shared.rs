@@ -1,0 +1,65 @@
+//! Many tasks of one process that hold a lock together, on a distant store.
+
+use anyhow::{Context, Result};
+use futures::future::try_join_all;
+use leaselock::ReleaseOutcome;
+use serde::{Deserialize, Serialize};
+
+use crate::competitors::leaselock::{Leaselock, Waiting};
+use crate::results::Figures;
+use crate::run::{Run, TTL};
+use crate::test_store::TestStore;
+use crate::worker::{Command, Worker};
+use crate::{clock, latency_proxy};
+
+const TASKS: u32 = 100;
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum Holders {
+    Readers,
+    Permits,
+}
+
+pub async fn run(run: &mut Run) {
+    for (holders, name) in [(Holders::Readers, "readers"), (Holders::Permits, "permits")] {
+        let cases = ["acquire", "release"].map(|step| format!("{name}: {step}"));
+        for competitor in run.builds(&TestStore::Delayed("50".to_owned())) {
+            let command = Command::Share { name: run.name("shared"), holders };
+            let outcomes = Worker::measure(&competitor, &command).await;
+            run.record_all("shared", &cases, &competitor, 0, outcomes);
+        }
+    }
+}
+
+/// The worker's part: the figures of all acquisitions, and those of all releases.
+pub async fn measure(store: &TestStore, name: &str, holders: Holders) -> Result<Vec<Figures>> {
+    let proxy = store.proxy().context("needs a distant store")?;
+    let library = Leaselock::open(Waiting::Default, store, TTL).await?;
+    let store = library.store();
+    // The first acquisition of a handle also checks the store.
+    store.lock(format!("{name}-first")).acquire().await?.release().await?;
+    let acquisitions = (0..TASKS).map(async |_| match holders {
+        Holders::Readers => store.rwlock(name).read().await,
+        Holders::Permits => store.semaphore(name, TASKS).acquire().await,
+    });
+    let (guards, acquired) = counted(&proxy, try_join_all(acquisitions)).await?;
+    let releases = guards.into_iter().map(async |guard| guard.release().await);
+    let (outcomes, mut released) = counted(&proxy, try_join_all(releases)).await?;
+    // A release that loses its races until its deadline ends without a confirmation.
+    let failed = outcomes.iter().filter(|outcome| **outcome != ReleaseOutcome::Released).count();
+    released.insert("not_released".to_owned(), failed as f64);
+    Ok(vec![acquired, released])
+}
+
+/// The result of `work`, with its time and its requests through `proxy`.
+async fn counted<T>(
+    proxy: &str,
+    work: impl Future<Output = leaselock::Result<T>>,
+) -> Result<(T, Figures)> {
+    let before = latency_proxy::requests(proxy).await?;
+    let began = clock::now();
+    let result = work.await?;
+    let mut figures = Figures::from([("time_s".to_owned(), clock::since(began).as_secs_f64())]);
+    latency_proxy::requests(proxy).await?.since(&before).add_to(&mut figures, 1);
+    Ok((result, figures))
+}
