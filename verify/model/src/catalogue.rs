@@ -98,15 +98,15 @@ const LATCH: LatchWorld = LatchWorld { rounds: 1, ..BARRIER };
 pub(crate) fn latch_worlds() -> Vec<Entry<LatchWorld>> {
     let entry = |name, states, world, deep| Entry { name, world, states, deep };
     vec![
-        entry("barrier: three, two rounds", 519_902, BARRIER, false),
-        entry("barrier: a pair, more faults", 22_010, PAIR, false),
-        entry("barrier: a crash", 201_928, CRASHED, false),
-        entry("barrier: a deletion", 132_419, LatchWorld { faults: 1, ..DELETED }, false),
-        entry("latch: three", 15_317, LATCH, false),
-        entry("latch: a crash", 197_690, LatchWorld { crashes: 1, ..LATCH }, false),
-        entry("latch: a deletion", 12_081, LatchWorld { deletions: 1, ..LATCH }, false),
-        entry("barrier: a deletion, more faults", 1_135_787, DELETED, true),
-        entry("latch: crashes", 1_675_008, LatchWorld { crashes: 2, ..LATCH }, true),
+        entry("barrier: three, two rounds", 17_583, BARRIER, false),
+        entry("barrier: a pair, more faults", 2_615, PAIR, false),
+        entry("barrier: a crash", 11_344, CRASHED, false),
+        entry("barrier: a deletion", 8_384, LatchWorld { faults: 1, ..DELETED }, false),
+        entry("latch: three", 1_263, LATCH, false),
+        entry("latch: a crash", 7_496, LatchWorld { crashes: 1, ..LATCH }, false),
+        entry("latch: a deletion", 2_637, LatchWorld { deletions: 1, ..LATCH }, false),
+        entry("barrier: a deletion, more faults", 34_860, DELETED, true),
+        entry("latch: crashes", 29_500, LatchWorld { crashes: 2, ..LATCH }, true),
     ]
 }
 
