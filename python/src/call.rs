@@ -8,7 +8,6 @@ use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 use pyo3::types::PyCFunction;
-use tokio::sync::oneshot;
 
 use crate::{callbacks, errors, gil, wait};
 
@@ -91,21 +90,12 @@ impl Call {
     fn start(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         let event_loop = py.import("asyncio")?.call_method0("get_running_loop")?;
         let future = event_loop.call_method0("create_future")?;
-        let (cancel, cancelled) = oneshot::channel::<()>();
-        // It is dropped when the future is done: by its result, or because it was cancelled.
-        let cancel = Mutex::new(Some(cancel));
-        let done = PyCFunction::new_closure(py, None, None, move |_, _| {
-            drop(cancel.lock().unwrap_or_else(PoisonError::into_inner).take());
-        })?;
+        let (work, cancel) = future::abortable(self.begin()?);
+        let done = PyCFunction::new_closure(py, None, None, move |_, _| cancel.abort())?;
         future.call_method1("add_done_callback", (done,))?;
-        let (work, result, event_loop) =
-            (self.begin()?, future.clone().unbind(), event_loop.unbind());
+        let (result, event_loop) = (future.clone().unbind(), event_loop.unbind());
         callbacks::spawn(async move {
-            let reply = tokio::select! {
-                biased;
-                _ = cancelled => return,
-                reply = work => reply,
-            };
+            let Ok(reply) = work.await else { return };
             gil::attach(|py| {
                 let (failed, value) = match reply(py) {
                     Ok(value) => (false, value),

@@ -78,11 +78,9 @@ impl<C: Debug + Send + Sync + 'static> CredentialProvider for PythonCredentials<
                 module.call_method1("fetch", (&*provider,))?.extract::<Fetched>()
             })
         });
-        let mut fetched = match fetched.await.flatten() {
-            Some(Ok(fetched)) => fetched,
-            Some(Err(error)) => return Err(failure(error.to_string())),
-            None => return Err(failure("the interpreter has ended")),
-        };
+        let fetched =
+            fetched.await.flatten().ok_or_else(|| failure("the interpreter has ended"))?;
+        let mut fetched = fetched.map_err(|error| failure(error.to_string()))?;
         let credentials = (self.convert)(&mut fetched).map(Arc::new);
         let credentials = credentials.ok_or_else(|| {
             failure("the credential provider returned none for this kind of store")

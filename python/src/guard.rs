@@ -18,12 +18,11 @@ use tokio::sync::RwLock;
 
 use crate::call::Call;
 use crate::convert::{self, Json};
-use crate::fence::{self, Fence};
+use crate::fence::{self, Fence, Objects};
 use crate::forks::{ForkLocal, ForkLocalSlot};
 use crate::held::Held;
 use crate::kept::{self, Owner};
 use crate::lease::{self, Lease, Leased};
-use crate::objects::Objects;
 use crate::origin::SharedStore;
 use crate::request::Request;
 use crate::{errors, gil};
@@ -47,10 +46,8 @@ pub(crate) struct Guard {
     previous: Option<PastHolder>,
     pub(crate) lease: Arc<Lease>,
     held: ForkLocalSlot<Arc<Held>>,
-    /// Renewals read it. A release writes it, and so waits for them.
-    renewals: Arc<RwLock<()>>,
-    /// Whether the store has confirmed the release.
-    is_released: Arc<AtomicBool>,
+    /// Whether the store has confirmed the release. Renewals read it, so a release waits for them.
+    is_released: Arc<RwLock<bool>>,
     /// Whether a program has received the guard. A cancelled call drops it before.
     is_delivered: AtomicBool,
 }
@@ -112,20 +109,14 @@ impl Guard {
             store,
             is_detachable,
             held: ForkLocalSlot::new(Arc::new(held)),
-            renewals: Arc::default(),
             is_released: Arc::default(),
             is_delivered: AtomicBool::new(false),
         })
     }
 
-    /// Notes that a program has received the guard.
-    pub(crate) fn note_delivery(&self) {
-        self.is_delivered.store(true, Ordering::Relaxed);
-    }
-
     /// Notes that `owner` has received the guard.
     pub(crate) fn deliver(&self, owner: Owner) {
-        self.note_delivery();
+        self._deliver();
         let names = self.tokens.keys().cloned().collect();
         kept::note(owner, names, Arc::downgrade(&self.store), Arc::downgrade(&self.lease));
     }
@@ -178,16 +169,16 @@ impl Guard {
     ) -> PyResult<impl Future<Output = leaselock::Result<ReleaseOutcome>> + use<>> {
         let phase = self.lease.phase().ok_or_else(|| self.lease.over())?;
         let held = self.held.lock().take();
-        let (renewals, is_released) = (Arc::clone(&self.renewals), Arc::clone(&self.is_released));
+        let is_released = Arc::clone(&self.is_released);
         Ok(async move {
+            let mut is_released = is_released.write().await;
             let Some(mut shared) = held else {
                 return Ok(match phase {
                     LeasePhase::Lost(reason) => ReleaseOutcome::AlreadyLost(reason),
-                    _ if is_released.load(Ordering::Relaxed) => ReleaseOutcome::Released,
+                    _ if *is_released => ReleaseOutcome::Released,
                     _ => ReleaseOutcome::Unconfirmed,
                 });
             };
-            let _alone = renewals.write().await;
             let held = loop {
                 match Arc::try_unwrap(shared) {
                     Ok(held) => break held,
@@ -197,7 +188,7 @@ impl Guard {
                 tokio::task::yield_now().await;
             };
             let release = held.release().await;
-            is_released.store(matches!(release, Ok(ReleaseOutcome::Released)), Ordering::Relaxed);
+            *is_released = matches!(release, Ok(ReleaseOutcome::Released));
             release
         })
     }
@@ -205,9 +196,9 @@ impl Guard {
     fn send(&self, held: &Arc<Held>, request: GuardRequest) -> Call {
         // A call that nothing awaits must not prevent the release.
         let held = Arc::downgrade(held);
-        let (renewals, lease) = (Arc::clone(&self.renewals), Arc::clone(&self.lease));
+        let (is_released, lease) = (Arc::clone(&self.is_released), Arc::clone(&self.lease));
         let work = async move {
-            let _renewing = renewals.read().await;
+            let _renewing = is_released.read().await;
             let held = held.upgrade()?;
             Some(match (held.one_or_all(), request) {
                 (Ok(guard), GuardRequest::Renew) => guard.renew().await,
@@ -289,7 +280,7 @@ impl Guard {
     /// showed it, so this sends no request.
     #[getter]
     fn wanted_since(&self) -> Option<SystemTime> {
-        self.held.lock().get()?.wanted_since()
+        self.held.lock().get()?.watch().status().wanted_since
     }
 
     /// Waits until another process waits for the lock, and returns
@@ -311,6 +302,11 @@ impl Guard {
     /// was lost before. A second release returns the same.
     pub(crate) fn release(&self) -> PyResult<Call> {
         Ok(Call::raw(self.release_once()?, |_, release| lease::released(release, false)))
+    }
+
+    /// Notes that the program has received the guard.
+    fn _deliver(&self) {
+        self.is_delivered.store(true, Ordering::Relaxed);
     }
 
     /// Releases the lock in the background.
@@ -355,7 +351,7 @@ impl Guard {
             let names: Vec<_> = self.tokens.keys().map(String::as_str).collect();
             PyValueError::new_err(format!("pass the name of a held lock: {}", names.join(", ")))
         })?;
-        Ok(Fence::new(fence.attributes(attributes)))
+        Ok(Fence(ForkLocal::new(fence.attributes(attributes))))
     }
 
     /// Turns a writer into a reader, and returns the new guard. No other writer

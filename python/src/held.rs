@@ -55,10 +55,6 @@ impl Held {
         self.one_or_all().map_or_else(MultiLockGuard::previous, LockGuard::previous)
     }
 
-    pub(crate) fn wanted_since(&self) -> Option<SystemTime> {
-        self.one_or_all().map_or_else(MultiLockGuard::wanted_since, LockGuard::wanted_since)
-    }
-
     pub(crate) fn wanted(&self) -> BoxFuture<'static, SystemTime> {
         match self.one_or_all() {
             Ok(guard) => guard.wanted().boxed(),

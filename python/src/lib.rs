@@ -8,7 +8,6 @@ mod call;
 mod callbacks;
 mod convert;
 mod credentials;
-mod election;
 mod errors;
 mod fence;
 mod forks;
@@ -22,7 +21,6 @@ mod latch;
 mod lease;
 mod lock;
 mod log;
-mod objects;
 mod once;
 mod options;
 mod origin;
@@ -45,16 +43,14 @@ mod _leaselock {
     #[pymodule_export]
     use crate::{
         call::Call,
-        election::Election,
-        fence::{Claimed, Fence},
+        fence::{Claimed, Fence, Objects},
         forks::forked,
         guard::Guard,
         items::Items,
         latch::{Barrier, Latch},
         lease::Leased,
-        lock::Lock,
+        lock::{Election, Lock},
         log::log_to_python,
-        objects::Objects,
         once::{NativeOnce, Run},
         options::Polling,
         session::Session,

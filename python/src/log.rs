@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use pyo3::prelude::*;
 use tracing::field::{Field, Visit};
-use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
@@ -30,16 +29,6 @@ impl Subscriber for Forward {
         metadata.is_event()
             && metadata.target().starts_with("leaselock")
             && number(*metadata.level()) >= LOWEST.load(Ordering::Relaxed)
-    }
-
-    fn max_level_hint(&self) -> Option<LevelFilter> {
-        Some(match LOWEST.load(Ordering::Relaxed) {
-            0..10 => LevelFilter::TRACE,
-            10..20 => LevelFilter::DEBUG,
-            20..30 => LevelFilter::INFO,
-            30..40 => LevelFilter::WARN,
-            _ => LevelFilter::ERROR,
-        })
     }
 
     fn event(&self, event: &Event<'_>) {

@@ -38,6 +38,7 @@ macro_rules! options {
 options! {
     Seconds: ttl timeout renew_every max_hold min_hold heartbeat_every retention;
     String: owner note identity reason by;
+    u32: permits;
     u64: expect;
     Json: payload;
     Polling: polling;
@@ -110,14 +111,9 @@ impl Polling {
         longest: Option<Seconds>,
         reads_in_first_minute: Option<u32>,
     ) -> Self {
-        let mut polling = leaselock::PollPolicy::new().reads_in_first_minute(reads_in_first_minute);
-        if let Some(Seconds(pause)) = shortest {
-            polling = polling.shortest(pause);
-        }
-        if let Some(Seconds(pause)) = longest {
-            polling = polling.longest(pause);
-        }
-        Self(polling)
+        let polling = leaselock::PollPolicy::new().reads_in_first_minute(reads_in_first_minute);
+        let polling = shortest.map_or(polling, |pause| polling.shortest(pause.0));
+        Self(longest.map_or(polling, |pause| polling.longest(pause.0)))
     }
 
     /// For locks that are held for milliseconds. A waiter notices a release

@@ -1,4 +1,4 @@
-//! What locks come from: stores and sessions.
+//! The library's store behind a `Store` and its locks.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use pyo3::prelude::*;
 
 use crate::forks::{ForkLocal, ForkLocalSlot};
-use crate::lease::Lease;
 use crate::{credentials, errors, wait};
 
 /// The stores in use, for the exit of the interpreter. Only threads with the GIL lock it, as a
@@ -77,20 +76,5 @@ impl SharedStore {
             *slot = ForkLocal::new(opened.clone());
         }
         Ok(first.unwrap_or(opened))
-    }
-}
-
-/// A session, which is taken out when it is closed.
-#[derive(Debug)]
-pub(crate) struct SharedSession {
-    pub(crate) lease: Arc<Lease>,
-    pub(crate) session: ForkLocalSlot<leaselock::Session>,
-}
-
-impl SharedSession {
-    /// # Errors
-    /// The session is closed, or belongs to another process.
-    pub(crate) fn live(&self) -> PyResult<leaselock::Session> {
-        self.session.lock().get().cloned().ok_or_else(|| self.lease.over())
     }
 }

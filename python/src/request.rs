@@ -11,8 +11,9 @@ use serde_json::json;
 
 use crate::held::{Acquired, Held};
 use crate::options::{Options, with};
-use crate::origin::{SharedSession, SharedStore};
+use crate::origin::SharedStore;
 use crate::pickle::{self, Recipe};
+use crate::session::Session;
 use crate::store::{Quorum, Store};
 use crate::{convert, errors};
 
@@ -20,7 +21,7 @@ use crate::{convert, errors};
 #[derive(Debug)]
 pub(crate) struct Request {
     pub(crate) store: Arc<SharedStore>,
-    pub(crate) session: Option<Arc<SharedSession>>,
+    pub(crate) session: Option<Session>,
     pub(crate) name: String,
     pub(crate) kind: Kind,
     pub(crate) options: Options,
@@ -31,7 +32,7 @@ pub(crate) enum Kind {
     Lock,
     Read,
     Write,
-    Semaphore { limit: u32, permits: u32 },
+    Semaphore { limit: u32 },
     All(Vec<String>),
     Quorum(Vec<Arc<SharedStore>>),
     Election,
@@ -82,8 +83,7 @@ impl Request {
         };
         let method = origin.getattr(method)?;
         match &self.kind {
-            Kind::Semaphore { limit, permits } => {
-                options.set_item("permits", permits)?;
+            Kind::Semaphore { limit } => {
                 pickle::recipe(method, (&self.name, limit), Some(&options))
             }
             Kind::All(names) => pickle::recipe(method, (names,), Some(&options)),
@@ -119,13 +119,13 @@ impl Request {
                     _ => Primitive::Write(lock),
                 }
             }
-            Kind::Semaphore { limit, permits } => {
+            Kind::Semaphore { limit } => {
                 let semaphore = match session {
                     Some(session) => session.semaphore(name, *limit),
                     None => store.semaphore(name, *limit),
                 };
                 let semaphore = with!(semaphore, options; ttl max_hold polling; owner note);
-                Primitive::Semaphore(semaphore, *permits)
+                Primitive::Semaphore(semaphore, options.permits.unwrap_or(1))
             }
             Kind::All(names) => {
                 Primitive::All(with!(store.lock_all(names), options; ttl max_hold; owner note))

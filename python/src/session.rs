@@ -10,19 +10,21 @@ use crate::forks::ForkLocalSlot;
 use crate::lease::{self, Lease, Leased};
 use crate::lock::Lock;
 use crate::options::{Keywords, Options};
-use crate::origin::{SharedSession, SharedStore};
+use crate::origin::SharedStore;
 use crate::request::{Kind, Request};
 
 /// One lease for any number of locks of this process. If it is lost, all of
 /// them are lost.
 #[pyclass(frozen, extends = Leased, module = "leaselock")]
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Session {
     store: Arc<SharedStore>,
     /// The identity of the lease, a UUID.
     #[pyo3(get)]
     id: String,
-    session: Arc<SharedSession>,
+    lease: Arc<Lease>,
+    /// Taken out when it is closed.
+    session: Arc<ForkLocalSlot<leaselock::Session>>,
 }
 
 impl Session {
@@ -31,15 +33,21 @@ impl Session {
         store: Arc<SharedStore>,
         session: leaselock::Session,
     ) -> PyResult<Py<Self>> {
-        let (id, lease) = (session.id(), Lease::new("the session".to_owned(), session.watch()));
-        let session =
-            SharedSession { lease: Arc::clone(&lease), session: ForkLocalSlot::new(session) };
-        Py::new(py, lease.base_of(Self { store, id: id.to_string(), session: Arc::new(session) }))
+        let lease = Lease::new("the session".to_owned(), session.watch());
+        let (id, session) = (session.id().to_string(), Arc::new(ForkLocalSlot::new(session)));
+        Py::new(py, Arc::clone(&lease).base_of(Self { store, id, lease, session }))
+    }
+
+    /// # Errors
+    /// The session is closed, or belongs to another process.
+    pub(crate) fn live(&self) -> PyResult<leaselock::Session> {
+        self.session.lock().get().cloned().ok_or_else(|| self.lease.over())
     }
 
     fn request(&self, name: String, kind: Kind, options: Option<&Keywords<'_>>) -> PyResult<Lock> {
-        let options = Options::parse(options, "timeout owner note polling")?;
-        let (store, session) = (Arc::clone(&self.store), Some(Arc::clone(&self.session)));
+        let permits = if matches!(kind, Kind::Semaphore { .. }) { "permits " } else { "" };
+        let options = Options::parse(options, &format!("{permits}timeout owner note polling"))?;
+        let (store, session) = (Arc::clone(&self.store), Some(self.clone()));
         Ok(Lock::new(Request { store, session, name, kind, options }))
     }
 }
@@ -50,7 +58,7 @@ impl Session {
     /// session is lost or closed.
     #[getter]
     fn remaining(&self) -> f64 {
-        self.session.live().map_or(0.0, |session| session.remaining().as_secs_f64())
+        self.live().map_or(0.0, |session| session.remaining().as_secs_f64())
     }
 
     /// The lock `name` under this session.
@@ -82,17 +90,16 @@ impl Session {
 
     /// `permits` of a semaphore, under this session.
     #[pyo3(
-        signature = (name, limit, *, permits = 1, **options),
+        signature = (name, limit, **options),
         text_signature = "($self, name, limit, *, permits=1, timeout=None, owner=None, note=None, polling=None)",
     )]
     fn semaphore(
         &self,
         name: String,
         limit: u32,
-        permits: u32,
         options: Option<&Keywords<'_>>,
     ) -> PyResult<Lock> {
-        self.request(name, Kind::Semaphore { limit, permits }, options)
+        self.request(name, Kind::Semaphore { limit }, options)
     }
 
     /// Releases all locks of the session, and ends it. Raises `Lost` if the
@@ -103,7 +110,7 @@ impl Session {
 
     /// Closes the session. An exception of its block matters more than an error here.
     fn _leave(&self, raised: bool) -> Call {
-        let session = self.session.session.lock().take();
+        let session = self.session.lock().take();
         let work = async move {
             match session {
                 Some(session) => session.close().await,

@@ -1,18 +1,19 @@
 //! Shards that live workers share.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::future::{self, FutureExt};
 use leaselock::clock::{Clock as _, SystemClock};
-use leaselock::{LeasePhase, LeaseWatch, Member, Payload};
+use leaselock::{LeasePhase, LeaseWatch, Member};
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::{PyStopAsyncIteration, PyStopIteration};
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::sync::{Mutex, oneshot};
+use tokio::sync::{Mutex, watch};
 
 use crate::call::Call;
 use crate::convert::{self, Json};
@@ -103,60 +104,57 @@ fn member(py: Python<'_>, member: Member) -> PyResult<Py<PyAny>> {
 pub(crate) struct ShardWorker {
     store: Arc<SharedStore>,
     lease: Arc<Lease>,
-    shards: ForkLocal<Arc<Mutex<UnboundedReceiver<leaselock::Shard>>>>,
-    orders: ForkLocal<UnboundedSender<Order>>,
+    shared: ForkLocal<Arc<SharedWorker>>,
 }
 
+/// A thread can use the worker while another one waits for shards.
 #[derive(Debug)]
-enum Order {
-    SetPayload(Payload, oneshot::Sender<leaselock::Result<()>>),
-    Leave { has_raised: bool, done: oneshot::Sender<leaselock::Result<()>> },
+struct SharedWorker {
+    /// `None` once it leaves.
+    worker: watch::Sender<Option<leaselock::ShardWorker>>,
+    /// The shards that the program has taken. A call that waits for the next one locks it.
+    taken: Mutex<BTreeMap<u32, LeaseWatch>>,
 }
 
-/// Owns the worker, so that a thread can use it while another one waits for shards.
-async fn serve(
-    mut worker: leaselock::ShardWorker,
-    mut orders: UnboundedReceiver<Order>,
-    shards: UnboundedSender<leaselock::Shard>,
-) {
-    let mut taken = BTreeMap::new();
-    loop {
+impl SharedWorker {
+    async fn next(self: Arc<Self>) -> Option<leaselock::Shard> {
+        let (mut taken, mut leaving) = (self.taken.lock().await, self.worker.subscribe());
+        loop {
+            let shard = tokio::select! {
+                _ = leaving.changed() => return None,
+                shard = future::poll_fn(|context| self.poll_next(context)) => shard?,
+            };
+            // Otherwise another worker should have it before this one has begun.
+            if !shard.is_revoked() {
+                taken.insert(shard.number(), shard.watch());
+                return Some(shard);
+            }
+        }
+    }
+
+    fn poll_next(&self, context: &mut Context<'_>) -> Poll<Option<leaselock::Shard>> {
+        let mut next = None;
+        self.worker.send_if_modified(|worker| {
+            next = worker.as_mut().map(|worker| pin!(worker.next()).poll(context));
+            false
+        });
+        next.unwrap_or(Poll::Ready(None))
+    }
+
+    async fn leave(self: Arc<Self>, has_raised: bool) -> leaselock::Result<()> {
+        let Some(worker) = self.worker.send_replace(None) else { return Ok(()) };
+        let (mut left, taken) = (pin!(worker.leave()), self.taken.lock().await.clone());
         tokio::select! {
-            order = orders.recv() => match order {
-                Some(Order::SetPayload(payload, done)) => {
-                    drop(done.send(worker.set_payload(payload).await));
-                }
-                Some(Order::Leave { has_raised, done }) => {
-                    drop(shards);
-                    let mut left = std::pin::pin!(worker.leave());
-                    let mut done = Some(done);
-                    let left = tokio::select! {
-                        left = &mut left => left,
-                        () = name_held(&taken) => {
-                            // The exception can keep a shard alive, so it must leave the block first.
-                            done.take_if(|_| has_raised);
-                            left.await
-                        }
-                    };
-                    // From now on, the worker is no member.
-                    drop(orders);
-                    return drop(done.map(|done| done.send(left)));
-                }
-                None => return,
-            },
-            shard = worker.next() => match shard {
-                Some(shard) => {
-                    taken.insert(shard.number(), shard.watch());
-                    drop(shards.send(shard));
-                }
-                None => return,
-            },
+            biased;
+            left = &mut left => left,
+            // An exception can keep a shard alive, so it must leave the block first.
+            _ = callbacks::on_own_thread(name_held(taken)) => if has_raised { Ok(()) } else { left.await },
         }
     }
 }
 
 /// Logs which shards the program has not given up after a while.
-async fn name_held(taken: &BTreeMap<u32, LeaseWatch>) {
+async fn name_held(taken: BTreeMap<u32, LeaseWatch>) {
     SystemClock.sleep_until(SystemClock.now().boot.plus(QUIET_WAIT)).await;
     let is_held =
         |watch: &LeaseWatch| matches!(watch.status().phase, LeasePhase::Held | LeasePhase::AtRisk);
@@ -174,45 +172,19 @@ async fn name_held(taken: &BTreeMap<u32, LeaseWatch>) {
 impl ShardWorker {
     fn new(store: Arc<SharedStore>, worker: leaselock::ShardWorker) -> PyClassInitializer<Self> {
         let lease = Lease::new("the worker".to_owned(), worker.watch());
-        let (orders, received) = unbounded_channel();
-        let (sender, shards) = unbounded_channel();
-        callbacks::spawn(serve(worker, received, sender));
-        Arc::clone(&lease).base_of(Self {
-            store,
-            lease,
-            shards: ForkLocal::new(Arc::new(Mutex::new(shards))),
-            orders: ForkLocal::new(orders),
-        })
+        let shared =
+            SharedWorker { worker: watch::Sender::new(Some(worker)), taken: Mutex::default() };
+        Arc::clone(&lease).base_of(Self { store, lease, shared: ForkLocal::new(Arc::new(shared)) })
     }
 
-    /// Gives an order, and waits for the answer. `None` after the end of the worker.
-    fn order(
-        &self,
-        order: impl FnOnce(oneshot::Sender<leaselock::Result<()>>) -> Order + Send + 'static,
-    ) -> PyResult<impl Future<Output = Option<leaselock::Result<()>>> + Send + 'static> {
-        let orders = self.orders.get().cloned().ok_or_else(|| self.lease.over())?;
-        Ok(async move {
-            let (done, answer) = oneshot::channel();
-            drop(orders.send(order(done)));
-            answer.await.ok()
-        })
+    fn shared(&self) -> PyResult<Arc<SharedWorker>> {
+        self.shared.get().cloned().ok_or_else(|| self.lease.over())
     }
 
     /// Waits for the next shard, or raises `end`.
     fn next(&self, end: fn() -> PyErr) -> PyResult<Call> {
-        let shards = self.shards.get().cloned().ok_or_else(|| self.lease.over())?;
-        let next = async move {
-            let mut shards = shards.lock().await;
-            loop {
-                match shards.recv().await {
-                    // Another worker should have it before this one has begun.
-                    Some(shard) if shard.is_revoked() => {}
-                    shard => return shard,
-                }
-            }
-        };
-        let (next, lease) = (self.lease.unless_over(next)?, Arc::clone(&self.lease));
-        let store = Arc::clone(&self.store);
+        let next = self.lease.unless_over(self.shared()?.next())?;
+        let (store, lease) = (Arc::clone(&self.store), Arc::clone(&self.lease));
         Ok(Call::raw(next, move |py, shard| match shard.flatten() {
             Some(shard) => {
                 let number = shard.number();
@@ -231,7 +203,7 @@ impl ShardWorker {
     /// process. This sends no request.
     #[getter]
     fn is_member(&self) -> bool {
-        self.lease.is_held() && self.orders.get().is_some_and(|orders| !orders.is_closed())
+        self.lease.is_held() && self.shared.get().is_some_and(|own| own.worker.borrow().is_some())
     }
 
     /// Raises `Lost` unless the worker is a member.
@@ -242,12 +214,9 @@ impl ShardWorker {
     /// Tells the others something about this worker, such as its address: a
     /// JSON value. They find it in `Shards.members`.
     fn set_payload(&self, payload: Json) -> PyResult<Call> {
-        let answer = self.order(|done| Order::SetPayload(payload.0, done))?;
-        let lease = Arc::clone(&self.lease);
-        Ok(Call::raw(answer, move |py, answer| match answer {
-            Some(answer) => answer.map(|()| py.None()).map_err(errors::raise),
-            None => Err(lease.over()),
-        }))
+        let shared = self.shared()?;
+        let sent = shared.worker.borrow().as_ref().map(|worker| worker.set_payload(payload.0));
+        sent.map(Call::done).ok_or_else(|| self.lease.over())
     }
 
     /// Revokes all shards of this worker, waits until the program has released
@@ -260,11 +229,9 @@ impl ShardWorker {
         slf
     }
 
-    fn __next__(&self, py: Python<'_>) -> PyResult<Py<Shard>> {
-        let shard =
-            self.next(|| PyStopIteration::new_err(()))?.wait(py)?.extract::<Py<Shard>>(py)?;
-        Shard::_deliver(shard.bind(py));
-        Ok(shard)
+    fn __next__(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        let shard = self.next(|| PyStopIteration::new_err(()))?.wait(py)?;
+        shard.call_method0(py, "_deliver").map(|_| shard)
     }
 
     fn __aiter__(slf: Py<Self>) -> Py<Self> {
@@ -278,14 +245,7 @@ impl ShardWorker {
 
     /// Leaves the group. An exception of the block matters more than an error here.
     fn _leave(&self, has_raised: bool) -> PyResult<Call> {
-        let shards = self.shards.get().cloned().ok_or_else(|| self.lease.over())?;
-        let (left, lease) =
-            (self.order(move |done| Order::Leave { has_raised, done })?, Arc::clone(&self.lease));
-        let work = async move {
-            // Shards that the program has not taken need no work.
-            let rest = async { while shards.lock().await.recv().await.is_some() {} };
-            future::join(left, rest).await.0.unwrap_or(Ok(()))
-        };
+        let (work, lease) = (self.shared()?.leave(has_raised), Arc::clone(&self.lease));
         Ok(Call::raw(work, move |py, left| match left {
             _ if has_raised => Ok(py.None()),
             Err(error) => Err(errors::raise(error)),
@@ -322,10 +282,5 @@ impl Shard {
         let revoked = guard.read_shard(|shard| shard.revoked().boxed());
         let ended = guard.lease.unless_over(revoked.unwrap_or(future::pending().boxed()))?;
         Call::raw(ended, |py, _| Ok(py.None())).coroutine(slf.py())
-    }
-
-    /// Notes that the program has received the shard.
-    fn _deliver(slf: &Bound<'_, Self>) {
-        slf.as_super().get().note_delivery();
     }
 }

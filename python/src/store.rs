@@ -10,12 +10,11 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
 use crate::call::Call;
-use crate::election::Election;
+use crate::fence::Objects;
 use crate::forks::ForkLocalSlot;
 use crate::items::Items;
 use crate::latch::{Barrier, Latch};
-use crate::lock::Lock;
-use crate::objects::Objects;
+use crate::lock::{Election, Lock};
 use crate::options::{Keywords, Options, with};
 use crate::origin::SharedStore;
 use crate::pickle::{self, Recipe};
@@ -141,7 +140,7 @@ impl Store {
     /// `permits` of a semaphore that has `limit` of them. All users must pass
     /// the same limit.
     #[pyo3(
-        signature = (name, limit, *, permits = 1, **options),
+        signature = (name, limit, **options),
         text_signature = "($self, name, limit, *, permits=1, ttl=None, timeout=None, owner=None, note=None, \
             max_hold=None, polling=None)",
     )]
@@ -149,10 +148,9 @@ impl Store {
         &self,
         name: String,
         limit: u32,
-        permits: u32,
         options: Option<&Keywords<'_>>,
     ) -> PyResult<Lock> {
-        self.request(name, Kind::Semaphore { limit, permits }, options, SHARED)
+        self.request(name, Kind::Semaphore { limit }, options, &format!("permits {SHARED}"))
     }
 
     /// Several locks at once: all or none. Their order does not matter.

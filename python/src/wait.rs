@@ -32,17 +32,12 @@ impl Wake for WakeSignal {
 }
 
 impl WakeSignal {
-    /// Whether the signal has come.
-    fn take(&self) -> bool {
-        std::mem::take(&mut *self.is_set.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    /// Waits for the signal, at most [`SIGNAL_INTERVAL`]. Returns whether it came.
-    fn wait(&self) -> bool {
+    /// Waits for the signal, at most `limit`. Returns whether it came.
+    fn wait(&self, limit: Duration) -> bool {
         let is_set = self.is_set.lock().unwrap_or_else(PoisonError::into_inner);
         let (mut is_set, _) = self
             .changed
-            .wait_timeout_while(is_set, SIGNAL_INTERVAL, |is_set| !*is_set)
+            .wait_timeout_while(is_set, limit, |is_set| !*is_set)
             .unwrap_or_else(PoisonError::into_inner);
         std::mem::take(&mut *is_set)
     }
@@ -80,7 +75,7 @@ pub(crate) fn wait_at_most<'a, T: Send>(
     while waited < limit {
         let work = work.get_mut().ok_or_else(forked)?;
         // This keeps the GIL. The work may call Python and switch greenlets, which `detach` does not support.
-        if (waited.is_zero() || signal.take())
+        if (waited.is_zero() || signal.wait(Duration::ZERO))
             && let Poll::Ready(output) = work.poll_unpin(&mut Context::from_waker(&waker))
         {
             return Ok(Ok(output));
@@ -108,13 +103,11 @@ pub(crate) fn block_at_most<T: Send>(
     let mut waited = Duration::ZERO;
     loop {
         let output = py.detach(|| {
-            if is_due {
-                let polled = work.as_mut().poll(&mut Context::from_waker(&waker));
-                if let Poll::Ready(output) = polled {
-                    return Some(output);
-                }
+            if is_due && let Poll::Ready(output) = work.poll_unpin(&mut Context::from_waker(&waker))
+            {
+                return Some(output);
             }
-            is_due = signal.wait();
+            is_due = signal.wait(SIGNAL_INTERVAL);
             None
         });
         if output.is_some() {

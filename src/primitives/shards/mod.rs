@@ -219,10 +219,10 @@ impl ShardWorker {
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the write.
-    pub async fn set_payload(&self, payload: Payload) -> Result<()> {
+    pub fn set_payload(&self, payload: Payload) -> impl Future<Output = Result<()>> + use<> {
         let (done, answer) = oneshot::channel();
         self.session.request(SessionRequest::SetPayload { payload, done });
-        answer.await.unwrap_or_else(|_| Err(lost(&LossReason::SessionClosed)))
+        async { answer.await.unwrap_or_else(|_| Err(lost(&LossReason::SessionClosed))) }
     }
 
     /// Revokes all shards, waits until their guards are dropped, and leaves the group.
