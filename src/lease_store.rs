@@ -406,8 +406,8 @@ impl LeaseStore {
                 Ok(record) => record,
                 Err(end) => return Ok(Err(end)),
             };
-            let until = now.boot.plus(UNHURRIED);
-            let policy = RetryPolicy { request: UNHURRIED, until, attempts: 1 };
+            // Without timers, no pause would end.
+            let policy = RetryPolicy { request: UNHURRIED, until: now.boot, attempts: 1 };
             match self.records.swap(key, seen.version.as_ref(), &record, policy).await? {
                 CasOutcome::Applied { .. } => return Ok(Ok((record, now))),
                 CasOutcome::Conflict(next) => read = *next,

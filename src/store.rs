@@ -1,6 +1,5 @@
 //! [`Store`] and [`StoreBuilder`]: the entry to everything else in the library.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -26,13 +25,13 @@ use crate::primitives::semaphore::Semaphore;
 use crate::primitives::session::SessionBuilder;
 use crate::primitives::shards::Shards;
 use crate::record::Kind;
-use crate::runtime::clock::{Clock, SystemClock, timeout};
-use crate::runtime::rng::{Randomness, SeededRandomness, SystemRandomness};
+use crate::runtime::clock::{Clock, timeout};
+use crate::runtime::rng::SeededRandomness;
 use crate::runtime::tasks::TaskRuntime;
 use crate::storage::RecordStore;
 use crate::storage::diagnosis::Diagnosis;
 use crate::storage::identity::store_identity;
-use crate::storage::open::{self, OpenOptions, OwnCredentials};
+use crate::storage::open::{self, OpenOptions};
 use crate::types::error::{Error, ErrorKind, Result};
 
 /// Opens the store at `url`.
@@ -67,14 +66,10 @@ pub struct Store {
 #[must_use = "`open` opens the store"]
 pub struct StoreBuilder {
     location: StoreLocation,
-    options: BTreeMap<String, String>,
-    prefix: Option<String>,
-    check: bool,
-    clock: Option<Arc<dyn Clock>>,
-    seed: Option<u64>,
+    options: OpenOptions,
+    has_own_clock: bool,
     runtime: TaskRuntime,
     host_handoff: bool,
-    credentials: OwnCredentials,
 }
 
 #[derive(Debug)]
@@ -298,36 +293,31 @@ impl StoreBuilder {
     fn new(location: StoreLocation) -> Self {
         Self {
             location,
-            options: BTreeMap::new(),
-            prefix: None,
-            check: true,
-            clock: None,
-            seed: None,
+            options: OpenOptions::default(),
+            has_own_clock: false,
             runtime: TaskRuntime::default(),
             host_handoff: true,
-            credentials: OwnCredentials::default(),
         }
     }
 
     /// Sets an option of the store by its name in `object_store`, such as `aws_endpoint`. It overrides the
     /// environment. Options in the URL override it.
     pub fn option(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
-        self.options.insert(key.into(), value.into());
+        self.options.store_options.insert(key.into(), value.into());
         self
     }
 
     /// Sets several [options](Self::option).
     pub fn options<K: Into<String>, V: Into<String>>(
-        mut self,
+        self,
         options: impl IntoIterator<Item = (K, V)>,
     ) -> Self {
-        self.options.extend(options.into_iter().map(|(key, value)| (key.into(), value.into())));
-        self
+        options.into_iter().fold(self, |builder, (key, value)| builder.option(key, value))
     }
 
     /// Adds a prefix for all keys, below the one in the URL.
     pub fn prefix(mut self, prefix: impl Into<String>) -> Self {
-        self.prefix = Some(prefix.into());
+        self.options.prefix = Some(prefix.into());
         self
     }
 
@@ -340,7 +330,7 @@ impl StoreBuilder {
     /// A [store of your own](Store::from_object_store) has no note, because its endpoint is unknown. Each
     /// handle checks it: turn that off once `diagnose` has passed.
     pub fn check_preconditions(mut self, on: bool) -> Self {
-        self.check = on;
+        self.options.check = on;
         self
     }
 
@@ -348,7 +338,7 @@ impl StoreBuilder {
     /// before they expire. Region and endpoint still come from the environment. Other stores ignore it.
     #[cfg(feature = "aws-base")]
     pub fn aws_credentials(mut self, provider: object_store::aws::AwsCredentialProvider) -> Self {
-        self.credentials.aws = Some(provider);
+        self.options.credentials.aws = Some(provider);
         self
     }
 
@@ -358,27 +348,27 @@ impl StoreBuilder {
         mut self,
         provider: object_store::azure::AzureCredentialProvider,
     ) -> Self {
-        self.credentials.azure = Some(provider);
+        self.options.credentials.azure = Some(provider);
         self
     }
 
     /// As `aws_credentials`, for a `gs://` store.
     #[cfg(feature = "gcp-base")]
     pub fn gcp_credentials(mut self, provider: object_store::gcp::GcpCredentialProvider) -> Self {
-        self.credentials.gcp = Some(provider);
+        self.options.credentials.gcp = Some(provider);
         self
     }
 
     /// Replaces the clocks, for tests and simulations.
     pub fn clock(mut self, clock: Arc<dyn Clock>) -> Self {
-        self.clock = Some(clock);
+        (self.options.clock, self.has_own_clock) = (clock, true);
         self
     }
 
     /// Makes all randomness repeatable, for simulations only: in production, nonces and ids must never
     /// repeat.
     pub fn seed(mut self, seed: u64) -> Self {
-        self.seed = Some(seed);
+        self.options.rng = Arc::new(SeededRandomness::new(seed));
         self
     }
 
@@ -408,33 +398,21 @@ impl StoreBuilder {
     /// Cancel safe.
     pub async fn open(self) -> Result<Store> {
         let tasks = self.runtime.start()?;
-        let rng: Arc<dyn Randomness> = match self.seed {
-            Some(seed) => Arc::new(SeededRandomness::new(seed)),
-            None => Arc::new(SystemRandomness),
-        };
         let identity = match &self.location {
-            StoreLocation::Url(url) => store_identity(url, &self.options),
+            StoreLocation::Url(url) => store_identity(url, &self.options.store_options),
             StoreLocation::Objects(_) => None,
         };
         // No other process has this clock, or a store in memory.
-        let is_common = self.clock.is_none() && identity.is_some();
+        let is_common = !self.has_own_clock && identity.is_some();
         // In the program's runtime, a lease that was left could miss its release: the runtime may be blocked or
         // end.
         let shared = is_common
             && self.runtime == TaskRuntime::Dedicated
             && self.host_handoff
             && HostQueues::are_enabled();
-        let options = OpenOptions {
-            clock: self.clock.unwrap_or_else(|| Arc::new(SystemClock)),
-            rng,
-            store_options: self.options,
-            prefix: self.prefix,
-            check: self.check,
-            credentials: self.credentials,
-        };
         let (store, url) = match self.location {
-            StoreLocation::Url(url) => open_with_timeout(url, options).await?,
-            StoreLocation::Objects(objects) => open::object_store(objects, options)?,
+            StoreLocation::Url(url) => open_with_timeout(url, self.options).await?,
+            StoreLocation::Objects(objects) => open::object_store(objects, self.options)?,
         };
         let context = Context::new(store, url, identity, tasks);
         Ok(Store { client: Arc::new(Client::new(context, shared)) })

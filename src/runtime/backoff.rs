@@ -3,8 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use backon::BackoffBuilder;
-
 use crate::runtime::rng::Randomness;
 
 /// Bounds of a backoff.
@@ -30,33 +28,25 @@ pub(crate) const QUEUEING: BackoffRange =
 #[derive(Debug)]
 pub(crate) struct Backoff {
     range: BackoffRange,
-    bounds: backon::ExponentialBackoff,
+    bound: Duration,
     rng: Arc<dyn Randomness>,
 }
 
 impl Backoff {
     pub(crate) fn new(range: BackoffRange, rng: Arc<dyn Randomness>) -> Self {
-        Self { range, bounds: bounds(range), rng }
+        Self { range, bound: range.first, rng }
     }
 
     pub(crate) fn next(&mut self) -> Duration {
-        let bound = self.bounds.next().unwrap_or(self.range.cap);
+        let bound = self.bound;
+        self.bound = bound.saturating_mul(2).min(self.range.cap);
         self.rng.up_to(bound)
     }
 
     /// Starts again with the first bound.
     pub(crate) fn reset(&mut self) {
-        self.bounds = bounds(self.range);
+        self.bound = self.range.first;
     }
-}
-
-fn bounds(range: BackoffRange) -> backon::ExponentialBackoff {
-    backon::ExponentialBuilder::default()
-        .with_min_delay(range.first)
-        .with_factor(2.0)
-        .with_max_delay(range.cap)
-        .without_max_times()
-        .build()
 }
 
 /// Pauses from the second conflict with other writers on, so that many processes that start at once do not

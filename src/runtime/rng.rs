@@ -1,7 +1,6 @@
 //! The only source of random numbers.
 
 use std::fmt;
-use std::sync::OnceLock;
 use std::time::Duration;
 
 use crate::runtime::mutex::Mutex;
@@ -13,15 +12,11 @@ pub(crate) trait Randomness: Send + Sync + fmt::Debug + 'static {
 
     /// A uniform duration between zero and `limit`.
     fn up_to(&self, limit: Duration) -> Duration {
-        scaled(self.bits(), limit)
+        let nanos = u64::try_from(limit.as_nanos()).unwrap_or(u64::MAX);
+        // The product of two 64-bit numbers, scaled down: uniform up to a bias of 2^-64.
+        let scaled = (u128::from(self.bits() as u64) * (u128::from(nanos) + 1)) >> 64;
+        Duration::from_nanos(scaled as u64)
     }
-}
-
-fn scaled(bits: u128, limit: Duration) -> Duration {
-    let nanos = u64::try_from(limit.as_nanos()).unwrap_or(u64::MAX);
-    // The product of two 64-bit numbers, scaled down: uniform up to a bias of 2^-64.
-    let scaled = (u128::from(bits as u64) * (u128::from(nanos) + 1)) >> 64;
-    Duration::from_nanos(scaled as u64)
 }
 
 /// The operating system's randomness, read for every number: a forked process or a cloned virtual machine
@@ -36,32 +31,6 @@ impl Randomness for SystemRandomness {
         getrandom::fill(&mut bytes)
             .expect("the operating system has no randomness: no nonce can be made safely");
         u128::from_ne_bytes(bytes)
-    }
-
-    /// Jitter may repeat on a cloned machine, so it has a cheaper source.
-    fn up_to(&self, limit: Duration) -> Duration {
-        static JITTER: OnceLock<JitterSequence> = OnceLock::new();
-        let process = std::process::id();
-        let jitter = JITTER.get_or_init(|| JitterSequence::new(process, self.bits() as u64));
-        scaled(jitter.bits(process), limit)
-    }
-}
-
-/// The jitter of one process, and of no process forked from it.
-#[derive(Debug)]
-struct JitterSequence {
-    process: u32,
-    sequence: SeededRandomness,
-}
-
-impl JitterSequence {
-    fn new(process: u32, seed: u64) -> Self {
-        Self { process, sequence: SeededRandomness::new(seed) }
-    }
-
-    fn bits(&self, process: u32) -> u128 {
-        // The forked workers of a server would otherwise poll a lock in step.
-        if process == self.process { self.sequence.bits() } else { SystemRandomness.bits() }
     }
 }
 
@@ -94,13 +63,6 @@ impl Randomness for SeededRandomness {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn forked_workers_have_different_jitter() {
-        let [one, other] = [1, 1].map(|process| JitterSequence::new(process, 7));
-        assert_eq!(one.bits(1), other.bits(1), "copies repeat");
-        assert_ne!(one.bits(2), other.bits(3));
-    }
 
     #[test]
     fn only_equal_seeds_repeat() {

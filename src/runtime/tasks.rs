@@ -101,17 +101,15 @@ struct Dedicated {
 
 impl Dedicated {
     fn start() -> Self {
+        // tokio panics if the system has no thread left.
         let started = catch_unwind(|| {
-            let runtime = tokio::runtime::Builder::new_multi_thread()
+            tokio::runtime::Builder::new_multi_thread()
                 .worker_threads(1)
                 .max_blocking_threads(MAX_BLOCKING_THREADS)
                 .thread_keep_alive(THREAD_KEEP_ALIVE)
                 .thread_name("leaselock")
                 .enable_all()
-                .build()?;
-            // Starts the thread that looks up addresses. This panics if the system has no thread left.
-            drop(runtime.spawn_blocking(|| ()));
-            Ok::<_, std::io::Error>(runtime)
+                .build()
         });
         let runtime = match started {
             Ok(started) => started.map_err(|error| error.to_string()),

@@ -8,6 +8,7 @@ use std::io;
 
 use leaselock_directory::DirectoryError;
 
+use crate::storage::failure::chain;
 use crate::types::error::{Error, ErrorKind, with_causes};
 
 /// A recognised cause of a failure.
@@ -30,10 +31,6 @@ impl KnownCause {
 /// No connection to the store was made. The connector knows more about the reason than `object_store`.
 #[derive(Debug, thiserror::Error)]
 #[error("no connection to {store}: {source}")]
-#[cfg_attr(
-    not(any(feature = "aws-base", feature = "azure-base", feature = "gcp-base")),
-    allow(dead_code)
-)]
 pub(super) struct NoConnection {
     /// The store's host and port.
     pub(super) store: String,
@@ -46,23 +43,13 @@ pub(super) struct NoConnection {
 
 /// The cause of a failed request, if a person can do something about it.
 pub(super) fn of(error: &(dyn StdError + 'static)) -> Option<KnownCause> {
-    let mut next = Some(error);
-    while let Some(error) = next {
-        let cause = if let Some(failure) = error.downcast_ref::<NoConnection>() {
-            Some(of_connection(failure))
-        } else if let Some(failure) = error.downcast_ref::<io::Error>() {
-            of_file(failure)
-        } else if let Some(failure) = error.downcast_ref::<DirectoryError>() {
-            Some(of_directory(failure))
-        } else {
-            error.downcast_ref::<Error>().and_then(of_library)
-        };
-        if cause.is_some() {
-            return cause;
-        }
-        next = error.source();
-    }
-    of_response(&with_causes(error))
+    let known = chain(error).find_map(|error| {
+        (error.downcast_ref().map(of_connection))
+            .or_else(|| error.downcast_ref().map(of_directory))
+            .or_else(|| error.downcast_ref().and_then(of_file))
+            .or_else(|| error.downcast_ref().and_then(of_library))
+    });
+    known.or_else(|| of_response(&with_causes(error)))
 }
 
 /// An error of this library that passed through `object_store`, such as missing credentials.
@@ -74,14 +61,8 @@ fn of_library(error: &Error) -> Option<KnownCause> {
 /// Whether the request failed because the disk or the quota is full. That seldom passes by itself.
 pub(crate) fn is_full(error: &Error) -> bool {
     let full = [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded];
-    let mut next: Option<&(dyn StdError + 'static)> = Some(error);
-    while let Some(error) = next {
-        if error.downcast_ref::<io::Error>().is_some_and(|error| full.contains(&error.kind())) {
-            return true;
-        }
-        next = error.source();
-    }
-    error.to_string().starts_with(FULL)
+    let mut of_files = chain(error).filter_map(|error| error.downcast_ref::<io::Error>());
+    of_files.any(|error| full.contains(&error.kind())) || error.to_string().starts_with(FULL)
 }
 
 fn of_directory(error: &DirectoryError) -> KnownCause {

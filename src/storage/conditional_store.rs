@@ -16,7 +16,7 @@ use object_store::{
     PutResult, Result,
 };
 
-use crate::storage::request::BoxError;
+use crate::storage::failure::BoxError;
 
 /// An object as a [`ConditionalStore`] returns it.
 #[derive(Clone, Debug, PartialEq, Eq)]

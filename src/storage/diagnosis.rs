@@ -9,9 +9,10 @@ use futures::TryStreamExt;
 use leaselock_check::{self as check, Answer, Check, Depth, Object, Subject};
 pub use leaselock_check::{Dialect, Verdict};
 use object_store::path::Path;
-use object_store::{ObjectMeta, PutOptions, PutResult};
+use object_store::{ObjectMeta, PutOptions, UpdateVersion};
 
-use crate::storage::request::{Failure, FetchedObject, WithoutETag};
+use crate::storage::failure::{Failure, WithoutETag};
+use crate::storage::request::FetchedObject;
 use crate::storage::{RecordStore, uncached};
 use crate::types::error::{Error, Result};
 
@@ -55,21 +56,21 @@ impl Subject<Error> for CheckedStore<'_> {
         key: &Path,
         body: Bytes,
         options: PutOptions,
-    ) -> Answer<PutResult, Error> {
+    ) -> Answer<UpdateVersion, Error> {
         let PutOptions { mode, attributes, .. } = options;
         // Text gets a clear answer from more servers than JSON does.
         let attributes = if attributes.is_empty() { uncached("text/plain") } else { attributes };
-        let written = self.store.requests.put(key, body.into(), mode, attributes, LIMIT).await;
-        written.map(|(result, _)| result).map_err(|failure| for_check(failure, key))
+        let written = self.store.put(key, body, mode, attributes, LIMIT).await;
+        written.map(|(version, _)| version.into()).map_err(|failure| for_check(failure, key))
     }
 
     async fn read(&self, key: &Path, if_none_match: Option<String>) -> Answer<Object, Error> {
-        let read = self.store.requests.get(key, if_none_match, 1024, LIMIT).await;
-        let (object, _) = read.map_err(|failure| for_check(failure, key))?;
+        let read = self.store.get(key, if_none_match, 1024, LIMIT).await;
+        let object = read.map_err(|failure| for_check(failure, key))?;
         self.origin.get_or_init(|| self.store.origin(&object));
         let FetchedObject { meta, attributes, body, response, .. } = object;
-        let server = response.as_ref().and_then(|it| it.server.to_str().ok()).unwrap_or_default();
-        Ok(Object { meta, attributes, body: body.unwrap_or_default(), server: server.to_owned() })
+        let server = response.map(|response| response.server).unwrap_or_default();
+        Ok(Object { meta, attributes, body: body.unwrap_or_default(), server })
     }
 
     async fn remove(&self, key: &Path) {

@@ -13,8 +13,9 @@ use crate::record::key::SCRATCH;
 use crate::runtime::clock::WallTime;
 use crate::runtime::mutex::Mutex;
 use crate::storage::diagnosis::{Diagnosis, Dialect, Finding, LIMIT, Verdict};
-use crate::storage::request::{Failure, FetchedObject};
-use crate::storage::{RecordStore, USUAL_REQUEST, Version, uncached};
+use crate::storage::failure::Failure;
+use crate::storage::request::FetchedObject;
+use crate::storage::{Backend, RecordStore, USUAL_REQUEST, Version, uncached};
 use crate::types::error::{Error, ErrorKind, Result};
 
 /// The name of the note. Its number rises when the check gets stricter.
@@ -31,8 +32,6 @@ pub(super) struct Fitness {
     trust: Mutex<Trust>,
     /// False if the user vouches for the store, or the store is fit by construction.
     is_checked: bool,
-    /// The mount and the path of a directory. The responses of a bucket show its place.
-    pub(super) share: Option<String>,
     /// Known from a note of any age, or from a check of conditions.
     dialect: Mutex<Option<Dialect>>,
     keeps_metadata: AtomicBool,
@@ -57,7 +56,6 @@ impl Fitness {
         Self {
             trust: Mutex::new(if is_checked { Trust::Unchecked } else { Trust::Fit }),
             is_checked,
-            share: None,
             dialect: Mutex::default(),
             keeps_metadata: (!is_checked).into(),
             has_read_note: false.into(),
@@ -174,7 +172,7 @@ impl RecordStore {
 
     /// Whether the place of the store is known. A note is only valid for its place.
     fn has_note(&self) -> bool {
-        self.fitness.is_checked && (self.requests.observed || self.fitness.share.is_some())
+        self.fitness.is_checked && !matches!(self.backend, Backend::Custom)
     }
 
     /// The folder of the note and of scratch objects.
@@ -184,13 +182,10 @@ impl RecordStore {
 
     /// The place and the server from which an object below [`SCRATCH`] came, in one line.
     pub(super) fn origin(&self, object: &FetchedObject) -> String {
-        let Some(response) = &object.response else {
-            return format!(
-                "{:?} {}",
-                self.fitness.share.as_deref().unwrap_or_default(),
-                self.prefix
-            );
-        };
+        if let Backend::Directory(directory) = &self.backend {
+            return format!("{:?} {}", directory.share().unwrap_or_default(), self.prefix);
+        }
+        let Some(response) = &object.response else { return String::new() };
         let (uri, server) = (&response.uri, &response.server);
         let host =
             uri.authority().and_then(|it| it.as_str().rsplit('@').next()).unwrap_or_default();
@@ -204,13 +199,12 @@ impl RecordStore {
         if !self.has_note() || *self.fitness.trust.lock() != Trust::Unchecked {
             return None;
         }
-        let (note, now) =
-            self.requests.get(&self.scratch().join(NOTE), None, LARGEST_NOTE, limit).await.ok()?;
+        let note = self.get(&self.scratch().join(NOTE), None, LARGEST_NOTE, limit).await.ok()?;
         let origin = self.origin(&note);
         let (pass, _) = passes(&note).find(|(_, from)| *from == origin)?;
         let (seconds, traits) = pass.split_once(' ')?;
         let passed = WallTime::from_micros(i64::from(seconds.parse::<u32>().ok()?) * 1_000_000);
-        let now = now.map_or_else(|| self.clock.now().wall, |now| now.at_least);
+        let now = note.now.map_or_else(|| self.clock.now().wall, |now| now.at_least);
         let traits: Vec<bool> =
             traits.split(' ').map(|it| it.parse().ok()).collect::<Option<_>>()?;
         let [has_versions, bare_e_tags, keeps_metadata] = traits.try_into().ok()?;
@@ -258,10 +252,10 @@ impl RecordStore {
         dialect: Dialect,
     ) -> Result<(), Failure> {
         let key = self.scratch().join(NOTE);
-        let (note, now) = match self.requests.get(&key, None, LARGEST_NOTE, LIMIT).await {
+        let (now, note) = match self.get(&key, None, LARGEST_NOTE, LIMIT).await {
             Err(Failure::Absent { .. }) if pass.is_none() => return Ok(()),
-            Err(Failure::Absent { now, .. }) => (None, now),
-            read => read.map(|(note, now)| (Some(note), now))?,
+            Err(Failure::Absent { now, .. }) => (now, None),
+            read => read.map(|note| (note.now, Some(note)))?,
         };
         let now = now.map_or_else(|| self.clock.now().wall, |now| now.at_least);
         let pass = pass.map(|traits| format!("{} {traits}", now.micros() / 1_000_000));
@@ -269,7 +263,7 @@ impl RecordStore {
         let all = pass.iter().map(|pass| (&**pass, origin)).chain(others).take(MOST_PASSES);
         let text: String = all.flat_map(|(pass, from)| [pass, "\t", from, "\n"]).collect();
         let mode = dialect.condition(note.map(|note| Version::of(&note.meta).into()));
-        self.requests.put(&key, text.into(), mode, uncached("text/plain"), LIMIT).await.map(drop)
+        self.put(&key, text.into(), mode, uncached("text/plain"), LIMIT).await.map(drop)
     }
 }
 

@@ -1,67 +1,57 @@
-//! Records on an object store: [`read`](RecordStore::read), [`poll`](RecordStore::poll) and
-//! [`swap`](RecordStore::swap). Only `swap` writes records.
+//! Everything that is sent to a store. This folder never decides who holds a lock.
 //!
-//! This folder never decides who holds a lock.
+//! | call | request |
+//! | --- | --- |
+//! | [`read`](RecordStore::read) | `GET` |
+//! | [`poll`](RecordStore::poll) | `GET` with `If-None-Match: ETAG` |
+//! | [`swap`](RecordStore::swap) | `PUT` of the whole record, with `If-Match: ETAG` or `If-None-Match: *` |
+//!
+//! This file turns records into bodies and back, and [`request`] sends them. Only a write without an
+//! acknowledgement continues in [`retry`].
 
-mod adaptive_timeout;
-#[cfg(feature = "aws-base")]
-mod aws;
 mod cause;
+#[cfg(feature = "__http")]
+mod cloud;
 pub(crate) mod conditional_store;
-#[cfg(any(feature = "aws-base", feature = "azure-base", feature = "gcp-base"))]
-mod connections;
-#[cfg(any(feature = "aws-base", feature = "azure-base", feature = "gcp-base"))]
-mod connector;
-#[cfg(any(feature = "aws-base", feature = "azure-base", feature = "gcp-base"))]
-mod credentials;
 pub mod diagnosis;
+mod failure;
 mod fitness;
 pub(crate) mod identity;
 pub(crate) mod objects;
 pub(crate) mod open;
-mod probe;
 mod request;
 mod response;
-#[cfg(any(feature = "aws-base", feature = "azure-base", feature = "gcp-base"))]
-mod settings;
-mod swap;
+mod retry;
 mod tickets;
 mod time;
-mod usual_response;
 mod write_pace;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt;
-use futures::stream::{self, BoxStream};
+use futures::TryFutureExt;
 pub(crate) use leaselock_directory as directory;
 use object_store::path::Path;
-use object_store::{Attribute, Attributes, ObjectMeta, ObjectStore, PutPayload, UpdateVersion};
+use object_store::{Attribute, Attributes, ObjectMeta, ObjectStore, UpdateVersion};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use crate::storage::adaptive_timeout::MIN_TIMEOUT as USUAL_REQUEST;
+use crate::record::{Fault, Kind, Record, RecordError, Remains, key};
+use crate::runtime::clock::{BootTime, Clock, WallTime};
+use crate::runtime::mutex::Mutex;
+use crate::runtime::rng::Randomness;
 pub(crate) use crate::storage::cause::is_full;
 #[cfg(all(feature = "__fuzzing", feature = "aws-base"))]
-pub(crate) use crate::storage::connector::date_of;
-use crate::storage::request::{Failure, NOT_THE_STORE, Requests};
-pub(crate) use crate::storage::response::StoreNow;
-pub(crate) use crate::storage::swap::{CasOutcome, RetryPolicy};
-use crate::storage::swap::{ConditionalWrite, Recognised};
+pub(crate) use crate::storage::cloud::connector::date_of;
+use crate::storage::failure::{Failure, NOT_THE_STORE};
+pub(crate) use crate::storage::request::MIN_TIMEOUT as USUAL_REQUEST;
+use crate::storage::retry::Retries;
+pub(crate) use crate::storage::time::StoreNow;
 use crate::storage::write_pace::WritePace;
-
-use crate::record::key;
-use crate::record::{Fault, Kind, Record, RecordError, Remains};
-use crate::runtime::backoff::{Backoff, BackoffRange, RETRYING};
-use crate::runtime::clock::{BootTime, Clock, WallTime, timeout};
-use crate::runtime::rng::Randomness;
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::Nonce;
 use crate::types::token::FencingToken;
-
-/// How long a listing waits for its next object.
-const LISTING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Identifies one write of an object, for conditions. Google's stores compare the version, the others the
 /// ETag. Both are sent.
@@ -114,36 +104,76 @@ pub(crate) enum Polled {
     Changed(Box<Read>),
 }
 
+/// The outcome of a write that may have been applied.
+#[derive(Debug)]
+pub(crate) enum CasOutcome<Conflict> {
+    /// The store applied the write, at the first attempt or a later one. A lease in it counts from before the
+    /// first attempt.
+    Applied {
+        /// The version that the write created.
+        version: Version,
+    },
+    /// The object holds another write.
+    Conflict(Conflict),
+    /// The outcome is unknown. The write may still be applied.
+    Unknown(Error),
+}
+
+/// Limits for the attempts of one read or write.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RetryPolicy {
+    /// The timeout of each request.
+    pub(crate) request: Duration,
+    /// No attempt begins later.
+    pub(crate) until: BootTime,
+    /// The largest number of attempts.
+    pub(crate) attempts: u32,
+}
+
+/// A write that the store applies at most once, and whose bytes are unique.
+struct ConditionalWrite<'a> {
+    key: &'a Path,
+    /// `None` if there must be no object.
+    expected: Option<&'a Version>,
+    body: Bytes,
+    attributes: Attributes,
+}
+
+/// The kind of a store.
+#[derive(Debug)]
+enum Backend {
+    Memory,
+    Directory(directory::DirectoryStore),
+    /// A bucket behind our connector, which observes all requests.
+    #[cfg_attr(not(feature = "__http"), allow(dead_code))]
+    Cloud {
+        /// Whether equal bodies have equal ETags (hazard H3).
+        has_digests: bool,
+    },
+    /// The caller's own [`ObjectStore`]. It may repeat requests, and its ETags may be digests.
+    Custom,
+}
+
 /// Records under one prefix of an object store.
 #[derive(Debug)]
 pub(crate) struct RecordStore {
-    requests: Requests,
+    objects: Arc<dyn ObjectStore>,
+    backend: Backend,
+    /// Whether nothing between this process and the store can send a request twice.
+    is_direct: bool,
     prefix: Path,
     clock: Arc<dyn Clock>,
     rng: Arc<dyn Randomness>,
-    time: probe::TimeSource,
+    time: time::StoreClock,
     fitness: fitness::Fitness,
-    e_tags: objects::ETags,
-    pace: WritePace,
+    /// Reads have a timeout of their own: they may come from a cache, while writes wait for a disk.
+    reads: Mutex<request::ResponseTime>,
+    writes: Mutex<request::ResponseTime>,
+    /// The objects whose writes the store throttles.
+    paces: Mutex<HashMap<Path, WritePace>>,
 }
 
 impl RecordStore {
-    pub(crate) fn prefix(&self) -> &Path {
-        &self.prefix
-    }
-
-    pub(crate) fn clock(&self) -> &Arc<dyn Clock> {
-        &self.clock
-    }
-
-    pub(crate) fn rng(&self) -> &Arc<dyn Randomness> {
-        &self.rng
-    }
-
-    pub(crate) fn nonce(&self) -> Nonce {
-        Nonce::from_random(self.rng.bits())
-    }
-
     /// Reads a record, with one request.
     ///
     /// # Errors
@@ -160,35 +190,13 @@ impl RecordStore {
         key: &Path,
         limit: Duration,
     ) -> Result<Read> {
-        match self.get(key, None, existed, limit).await? {
+        match self.get_record(key, None, existed, limit).await? {
             Polled::Changed(read) => Ok(*read),
             Polled::Unchanged { .. } => Err(Error::new(
                 ErrorKind::UnfitStore,
                 "the store answered an unconditional read with 304 Not Modified",
             )),
         }
-    }
-
-    /// How long to wait for one response to a read that the caller retries: at most `limit`.
-    pub(crate) fn one_read(&self, limit: Duration) -> Duration {
-        self.requests.read_timeout(limit)
-    }
-
-    /// How long a read usually takes; zero before the first.
-    pub(crate) fn round_trip(&self) -> Duration {
-        self.requests.round_trip()
-    }
-
-    /// How long a write usually takes; zero before the first.
-    pub(crate) fn write_time(&self) -> Duration {
-        self.requests.write_time()
-    }
-
-    /// The pauses between attempts of a request that failed. The first one may last for a round trip, because
-    /// stores that are far away limit the writes of an object to a few in a second.
-    pub(crate) fn backoff(&self) -> Backoff {
-        let first = RETRYING.first.max(self.round_trip()).min(RETRYING.cap);
-        Backoff::new(BackoffRange { first, ..RETRYING }, Arc::clone(&self.rng))
     }
 
     /// Reads a record unless it still is the `known` version, with one request.
@@ -201,10 +209,10 @@ impl RecordStore {
         known: &Version,
         limit: Duration,
     ) -> Result<Polled> {
-        self.get(key, Some(known), true, limit).await
+        self.get_record(key, Some(known), true, limit).await
     }
 
-    async fn get(
+    async fn get_record(
         &self,
         key: &Path,
         known: Option<&Version>,
@@ -213,10 +221,10 @@ impl RecordStore {
     ) -> Result<Polled> {
         let if_none_match = known.and_then(|version| version.e_tag.clone());
         let kind = key::kind_of(key);
-        let answer = self.requests.get(key, if_none_match, kind.max_bytes(), limit).await;
+        let answer = self.get(key, if_none_match, kind.max_bytes(), limit).await;
         let received = self.clock.now().boot;
         let read = |content, now| Ok(Polled::Changed(Box::new(Read { content, received, now })));
-        let (fetched, now) = match answer {
+        let fetched = match answer {
             Ok(answer) => answer,
             Err(Failure::NotModified { now }) => return Ok(Polled::Unchanged { now }),
             Err(Failure::Absent { doubtful: true, .. }) if existed => {
@@ -225,7 +233,8 @@ impl RecordStore {
             Err(Failure::Absent { now, .. }) => return read(Content::Absent, now),
             Err(failure) => return Err(failure.into_error(key)),
         };
-        let version = Version::of(&fetched.meta);
+        let (version, now) = (Version::of(&fetched.meta), fetched.now);
+        let last_modified = last_modified(&fetched.meta);
         // Some servers respond to a conditional read with 200 and the same version.
         if known.is_some_and(|known| known.is(&version)) {
             return Ok(Polled::Unchanged { now });
@@ -237,9 +246,8 @@ impl RecordStore {
                     response.learn();
                 }
                 if known.is_some() {
-                    self.pace.overtaken(key);
+                    self.overtaken(key);
                 }
-                let last_modified = last_modified(&fetched.meta);
                 if let Some(stamp) = last_modified {
                     record.keep_stamp(stamp);
                 }
@@ -251,7 +259,7 @@ impl RecordStore {
             Err(error) => Content::Unreadable {
                 error,
                 version,
-                last_modified: last_modified(&fetched.meta),
+                last_modified,
                 remains: fetched.body.as_deref().map(Remains::of).unwrap_or_default(),
             },
         };
@@ -271,165 +279,81 @@ impl RecordStore {
         record: &Record,
         policy: RetryPolicy,
     ) -> Result<CasOutcome<Box<Read>>> {
-        let (body, nonce) = (encode(key, record)?, record.nonce);
-        let write = RecordWrite { store: self, key, expected, body, nonce, until: policy.until };
-        let outcome = swap::write_until_known(&write, &self.clock, self.backoff(), policy).await?;
+        let (body, attributes) = (encode(key, record)?, uncached("application/json"));
+        let write = ConditionalWrite { key, expected, body, attributes };
+        let outcome = match self.attempt(&write, policy).await {
+            Ok(version) => CasOutcome::Applied { version },
+            Err(failure) => Box::pin(self.read_back(&write, record.nonce, failure, policy)).await?,
+        };
         let CasOutcome::Applied { version } = &outcome else { return Ok(outcome) };
         Ok(self.confirm_note(version).await.map_or_else(CasOutcome::Unknown, |()| outcome))
     }
 
-    async fn put(
+    /// Sends a write once. It first waits if the store would refuse the write as too early: for a quarter of
+    /// the time left, at most.
+    async fn attempt(
         &self,
-        key: &Path,
-        expected: Option<&Version>,
-        body: Bytes,
-        attributes: Attributes,
-        limit: Duration,
+        write: &ConditionalWrite<'_>,
+        policy: RetryPolicy,
     ) -> Result<Version, Failure> {
+        let ConditionalWrite { key, expected, body, attributes } = write;
+        let mut sent = self.clock.now().boot;
+        let latest = sent.plus(policy.until.since(sent) / 4);
+        let paced = self.paces.lock().get(*key).map(|pace| pace.next().min(latest));
+        if let Some(resume) = paced.filter(|resume| *resume > sent) {
+            self.clock.sleep_until(resume).await;
+            sent = self.clock.now().boot;
+        }
+        // `PutMode::Update` with the expected version, or else `PutMode::Create`.
         let mode = self.dialect().condition(expected.cloned().map(Into::into));
-        let (result, _) =
-            self.requests.put(key, PutPayload::from_bytes(body), mode, attributes, limit).await?;
-        Ok(Version { e_tag: result.e_tag, version: result.version })
+        let answer = self.put(key, body.clone(), mode, attributes.clone(), policy.request).await;
+        match &answer {
+            Ok(_) if paced.is_some() => self.accepted(key, sent),
+            Err(failure) if failure.is_throttled() => self.throttled(key, sent),
+            _ => {}
+        }
+        answer.map(|(version, _)| version)
     }
 
-    /// Deletes the record of an ended session, if the store permits it. No other record is ever deleted: this
-    /// one means the same as none.
-    pub(crate) async fn delete(&self, key: &Path, limit: Duration) {
-        self.requests.delete(key, limit).await;
-    }
-
-    /// Asks the store for its time, which may cost requests. `None` if only its responses show the time.
-    pub(crate) async fn ask_time(&self, limit: Duration) -> Option<StoreNow> {
-        self.time.ask(self, limit).await
-    }
-
-    /// The store's time from a response. Without one, the store's time if it costs no request.
-    pub(crate) async fn time_for_free(
+    /// Finds the outcome of a record's write, which it recognises by its nonce.
+    async fn read_back(
         &self,
-        from_response: Option<StoreNow>,
-        limit: Duration,
-    ) -> Option<StoreNow> {
-        match from_response {
-            None if self.time.is_free() => self.time.ask(self, limit).await,
-            now => now,
-        }
+        write: &ConditionalWrite<'_>,
+        nonce: Nonce,
+        failure: Failure,
+        policy: RetryPolicy,
+    ) -> Result<CasOutcome<Box<Read>>> {
+        let existed = write.expected.is_some();
+        let read = |limit| self.read_given(existed, write.key, limit).map_ok(Box::new);
+        let mut retries = Retries::new(self, policy);
+        let outcome = retries.resolve(write, failure, read, |read| match &read.content {
+            Content::Record { record, version, .. } => Some((version, record.nonce == nonce)),
+            Content::Unreadable { version, .. } => Some((version, false)),
+            Content::Absent => None,
+        });
+        outcome.await
     }
 
-    /// Writes a scratch object, and returns the store's time from its `Last-Modified`.
-    ///
-    /// # Errors
-    /// The object cannot be written or read, or has no `Last-Modified`.
-    pub(crate) async fn probe_time(&self, limit: Duration) -> Result<StoreNow> {
-        probe::probe_time(self, limit).await
+    pub(crate) fn prefix(&self) -> &Path {
+        &self.prefix
     }
 
-    /// How much to add to an age by the store's clock, because of the resolution of its timestamps.
-    pub(crate) fn time_margin(&self) -> Duration {
-        self.time.margin()
+    pub(crate) fn clock(&self) -> &Arc<dyn Clock> {
+        &self.clock
     }
 
-    /// Lists all objects below `prefix`. An error is the last item. A store that sends nothing for
-    /// [`LISTING_TIMEOUT`] is an error.
-    pub(crate) fn list(&self, prefix: &Path) -> BoxStream<'static, Result<ObjectMeta>> {
-        let (requests, clock) = (self.requests.clone(), Arc::clone(&self.clock));
-        let folder = prefix.clone();
-        let listing = requests.objects().list(Some(prefix));
-        stream::unfold(Some(listing), move |listing| {
-            let (requests, clock, folder) = (requests.clone(), Arc::clone(&clock), folder.clone());
-            async move {
-                let mut listing = listing?;
-                let failure = match timeout(&*clock, LISTING_TIMEOUT, listing.next()).await {
-                    Ok(Some(Ok(meta))) => return Some((Ok(meta), Some(listing))),
-                    Ok(None) => return None,
-                    Ok(Some(Err(error))) => requests.explain(error),
-                    Err(timed_out) => Failure::Unclear(timed_out.into()),
-                };
-                Some((Err(failure.into_error(&folder)), None))
-            }
-        })
-        .boxed()
-    }
-}
-
-/// A conditional write of a record.
-struct RecordWrite<'a> {
-    store: &'a RecordStore,
-    key: &'a Path,
-    expected: Option<&'a Version>,
-    body: Bytes,
-    nonce: Nonce,
-    /// No attempt begins later.
-    until: BootTime,
-}
-
-impl RecordWrite<'_> {
-    /// Waits while the store is expected to refuse the write as too early: for a quarter of the time left, at
-    /// most.
-    async fn pace(&self) {
-        let (clock, round_trip) = (&self.store.clock, self.store.round_trip());
-        let now = clock.now().boot;
-        let pause = self.store.pace.next(self.key).since(now.plus(round_trip));
-        let pause = pause.min(self.until.since(now) / 4);
-        if !pause.is_zero() {
-            clock.sleep_until(now.plus(pause)).await;
-        }
-    }
-}
-
-impl ConditionalWrite for RecordWrite<'_> {
-    type Found = Box<Read>;
-    type Conflict = Box<Read>;
-
-    fn key(&self) -> &Path {
-        self.key
+    pub(crate) fn rng(&self) -> &Arc<dyn Randomness> {
+        &self.rng
     }
 
-    async fn put(&self, limit: Duration) -> Result<Version, Failure> {
-        self.pace().await;
-        let attributes = json_attributes();
-        let put = self.store.put(self.key, self.expected, self.body.clone(), attributes, limit);
-        let (written, now) = (put.await, self.store.clock.now().boot);
-        match &written {
-            Ok(_) => self.store.pace.written(self.key, now),
-            Err(failure) if failure.is_throttled() => self.store.pace.refused(self.key, now),
-            Err(_) => {}
-        }
-        written
+    pub(crate) fn nonce(&self) -> Nonce {
+        Nonce::from_random(self.rng.bits())
     }
-
-    async fn read(&self, limit: Duration) -> Result<Box<Read>> {
-        self.store.read_given(self.expected.is_some(), self.key, limit).await.map(Box::new)
-    }
-
-    fn recognise(&self, read: &Box<Read>) -> Recognised {
-        match (&read.content, self.expected) {
-            (Content::Record { record, version, .. }, _) if record.nonce == self.nonce => {
-                Recognised::ThisWrite(version.clone())
-            }
-            (Content::Absent, None) => Recognised::StillExpected,
-            (Content::Record { version, .. } | Content::Unreadable { version, .. }, Some(old))
-                if version.is(old) =>
-            {
-                Recognised::StillExpected
-            }
-            _ => Recognised::AnotherWrite,
-        }
-    }
-
-    fn conflict(&self, found: Box<Read>, _refused: bool) -> Box<Read> {
-        found
-    }
-}
-
-fn json_attributes() -> Attributes {
-    uncached("application/json")
 }
 
 fn uncached(content_type: &'static str) -> Attributes {
-    let mut attributes = Attributes::with_capacity(2);
-    attributes.insert(Attribute::ContentType, content_type.into());
-    attributes.insert(Attribute::CacheControl, "no-store".into());
-    attributes
+    let pairs = [(Attribute::ContentType, content_type), (Attribute::CacheControl, "no-store")];
+    Attributes::from_iter(pairs)
 }
 
 impl Version {
@@ -547,14 +471,7 @@ mod tests {
     }
 
     fn opened(url: Option<&str>) -> RecordStore {
-        let options = open::OpenOptions {
-            clock: Arc::new(crate::runtime::clock::SystemClock),
-            rng: Arc::new(crate::runtime::rng::SystemRandomness),
-            store_options: std::collections::BTreeMap::new(),
-            prefix: None,
-            check: false,
-            credentials: open::OwnCredentials::default(),
-        };
+        let options = open::OpenOptions::default();
         let opened = match url {
             Some(url) => open::url(url, options),
             None => open::object_store(Arc::new(object_store::memory::InMemory::new()), options),
@@ -568,10 +485,10 @@ mod tests {
         assert_eq!(opened(Some("memory:///")).time_margin(), Duration::ZERO);
     }
 
-    #[test]
-    fn time_of_the_callers_own_store_costs_requests() {
-        assert!(!opened(None).time.is_free());
-        assert!(opened(Some("memory:///")).time.is_free());
+    #[tokio::test]
+    async fn time_of_the_callers_own_store_costs_requests() {
+        assert!(opened(None).time_for_free(None, USUAL_REQUEST).await.is_none());
+        assert!(opened(Some("memory:///")).time_for_free(None, USUAL_REQUEST).await.is_some());
     }
 
     #[test]

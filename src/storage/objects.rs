@@ -7,21 +7,11 @@ use object_store::path::Path;
 use object_store::{Attribute, Attributes};
 
 use crate::record::{FenceMetadata, WriteId, content_length, padding};
-use crate::storage::request::{Failure, FetchedObject};
-use crate::storage::swap::{
-    CasOutcome, ConditionalWrite, Recognised, RetryPolicy, read_with_retry, write_until_known,
-};
-use crate::storage::{RecordStore, Version};
+use crate::storage::failure::Failure;
+use crate::storage::request::FetchedObject;
+use crate::storage::retry::Retries;
+use crate::storage::{Backend, CasOutcome, ConditionalWrite, RecordStore, RetryPolicy, Version};
 use crate::types::error::{Error, ErrorKind, Result};
-
-/// How a store makes its ETags.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ETags {
-    /// Every write gets a new ETag.
-    PerWrite,
-    /// ETags are digests of bodies, or may be: then equal bodies have equal ETags (hazard H3).
-    OfBodies,
-}
 
 /// The format of `content`, if its readers refuse a file with more bytes at its end.
 fn strict_format(content: &[u8]) -> Option<&'static str> {
@@ -88,12 +78,12 @@ impl RecordStore {
         policy: RetryPolicy,
     ) -> Result<Option<FencedObject>> {
         let read = |limit| self.get_object(path, limit);
-        read_with_retry(read, &self.clock, self.backoff(), policy).await
+        Retries::new(self, policy).read(read, |kind| kind == ErrorKind::Unavailable).await
     }
 
     async fn get_object(&self, path: &Path, limit: Duration) -> Result<Option<FencedObject>> {
-        match self.requests.get(path, None, usize::MAX, limit).await {
-            Ok((fetched, _)) => fenced_object(path, fetched).map(Some),
+        match self.get(path, None, usize::MAX, limit).await {
+            Ok(fetched) => fenced_object(path, fetched).map(Some),
             Err(Failure::Absent { .. }) => Ok(None),
             Err(failure) => Err(failure.into_error(path)),
         }
@@ -115,7 +105,9 @@ impl RecordStore {
             attributes.insert(Attribute::Metadata(name.into()), value.into());
         }
         let mark = new.stamp.last_write();
-        let body = match mark.filter(|_| new.pad && self.e_tags == ETags::OfBodies) {
+        let has_digests =
+            matches!(self.backend, Backend::Custom | Backend::Cloud { has_digests: true });
+        let body = match mark.filter(|_| new.pad && has_digests) {
             Some(mark) => {
                 if let Some(format) = strict_format(&new.content) {
                     let message = format!(
@@ -128,51 +120,24 @@ impl RecordStore {
             }
             None => new.content.clone(),
         };
-        let write = ObjectWrite { store: self, path, expected, body, attributes, mark };
-        write_until_known(&write, &self.clock, self.backoff(), policy).await
-    }
-}
-
-/// A conditional write of an object.
-struct ObjectWrite<'a> {
-    store: &'a RecordStore,
-    path: &'a Path,
-    expected: Option<&'a Version>,
-    body: Bytes,
-    attributes: Attributes,
-    mark: Option<WriteId>,
-}
-
-impl ConditionalWrite for ObjectWrite<'_> {
-    type Found = Option<FencedObject>;
-    type Conflict = ConflictingObject;
-
-    fn key(&self) -> &Path {
-        self.path
-    }
-
-    async fn put(&self, limit: Duration) -> Result<Version, Failure> {
-        let attributes = self.attributes.clone();
-        self.store.put(self.path, self.expected, self.body.clone(), attributes, limit).await
-    }
-
-    async fn read(&self, limit: Duration) -> Result<Option<FencedObject>> {
-        self.store.get_object(self.path, limit).await
-    }
-
-    fn recognise(&self, found: &Option<FencedObject>) -> Recognised {
-        match (found, self.expected) {
-            (Some(object), _) if self.mark.is_some() && object.mark() == self.mark => {
-                Recognised::ThisWrite(object.version.clone())
+        let write = ConditionalWrite { key: path, expected, body, attributes };
+        let failure = match self.attempt(&write, policy).await {
+            Ok(version) => return Ok(CasOutcome::Applied { version }),
+            Err(failure) => failure,
+        };
+        let mut retries = Retries::new(self, policy);
+        let read = |limit| self.get_object(path, limit);
+        let outcome = retries.resolve(&write, failure, read, |found| {
+            found.as_ref().map(|object| (&object.version, mark.is_some() && object.mark() == mark))
+        });
+        Ok(match outcome.await? {
+            CasOutcome::Applied { version } => CasOutcome::Applied { version },
+            CasOutcome::Unknown(error) => CasOutcome::Unknown(error),
+            CasOutcome::Conflict(now) => {
+                let refused = retries.all_refused && self.is_direct;
+                CasOutcome::Conflict(ConflictingObject { now, refused })
             }
-            (None, None) => Recognised::StillExpected,
-            (Some(object), Some(old)) if object.version.is(old) => Recognised::StillExpected,
-            _ => Recognised::AnotherWrite,
-        }
-    }
-
-    fn conflict(&self, now: Option<FencedObject>, refused: bool) -> ConflictingObject {
-        ConflictingObject { now, refused: refused && self.store.requests.is_direct() }
+        })
     }
 }
 
@@ -198,7 +163,7 @@ fn fenced_object(path: &Path, fetched: FetchedObject) -> Result<FencedObject> {
     let attributes = fetched
         .attributes
         .iter()
-        .filter(|entry| metadata_name(entry.0).is_none_or(|name| !FenceMetadata::owns(name)))
+        .filter(|entry| !matches!(entry.0, Attribute::Metadata(name) if FenceMetadata::owns(name)))
         .map(|(attribute, value)| (attribute.clone(), value.clone()))
         .collect();
     let body = fetched.body.unwrap_or_default();
@@ -209,11 +174,4 @@ fn fenced_object(path: &Path, fetched: FetchedObject) -> Result<FencedObject> {
         stamp,
         version: Version::of(&fetched.meta),
     })
-}
-
-fn metadata_name(attribute: &Attribute) -> Option<&str> {
-    match attribute {
-        Attribute::Metadata(name) => Some(name),
-        _ => None,
-    }
 }

@@ -1,558 +1,308 @@
-//! Single requests to the object store, with a timeout, and the meaning of their failures.
+//! Every request to the object store: `GET`, `PUT`, `DELETE` and listings, each with a timeout.
 
-use std::error::Error as StdError;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt, future};
+use http::Extensions;
 use object_store::path::Path;
 use object_store::{
-    Attribute, Attributes, GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode,
-    PutOptions, PutPayload, PutResult,
+    Attribute, Attributes, GetOptions, ObjectMeta, ObjectStoreExt, PutMode, PutOptions,
 };
 
-use crate::runtime::clock::{Clock, TimedOut, timeout};
+use crate::runtime::backoff::{Backoff, BackoffRange, RETRYING};
+use crate::runtime::clock::timeout;
 use crate::runtime::metrics;
-use crate::storage::adaptive_timeout::{AdaptiveTimeout, attempt_within};
-use crate::storage::cause;
-use crate::storage::directory::DirectoryError;
-use crate::storage::response::{Exchange, ResponseInfo, StoreNow, TransportFailure};
-use crate::storage::usual_response::ObservedResponse;
-use crate::types::error::{Error, ErrorKind};
+use crate::storage::failure::{Failure, NOT_THE_STORE, WithoutETag};
+use crate::storage::response::{Exchange, ObservedResponse, SharedExchange};
+use crate::storage::{Backend, RecordStore, StoreNow, Version};
+use crate::types::error::{ErrorKind, Result};
 
+/// The first and the shortest timeout. It applies while responses take less than a third of it.
+pub(crate) const MIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How many times longer than the last response the next one may take.
+const MARGIN: u32 = 3;
 /// Up to this limit, the read after an unanswered write gets its whole limit at the first attempt.
 const LONGEST_READ_BACK: Duration = Duration::from_secs(60);
-
-pub(super) type BoxError = Box<dyn StdError + Send + Sync>;
-
-/// Why a request did not succeed.
-#[derive(Debug)]
-pub(crate) enum Failure {
-    /// A conditional read found the known version.
-    NotModified { now: Option<StoreNow> },
-    /// There is no such object.
-    Absent {
-        now: Option<StoreNow>,
-        /// The response does not look like the store's.
-        doubtful: bool,
-        /// Whether the object may exist all the same: MinIO denies it while too few of its drives have it.
-        may_exist: bool,
-    },
-    /// The store refused the condition. The refusal may be about a second copy of the request.
-    Refused(BoxError),
-    /// No clear response: the request may have been applied, or may still be.
-    Unclear(BoxError),
-    /// The store denies access.
-    Denied {
-        /// Whether an earlier copy of the request may have been applied.
-        applied_before: bool,
-        cause: BoxError,
-    },
-    /// The request was not applied and never will be.
-    NotApplied {
-        /// [`Unavailable`](ErrorKind::Unavailable) if a retry may soon help.
-        kind: ErrorKind,
-        message: &'static str,
-        cause: BoxError,
-    },
-}
+/// How long a listing waits for its next object.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An object as it was read.
 #[derive(Debug)]
-pub(crate) struct FetchedObject {
-    pub(crate) meta: ObjectMeta,
-    pub(crate) attributes: Attributes,
+pub(super) struct FetchedObject {
+    pub(super) meta: ObjectMeta,
+    pub(super) attributes: Attributes,
     /// `None` if it is larger than the caller's limit.
-    pub(crate) body: Option<Bytes>,
+    pub(super) body: Option<Bytes>,
     /// The response, if our connector observed it.
     pub(super) response: Option<ObservedResponse>,
+    /// The store's time, if the response had a trustworthy date.
+    pub(super) now: Option<StoreNow>,
 }
 
-/// A successful response without an ETag, so its version is unknown. A proxy may have sent it.
-#[derive(Debug, thiserror::Error)]
-#[error("the store's response has no ETag")]
-pub(super) struct WithoutETag;
-
-/// Sends requests to one object store.
-#[derive(Clone, Debug)]
-pub(crate) struct Requests {
-    objects: Arc<dyn ObjectStore>,
-    clock: Arc<dyn Clock>,
-    /// Reads have a timeout of their own: they may come from a cache, while writes wait for a disk.
-    reads: Arc<AdaptiveTimeout>,
-    writes: Arc<AdaptiveTimeout>,
-    /// Whether our connector observes the requests.
-    pub(super) observed: bool,
-    /// Whether the store's client never repeats a request by itself.
-    sends_once: bool,
-}
-
-impl Requests {
-    /// Requests to a store without a network: a local directory, or memory.
-    pub(crate) fn local(objects: Arc<dyn ObjectStore>, clock: Arc<dyn Clock>) -> Self {
-        Self { sends_once: true, ..Self::unobserved(objects, clock) }
-    }
-
-    /// Requests to a store whose responses cannot be observed.
-    pub(crate) fn unobserved(objects: Arc<dyn ObjectStore>, clock: Arc<dyn Clock>) -> Self {
-        Self {
-            objects,
-            clock,
-            reads: Arc::default(),
-            writes: Arc::default(),
-            observed: false,
-            sends_once: false,
+impl RecordStore {
+    /// Writes an object under a condition. Waits for the response as long as the store usually needs, and at
+    /// most for `limit`. Also returns whether the request was sent again: the first copy may land later.
+    pub(super) async fn put(
+        &self,
+        key: &Path,
+        body: Bytes,
+        mode: PutMode,
+        attributes: Attributes,
+        limit: Duration,
+    ) -> Result<(Version, bool), Failure> {
+        let kind = if mode == PutMode::Create { "create" } else { "update" };
+        let options = PutOptions { attributes: attributes.clone(), ..mode.into() };
+        let request = |extensions| {
+            self.objects.put_opts(key, body.clone().into(), PutOptions { extensions, ..options })
+        };
+        let (result, exchange) = match self.send(kind, limit, request).await {
+            Err(Failure::Absent { .. }) => Err(Failure::Refused("nothing to update".into())),
+            Err(failure) if failure.timed_out() => {
+                // The read-back follows. A lease has no time to find its timeout by doubling.
+                self.reads.lock().timed_out(limit.min(LONGEST_READ_BACK) / 3);
+                Err(failure)
+            }
+            answer => answer,
+        }?;
+        let is_page = exchange.response.as_ref().is_some_and(|response| response.is_page);
+        if result.e_tag.is_none() && result.version.is_none() && !is_page {
+            return Err(Failure::Unclear(WithoutETag.into()));
         }
-    }
-
-    /// Requests to a store that was built with our connector.
-    #[cfg(any(feature = "aws-base", feature = "azure-base", feature = "gcp-base"))]
-    pub(crate) fn observed(objects: Arc<dyn ObjectStore>, clock: Arc<dyn Clock>) -> Self {
-        Self { observed: true, sends_once: true, ..Self::unobserved(objects, clock) }
-    }
-
-    /// How long to wait for one response to a read that the caller retries: at most `limit`.
-    pub(crate) fn read_timeout(&self, limit: Duration) -> Duration {
-        limit.min(self.reads.limit())
-    }
-
-    /// How long a read usually takes; zero before the first.
-    pub(crate) fn round_trip(&self) -> Duration {
-        self.reads.average()
-    }
-
-    /// How long a write usually takes; zero before the first.
-    pub(crate) fn write_time(&self) -> Duration {
-        self.writes.average()
-    }
-
-    /// Whether nothing between this process and the store can send a request twice.
-    pub(crate) fn is_direct(&self) -> bool {
-        self.sends_once && !self.observed
-    }
-
-    pub(crate) fn objects(&self) -> &Arc<dyn ObjectStore> {
-        &self.objects
+        let mut version = Version { e_tag: result.e_tag, version: result.version };
+        if let Some(response) = exchange.response {
+            if !response.is_usual() {
+                let found = Box::pin(self.confirm(key, body, &attributes, limit)).await;
+                version = found.ok_or_else(|| Failure::Unclear(NOT_THE_STORE.into()))?;
+            }
+            response.learn();
+        }
+        Ok((version, exchange.sends > 1))
     }
 
     /// Reads an object of up to `max_bytes`. A read that exceeds the store's usual response time is retried
     /// until `limit` has passed, because a read changes nothing.
-    pub(crate) async fn get(
+    pub(super) async fn get(
         &self,
         key: &Path,
         if_none_match: Option<String>,
         max_bytes: usize,
         limit: Duration,
-    ) -> Result<(FetchedObject, Option<StoreNow>), Failure> {
-        let end = self.clock.now().boot.plus(limit);
-        loop {
-            let left = end.since(self.clock.now().boot);
-            let timeout = attempt_within(left, self.reads.limit());
-            match self.get_once(key, if_none_match.clone(), max_bytes, timeout).await {
-                Err(failure) if failure.timed_out() && timeout < left => {}
-                Err(Failure::Absent { may_exist: true, .. }) if self.may_list(key, left).await => {
-                    return Err(Failure::Unclear(
-                        "the store lists this object, but does not find it".into(),
-                    ));
-                }
-                result => return result,
-            }
-        }
-    }
-
-    /// Whether the store lists the object at `key`, or fails to list (hazard H40).
-    async fn may_list(&self, key: &Path, limit: Duration) -> bool {
-        let mut before = key.to_string();
-        before.pop();
-        let mut listing = self.objects.list_with_offset(key.parent().as_ref(), &Path::from(before));
-        let is_listed = async {
-            loop {
-                match listing.next().await {
-                    Some(Ok(meta)) if meta.location < *key => {}
-                    Some(Ok(meta)) => return meta.location == *key,
-                    Some(Err(error)) => {
-                        let kind = self.explain(error).into_error(key).kind();
-                        return kind != ErrorKind::PermissionDenied;
-                    }
-                    None => return false,
-                }
-            }
-        };
-        timeout(&*self.clock, limit, is_listed).await.unwrap_or(true)
-    }
-
-    async fn get_once(
-        &self,
-        key: &Path,
-        if_none_match: Option<String>,
-        max_bytes: usize,
-        limit: Duration,
-    ) -> Result<(FetchedObject, Option<StoreNow>), Failure> {
+    ) -> Result<FetchedObject, Failure> {
         let kind = if if_none_match.is_some() { "poll" } else { "get" };
-        let info = ResponseInfo::default();
-        let extensions = info.extensions();
-        let options = GetOptions { if_none_match, extensions, ..GetOptions::default() };
-        let work = async {
-            let result = self.objects.get_opts(key, options).await?;
-            let (meta, attributes) = (result.meta.clone(), result.attributes.clone());
+        let options = &GetOptions { if_none_match, ..GetOptions::default() };
+        let request = |extensions| async move {
+            let options = GetOptions { extensions, ..options.clone() };
+            let mut found = self.objects.get_opts(key, options).await?;
+            let (meta, attributes) = (found.meta.clone(), std::mem::take(&mut found.attributes));
             let fits = meta.size <= max_bytes as u64;
-            let body = if fits { Some(result.bytes().await?) } else { None };
-            Ok(FetchedObject { meta, attributes, body, response: None })
+            Ok((meta, attributes, if fits { Some(found.bytes().await?) } else { None }))
         };
-        let mut object =
-            self.send(kind, &info, limit, work).await.map_err(|failure| match failure {
+        let end = self.clock.now().boot.plus(limit);
+        let ((meta, attributes, body), Exchange { response, .. }) = loop {
+            let left = end.since(self.clock.now().boot);
+            match self.send(kind, left, request).await {
+                Err(failure) if failure.timed_out() && self.clock.now().boot < end => {}
+                Err(Failure::Absent { may_exist: true, .. }) if self.may_list(key, left).await => {
+                    let cause = "the store lists this object, but does not find it";
+                    return Err(Failure::Unclear(cause.into()));
+                }
                 // A refusal has no meaning for a read.
-                Failure::Refused(cause) => Failure::Unclear(cause),
-                other => other,
-            })?;
+                Err(Failure::Refused(cause)) => return Err(Failure::Unclear(cause)),
+                answer => break answer?,
+            }
+        };
         // Without an ETag or a version, no conditional write can replace the object.
-        if object.meta.e_tag.is_none() && object.meta.version.is_none() {
+        if meta.e_tag.is_none() && meta.version.is_none() {
             return Err(Failure::Unclear(WithoutETag.into()));
         }
-        let exchange = info.exchange();
-        object.response = exchange.response;
-        Ok((object, exchange.now))
+        let now = response.as_ref().and_then(|response| response.now);
+        Ok(FetchedObject { meta, attributes, body, response, now })
     }
 
-    /// Writes an object under a condition. Waits for the response as long as the store usually needs, and at
-    /// most for `limit`. Also returns whether the request was sent again: the first copy may land later.
-    pub(crate) async fn put(
-        &self,
-        key: &Path,
-        body: PutPayload,
-        mode: PutMode,
-        attributes: Attributes,
-        limit: Duration,
-    ) -> Result<(PutResult, bool), Failure> {
-        let info = ResponseInfo::default();
-        let kind = if mode == PutMode::Create { "create" } else { "update" };
-        let sent = (body.clone(), attributes.clone());
-        let options =
-            PutOptions { mode, attributes, extensions: info.extensions(), ..PutOptions::default() };
-        let work = self.objects.put_opts(key, body, options);
-        // A link that is slow for reads is also slow for writes, but not vice versa.
-        let attempt = attempt_within(limit, self.writes.limit().max(self.reads.limit()));
-        let result = self.send(kind, &info, attempt, work).await;
-        if result.as_ref().is_err_and(Failure::timed_out) {
-            // The read-back follows. A lease has no time to find its timeout by doubling.
-            self.reads.timed_out(limit.min(LONGEST_READ_BACK) / 3);
-        }
-        let result = result.map_err(|failure| match failure {
-            Failure::Absent { .. } => Failure::Refused("there is nothing to update".into()),
-            other => other,
-        })?;
-        let Exchange { sends, response, .. } = info.exchange();
-        let is_page = response.as_ref().is_some_and(|response| response.is_page);
-        if result.e_tag.is_none() && result.version.is_none() && !is_page {
-            return Err(Failure::Unclear(WithoutETag.into()));
-        }
-        let result = match response {
-            Some(response) if !response.is_usual() => {
-                self.confirm(key, sent, &response, attempt).await?
-            }
-            response => {
-                response.iter().for_each(ObservedResponse::learn);
-                result
-            }
-        };
-        Ok((result, sends > 1))
-    }
-
-    /// Reads an object back after an unusual acknowledgement of its write (hazard H30).
-    ///
-    /// # Errors
-    /// The object does not hold what was written, or the read failed.
-    async fn confirm(
-        &self,
-        key: &Path,
-        (body, attributes): (PutPayload, Attributes),
-        response: &ObservedResponse,
-        limit: Duration,
-    ) -> Result<PutResult, Failure> {
-        let body = Bytes::from(body);
-        let read = self.get(key, None, body.len(), limit).await;
-        let written = read.ok().filter(|(object, _)| {
-            let is_kept = |(name, value): (&Attribute, _)| {
-                !matches!(name, Attribute::Metadata(_))
-                    || object.attributes.get(name) == Some(value)
-            };
-            object.body.as_ref() == Some(&body) && attributes.iter().all(is_kept)
-        });
-        let Some((FetchedObject { meta, .. }, _)) = written else {
-            tracing::debug!(%key, ?response.shape, "the acknowledgement of a write is not from the store");
-            return Err(Failure::Unclear(NOT_THE_STORE.into()));
-        };
-        response.learn();
-        Ok(PutResult { e_tag: meta.e_tag, version: meta.version, extensions: Default::default() })
-    }
-
-    /// Deletes a scratch object, and ignores failures: a scratch object that remains is small, and no lock.
+    /// Deletes a scratch object or the record of an ended session, if the store permits it. No other record is
+    /// ever deleted: this one means the same as none.
     pub(crate) async fn delete(&self, key: &Path, limit: Duration) {
         let deleted = timeout(&*self.clock, limit, self.objects.delete(key)).await;
         tracing::trace!(%key, ?deleted, "deleted an object");
     }
 
     /// Deletes an object. An absent object is no error.
-    pub(crate) async fn try_delete(&self, key: &Path, limit: Duration) -> Result<(), Failure> {
-        let info = ResponseInfo::default();
-        let deleted = self.send("delete", &info, limit, self.objects.delete(key)).await;
-        match deleted {
-            Err(Failure::Absent { .. }) => Ok(()),
-            deleted => deleted,
+    pub(super) async fn try_delete(&self, key: &Path, limit: Duration) -> Result<()> {
+        match self.send("delete", limit, |_| self.objects.delete(key)).await {
+            Ok(_) | Err(Failure::Absent { .. }) => Ok(()),
+            Err(failure) => Err(failure.into_error(key)),
         }
     }
 
-    async fn send<T>(
+    /// Lists all objects below `prefix`. An error is the last item. A store that sends nothing for
+    /// [`LISTING_TIMEOUT`] is an error.
+    pub(crate) fn list(&self, prefix: &Path) -> BoxStream<'static, Result<ObjectMeta>> {
+        let state = (self.objects.list(Some(prefix)), Arc::clone(&self.clock));
+        let listing = stream::try_unfold(state, |(mut listing, clock)| async move {
+            let next = timeout(&*clock, LISTING_TIMEOUT, listing.try_next()).await;
+            let next = next.map_err(|late| Failure::Unclear(late.into()))?;
+            Ok(next.map_err(Failure::of_listing)?.map(|meta| (meta, (listing, clock))))
+        });
+        let prefix = prefix.clone();
+        listing.map_err(move |failure: Failure| failure.into_error(&prefix)).boxed()
+    }
+
+    /// Sends one request, and learns the store's response time from it.
+    async fn send<T, F: Future<Output = object_store::Result<T>>>(
         &self,
         kind: &'static str,
-        info: &ResponseInfo,
         limit: Duration,
-        work: impl Future<Output = object_store::Result<T>>,
-    ) -> Result<T, Failure> {
-        let adaptive = if matches!(kind, "get" | "poll") { &self.reads } else { &self.writes };
+        request: impl FnOnce(Extensions) -> F,
+    ) -> Result<(T, Exchange), Failure> {
+        let is_read = matches!(kind, "get" | "poll");
+        let limit = self.timeout(is_read, limit);
+        let mut extensions = Extensions::new();
+        let shared = matches!(self.backend, Backend::Cloud { .. })
+            .then(|| Arc::clone(extensions.get_or_insert_default::<SharedExchange>()));
         let sent = self.clock.now().boot;
-        let result = match timeout(&*self.clock, limit, work).await {
-            Ok(result) => {
-                let result = result.map_err(|error| self.classify_error(error, info.exchange()));
-                if !result.as_ref().is_err_and(Failure::lacks_response_time) {
-                    // A pause of this process does not count: it says nothing about the store.
-                    adaptive.responded(self.clock.now().boot.since(sent).min(limit));
-                }
-                result
-            }
-            Err(timed_out) => {
-                adaptive.timed_out(limit);
-                Err(self.classify_unanswered(info.exchange(), timed_out.into()))
-            }
+        let answer = timeout(&*self.clock, limit, request(extensions)).await;
+        // A pause of this process does not count: it says nothing about the store.
+        let took = self.clock.now().boot.since(sent).min(limit);
+        let exchange = shared.map(|shared| std::mem::take(&mut *shared.lock()));
+        let result = match answer {
+            Ok(Ok(value)) => Ok((value, exchange.unwrap_or_default())),
+            Ok(Err(error)) => Err(Failure::of(error, exchange, self.is_direct)),
+            Err(timed_out) => Err(Failure::unanswered(timed_out.into(), exchange)),
         };
         metrics::request(kind, result.as_ref().map_or_else(Failure::metric_label, |_| "ok"));
+        let mut times = if is_read { self.reads.lock() } else { self.writes.lock() };
+        match &result {
+            Err(failure) if failure.timed_out() => times.timed_out(limit),
+            Err(Failure::Unclear(_) | Failure::NotApplied { .. }) => {}
+            _ => times.responded(took),
+        }
         result
     }
 
-    /// Classifies the error of a listing. Listings have no [`ResponseInfo`], but they write nothing.
-    pub(crate) fn explain(&self, error: object_store::Error) -> Failure {
-        match cause::of(&error) {
-            Some(known) if known.kind != ErrorKind::Unavailable => Failure::NotApplied {
-                kind: known.kind,
-                message: "the store cannot list",
-                cause: error.into(),
-            },
-            // `object_store` has no kind for it.
-            _ if mentions(&error, cause::FORBIDDEN) => {
-                Failure::Denied { applied_before: false, cause: error.into() }
-            }
-            _ => self.classify_error(error, Exchange { sends: 1, ..Exchange::default() }),
+    /// Reads an object back after an unusual acknowledgement (hazard H30). Returns its version if it holds
+    /// what was written.
+    async fn confirm(
+        &self,
+        key: &Path,
+        body: Bytes,
+        attributes: &Attributes,
+        limit: Duration,
+    ) -> Option<Version> {
+        let limit = self.timeout(false, limit);
+        let object = self.get(key, None, body.len(), limit).await.ok()?;
+        let mut metadata = attributes.iter().filter(|it| matches!(it.0, Attribute::Metadata(_)));
+        let is_kept = metadata.all(|(name, value)| object.attributes.get(name) == Some(value));
+        (is_kept && object.body == Some(body)).then(|| Version::of(&object.meta))
+    }
+
+    /// Whether the store lists the object at `key`, or fails to list (hazard H40).
+    async fn may_list(&self, key: &Path, limit: Duration) -> bool {
+        let mut before = key.to_string();
+        before.pop();
+        let listing = self.objects.list_with_offset(key.parent().as_ref(), &Path::from(before));
+        let mut listing = listing.try_filter(|meta| future::ready(meta.location >= *key));
+        let Ok(first) = timeout(&*self.clock, limit, listing.try_next()).await else { return true };
+        match first.map_err(Failure::of_listing) {
+            Ok(first) => first.is_some_and(|meta| meta.location == *key),
+            Err(failure) => failure.into_error(key).kind() != ErrorKind::PermissionDenied,
         }
     }
 
-    fn classify_error(&self, error: object_store::Error, exchange: Exchange) -> Failure {
-        use object_store::Error as E;
-        let now = exchange.now;
-        match error {
-            E::NotModified { .. } => Failure::NotModified { now },
-            E::NotFound { .. } if mentions(&error, cause::BUCKET_ABSENT) => Failure::NotApplied {
-                kind: ErrorKind::StoreAbsent,
-                message: "the bucket or container does not exist",
-                cause: error.into(),
-            },
-            E::NotFound { .. } => {
-                let response = exchange.response.as_ref();
-                Failure::Absent {
-                    now,
-                    doubtful: response.is_some_and(|response| !response.is_usual()),
-                    may_exist: response.is_some_and(|response| response.server == "MinIO"),
-                }
-            }
-            // An Azure lease refuses the write, whether the condition holds or not.
-            E::Precondition { .. } if mentions(&error, cause::LEASED) => Failure::NotApplied {
-                kind: ErrorKind::PermissionDenied,
-                message: "another tool holds a lease on the blob",
-                cause: error.into(),
-            },
-            E::AlreadyExists { .. } | E::Precondition { .. } => Failure::Refused(error.into()),
-            E::PermissionDenied { .. } if caused_by::<DirectoryError>(&error) => {
-                Failure::NotApplied {
-                    kind: cause::of(&error).map_or(ErrorKind::PermissionDenied, |known| known.kind),
-                    message: "the store's directory cannot be used",
-                    cause: error.into(),
-                }
-            }
-            E::PermissionDenied { .. } | E::Unauthenticated { .. } => Failure::Denied {
-                // If the client repeats requests by itself, the first copy may have been applied.
-                applied_before: !self.observed && !self.sends_once || exchange.sends > 1,
-                cause: error.into(),
-            },
-            E::NotImplemented { .. } | E::NotSupported { .. } => Failure::NotApplied {
-                kind: ErrorKind::UnfitStore,
-                message: "the store cannot write conditionally",
-                cause: error.into(),
-            },
-            E::InvalidPath { .. } => Failure::NotApplied {
-                kind: ErrorKind::InvalidName,
-                message: "the store does not support such a key",
-                cause: error.into(),
-            },
-            E::UnknownConfigurationKey { .. } => Failure::NotApplied {
-                kind: ErrorKind::InvalidUrl,
-                message: "the store does not know an option",
-                cause: error.into(),
-            },
-            _ if mentions(&error, &["ETag Header missing"])
-                && exchange.response.as_ref().is_none_or(|response| !response.is_page) =>
-            {
-                Failure::Unclear(WithoutETag.into())
-            }
-            other => self.classify_unanswered(exchange, other.into()),
-        }
+    /// The timeout of one attempt within `limit`. It is the whole limit if no longer attempt could follow.
+    fn timeout(&self, is_read: bool, limit: Duration) -> Duration {
+        // A link that is slow for reads is also slow for writes, but not vice versa.
+        let of_writes = if is_read { MIN_TIMEOUT } else { self.writes.lock().limit() };
+        let usual = self.reads.lock().limit().max(of_writes);
+        if limit <= usual.saturating_mul(2) { limit } else { usual }
     }
 
-    /// Separates requests that the store certainly did not apply from those that it may have applied.
-    fn classify_unanswered(&self, exchange: Exchange, cause: BoxError) -> Failure {
-        if !self.observed || exchange.sends > 1 {
-            return Failure::Unclear(cause);
-        }
-        let (kind, message) = match exchange {
-            Exchange { sends: 0, .. } => {
-                (ErrorKind::Unavailable, "getting credentials for the store took too long")
-            }
-            Exchange { no_response: Some(TransportFailure::NeverConnected), .. } => {
-                (ErrorKind::Unavailable, "no connection to the store")
-            }
-            Exchange { status: Some(300..400), .. } => (
-                ErrorKind::InvalidUrl,
-                "the store redirects requests: region or endpoint are wrong",
-            ),
-            Exchange { status: Some(400), .. } => {
-                (ErrorKind::Unavailable, "the store rejected the request")
-            }
-            // With these statuses, a server refuses the request itself, and applies nothing.
-            Exchange {
-                status: Some(402 | 405..=407 | 410 | 411 | 413..=417 | 421 | 426 | 431),
-                ..
-            } => {
-                (ErrorKind::InvalidUrl, "no object store responds like this: the endpoint is wrong")
-            }
-            Exchange { status: Some(501), .. } => {
-                (ErrorKind::UnfitStore, "the store does not know a request that locks need")
-            }
-            _ => return Failure::Unclear(cause),
-        };
-        let kind = cause::of(&*cause).map_or(kind, |known| known.kind);
-        Failure::NotApplied { kind, message, cause }
+    /// How long to wait for one response to a read that the caller retries: at most `limit`.
+    pub(crate) fn one_read(&self, limit: Duration) -> Duration {
+        limit.min(self.reads.lock().limit())
+    }
+
+    /// How long a read usually takes; zero before the first.
+    pub(crate) fn round_trip(&self) -> Duration {
+        self.reads.lock().average.unwrap_or_default()
+    }
+
+    /// How long a write usually takes; zero before the first.
+    pub(crate) fn write_time(&self) -> Duration {
+        self.writes.lock().average.unwrap_or_default()
+    }
+
+    /// The pauses between attempts of a request that failed. The first one may last for a round trip, because
+    /// stores that are far away limit the writes of an object to a few in a second.
+    pub(crate) fn backoff(&self) -> Backoff {
+        let first = RETRYING.first.max(self.round_trip()).min(RETRYING.cap);
+        Backoff::new(BackoffRange { first, ..RETRYING }, self.rng.clone())
     }
 }
 
-impl Failure {
-    /// Whether the store may have applied a write that failed like this.
-    pub(crate) fn may_have_been_applied(&self) -> bool {
-        match self {
-            Self::NotApplied { .. } => false,
-            Self::Denied { applied_before, .. } => *applied_before,
-            _ => true,
-        }
+/// A timeout that follows the store, like TCP's retransmission timer (RFC 6298). A fixed one would be too short
+/// for a slow link, or waste the whole limit on a lost packet.
+#[derive(Debug, Default)]
+pub(super) struct ResponseTime {
+    limit: Duration,
+    /// The average, in which a response counts an eighth, as in TCP. `None` before the first response.
+    average: Option<Duration>,
+}
+
+impl ResponseTime {
+    /// How long to wait for the next response.
+    fn limit(&self) -> Duration {
+        self.limit.max(MIN_TIMEOUT)
     }
 
-    /// Whether the store refused the condition.
-    pub(crate) fn is_refusal(&self) -> bool {
-        matches!(self, Self::Refused(_))
+    /// Records that a response took this long.
+    fn responded(&mut self, took: Duration) {
+        self.limit = (self.limit - self.limit / 8).max(took.saturating_mul(MARGIN));
+        self.average = Some(self.average.map_or(took, |average| average - average / 8 + took / 8));
     }
 
-    /// Whether the response is missing, or unclear.
-    pub(crate) fn is_unclear(&self) -> bool {
-        matches!(self, Self::Unclear(_))
-    }
-
-    /// Whether the store takes fewer requests.
-    pub(crate) fn is_throttled(&self) -> bool {
-        matches!(self, Self::Unclear(cause) if mentions(&**cause, cause::THROTTLED))
-    }
-
-    /// Whether the time until this failure says nothing about the store's response time.
-    fn lacks_response_time(&self) -> bool {
-        matches!(self, Self::Unclear(_) | Self::NotApplied { .. })
-    }
-
-    fn timed_out(&self) -> bool {
-        let cause = match self {
-            Self::Unclear(cause) | Self::NotApplied { cause, .. } => cause,
-            _ => return false,
-        };
-        cause.is::<TimedOut>()
-    }
-
-    /// Whether a retry may soon help.
-    pub(crate) fn is_transient(&self) -> bool {
-        match self {
-            Self::NotApplied { kind, .. } => *kind == ErrorKind::Unavailable,
-            Self::Denied { .. } => false,
-            _ => true,
-        }
-    }
-
-    /// The error for a caller. A known cause decides its message and hint.
-    pub(crate) fn into_error(self, key: &Path) -> Error {
-        let (kind, message, cause) = match self {
-            Self::NotApplied { kind, message, cause } => (kind, message, cause),
-            Self::Denied { cause, .. } => {
-                (ErrorKind::PermissionDenied, "the store denied access", cause)
-            }
-            Self::Unclear(cause) | Self::Refused(cause) => {
-                (ErrorKind::Unavailable, "no clear answer from the store", cause)
-            }
-            Self::NotModified { .. } | Self::Absent { .. } => {
-                let message = format!("the store has nothing at {key}");
-                return Error::new(ErrorKind::Unavailable, message);
-            }
-        };
-        let at = if key.as_ref().is_empty() { String::new() } else { format!(" ({key})") };
-        let Some(known) = cause::of(&*cause) else {
-            return Error::new(kind, format!("{message}{at}")).caused_by(cause);
-        };
-        let error = Error::new(kind, format!("{}{at}", known.message)).with_hint(known.hint);
-        match known.detail {
-            Some(detail) => error.caused_by(detail),
-            None => error.caused_by(cause),
-        }
-    }
-
-    fn metric_label(failure: &Self) -> &'static str {
-        match failure {
-            Self::NotModified { .. } => "not_modified",
-            Self::Absent { .. } => "absent",
-            Self::Refused(_) => "refused",
-            Self::Unclear(_) => "unclear",
-            Self::Denied { .. } => "denied",
-            Self::NotApplied { .. } => "not_applied",
-        }
+    /// Records that no response came within this time.
+    fn timed_out(&mut self, after: Duration) {
+        // Several requests may have timed out together: they must not double the limit more than once.
+        self.limit = self.limit.max(after.saturating_mul(2));
     }
 }
 
-pub(super) const NOT_THE_STORE: &str =
-    "the response is not from the store, but from something like a login page or a proxy";
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-fn mentions(error: &(dyn StdError + 'static), words: &[&str]) -> bool {
-    any_cause(error, |cause| {
-        let text = cause.to_string();
-        words.iter().any(|word| text.contains(word))
-    })
-}
+    const SLOW: Duration = Duration::from_secs(6);
 
-fn caused_by<T: StdError + 'static>(error: &(dyn StdError + 'static)) -> bool {
-    any_cause(error, |cause| cause.is::<T>())
-}
-
-/// Whether an error or anything behind it passes a test.
-fn any_cause(
-    error: &(dyn StdError + 'static),
-    test: impl Fn(&(dyn StdError + 'static)) -> bool,
-) -> bool {
-    let mut next = Some(error);
-    while let Some(cause) = next {
-        if test(cause) {
-            return true;
-        }
-        next = cause.source();
+    #[test]
+    fn slow_store_succeeds_at_the_second_attempt() {
+        let mut timeout = ResponseTime::default();
+        timeout.timed_out(timeout.limit());
+        assert!(timeout.limit() > SLOW);
+        timeout.responded(SLOW);
+        assert_eq!(timeout.limit(), SLOW * MARGIN);
     }
-    false
+
+    #[test]
+    fn simultaneous_timeouts_count_once() {
+        let mut timeout = ResponseTime::default();
+        for _ in 0..8 {
+            timeout.timed_out(MIN_TIMEOUT);
+        }
+        assert_eq!(timeout.limit(), MIN_TIMEOUT * 2);
+    }
+
+    #[test]
+    fn timeout_falls_slowly_after_quick_responses() {
+        let mut timeout = ResponseTime::default();
+        timeout.responded(SLOW);
+        timeout.responded(Duration::from_millis(1));
+        assert!(timeout.limit() > SLOW);
+        for _ in 0..32 {
+            timeout.responded(Duration::from_millis(1));
+        }
+        assert_eq!(timeout.limit(), MIN_TIMEOUT);
+    }
 }

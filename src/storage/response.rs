@@ -1,71 +1,122 @@
 //! The HTTP connector's observations of one request, which `object_store`'s errors hide.
-//!
-//! A [`ResponseInfo`] travels to the connector in the extensions of the request's options. It is shared, so
-//! it also describes requests that failed. Stores without a connector leave it empty.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
+use http::HeaderName;
+
 use crate::runtime::mutex::Mutex;
-use crate::storage::usual_response::ObservedResponse;
-use crate::types::time::{BootTime, WallTime};
+use crate::storage::StoreNow;
 
-/// Bounds of the store's time at one reading of our clock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct StoreNow {
-    /// The store's time was at least this.
-    pub(crate) at_least: WallTime,
-    /// The store's time was at most this.
-    pub(crate) at_most: WallTime,
-    /// The reading of our clock.
-    pub(crate) at: BootTime,
-}
+/// Travels to the connector in the extensions of a request. It is shared, so it also describes requests that
+/// failed.
+pub(super) type SharedExchange = Arc<Mutex<Exchange>>;
 
-/// Why there was no response.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(
-    not(any(feature = "aws-base", feature = "azure-base", feature = "gcp-base")),
-    allow(dead_code)
-)]
-pub(crate) enum TransportFailure {
-    /// The connection was never made: the store has not seen the request.
-    NeverConnected,
-    /// The connection broke or hung: the store may have acted on the request.
-    Broken,
-}
-
-/// The observations of one request and its last response.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Exchange {
+/// The observations of one request. Stores without a connector leave them empty.
+#[derive(Debug, Default)]
+pub(super) struct Exchange {
     /// How often the request was sent.
-    pub(crate) sends: u32,
-    /// The status of the last response.
-    pub(crate) status: Option<u16>,
-    /// Why there was no response.
-    pub(crate) no_response: Option<TransportFailure>,
-    /// The store's time, if the response had a trustworthy date.
-    pub(crate) now: Option<StoreNow>,
-    /// The last response.
+    pub(super) sends: u32,
+    /// The response to its last copy.
     pub(super) response: Option<ObservedResponse>,
 }
 
-/// The [`Exchange`] of one request, shared with the connector.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct ResponseInfo(Arc<Mutex<Exchange>>);
+/// The common shape of all responses of one kind that certainly came from the store (hazard H30).
+///
+/// A login page, or a proxy that responds to everything, is not the store. A write that it seems to
+/// acknowledge was never made.
+pub(super) type UsualResponse = Mutex<Option<ResponseShape>>;
 
-impl ResponseInfo {
-    pub(crate) fn exchange(&self) -> Exchange {
-        self.0.lock().clone()
+/// The shape of one response.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct ResponseShape {
+    /// The names of its headers. Of a response to a read, only those that the object's writer did not choose.
+    pub(super) headers: HashSet<HeaderName>,
+    /// Whether it is the response to a write, and has a body.
+    pub(super) write_has_body: bool,
+}
+
+/// One response, and the usual shape of the store that seems to have sent it.
+#[derive(Debug, Default)]
+pub(super) struct ObservedResponse {
+    pub(super) status: u16,
+    /// The store's time, if the response had a trustworthy date.
+    pub(super) now: Option<StoreNow>,
+    pub(super) shape: ResponseShape,
+    pub(super) usual: Arc<UsualResponse>,
+    /// Whether it is a web page without the request id of a store. It is never trusted, and never learned
+    /// from.
+    pub(super) is_page: bool,
+    /// Its `Server` header, which may be empty.
+    pub(super) server: String,
+    /// The address of its request.
+    pub(super) uri: http::Uri,
+}
+
+impl ObservedResponse {
+    /// Whether it looks like the store's earlier responses.
+    pub(super) fn is_usual(&self) -> bool {
+        let known = self.usual.lock();
+        let known = known.as_ref();
+        !self.is_page
+            && (!self.shape.write_has_body || known.is_some_and(|known| known.write_has_body))
+            && known.is_none_or(|known| known.headers.is_subset(&self.shape.headers))
     }
 
-    #[cfg(any(feature = "aws-base", feature = "azure-base", feature = "gcp-base"))]
-    pub(super) fn update(&self, change: impl FnOnce(&mut Exchange)) {
-        change(&mut self.0.lock());
+    /// Learns from a response that certainly came from the store.
+    pub(super) fn learn(&self) {
+        if self.is_page {
+            return;
+        }
+        let mut known = self.usual.lock();
+        let known = known.get_or_insert_with(|| self.shape.clone());
+        known.headers.retain(|name| self.shape.headers.contains(name));
+        known.write_has_body |= self.shape.write_has_body;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn response(
+        usual: &Arc<UsualResponse>,
+        headers: &[&'static str],
+        write_has_body: bool,
+    ) -> ObservedResponse {
+        let headers = headers.iter().map(|name| HeaderName::from_static(name)).collect();
+        let shape = ResponseShape { headers, write_has_body };
+        ObservedResponse { shape, usual: Arc::clone(usual), ..ObservedResponse::default() }
     }
 
-    /// Extensions for a request's options that carry this to the connector.
-    pub(super) fn extensions(&self) -> http::Extensions {
-        let mut extensions = http::Extensions::new();
-        extensions.insert(self.clone());
-        extensions
+    #[test]
+    fn response_without_the_usual_headers_is_unusual() {
+        let usual = Arc::new(UsualResponse::default());
+        let first = response(&usual, &["etag", "x-amz-request-id"], false);
+        assert!(first.is_usual());
+        first.learn();
+        assert!(
+            response(&usual, &["etag", "x-amz-request-id", "x-amz-version-id"], false).is_usual()
+        );
+        assert!(!response(&usual, &["etag"], false).is_usual());
+        assert!(!response(&usual, &["etag", "x-amz-request-id"], true).is_usual());
+    }
+
+    #[test]
+    fn web_page_is_never_learned() {
+        let usual = Arc::new(UsualResponse::default());
+        let page = ObservedResponse { is_page: true, ..response(&usual, &["etag"], false) };
+        page.learn();
+        assert!(!page.is_usual());
+        assert_eq!(*usual.lock(), None);
+    }
+
+    #[test]
+    fn body_after_a_write_is_usual_once_learned() {
+        let usual = Arc::new(UsualResponse::default());
+        let with_body = response(&usual, &["etag"], true);
+        assert!(!with_body.is_usual());
+        with_body.learn();
+        assert!(with_body.is_usual());
     }
 }

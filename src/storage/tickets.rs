@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use futures::StreamExt;
-use object_store::path::{Path, PathPart};
-use object_store::{Attributes, PutMode, PutPayload};
+use futures::{StreamExt, TryStreamExt};
+use object_store::path::Path;
+use object_store::{Attributes, PutMode};
 
 use crate::record::{Ticket, key};
 use crate::runtime::clock::timeout;
 use crate::storage::RecordStore;
-use crate::storage::request::Failure;
+use crate::storage::failure::Failure;
 use crate::types::error::Result;
 
 /// The largest number of objects to list: the length of one page.
@@ -28,8 +28,7 @@ impl RecordStore {
         limit: Duration,
     ) -> Result<bool> {
         let key = self.ticket_key(lock, ticket);
-        let (empty, attributes) = (PutPayload::default(), Attributes::default());
-        match self.requests.put(&key, empty, PutMode::Create, attributes, limit).await {
+        match self.put(&key, "".into(), PutMode::Create, Attributes::new(), limit).await {
             Ok((_, sent_again)) => Ok(!sent_again),
             Err(failure) if failure.may_have_been_applied() => Ok(false),
             Err(failure) => Err(failure.into_error(&key)),
@@ -46,8 +45,7 @@ impl RecordStore {
         ticket: &Ticket,
         limit: Duration,
     ) -> Result<()> {
-        let key = self.ticket_key(lock, ticket);
-        self.requests.try_delete(&key, limit).await.map_err(|failure| failure.into_error(&key))
+        self.try_delete(&self.ticket_key(lock, ticket), limit).await
     }
 
     /// The ticket objects of the lock at `lock`, the oldest first, with one request. Skips objects whose
@@ -57,13 +55,11 @@ impl RecordStore {
     /// The request failed.
     pub(crate) async fn list_tickets(&self, lock: &Path, limit: Duration) -> Result<Vec<Ticket>> {
         let folder = key::ticket_folder(&self.prefix, lock);
-        let objects = self.requests.objects().list(Some(&folder)).take(PAGE);
-        let listed = timeout(&*self.clock, limit, objects.collect::<Vec<_>>()).await;
+        let objects = self.list(&folder).take(PAGE);
+        let listed = timeout(&*self.clock, limit, objects.try_collect::<Vec<_>>()).await;
         let listed = listed.map_err(|late| Failure::Unclear(late.into()).into_error(&folder))?;
         let mut tickets = Vec::new();
-        for object in listed {
-            let object =
-                object.map_err(|error| self.requests.explain(error).into_error(&folder))?;
+        for object in listed? {
             let ticket = object.location.filename().and_then(Ticket::of_object_name);
             tickets.extend(ticket.map(|ticket| (object.last_modified, ticket)));
         }
@@ -72,15 +68,12 @@ impl RecordStore {
     }
 
     fn ticket_key(&self, lock: &Path, ticket: &Ticket) -> Path {
-        let folder = key::ticket_folder(&self.prefix, lock);
-        folder.parts().chain([PathPart::from(ticket.object_name())]).collect()
+        key::ticket_folder(&self.prefix, lock).join(ticket.object_name())
     }
 }
 
 #[cfg(all(test, feature = "aws-base"))]
 mod tests {
-    use std::collections::BTreeMap;
-    use std::sync::Arc;
     use std::time::Duration;
 
     use leaselock_test_support::emulators::Backend;
@@ -88,8 +81,7 @@ mod tests {
     use leaselock_test_support::test_store::TestStore;
 
     use crate::record::{Mode, Ticket};
-    use crate::runtime::clock::{SystemClock, WallTime};
-    use crate::runtime::rng::SystemRandomness;
+    use crate::runtime::clock::WallTime;
     use crate::storage::open;
     use crate::types::holder::{HolderId, Owner};
 
@@ -98,15 +90,7 @@ mod tests {
     async fn ticket_that_was_sent_twice_may_come_back() {
         let Some(test_store) = TestStore::on(Backend::Ministack) else { return };
         let (proxy, url) = test_store.url().expect("has a URL").proxied();
-        let options = open::OpenOptions {
-            clock: Arc::new(SystemClock),
-            rng: Arc::new(SystemRandomness),
-            store_options: BTreeMap::new(),
-            prefix: None,
-            check: false,
-            credentials: open::OwnCredentials::default(),
-        };
-        let (store, _) = open::url(&url, options).unwrap();
+        let (store, _) = open::url(&url, Default::default()).unwrap();
         let (limit, at) = (Duration::from_secs(30), WallTime::from_micros(1));
         for (id, fault, is_certain) in [(1, Fault::Pass, true), (2, Fault::CloseBefore, false)] {
             proxy.on_put(1, fault);

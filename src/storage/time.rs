@@ -1,10 +1,13 @@
-//! The store's clock, learned from the `Date` of its responses. It costs no extra request.
+//! The store's clock: from the `Date` of its responses, from its file system, or from a scratch object.
 
 use std::time::Duration;
 
+use object_store::PutMode;
+
+use crate::runtime::clock::{BootTime, WallTime, timeout};
 use crate::runtime::mutex::Mutex;
-use crate::storage::response::StoreNow;
-use crate::types::time::{BootTime, WallTime};
+use crate::storage::{Backend, RecordStore, last_modified, uncached};
+use crate::types::error::{Error, ErrorKind, Result};
 
 /// The resolution of `Date`: whole seconds.
 pub(crate) const RESOLUTION: Duration = Duration::from_secs(1);
@@ -14,6 +17,110 @@ pub(crate) const TOLERANCE: Duration = Duration::from_secs(2);
 const DISTRUST: Duration = Duration::from_secs(60 * 60);
 /// How fast our clock and the store's clock may drift apart: one part in a thousand.
 const DRIFT: u32 = 1000;
+/// Readings of our wall clock are rounded to a microsecond.
+const WALL_TICK: Duration = Duration::from_micros(1);
+/// How long our clock extrapolates the result of a probe, which gets less exact with every second.
+const PROBE_VALID_FOR: Duration = Duration::from_secs(30);
+
+/// Bounds of the store's time at one reading of our clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct StoreNow {
+    /// The store's time was at least this.
+    pub(crate) at_least: WallTime,
+    /// The store's time was at most this.
+    pub(crate) at_most: WallTime,
+    /// The reading of our clock.
+    pub(crate) at: BootTime,
+}
+
+impl StoreNow {
+    /// Extrapolates a probe by our clock, unless it is too old.
+    ///
+    /// **Invariant.** The store's time lies between the bounds as long as the rates of our clock and the
+    /// store's clock differ by at most 13 %, as promise 3 requires. The lower bound runs slower than that, by
+    /// an eighth, and the upper bound faster, by a seventh. A lower bound ahead of the store's time would end
+    /// leases early.
+    fn extrapolate_to(self, now: BootTime) -> Option<Self> {
+        let passed = now.since(self.at);
+        (passed < PROBE_VALID_FOR).then(|| Self {
+            at_least: self.at_least.plus(passed - passed / 8),
+            at_most: self.at_most.plus(passed + passed / 7),
+            at: now,
+        })
+    }
+}
+
+impl RecordStore {
+    /// How much to add to an age by the store's clock, because of the resolution of its timestamps and the
+    /// differences between its machines.
+    pub(crate) fn time_margin(&self) -> Duration {
+        match &self.backend {
+            Backend::Cloud { .. } | Backend::Custom => RESOLUTION + TOLERANCE,
+            Backend::Directory(directory) if directory.tick() >= RESOLUTION => directory.tick(),
+            // Timestamps with fractions of a second are all rounded down alike, by a negligible time.
+            Backend::Directory(_) | Backend::Memory => Duration::ZERO,
+        }
+    }
+
+    /// The store's time from a response. Without one, the store's time if it costs no request.
+    pub(crate) async fn time_for_free(
+        &self,
+        from_response: Option<StoreNow>,
+        limit: Duration,
+    ) -> Option<StoreNow> {
+        match from_response {
+            None if !matches!(self.backend, Backend::Custom) => self.ask_time(limit).await,
+            now => now,
+        }
+    }
+
+    /// Asks the store for its time, which may cost requests. `None` if only its responses show the time.
+    pub(crate) async fn ask_time(&self, limit: Duration) -> Option<StoreNow> {
+        let asked = self.clock.now();
+        // The thread may be interrupted between any two readings.
+        let note = |stamp, tick| self.time.note(stamp, tick, asked.boot, self.clock.now().boot);
+        match &self.backend {
+            Backend::Cloud { .. } => None,
+            Backend::Memory => note(asked.wall, WALL_TICK),
+            Backend::Directory(directory) => {
+                let time = timeout(&*self.clock, limit, directory.store_time()).await.ok()?;
+                let time =
+                    time.inspect_err(|error| tracing::debug!(%error, "no time of the store"));
+                note(WallTime::from_micros(time.ok()?.timestamp_micros()), directory.tick())
+            }
+            Backend::Custom => {
+                let last = self.time.0.lock().probed;
+                if let Some(now) = last.and_then(|last| last.extrapolate_to(asked.boot)) {
+                    return Some(now);
+                }
+                let now = Box::pin(self.probe_time(limit)).await.ok()?;
+                let trusted = self.time.note(now.at_least, RESOLUTION, asked.boot, now.at);
+                self.time.0.lock().probed = trusted;
+                trusted
+            }
+        }
+    }
+
+    /// Writes a scratch object, and returns the store's time from its `Last-Modified`.
+    ///
+    /// # Errors
+    /// The object cannot be written or read, or has no `Last-Modified`.
+    pub(crate) async fn probe_time(&self, limit: Duration) -> Result<StoreNow> {
+        let key = self.scratch().join(format!("time-{:032x}", self.rng.bits()));
+        let (sent, body) = (self.clock.now().boot, "what time is it?\n".into());
+        // The read decides, whatever the write returned: no other process writes this object (hazard H1).
+        let written = self.put(&key, body, PutMode::Create, uncached("text/plain"), limit).await;
+        let read = self.get(&key, None, 1024, limit).await;
+        let at = self.clock.now().boot;
+        self.delete(&key, limit).await;
+        // If both requests failed, the failed write is the reason.
+        let object = read.map_err(|failure| written.err().unwrap_or(failure).into_error(&key))?;
+        let at_least = last_modified(&object.meta).ok_or_else(|| {
+            Error::new(ErrorKind::Unavailable, "the store does not say when an object was written")
+        })?;
+        Ok(StoreNow { at_least, at_most: at_least.plus(RESOLUTION).plus(at.since(sent)), at })
+    }
+}
 
 /// Compares all dates that a store sends. If they cannot all come from one clock, its front ends disagree,
 /// and this process ignores the store's time for an hour (hazard H24).
@@ -25,6 +132,8 @@ struct ClockState {
     /// Bounds for the store's time minus our monotonic clock, in microseconds, and when they were learned.
     offset: Option<(i64, i64, BootTime)>,
     disagreed: Option<BootTime>,
+    /// The result of the last probe.
+    probed: Option<StoreNow>,
 }
 
 impl StoreClock {
@@ -131,16 +240,18 @@ mod tests {
         let clock = StoreClock::default();
         assert!(clock.note(date(0), RESOLUTION, boot(0), boot(1)).is_some());
         // Ten hours later, the store's clock is 20 s further ahead of ours.
-        let hours = 10 * 3600;
-        assert!(
-            clock
-                .note(
-                    date(hours + 20),
-                    RESOLUTION,
-                    boot(hours as u64 * 1000),
-                    boot(hours as u64 * 1000 + 1)
-                )
-                .is_some()
-        );
+        let later = 36_000_000;
+        assert!(clock.note(date(36_020), RESOLUTION, boot(later), boot(later + 1)).is_some());
+    }
+
+    #[test]
+    fn extrapolated_probe_bounds_a_clock_that_differs_by_13_percent() {
+        let (stamp, at) = (date(1_795_000_000), boot(30_000));
+        let probe = StoreNow { at_least: stamp, at_most: stamp, at };
+        let passed = PROBE_VALID_FOR - Duration::from_millis(1);
+        let now = probe.extrapolate_to(at.plus(passed)).unwrap();
+        assert!(now.at_least <= stamp.plus(passed.mul_f64(0.9 / 1.02)), "{now:?}");
+        assert!(now.at_most >= stamp.plus(passed.mul_f64(1.02 / 0.9)), "{now:?}");
+        assert_eq!(probe.extrapolate_to(at.plus(PROBE_VALID_FOR)), None);
     }
 }

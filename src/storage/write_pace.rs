@@ -1,71 +1,97 @@
-//! The time between two writes of one object, on a store that limits them.
+//! The interval between two writes of one object, after the store has refused one with 429 or 503.
 //!
-//! Google takes one write of an object per second, and S3 some 15. Each refused write costs a read as well. Only
-//! writes of this process are spaced: where several take turns, a pause would delay all of them.
+//! Google takes one write of an object per second, and S3 some 15. Each refused write costs a read as well.
+//! So the next writes keep a slightly longer gap than the refused one. Without another refusal, the
+//! interval is gone after 12 writes and 3.6 s.
 
-use std::collections::HashMap;
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use object_store::path::Path;
 
 use crate::runtime::clock::BootTime;
-use crate::runtime::mutex::Mutex;
+use crate::storage::RecordStore;
 
-/// The longest time between two writes. A store that refuses a later one has other reasons.
+/// The longest first interval. Each refused write may double it.
+const FIRST: Duration = Duration::from_millis(100);
+/// A store that refuses a write after this time has other reasons.
 const LONGEST: Duration = Duration::from_secs(2);
-/// A shorter time is forgotten.
-const SHORTEST: Duration = Duration::from_millis(10);
-/// The largest number of objects.
+/// The number of gaps that show a rate. Stores allow short bursts above their limit.
+const GAPS: usize = 16;
+/// An interval shrinks to nothing in this number of steps, each twice as large as the one before.
+const STEPS: u32 = 12;
+/// The shortest time between two steps.
+const STEP_TIME: Duration = Duration::from_millis(300);
+/// The largest number of throttled objects.
 const CAPACITY: usize = 1024;
 
-/// The objects whose writes the store has refused with 429 or 503.
+/// **Invariant.** The interval grows once per accepted write at most, and never beyond `ceiling`. So neither an
+/// outage nor refusals for other reasons can keep driving it up (hazard H13).
 #[derive(Debug, Default)]
-pub(super) struct WritePace(Mutex<HashMap<Path, Pace>>);
-
-#[derive(Clone, Copy, Debug)]
-struct Pace {
-    /// The last write, by the arrival of its response. `None` if another process has written since.
+pub(super) struct WritePace {
+    /// When the last accepted write was sent. `None` if another process has written since: where several take
+    /// turns, a pause would delay all of them.
     last: Option<BootTime>,
     interval: Duration,
+    /// The last gaps between accepted writes.
+    gaps: VecDeque<Duration>,
+    /// Their smallest average so far, plus 3 %.
+    ceiling: Duration,
+    /// The longest gap below that, after which the store has refused the present write.
+    refused: Option<Duration>,
+    /// The steps by which the interval has shrunk, and the time of the last one.
+    steps: u32,
+    stepped: BootTime,
 }
 
-impl WritePace {
-    /// Records that a response at `now` refused a write. The interval is longer than the time since the last
-    /// one.
-    pub(super) fn refused(&self, key: &Path, now: BootTime) {
-        let mut paces = self.0.lock();
+impl RecordStore {
+    /// Records that the store has refused a write with 429 or 503.
+    pub(super) fn throttled(&self, key: &Path, sent: BootTime) {
+        let mut paces = self.paces.lock();
         if paces.len() >= CAPACITY {
             paces.clear();
         }
-        let pace = paces.entry(key.clone()).or_insert(Pace { last: Some(now), interval: SHORTEST });
-        let interval = pace.last.map_or(Duration::ZERO, |last| now.since(last)) / 4 * 5;
-        if interval <= LONGEST {
-            pace.interval = pace.interval.max(interval);
-        }
+        let new = WritePace { ceiling: LONGEST, ..WritePace::default() };
+        let pace = paces.entry(key.clone()).or_insert(new);
+        let gap = pace.last.map(|last| sent.since(last));
+        pace.refused = gap.filter(|gap| *gap < pace.ceiling).or(pace.refused);
     }
 
     /// Records that another process has written.
     pub(super) fn overtaken(&self, key: &Path) {
-        if let Some(pace) = self.0.lock().get_mut(key) {
-            pace.last = None;
+        if let Some(pace) = self.paces.lock().get_mut(key) {
+            (pace.last, pace.refused) = (None, None);
         }
     }
 
-    /// Records a write whose response came at `now`. The interval becomes shorter, because the limit may have
-    /// changed.
-    pub(super) fn written(&self, key: &Path, now: BootTime) {
-        let mut paces = self.0.lock();
+    /// Records that the store has accepted a write.
+    pub(super) fn accepted(&self, key: &Path, sent: BootTime) {
+        let mut paces = self.paces.lock();
         let Some(pace) = paces.get_mut(key) else { return };
-        *pace = Pace { last: Some(now), interval: pace.interval / 32 * 31 };
-        if pace.interval < SHORTEST {
-            paces.remove(key);
+        pace.gaps.extend(pace.last.replace(sent).map(|last| sent.since(last)));
+        if pace.gaps.len() == GAPS {
+            let average = pace.gaps.iter().sum::<Duration>() / GAPS as u32;
+            pace.ceiling = pace.ceiling.min(average / 32 * 33);
+            pace.gaps.pop_front();
+        }
+        if let Some(gap) = pace.refused.take() {
+            pace.interval = (gap / 16 * 17).min(FIRST.max(pace.interval * 2)).min(pace.ceiling);
+            (pace.steps, pace.stepped) = (0, sent);
+        } else if sent.since(pace.stepped) >= STEP_TIME {
+            // The limit may have changed.
+            (pace.steps, pace.stepped) = (pace.steps + 1, sent);
+            pace.interval -= pace.interval / (1 << (STEPS - pace.steps));
+            if pace.steps == STEPS {
+                paces.remove(key);
+            }
         }
     }
+}
 
-    /// When the response to the next write should arrive at the earliest.
-    pub(super) fn next(&self, key: &Path) -> BootTime {
-        let pace = self.0.lock().get(key).copied();
-        pace.and_then(|pace| Some(pace.last?.plus(pace.interval))).unwrap_or_default()
+impl WritePace {
+    /// When to send the next write at the earliest.
+    pub(super) fn next(&self) -> BootTime {
+        self.last.map(|last| last.plus(self.interval)).unwrap_or_default()
     }
 }
 
@@ -73,27 +99,16 @@ impl WritePace {
 mod tests {
     use super::*;
 
-    fn at(ms: u64) -> BootTime {
-        BootTime::new(Duration::from_millis(3_600_000 + ms))
-    }
-
     #[test]
-    fn interval_exceeds_that_of_a_refused_write_and_is_forgotten() {
-        let (pace, key) = (WritePace::default(), Path::from("x.lock"));
-        assert!(pace.next(&key) < at(0));
-        pace.refused(&key, at(0));
-        pace.refused(&key, at(400));
-        assert_eq!(pace.next(&key), at(500));
-        pace.written(&key, at(1000));
-        assert!((at(1400)..at(1500)).contains(&pace.next(&key)));
-        // An hour after the last write, the reason is another one.
-        pace.refused(&key, at(3_600_000));
-        assert!(pace.next(&key) < at(1500));
-        pace.overtaken(&key);
-        assert!(pace.next(&key) < at(0));
-        for _ in 0..160 {
-            pace.written(&key, at(4_000_000));
-        }
-        assert!(pace.next(&key) < at(0));
+    fn outage_between_two_writes_gives_a_short_interval_that_is_forgotten() {
+        let (store, _) = crate::storage::open::url("memory:///", Default::default()).unwrap();
+        let (key, at) = (Path::from("x.lock"), |ms| BootTime::new(Duration::from_millis(ms)));
+        store.throttled(&key, at(0));
+        store.accepted(&key, at(50));
+        (1..16).for_each(|tenth| store.throttled(&key, at(tenth * 100)));
+        store.accepted(&key, at(1600));
+        assert_eq!(store.paces.lock()[&key].next(), at(1700));
+        (17..60).for_each(|tenth| store.accepted(&key, at(tenth * 100)));
+        assert!(store.paces.lock().is_empty());
     }
 }

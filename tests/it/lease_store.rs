@@ -294,3 +294,16 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn throttled_store_makes_no_call_wait_for_a_timer() {
+    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+    let leases = process(objects.as_store(), "", &clock);
+    let mut lease = block_on(try_acquire(&leases)).expect("is free");
+    objects.limit_writes(&clock, Duration::from_secs(1));
+    let renewals = (0..200).map(|_| {
+        clock.advance(TICK * 50);
+        leases.renew(&mut lease).now_or_never().expect("does not wait")
+    });
+    assert!((5..20).contains(&renewals.flatten().count()));
+}

@@ -13,7 +13,8 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use object_store::path::Path;
 use object_store::{
-    Attributes, Error, GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt, PutOptions, PutResult,
+    Attributes, Error, GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt, PutOptions,
+    UpdateVersion,
 };
 
 pub use crate::report::{Diagnosis, Dialect, Finding, Verdict};
@@ -26,7 +27,8 @@ pub use crate::steps::{Check, Depth};
 #[allow(clippy::disallowed_methods, reason = "an implementation can replace these clocks")]
 pub trait Subject<E: Display>: Sync {
     /// Writes an object.
-    async fn write(&self, key: &Path, body: Bytes, options: PutOptions) -> Answer<PutResult, E>;
+    async fn write(&self, key: &Path, body: Bytes, options: PutOptions)
+    -> Answer<UpdateVersion, E>;
 
     /// Reads an object, unless it has this ETag.
     async fn read(&self, key: &Path, if_none_match: Option<String>) -> Answer<Object, E>;
@@ -94,8 +96,8 @@ impl<S: ObjectStore> Subject<Error> for S {
         key: &Path,
         body: Bytes,
         options: PutOptions,
-    ) -> Answer<PutResult, Error> {
-        Ok(self.put_opts(key, body.into(), options).await?)
+    ) -> Answer<UpdateVersion, Error> {
+        Ok(self.put_opts(key, body.into(), options).await?.into())
     }
 
     async fn read(&self, key: &Path, if_none_match: Option<String>) -> Answer<Object, Error> {

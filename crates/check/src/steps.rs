@@ -331,7 +331,7 @@ impl<'a, E: Display> Check<'a, E> {
         body: Bytes,
     ) -> Answer<UpdateVersion, E> {
         let mode = self.diagnosis.dialect.condition(expected.cloned());
-        Ok(self.store.write(key, body, mode.into()).await?.into())
+        self.store.write(key, body, mode.into()).await
     }
 
     /// Repeats a request without a clear answer. Two answers without a version are clear.

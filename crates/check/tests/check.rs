@@ -8,7 +8,7 @@ use leaselock_check::{Answer, Check, Depth, Diagnosis, Failure, Object, Subject,
 use object_store::local::LocalFileSystem;
 use object_store::memory::InMemory;
 use object_store::path::Path;
-use object_store::{Error, ObjectMeta, PutMode, PutOptions, PutResult};
+use object_store::{Error, ObjectMeta, PutMode, PutOptions, UpdateVersion};
 
 enum Fault {
     IgnoresConditions,
@@ -29,7 +29,7 @@ impl Subject<Error> for Faulty {
         key: &Path,
         body: Bytes,
         mut options: PutOptions,
-    ) -> Answer<PutResult, Error> {
+    ) -> Answer<UpdateVersion, Error> {
         let expected = match &options.mode {
             PutMode::Update(version) => version.e_tag.clone(),
             _ => None,

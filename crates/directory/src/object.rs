@@ -148,7 +148,11 @@ impl<'a> DirectoryObject<'a> {
             // A change by this machine refreshes the listing. A user without write permission sees changes
             // late. If a process is killed here, the next one removes the directory.
             let name = self.path.join("look");
-            let _ = (fs::create_dir(&name), fs::remove_dir(&name));
+            if matches!(found(fs::create_dir(&name)), Ok(None)) {
+                // The server has no such directory. The cache would list it until it expires.
+                return Ok(None);
+            }
+            let _ = fs::remove_dir(&name);
         }
         let mut before = None;
         for attempt in 0..MAX_LISTINGS {
@@ -167,9 +171,14 @@ impl<'a> DirectoryObject<'a> {
             }
         }
         Err(io::Error::new(
-            io::ErrorKind::InvalidData,
+            // The cache of a share may have seen a rename half done, so a retry may help there.
+            if self.file_system.is_local {
+                io::ErrorKind::InvalidData
+            } else {
+                io::ErrorKind::Other
+            },
             "two versions are current: the directory was copied during a write, or this file system lets two \
-             writers win. Keep only the newer now.* and its v.*",
+             writers win. If that lasts, keep only the newer now.* and its v.*",
         ))
     }
 
@@ -202,9 +211,10 @@ impl<'a> DirectoryObject<'a> {
                 _ => {}
             }
         }
-        Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            "the current version cannot be read: it is missing, or this client does not show symbolic links",
+        // This proves neither damage nor a deletion: the listing may be old, and the object alive.
+        Err(io::Error::other(
+            "the listed version is missing. A share may list old names for a minute. If that lasts, the file \
+             is lost, or this client does not show symbolic links",
         ))
     }
 

@@ -59,8 +59,8 @@ pub(crate) const ALL: &[Sabotage] = &[
         "a refused write counts as another process's write, without a read",
         &[edit(
             "src/storage/mod.rs",
-            "(Content::Record { record, version, .. }, _) if record.nonce == self.nonce => {",
-            "(Content::Record { record, version, .. }, _) if false && record.nonce == self.nonce => {",
+            "Some((version, record.nonce == nonce))",
+            "Some((version, false && record.nonce == nonce))",
         ), edit(
             "src/lease/renewal/entry.rs",
             "if landed || tried.is_some_and(|tried| tried.is_same_write(lease)) {",
@@ -177,10 +177,10 @@ pub(crate) const ALL: &[Sabotage] = &[
         "a contender's timer starts when it sends the read",
         &[edit(
             "src/storage/mod.rs",
-            "        let answer = self.requests.get(key, if_none_match, kind.max_bytes(), limit).await;
+            "        let answer = self.get(key, if_none_match, kind.max_bytes(), limit).await;
         let received = self.clock.now().boot;",
             "        let received = self.clock.now().boot;
-        let answer = self.requests.get(key, if_none_match, kind.max_bytes(), limit).await;",
+        let answer = self.get(key, if_none_match, kind.max_bytes(), limit).await;",
         )],
     ),
     library(
@@ -222,9 +222,9 @@ pub(crate) const ALL: &[Sabotage] = &[
         "no-store-clock-margin",
         "a contender trusts the store's clock to the second",
         &[edit(
-            "src/storage/probe.rs",
-            "            Self::Answers | Self::Probe(_) => RESOLUTION + TOLERANCE,",
-            "            Self::Answers | Self::Probe(_) => Duration::ZERO * { let _ = TOLERANCE; 1 },",
+            "src/storage/time.rs",
+            "            Backend::Cloud { .. } | Backend::Custom => RESOLUTION + TOLERANCE,",
+            "            Backend::Cloud { .. } | Backend::Custom => Duration::ZERO * { let _ = TOLERANCE; 1 },",
         )],
     ),
     library(
@@ -350,8 +350,8 @@ pub(crate) const ALL: &[Sabotage] = &[
         "a claim changes only metadata although ETags are digests of bodies",
         &[edit(
             "src/storage/objects.rs",
-            "mark.filter(|_| new.pad && self.e_tags == ETags::OfBodies)",
-            "mark.filter(|_| false && new.pad && self.e_tags == ETags::OfBodies)",
+            "mark.filter(|_| new.pad && has_digests)",
+            "mark.filter(|_| false && new.pad && has_digests)",
         )],
     ),
     library(

@@ -16,9 +16,7 @@ const OPEN: &[&str] = &[
     "abandoned_takeover_hides_no_crash",
     "waiter_without_a_ticket_gets_turns_beside_two_busy_processes",
     "restarted_holder_leaves_the_lock_to_an_announced_waiter",
-    "rate_recovers_after_a_burst_of_503",
     "one_wrong_wall_clock_does_not_slow_the_queue",
-    "cached_view_of_a_share_is_no_damage",
     "long_wait_costs_one_write",
 ];
 
@@ -70,6 +68,8 @@ worlds! {
     waiters::each_dead_waiter_costs_at_most_two_leases,
     waiters::try_acquire_does_not_wait,
     waiters::rate_recovers_after_a_burst_of_503,
+    waiters::scattered_503_do_not_keep_lowering_the_rate,
+    waiters::rate_nears_a_limit_that_counts_refused_writes,
     waiters::one_wrong_wall_clock_does_not_slow_the_queue,
     waiters::call_that_was_given_up_does_not_announce_itself,
     waiters::long_wait_costs_one_write,

@@ -1,5 +1,9 @@
 //! Fairness, and the time and the requests that waiting takes.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
+
 use leaselock::{LockGuard, Store};
 
 use crate::store::{Fate, Object, Verb};
@@ -106,9 +110,54 @@ pub(crate) fn rate_recovers_after_a_burst_of_503() -> Verdict {
         world.network(|_, verb, _| if verb == Verb::Put { Fate::Throttled } else { Fate::Plain });
         assert!(before > 30 && world.turns_in(ms(1500)).await.len() <= 1);
         world.network(|_, _, _| Fate::Plain);
-        world.pass(seconds(10)).await;
+        world.pass(seconds(5)).await;
         let after = world.turns_in(seconds(5)).await.len();
-        promise(after >= before / 2, format!("{before} turns in 5 s before, {after} 10 s later"))
+        promise(after >= before * 9 / 10, format!("{before} turns in 5 s before, {after} later"))
+    })
+}
+
+/// Promises that one busy process gets `least` writes accepted in 30 s. `is_refused` gets the time of each
+/// write in milliseconds.
+fn writes_beside_503(
+    least: usize,
+    mut is_refused: impl FnMut(u64) -> bool + Send + 'static,
+) -> Verdict {
+    run(async |world| {
+        let now = Arc::<AtomicU64>::default();
+        let time = Arc::clone(&now);
+        world.network(move |_, verb, _| match verb == Verb::Put && is_refused(time.load(SeqCst)) {
+            true => Fate::Throttled,
+            false => Fate::Plain,
+        });
+        world.busy(0, world.process().await.lock("x"), ms(1), None);
+        while now.fetch_add(1, SeqCst) < 30_000 {
+            world.pass(ms(1)).await;
+        }
+        let writes = world.state().turns.len() * 2;
+        assert!(writes < 500, "the store refused too little");
+        println!("{writes} writes");
+        promise(writes >= least, format!("{writes} writes in 30 s"))
+    })
+}
+
+/// A refusal costs its round trip, a read and a pause: 4 writes take 325 ms, and 30 s have room for 370.
+pub(crate) fn scattered_503_do_not_keep_lowering_the_rate() -> Verdict {
+    let mut count = 0;
+    writes_beside_503(370 * 3 / 5, move |_| {
+        count += 1;
+        count % 5 == 0
+    })
+}
+
+/// The limit is 15 writes a second, 450 in all: one in any 67 ms, or 15 in any second.
+pub(crate) fn rate_nears_a_limit_that_counts_refused_writes() -> Verdict {
+    [(1, 67), (15, 1000)].into_iter().try_for_each(|(most, window)| {
+        let mut recent = Vec::new();
+        writes_beside_503(450 * 4 / 5, move |now| {
+            recent.retain(|at| now - at < window);
+            recent.push(now);
+            recent.len() > most
+        })
     })
 }
 

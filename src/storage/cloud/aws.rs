@@ -25,8 +25,8 @@ use tokio::sync::Mutex;
 
 use crate::runtime::clock::Clock;
 use crate::storage::cause::plain_http;
-use crate::storage::connector::CredentialConnector;
-use crate::storage::settings::{Settings, is_http};
+use crate::storage::cloud::connector::CredentialConnector;
+use crate::storage::cloud::settings::{Settings, is_http};
 use crate::types::error::{Error, ErrorKind, Result, with_causes};
 
 /// The hint for a person without credentials.

@@ -17,21 +17,6 @@ pub(super) struct Variables {
     pub(super) synonyms: &'static [(&'static str, &'static str)],
 }
 
-/// The origin of a value.
-enum Origin<'a> {
-    Variable(&'a str),
-    Option(&'a str),
-}
-
-impl std::fmt::Display for Origin<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Variable(name) => write!(f, "the variable {name}"),
-            Self::Option(name) => write!(f, "the store option {name}"),
-        }
-    }
-}
-
 /// The settings for a builder of `object_store`, by `object_store`'s names.
 pub(super) type Settings<K> = BTreeMap<String, (K, String)>;
 
@@ -42,10 +27,7 @@ pub(super) type Settings<K> = BTreeMap<String, (K, String)>;
 pub(super) fn settings<K: FromStr + AsRef<str>>(
     variables: &Variables,
     options: &BTreeMap<String, String>,
-) -> Result<Settings<K>>
-where
-    K::Err: std::error::Error + Send + Sync + 'static,
-{
+) -> Result<Settings<K>> {
     let mut settings = BTreeMap::new();
     // Sorted, so that the same one always wins if two variables mean the same setting.
     let environment: BTreeMap<_, _> = std::env::vars_os().collect();
@@ -56,16 +38,16 @@ where
         };
         // Some variables are for the provider's other tools only.
         let Ok(key) = key.parse::<K>() else { continue };
+        let origin = format!("the variable {name}");
         // A value that is not UTF-8 gets replacement characters here, which are refused.
-        let value = clean_value(&Origin::Variable(name), key.as_ref(), &value.to_string_lossy())?;
+        let value = clean_value(&origin, key.as_ref(), &value.to_string_lossy())?;
         if !value.is_empty() {
             settings.insert(key.as_ref().to_owned(), (key, value));
         }
     }
     for (name, value) in options {
-        let key: K =
-            name.to_ascii_lowercase().parse().map_err(|error| unknown(name, value, error))?;
-        let value = clean_value(&Origin::Option(name), key.as_ref(), value)?;
+        let key: K = name.to_ascii_lowercase().parse().map_err(|_| unknown(name, value))?;
+        let value = clean_value(&format!("the store option {name}"), key.as_ref(), value)?;
         settings.insert(key.as_ref().to_owned(), (key, value));
     }
     settings.retain(|_, (_, value)| !value.is_empty());
@@ -82,24 +64,16 @@ impl Variables {
     }
 }
 
-/// The error for an unknown option. A name without a value is not shown: it may be a secret whose name was
-/// forgotten.
-fn unknown(
-    name: &str,
-    value: &str,
-    error: impl std::error::Error + Send + Sync + 'static,
-) -> Error {
-    let message = format!("unknown store option: {}", option_name(name, value));
-    let unknown = Error::new(ErrorKind::InvalidUrl, message)
-        .with_hint("use the name of the provider's variable, such as aws_region");
-    if value.is_empty() { unknown } else { unknown.caused_by(error) }
+fn unknown(name: &str, value: &str) -> Error {
+    Error::new(ErrorKind::InvalidUrl, format!("unknown store option: {}", option_name(name, value)))
+        .with_hint("use the name of the provider's variable, such as aws_region")
 }
 
 /// A value without the white space around it.
 ///
 /// # Errors
 /// The value is invalid.
-fn clean_value(origin: &Origin<'_>, key: &str, value: &str) -> Result<String> {
+fn clean_value(origin: &str, key: &str, value: &str) -> Result<String> {
     let value = value.trim();
     let fault = if value.is_empty() || FREE_TEXT.iter().any(|text| key.ends_with(text)) {
         None
@@ -186,7 +160,7 @@ mod tests {
 
     #[test]
     fn addresses_and_regions_are_checked() {
-        let clean = |key, value| clean_value(&Origin::Option("it"), key, value);
+        let clean = |key, value| clean_value("it", key, value);
         for (key, good, bad) in [
             ("aws_endpoint", "http://127.0.0.1:9000", "127.0.0.1:9000"),
             ("aws_endpoint_url_s3", "https://minio", "minio"),
@@ -203,8 +177,7 @@ mod tests {
 
     #[test]
     fn white_space_is_removed_around_a_value_and_refused_inside() {
-        let origin = Origin::Variable("AWS_SECRET_ACCESS_KEY");
-        let clean = |value| clean_value(&origin, "aws_secret_access_key", value);
+        let clean = |value| clean_value("AWS_SECRET_ACCESS_KEY", "aws_secret_access_key", value);
         for padded in ["abc+/=", "abc+/=\n", " abc+/= \r\n", "\u{a0}abc+/=\t"] {
             assert_eq!(clean(padded).unwrap(), "abc+/=");
         }
