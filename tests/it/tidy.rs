@@ -43,7 +43,7 @@ const WORDS: [(&str, &str); 12] = [
 /// The most lines of each product, with comments and unit tests.
 const LIBRARY_LINES: usize = 33_110;
 const COMMAND_LINES: usize = 8_500;
-const PYTHON_LINES: usize = 5_660;
+const PYTHON_LINES: usize = 5_000;
 /// The most lines of a file of the library before its unit tests.
 const FILE_LINES: usize = 670;
 /// The most words of `README.md`, `CONTRIBUTING.md` and `docs/*.md`, as `wc -w` counts them.
