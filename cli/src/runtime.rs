@@ -1,11 +1,13 @@
 //! The async runtime.
 
+use std::pin::{Pin, pin};
+
 use crate::exit::{self, Failure};
-use crate::stderr;
 
 /// Runs `work` on this thread. The library has its own thread for renewals.
 pub(crate) fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    stderr::allow_thread();
+    // By value, tokio would be compiled for each command, and copy its large future over many pages of the stack.
+    let work: Pin<&mut dyn Future<Output = _>> = pin!(work);
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

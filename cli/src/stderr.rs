@@ -27,7 +27,8 @@ static MESSAGES: Mutex<VecDeque<String>> = Mutex::new(VecDeque::new());
 static CHANGED: Condvar = Condvar::new();
 static MAY_START_THREAD: AtomicBool = AtomicBool::new(false);
 
-/// Call it after the fork of the watchdog, which needs a process with one thread.
+/// Call it before a store is opened, and so after the fork of the watchdog. Earlier messages can delay no lease, and
+/// a run without later ones needs no thread.
 pub(crate) fn allow_thread() {
     MAY_START_THREAD.store(true, Ordering::Relaxed);
 }

@@ -10,6 +10,7 @@ use nix::unistd::{User, geteuid};
 use crate::args::GlobalArgs;
 use crate::display;
 use crate::exit::{self, Failure};
+use crate::stderr;
 
 /// Opens the store of `--store`, or the default one of this user on this machine.
 pub(crate) async fn open(global: &GlobalArgs) -> Result<Store, Failure> {
@@ -50,6 +51,7 @@ pub(crate) async fn open_all(global: &GlobalArgs) -> Result<Vec<Store>, Failure>
 }
 
 pub(crate) async fn open_at(global: &GlobalArgs, url: &str) -> Result<Store, Failure> {
+    stderr::allow_thread();
     let store = Store::builder(url)
         .options(global.store_settings.options(url))
         .check_preconditions(!global.no_check);
