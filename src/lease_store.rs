@@ -13,15 +13,14 @@ use object_store::ObjectStore;
 use object_store::path::Path;
 use serde::{Deserialize, Serialize};
 
-use crate::acquire::outcome::Attempt;
-use crate::acquire::{ObservedRecord, wrong_kind};
+use crate::driver::client::IDLE_RECORDS;
+use crate::driver::{Attempt, ask_time, token_start};
 use crate::inspect::list;
 use crate::inspect::lock_info::LockInfo;
-use crate::lease::cache::RecordCache;
-use crate::lease::first_token::token_start;
+use crate::lease::guard::lost;
 use crate::lease::options::{LeaseConfig, LockOptions, UNHURRIED};
-use crate::lease::renewal::lost;
 use crate::lease::state::LossReason;
+use crate::machine::{Known, wrong_kind};
 use crate::protocol::expiry::{Evidence, LeaseVerdict, SessionStatus, Sessions, remaining};
 use crate::protocol::lock::{
     Acquire, AcquireDecision, Gone, HolderDecision, OwnEntry, Renewal, acquire, confirm, release,
@@ -34,7 +33,7 @@ use crate::runtime::clock::{BootTime, Clock, ClockReading, WallTime};
 use crate::runtime::mutex::Mutex;
 use crate::runtime::rng::SystemRandomness;
 use crate::storage::open::{self, OpenOptions, OwnCredentials};
-use crate::storage::{CasOutcome, RecordStore, RetryPolicy};
+use crate::storage::{CasOutcome, Read, RecordStore, RetryPolicy};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::{HolderId, Nonce};
 use crate::types::token::FencingToken;
@@ -71,7 +70,8 @@ use crate::types::token::FencingToken;
 #[derive(Debug)]
 pub struct LeaseStore {
     records: Arc<RecordStore>,
-    cache: RecordCache,
+    /// It has no timers, so it decides without a machine, but by the same knowledge.
+    known: Mutex<HashMap<Path, Known>>,
     owner: String,
     /// The identities of acquisitions whose write may still land. The next call for the lock continues one.
     in_doubt: Mutex<HashMap<Path, HolderId>>,
@@ -173,8 +173,8 @@ impl LeaseStore {
             credentials: OwnCredentials::default(),
         };
         let (records, _) = open::object_store(objects, options)?;
-        let (cache, in_doubt) = (RecordCache::default(), Mutex::default());
-        Ok(Self { records: Arc::new(records), cache, owner: String::new(), in_doubt })
+        let (known, in_doubt) = (Mutex::default(), Mutex::default());
+        Ok(Self { records: Arc::new(records), known, owner: String::new(), in_doubt })
     }
 
     /// A label for people who read the record, of at most 128 bytes.
@@ -208,13 +208,13 @@ impl LeaseStore {
         let mut identity = CallIdentity { store: self, key, id, in_doubt: true };
         let (mut start, mut sessions) = (None, BTreeMap::new());
         loop {
-            let decide = |seen: &ObservedRecord, evidence: &Evidence<'_>| {
-                let found = seen.found.as_deref();
+            let decide = |seen: &Known, evidence: &Evidence<'_>| {
+                let found = seen.record.as_deref();
                 if found.is_some_and(|found| found.tenure(identity.id).is_some()) {
                     // Its write has landed, and its lease has ended since.
                     identity.id = self.new_id();
                 }
-                let above = self.cache.highest(key).max(start).unwrap_or(FencingToken::ZERO);
+                let above = seen.highest.max(start).unwrap_or(FencingToken::ZERO);
                 let intent = self.intent(identity.id, &config, above);
                 match (acquire(found, evidence, &intent), found) {
                     (AcquireDecision::Write { record, .. }, found)
@@ -228,11 +228,11 @@ impl LeaseStore {
                         match renew(found, own, Renewal::default(), intent.nonce, now) {
                             HolderDecision::Write(record) => Ok(record),
                             HolderDecision::Gone(_) => {
-                                Err((AcquireDecision::AlreadyHeld, Box::new(seen.info(name))))
+                                Err((AcquireDecision::AlreadyHeld, seen.info(name)))
                             }
                         }
                     }
-                    (decision, _) => Err((decision, Box::new(seen.info(name)))),
+                    (decision, _) => Err((decision, seen.info(name))),
                 }
             };
             let statuses = sessions.clone().into_iter().collect();
@@ -314,6 +314,17 @@ impl LeaseStore {
         list::read(Arc::clone(&self.records), Ok((name.to_owned(), key))).await
     }
 
+    /// What is known after this read.
+    fn learn(&self, key: &Path, read: Read) -> Known {
+        let mut all = self.known.lock();
+        let known = all.remove(key).unwrap_or_default().after_read(read);
+        if all.len() >= IDLE_RECORDS {
+            all.clear();
+        }
+        all.insert(key.clone(), known.clone());
+        known
+    }
+
     fn new_id(&self) -> HolderId {
         HolderId::from_random(self.records.rng().bits())
     }
@@ -338,9 +349,9 @@ impl LeaseStore {
     /// it has expired.
     async fn check_session(&self, lock: &str, session: HolderId) -> Result<SessionStatus> {
         let key = key::key_of(Kind::Session, self.records.prefix(), &session.to_string())?;
-        let decide = |seen: &ObservedRecord, evidence: &Evidence<'_>| {
-            let status = session::status(seen.found.as_deref(), evidence);
-            match (status, &seen.found) {
+        let decide = |seen: &Known, evidence: &Evidence<'_>| {
+            let status = session::status(seen.record.as_deref(), evidence);
+            match (status, &seen.record) {
                 (SessionStatus::Open(LeaseVerdict::Expired(_)), Some(found)) => {
                     Ok(session::end(found, self.records.nonce(), evidence.now.wall).into())
                 }
@@ -360,8 +371,8 @@ impl LeaseStore {
     ) -> Result<Result<(), Option<Gone>>> {
         let key = key::key(self.records.prefix(), &lease.name)?;
         let (id, own) = (lease.own.id, &mut lease.own);
-        let decide = |seen: &ObservedRecord, evidence: &Evidence<'_>| {
-            let found = seen.found.as_deref().ok_or(None)?;
+        let decide = |seen: &Known, evidence: &Evidence<'_>| {
+            let found = seen.record.as_deref().ok_or(None)?;
             match decide(found, *own, self.records.nonce(), evidence.now.wall) {
                 HolderDecision::Write(record) => {
                     // Until the write is confirmed, the next call expects either count of renewals.
@@ -389,19 +400,18 @@ impl LeaseStore {
         name: &str,
         key: &Path,
         sessions: Option<&Sessions>,
-        mut decide: impl FnMut(&ObservedRecord, &Evidence<'_>) -> Result<Box<Record>, T>,
+        mut decide: impl FnMut(&Known, &Evidence<'_>) -> Result<Box<Record>, T>,
     ) -> Result<Result<(Box<Record>, ClockReading), T>> {
         let none = Sessions::NONE;
         let mut read = self.records.read(key, UNHURRIED).await?;
         loop {
-            let seen = ObservedRecord::of_read(&self.cache, name, key, read)?;
-            let store = match sessions {
-                Some(_) => seen.store_time(&self.records, UNHURRIED).await,
-                None => None,
-            };
-            let now = self.records.clock().now();
-            let (observations, sessions) = (&seen.observations, sessions.unwrap_or(&none));
-            let evidence = Evidence { now, observations, store, sessions };
+            let mut seen = self.learn(key, read);
+            seen.readable(name)?;
+            if sessions.is_some() {
+                ask_time(&self.records, &mut seen, UNHURRIED).await;
+            }
+            let (now, margin) = (self.records.clock().now(), self.records.time_margin());
+            let evidence = seen.evidence(now, Some(margin), sessions.unwrap_or(&none));
             let record = match decide(&seen, &evidence) {
                 Ok(record) => record,
                 Err(end) => return Ok(Err(end)),

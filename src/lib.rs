@@ -96,8 +96,8 @@ compile_error!(
     "leaselock: the features `aws-base`, `azure-base` and `gcp-base` also need the feature `ring`"
 );
 
-mod acquire;
 mod blocking;
+mod driver;
 pub mod fencing;
 #[cfg(all(feature = "__fuzzing", feature = "aws-base"))]
 #[doc(hidden)]
@@ -105,6 +105,9 @@ pub mod fuzzing;
 mod inspect;
 mod lease;
 mod lease_store;
+// For the model checker.
+#[doc(hidden)]
+pub mod machine;
 mod primitives;
 pub mod protocol;
 mod quorum;
@@ -114,13 +117,13 @@ mod storage;
 mod store;
 mod types;
 
-pub use acquire::client::ShutdownReport;
-pub use acquire::outcome::Attempt;
 pub use blocking::block_on;
+pub use driver::Attempt;
+pub use driver::client::ShutdownReport;
 pub use inspect::lock_info::{HolderInfo, LockInfo, LockState, WaiterInfo};
 pub use lease::guard::LockGuard;
+pub use lease::guard::ReleaseOutcome;
 pub use lease::options::PollPolicy;
-pub use lease::renewal::ReleaseOutcome;
 pub use lease::state::{LeasePhase, LeaseStatus, LeaseWatch, LossReason};
 pub use lease_store::{LeaseGrant, LeaseStore};
 pub use leaselock_directory as directory;

@@ -10,11 +10,11 @@ use object_store::ObjectStore;
 use object_store::path::Path;
 use tokio::sync::oneshot;
 
-use crate::acquire::client::{Client, ShutdownReport};
+use crate::driver::client::{Client, ShutdownReport};
+use crate::driver::host::HostLines;
 use crate::fencing::Objects;
 use crate::inspect::lock_info::LockInfo;
 use crate::lease::context::Context;
-use crate::lease::host::HostQueues;
 use crate::primitives::election::Election;
 use crate::primitives::latch::{Barrier, Latch};
 use crate::primitives::lock::Lock;
@@ -409,7 +409,7 @@ impl StoreBuilder {
         let shared = is_common
             && self.runtime == TaskRuntime::Dedicated
             && self.host_handoff
-            && HostQueues::are_enabled();
+            && HostLines::are_enabled();
         let (store, url) = match self.location {
             StoreLocation::Url(url) => open_with_timeout(url, self.options).await?,
             StoreLocation::Objects(objects) => open::object_store(objects, self.options)?,

@@ -6,8 +6,7 @@ use object_store::{Attributes, UpdateVersion};
 
 use crate::fencing::objects::{FencedCall, Objects, WriteResult};
 use crate::fencing::{fenced, refused};
-use crate::lease::guard::LockGuard;
-use crate::lease::renewal::lost;
+use crate::lease::guard::{LockGuard, lost};
 use crate::lease::state::{LeaseState, LeaseWatch, LossReason};
 use crate::protocol::fencing::{Claim, claim, is_empty, next};
 use crate::record::{FenceMetadata, MAX_WRITE_IDS, WriteId};

@@ -1,4 +1,4 @@
-//! What the leases of one opened store share: the store, the cache, the tasks and the list of guards.
+//! What the leases of one opened store share: the store, the tasks and the list of guards.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -6,11 +6,8 @@ use std::sync::{Arc, Weak};
 use futures::future::BoxFuture;
 use tokio::sync::{oneshot, watch};
 
-use crate::lease::cache::RecordCache;
-use crate::lease::cleanup::forget;
-use crate::lease::renewal::{Command, ReleaseOutcome, RenewalScheduler};
+use crate::lease::guard::{Command, Exit, LeaseWriter, ReleaseOutcome};
 use crate::lease::state::LeaseState;
-use crate::lease::writer::LeaseWriter;
 use crate::record::Kind;
 use crate::runtime::mutex::Mutex;
 use crate::runtime::tasks::Tasks;
@@ -22,12 +19,10 @@ use crate::types::holder::HolderId;
 #[derive(Debug)]
 pub(crate) struct Context {
     pub(crate) store: Arc<RecordStore>,
-    pub(crate) cache: RecordCache,
     pub(crate) url: String,
     /// Distinguishes the store from others in this process, if its URL does.
     pub(crate) identity: Option<u64>,
     tasks: Tasks,
-    pub(crate) scheduler: Arc<RenewalScheduler>,
     /// Sorted, so that a simulation repeats a shutdown request by request.
     guards: Mutex<BTreeMap<HolderId, Registered>>,
     closing: watch::Sender<bool>,
@@ -52,11 +47,9 @@ impl Context {
     ) -> Self {
         Self {
             store: Arc::new(store),
-            cache: RecordCache::default(),
             url,
             identity,
             tasks,
-            scheduler: Arc::default(),
             guards: Mutex::default(),
             closing: watch::Sender::default(),
             running: watch::Sender::default(),
@@ -68,7 +61,7 @@ impl Context {
         self.tasks.spawn(self.counted(task));
     }
 
-    /// Starts a task that no shutdown waits for, because it sends no requests.
+    /// Starts a task that no shutdown waits for.
     pub(crate) fn spawn_untracked(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks.spawn(Box::pin(task));
     }
@@ -103,9 +96,12 @@ impl Context {
         self.spawn_inline(async move {
             let _ = send.send(work.await);
         });
-        answer.await.unwrap_or_else(|_| {
-            Err(Error::new(ErrorKind::Internal, "a task of the library has ended early"))
-        })
+        answer.await.unwrap_or_else(|_| Err(ended_early()))
+    }
+
+    /// Keeps a shutdown waiting until the result is dropped.
+    pub(crate) fn running(&self) -> watch::Receiver<()> {
+        self.running.subscribe()
     }
 
     /// As [`call`](Self::call), for work that only reads and waits. A shutdown drops it, and so does the caller.
@@ -159,17 +155,6 @@ impl Context {
         Registration { context: Arc::downgrade(self), id }
     }
 
-    /// Whether a guard holds by this acquisition, or by its lease after a hand-off.
-    pub(crate) fn holds(&self, id: HolderId) -> bool {
-        let holds = |state: &LeaseState| state.is_in_use() && state.depends_on(id);
-        self.guards.lock().values().any(|guard| holds(&guard.state))
-    }
-
-    /// Removes an acquisition from the list: another entry stands for it.
-    pub(crate) fn unlist(&self, id: HolderId) {
-        self.guards.lock().remove(&id);
-    }
-
     /// Releases everything that is held under this session.
     pub(crate) async fn release_all_under(&self, session: &Arc<LeaseState>) {
         self.release_where(|guard| guard.state.is_under(session)).await;
@@ -190,28 +175,25 @@ impl Context {
             .lock()
             .values()
             .filter(|guard| chosen(guard) && guard.state.is_in_use())
-            .map(|guard| (guard.kind, Arc::clone(&guard.state), guard.writer.upgrade()))
+            .map(|guard| (Arc::clone(&guard.state), guard.writer.upgrade()))
             .collect();
         let mut answers = Vec::new();
-        for (kind, state, writer) in chosen {
+        for (state, writer) in chosen {
             if state.begin_release().is_ok() {
                 let (done, answer) = oneshot::channel();
                 if let Some(writer) = writer {
-                    writer.submit(Command::Release { done: Some(done), after: None }, false);
+                    writer.submit(Command::Exit(Exit::Release, Some(done)), false);
                 }
-                answers.push(((kind == Kind::Session).then(|| state.name.clone()), answer));
+                answers.push(answer);
             } else if let Some(writer) = writer.filter(|_| state.stop_broken()) {
-                writer.submit(Command::Release { done: None, after: None }, false);
+                writer.submit(Command::Exit(Exit::Release, None), false);
             }
         }
         let (mut released, mut unconfirmed) = (0, answers.len());
-        for (session, answer) in answers {
+        for answer in answers {
             if let Ok(Ok(ReleaseOutcome::Released)) = answer.await {
                 released += 1;
                 unconfirmed -= 1;
-                if let Some(name) = session {
-                    forget(self, &name).await;
-                }
             }
         }
         (released, unconfirmed)
@@ -231,4 +213,8 @@ impl Drop for Registration {
             context.guards.lock().remove(&self.id);
         }
     }
+}
+
+pub(crate) fn ended_early() -> Error {
+    Error::new(ErrorKind::Internal, "a task of the library has ended early")
 }

@@ -1,16 +1,17 @@
 //! The guard of an acquired lock.
 
+use std::fmt;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::{Duration, SystemTime};
 
 use tokio::sync::oneshot;
 
-use crate::lease::context::Context;
-use crate::lease::renewal::{Command, LeaseEntry, ReleaseOutcome, RenewedLease, lost};
 use crate::lease::state::{LeasePhase, LeaseState, LeaseWatch, LossReason};
-use crate::lease::writer::LeaseWriter;
 use crate::protocol::once::Finish;
-use crate::record::{Kind, PastHolder, Payload};
+use crate::record::{PastHolder, Payload};
 use crate::types::error::{Error, ErrorKind, Result, shut_down};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
@@ -38,14 +39,63 @@ pub struct LockGuard {
     writer: Arc<dyn LeaseWriter>,
 }
 
+/// How a release ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReleaseOutcome {
+    /// The lock is free, or will be at the end of its minimum hold.
+    Released,
+    /// The lease had been lost before.
+    AlreadyLost(LossReason),
+    /// The store did not confirm the release in time. The lock becomes free when the lease expires.
+    Unconfirmed,
+}
+
+/// What a guard asks for while it holds the lock.
+#[derive(Clone, Debug, PartialEq)]
+#[doc(hidden)]
+pub enum Order {
+    /// A renewal, with a new payload or without.
+    Renew(Option<Box<Payload>>),
+    /// The proof that the entry is on record.
+    Confirm,
+    /// The change from a writer to a reader.
+    Downgrade,
+    /// The end of automatic renewals. The answer comes when no write is under way.
+    StopRenewals,
+}
+
+/// The last order of a guard.
+#[derive(Clone, Debug, PartialEq)]
+#[doc(hidden)]
+pub enum Exit {
+    Release,
+    /// A release of a guard that no work has used.
+    Abandon,
+    /// The result of the work replaces the holder.
+    Finish(Box<Finish>),
+}
+
+/// An order of a guard, with the receiver of its result.
+pub(crate) enum Command {
+    Order(Order, oneshot::Sender<Result<()>>),
+    Exit(Exit, Option<oneshot::Sender<Result<ReleaseOutcome>>>),
+}
+
+/// What writes for a guard: the machine of its record, a quorum, or a worker with shards.
+pub(crate) trait LeaseWriter: fmt::Debug + Send + Sync {
+    /// Executes a command. With `here`, the work runs on this thread up to its first wait. The caller needs no
+    /// runtime (hazard H15). A writer that has ended drops the command.
+    fn submit(self: Arc<Self>, command: Command, here: bool);
+
+    /// Whether only this guard uses the lease, so that another process can resume it.
+    fn can_detach(&self) -> bool {
+        false
+    }
+}
+
 impl LockGuard {
     pub(crate) fn new(state: Arc<LeaseState>, writer: Arc<dyn LeaseWriter>) -> Self {
         Self { state, writer }
-    }
-
-    /// The guard of `entry`, whose lease is renewed from now on.
-    pub(crate) fn renewed(context: &Arc<Context>, kind: Kind, entry: LeaseEntry) -> Self {
-        Self::new(Arc::clone(&entry.state), RenewedLease::begin(context, kind, entry))
     }
 
     pub(crate) fn state(&self) -> &Arc<LeaseState> {
@@ -72,7 +122,7 @@ impl LockGuard {
     }
 
     /// Whether the lock is held now, by the clocks of this process and without a request. After the first
-    /// false, it stays false. Does not allocate.
+    /// false, it stays false, except with [`allow_pause`](Self::allow_pause). Does not allocate.
     pub fn is_held(&self) -> bool {
         self.state.is_held()
     }
@@ -86,7 +136,9 @@ impl LockGuard {
     }
 
     fn loss(&self) -> Error {
-        lost(&self.state.loss().unwrap_or(LossReason::KeeperStopped))
+        let otherwise =
+            if self.state.is_live() { LossReason::Expired } else { LossReason::KeeperStopped };
+        lost(&self.state.loss().unwrap_or(otherwise))
     }
 
     /// The time for which the lock is certainly held without another renewal; zero after its loss.
@@ -108,13 +160,7 @@ impl LockGuard {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn confirm(&self) -> Result<()> {
-        self.answer(self.start_to_confirm()).await
-    }
-
-    pub(crate) fn start_to_confirm(&self) -> oneshot::Receiver<Result<()>> {
-        let (done, answer) = oneshot::channel();
-        Arc::clone(&self.writer).submit(Command::Confirm { done }, true);
-        answer
+        self.order(Order::Confirm).await
     }
 
     /// The hold before this one, and how it [ended](PastHolder::ended). After `expired` or `broken`, the last
@@ -147,7 +193,7 @@ impl LockGuard {
                 let is_unread = watch.wanted_since().is_none() && watch.is_under_session();
                 if let Some(writer) = writer.upgrade().filter(|_| is_unread) {
                     let (done, answer) = oneshot::channel();
-                    writer.submit(Command::Confirm { done }, false);
+                    writer.submit(Command::Order(Order::Confirm, done), false);
                     let _ = answer.await;
                 }
                 if let Some(since) = watch.wanted_since() {
@@ -186,6 +232,35 @@ impl LockGuard {
         self.state.watch()
     }
 
+    /// Lets the lease continue with its token after a sleep or an outage, if no other holder came in between.
+    ///
+    /// **[`lost`](Self::lost) then no longer completes at the deadline**, nor does that of its session or sibling shards.
+    /// Use [`run`](Self::run), which suspends its work, or await [`recover`](Self::recover) before each step.
+    ///
+    /// After the deadline, [`is_held`](Self::is_held) is false, and the library asks the store for up to `limit`.
+    /// That time begins when the process runs again. A minute lets a network come back.
+    pub fn allow_pause(&self, limit: Duration) {
+        self.state.allow_late_renewals(limit);
+    }
+
+    /// Returns at once while the lock is held. After a [pause](Self::allow_pause), waits for the store's answer.
+    ///
+    /// # Errors
+    /// [`Lost`](crate::ErrorKind::Lost): another holder came in between, or the store did not answer in time.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn recover(&self) -> Result<()> {
+        let mut watch = self.watch();
+        while !self.is_held() {
+            if !self.state.is_live() {
+                return Err(self.loss());
+            }
+            watch.changed().await;
+        }
+        Ok(())
+    }
+
     /// Reports progress: see [`Lock::heartbeat_every`](crate::Lock::heartbeat_every).
     pub fn heartbeat(&self) {
         self.state.heartbeat();
@@ -201,7 +276,7 @@ impl LockGuard {
     /// # Cancel safety
     /// Dropping the future does not stop the write, which completes in the background.
     pub async fn renew(&self) -> Result<()> {
-        self.answer(self.start_to_renew(None)).await
+        self.order(Order::Renew(None)).await
     }
 
     /// Sets the lock's payload, which others can read. The write also renews the lease.
@@ -212,21 +287,21 @@ impl LockGuard {
     /// # Cancel safety
     /// Dropping the future does not stop the write, which completes in the background.
     pub async fn set_payload(&self, payload: Payload) -> Result<()> {
-        self.answer(self.start_to_renew(Some(Box::new(payload)))).await
+        self.order(Order::Renew(Some(Box::new(payload)))).await
     }
 
-    /// Starts a renewal. The writer drops the sender of the answer if it has ended.
-    pub(crate) fn start_to_renew(
-        &self,
-        payload: Option<Box<Payload>>,
-    ) -> oneshot::Receiver<Result<()>> {
-        let (done, answer) = oneshot::channel();
-        Arc::clone(&self.writer).submit(Command::Renew { payload, done, after: None }, true);
-        answer
-    }
-
-    async fn answer(&self, answer: oneshot::Receiver<Result<()>>) -> Result<()> {
-        answer.await.unwrap_or_else(|_| Err(self.loss()))
+    /// Begins an order at once. It succeeds only if the lease has outlasted it.
+    pub(crate) fn order(&self, order: Order) -> impl Future<Output = Result<()>> + Send + use<> {
+        let (state, (done, answer)) = (Arc::clone(&self.state), oneshot::channel());
+        Arc::clone(&self.writer).submit(Command::Order(order, done), true);
+        async move {
+            let answer = answer.await;
+            state.apply_clock();
+            match state.loss() {
+                Some(reason) => Err(lost(&reason)),
+                None => answer.unwrap_or_else(|_| Err(lost(&LossReason::SessionClosed))),
+            }
+        }
     }
 
     /// Runs `work` while the lock is held, and drops it when the lease is lost.
@@ -237,13 +312,24 @@ impl LockGuard {
     /// # Cancel safety
     /// Dropping the future drops the work; the guard stays.
     pub async fn run<T>(&self, work: impl Future<Output = T>) -> Result<T> {
-        let output = tokio::select! {
-            biased;
-            reason = self.lost() => return Err(lost(&reason)),
-            output = work => output,
-        };
-        // Work that never yielded may have outlived the lease.
-        self.check().map(|()| output)
+        let mut work = pin!(work);
+        loop {
+            // The work makes no progress during a pause.
+            let until_pause = poll_fn(|context| match self.state.is_overdue() {
+                true => Poll::Ready(None),
+                false => work.as_mut().poll(context).map(Some),
+            });
+            let output = tokio::select! {
+                biased;
+                reason = self.lost() => return Err(lost(&reason)),
+                output = until_pause => output,
+            };
+            // Work that never yielded may have outlived the lease.
+            self.recover().await?;
+            if let Some(output) = output {
+                return Ok(output);
+            }
+        }
     }
 
     /// Runs `work`, drops it when the lease is lost, and releases the lock.
@@ -264,49 +350,42 @@ impl LockGuard {
     /// # Cancel safety
     /// Dropping the future does not stop the release; only its outcome is lost.
     pub async fn release(self) -> Result<ReleaseOutcome> {
-        match self.begin_release().await {
-            Ok(()) => self.write_release().await,
-            Err(reason) => Ok(ReleaseOutcome::AlreadyLost(reason)),
-        }
+        self.exit(Exit::Release).await
     }
 
-    /// Ends the lease for this guard. A broken one is lost, but its entry still needs a release.
-    async fn begin_release(&self) -> Result<(), LossReason> {
-        let begun = self.state.begin_release();
-        if self.state.stop_broken() {
-            // After a failure, the entry expires.
-            let _ = self.write_release().await;
-        }
-        begun
-    }
-
-    async fn write_release(&self) -> Result<ReleaseOutcome> {
-        let (done, answer) = oneshot::channel();
-        Arc::clone(&self.writer).submit(Command::Release { done: Some(done), after: None }, true);
-        answer.await.unwrap_or(Ok(ReleaseOutcome::Unconfirmed))
-    }
-
-    /// Turns a writer's guard into a reader's.
-    pub(crate) async fn downgrade(&self) -> Result<()> {
-        let (done, answer) = oneshot::channel();
-        Arc::clone(&self.writer).submit(Command::Downgrade { done }, true);
-        self.answer(answer).await
+    /// Releases a lock that no work has used. The next holder learns how the hold before this one ended.
+    pub(crate) fn abandon(self) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
+        self.exit(Exit::Abandon)
     }
 
     /// Ends the lease by recording the result of the work.
     pub(crate) async fn finish(self, finish: Finish) -> Result<()> {
-        let live = self.state.is_live();
-        self.begin_release().await.map_err(|reason| lost(&reason))?;
-        if !live {
-            // A shutdown has released the lease.
+        if !self.state.is_live() && self.state.loss().is_none() {
             return Err(shut_down());
         }
-        let (done, answer) = oneshot::channel();
-        Arc::clone(&self.writer).submit(Command::Finish { finish: Box::new(finish), done }, true);
-        answer.await.unwrap_or_else(|_| {
-            let message = "the task that records the result of the work has ended early";
-            Err(Error::new(ErrorKind::Unconfirmed, message))
-        })
+        match self.exit(Exit::Finish(Box::new(finish))).await? {
+            ReleaseOutcome::Released => Ok(()),
+            ReleaseOutcome::AlreadyLost(reason) => Err(lost(&reason)),
+            ReleaseOutcome::Unconfirmed => {
+                let message = "the task that records the result of the work has ended early";
+                Err(Error::new(ErrorKind::Unconfirmed, message))
+            }
+        }
+    }
+
+    /// Ends the lease for this guard, and begins its last write at once. A broken entry needs one too.
+    pub(crate) fn exit(
+        &self,
+        exit: Exit,
+    ) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
+        let (begun, (done, answer)) = (self.state.begin_release(), oneshot::channel());
+        if begun.is_ok() || self.state.stop_broken() {
+            Arc::clone(&self.writer).submit(Command::Exit(exit, Some(done)), true);
+        }
+        async move {
+            let outcome = answer.await.unwrap_or(Ok(ReleaseOutcome::Unconfirmed));
+            begun.map_or_else(|reason| Ok(ReleaseOutcome::AlreadyLost(reason)), |()| outcome)
+        }
     }
 }
 
@@ -314,7 +393,11 @@ impl Drop for LockGuard {
     fn drop(&mut self) {
         if (self.state.is_live() && self.state.begin_release().is_ok()) || self.state.stop_broken()
         {
-            Arc::clone(&self.writer).submit(Command::Release { done: None, after: None }, false);
+            Arc::clone(&self.writer).submit(Command::Exit(Exit::Release, None), false);
         }
     }
+}
+
+pub(crate) fn lost(reason: &LossReason) -> Error {
+    Error::new(ErrorKind::Lost, format!("the lease is lost: {reason}"))
 }

@@ -19,49 +19,65 @@ const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 const MILLISECOND: Duration = Duration::from_millis(1);
 
 /// The options of a user, before the check.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct LockOptions {
-    pub(crate) ttl: Option<Duration>,
-    pub(crate) renew_every: Option<Duration>,
-    pub(crate) max_hold: Option<Duration>,
-    pub(crate) min_hold: Option<Duration>,
-    pub(crate) heartbeat_every: Option<Duration>,
-    pub(crate) owner: String,
-    pub(crate) note: Option<String>,
-    pub(crate) identity: Option<String>,
-    pub(crate) payload: Option<Payload>,
-    pub(crate) manual: bool,
-    pub(crate) no_store_clock: bool,
-    pub(crate) no_local_handoff: bool,
-    pub(crate) no_queue: bool,
-    pub(crate) polling: PollPolicy,
+#[derive(Clone, Debug, Default, PartialEq)]
+#[doc(hidden)]
+pub struct LockOptions {
+    pub ttl: Option<Duration>,
+    pub renew_every: Option<Duration>,
+    pub max_hold: Option<Duration>,
+    pub min_hold: Option<Duration>,
+    pub heartbeat_every: Option<Duration>,
+    pub owner: String,
+    pub note: Option<String>,
+    pub identity: Option<String>,
+    pub payload: Option<Payload>,
+    pub manual: bool,
+    pub no_store_clock: bool,
+    pub no_local_handoff: bool,
+    pub no_queue: bool,
+    pub polling: PollPolicy,
 }
 
 /// The checked options, with defaults.
-#[derive(Clone, Debug)]
-pub(crate) struct LeaseConfig {
-    pub(crate) ttl: Duration,
+#[derive(Clone, Debug, PartialEq)]
+#[doc(hidden)]
+pub struct LeaseConfig {
+    pub ttl: Duration,
     /// The interval of automatic renewals, before jitter.
-    pub(crate) renew_every: Option<Duration>,
+    pub renew_every: Option<Duration>,
     /// The time without an acknowledged renewal after which a lease is at risk.
-    pub(crate) at_risk_after: Duration,
+    pub at_risk_after: Duration,
     /// A sixth of the TTL.
-    pub(crate) request_timeout: Duration,
-    pub(crate) max_hold: Option<Duration>,
-    pub(crate) min_hold: Option<Duration>,
-    pub(crate) heartbeat_every: Option<Duration>,
-    pub(crate) owner: Owner,
-    pub(crate) identity: Option<Identity>,
-    pub(crate) payload: Option<Payload>,
-    pub(crate) store_clock: bool,
-    pub(crate) polling: PollPolicy,
+    pub request_timeout: Duration,
+    pub max_hold: Option<Duration>,
+    pub min_hold: Option<Duration>,
+    pub heartbeat_every: Option<Duration>,
+    pub owner: Owner,
+    pub identity: Option<Identity>,
+    pub payload: Option<Payload>,
+    pub store_clock: bool,
+    pub polling: PollPolicy,
+    /// Whether a lease can pass between calls. A payload, a limit or a minimum hold belongs to one holder alone.
+    pub hands_off: bool,
+    /// Whether a call takes a ticket after a lost race, and then holds under its session.
+    pub queues_early: bool,
 }
 
 impl LeaseConfig {
+    /// The time to the next automatic renewal.
+    pub(crate) fn until_renewal(&self, rng: &dyn Randomness) -> Option<Duration> {
+        self.renew_every.map(|every| until_renewal(every, rng))
+    }
+
     /// The longest usual time of one request.
     pub(crate) fn usual_request(&self) -> Duration {
         usual_request(self.ttl)
     }
+}
+
+/// The interval with a jitter of a tenth, so that the renewals of many locks spread.
+pub(crate) fn until_renewal(every: Duration, rng: &dyn Randomness) -> Duration {
+    every / 10 * 9 + rng.up_to(every / 5)
 }
 
 /// The longest usual time of one request under a lease of `ttl`.
@@ -75,7 +91,7 @@ impl LockOptions {
     /// # Errors
     /// [`InvalidOptions`](ErrorKind::InvalidOptions). If two options contradict each other, the message has
     /// both values.
-    pub(crate) fn check(&self) -> Result<LeaseConfig> {
+    pub fn check(&self) -> Result<LeaseConfig> {
         let ttl = self.ttl.unwrap_or(DEFAULT_TTL);
         within("the TTL", ttl, MIN_TTL, MAX_TTL)?;
         whole_milliseconds("the TTL", ttl)?;
@@ -109,7 +125,14 @@ impl LockOptions {
         if self.identity.as_deref() == Some("") {
             return invalid("the identity is empty".to_owned());
         }
+        let is_personal = self.manual || self.payload.is_some() || self.identity.is_some();
+        let is_limited = self.min_hold.or(self.max_hold).or(self.heartbeat_every).is_some();
         Ok(LeaseConfig {
+            hands_off: !(self.no_local_handoff || is_personal || is_limited),
+            queues_early: !(self.no_queue
+                || is_personal
+                || self.renew_every.is_some()
+                || self.note.is_some()),
             ttl,
             renew_every: (!self.manual).then_some(renew_every),
             at_risk_after: (ttl / 2).max(with_jitter),

@@ -15,6 +15,7 @@ use std::time::{Duration, SystemTime};
 
 use crate::lease::options::LeaseConfig;
 use crate::lease::state::breaks::Breaks;
+use crate::lease::state::late::LateRenewals;
 use crate::lease::state::members::{Members, MembersStatus};
 pub use crate::lease::state::phase::{LeasePhase, LeaseStatus, LossReason};
 pub use crate::lease::state::watch::LeaseWatch;
@@ -23,21 +24,17 @@ use crate::protocol::expiry::{holder_validity, remaining};
 use crate::record::SharedTenure;
 use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL, Clock, ClockReading, WallTime};
 use crate::runtime::metrics;
+use crate::types::error::{Error, ErrorKind, with_causes};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
-
-/// The numbers of changes that a watcher has seen: of the state, and of the state of its session.
-#[derive(Clone, Copy, Debug)]
-struct SeenChanges {
-    own: u64,
-    session: u64,
-}
 
 /// One acquisition.
 #[derive(Debug)]
 pub(crate) struct LeaseState {
     pub(crate) name: Arc<str>,
     pub(crate) id: HolderId,
+    /// The id on record. It differs after a hand-off.
+    entry: HolderId,
     pub(crate) token: FencingToken,
     pub(crate) ttl: Duration,
     clock: Arc<dyn Clock>,
@@ -45,25 +42,13 @@ pub(crate) struct LeaseState {
     max_hold: Option<Duration>,
     heartbeat_every: Option<Duration>,
     acquired: ClockReading,
-    /// The lease of another acquisition that this one depends on: of a session, or one that was handed off.
+    /// The session under which it is held.
     session: Option<Arc<LeaseState>>,
     /// The hold before this one.
     previous: Option<SharedTenure>,
-    scope: ReportScope,
     facts: Watched<LeaseFacts>,
     /// The leases that a composite lease consists of.
     members: Option<Box<Members>>,
-}
-
-/// What logs and metrics report. A lease that is handed off inside the process reports once, together with
-/// its holders.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ReportScope {
-    All,
-    /// The fate of the lease, but not its holders.
-    Lease,
-    /// A holder, but not the fate of the lease.
-    Holder,
 }
 
 #[derive(Clone, Debug)]
@@ -75,8 +60,8 @@ struct LeaseFacts {
     heartbeat: ClockReading,
     /// How long after the acquisition the maximum hold begins.
     hold_delay: Duration,
-    /// Whether the lease outlasts its deadline, and waits for a [late renewal](late).
-    renews_late: bool,
+    /// Set if the lease outlasts its deadline, and waits for a [late renewal](late).
+    late: Option<Box<LateRenewals>>,
     /// The duration of the first lease, which counts from `sent`: [`Lease::first_ttl`].
     ///
     /// [`Lease::first_ttl`]: crate::record::Lease::first_ttl
@@ -102,7 +87,7 @@ impl LeaseFacts {
             sent,
             heartbeat: now,
             hold_delay: Duration::ZERO,
-            renews_late: false,
+            late: None,
             breaks: None,
             first_ttl,
             wanted_since,
@@ -113,14 +98,14 @@ impl LeaseFacts {
 
 impl LeaseState {
     pub(crate) fn new(
-        name: String,
+        name: impl Into<Arc<str>>,
         id: HolderId,
         token: FencingToken,
-        sent: ClockReading,
+        now: ClockReading,
         terms: &LeaseConfig,
         clock: Arc<dyn Clock>,
     ) -> Self {
-        let facts = Watched::new(LeaseFacts::new(sent, clock.now()));
+        let facts = Watched::new(LeaseFacts::new(now, now));
         Self {
             name: name.into(),
             id,
@@ -130,18 +115,32 @@ impl LeaseState {
             at_risk_after: terms.at_risk_after,
             max_hold: terms.max_hold,
             heartbeat_every: terms.heartbeat_every,
-            acquired: sent,
+            acquired: now,
             session: None,
             previous: None,
-            scope: ReportScope::All,
+            entry: id,
             facts,
             members: None,
         }
     }
 
-    /// The same, after this hold.
-    pub(crate) fn following(self, previous: Option<SharedTenure>) -> Self {
-        Self { previous, ..self }
+    /// The same, by an `entry` whose lease counts from `sent`.
+    pub(crate) fn on_record(
+        mut self,
+        entry: HolderId,
+        sent: ClockReading,
+        renewals: u64,
+        previous: Option<SharedTenure>,
+    ) -> Self {
+        self.facts.modify(|facts| {
+            (facts.sent, facts.renewals) = (sent, renewals);
+            false
+        });
+        // A grant or a hand-off may come long after the last write.
+        if self.session.is_none() && entry == self.id {
+            self.acquired = sent;
+        }
+        Self { entry, previous, ..self }
     }
 
     /// How the hold before this one ended, if the record showed it. Of several members, it is the one that did
@@ -151,56 +150,13 @@ impl LeaseState {
         self.previous.clone().or_else(members)
     }
 
-    /// The same lease, for [successors](Self::successor).
-    pub(crate) fn shared(self) -> Self {
-        Self { scope: ReportScope::Lease, ..self }
-    }
-
-    /// The same, held under a session, at first for `first_ttl`. The hold begins now: another process may have
-    /// granted the lock, long after the last write of this one.
+    /// The same, held under a session, at first for `first_ttl`.
     pub(crate) fn under_session(self, session: Arc<Self>, first_ttl: Option<Duration>) -> Self {
-        let acquired = self.clock.now();
         self.facts.modify(|facts| {
             facts.first_ttl = first_ttl;
             false
         });
-        Self { session: Some(session), acquired, ..self }
-    }
-
-    /// A reading before the first write of this acquisition, or before its last renewal.
-    pub(crate) fn first_sent(&self) -> ClockReading {
-        self.facts.borrow().sent
-    }
-
-    /// Whether the entry still ends by time, although it is under a session.
-    pub(crate) fn is_on_first_lease(&self) -> bool {
-        self.facts.borrow().first_ttl.is_some()
-    }
-
-    /// The next acquisition that holds by a lease that this process hands off.
-    pub(crate) fn successor(lease: &Arc<Self>, id: HolderId, token: FencingToken) -> Self {
-        let now = lease.clock.now();
-        Self {
-            name: Arc::clone(&lease.name),
-            id,
-            token,
-            clock: Arc::clone(&lease.clock),
-            ttl: lease.ttl,
-            at_risk_after: lease.at_risk_after,
-            max_hold: None,
-            heartbeat_every: None,
-            acquired: now,
-            previous: lease.previous.clone().filter(|_| id == lease.id),
-            session: Some(Arc::clone(lease)),
-            scope: ReportScope::Holder,
-            facts: Watched::new(LeaseFacts::new(now, now)),
-            members: None,
-        }
-    }
-
-    /// Whether this is the state of the acquisition `id`, or of a later holder of its lease.
-    pub(crate) fn depends_on(&self, id: HolderId) -> bool {
-        self.id == id || self.session.as_ref().is_some_and(|lease| lease.id == id)
+        Self { session: Some(session), ..self }
     }
 
     pub(crate) fn is_under(&self, session: &Arc<Self>) -> bool {
@@ -227,8 +183,9 @@ impl LeaseState {
     /// Adds a member to a composite lease.
     pub(crate) fn add_member(&self, member: Arc<Self>) {
         if let Some(members) = &self.members {
-            if self.facts.borrow().renews_late {
-                member.allow_late_renewals();
+            let limit = self.facts.borrow().late.as_ref().map(|late| late.limit);
+            if let Some(limit) = limit {
+                member.allow_late_renewals(limit);
             }
             members.add(member);
         }
@@ -241,9 +198,11 @@ impl LeaseState {
         facts.phase.is_live() && !self.is_overdue_by(&facts)
     }
 
-    /// Whether the acquisition has limits of its own, beside those of its session.
-    pub(crate) fn is_limited(&self) -> bool {
-        self.max_hold.is_some() || self.heartbeat_every.is_some()
+    /// Whether time changes its phase, other than through its session.
+    pub(crate) fn changes_by_time(&self) -> bool {
+        let facts = self.facts.borrow();
+        let limit = self.max_hold.or(self.heartbeat_every).or(facts.first_ttl);
+        facts.phase.is_live() && (self.session.is_none() || limit.is_some())
     }
 
     /// The time to the end of the lease without another renewal; zero after its end.
@@ -274,6 +233,7 @@ impl LeaseState {
                     return true;
                 }
             }
+moved |= self.note_overdue(facts, now);
             if let Some(reason) = self.ended_by_time(facts, now) {
                 self.lose(facts, reason, now);
                 return true;
@@ -281,7 +241,7 @@ impl LeaseState {
             let phase = self.live_phase(facts, now);
             let changed = facts.phase != phase;
             facts.phase = phase;
-            if changed && facts.phase == LeasePhase::AtRisk && self.scope != ReportScope::Holder {
+            if changed && facts.phase == LeasePhase::AtRisk {
                 tracing::warn!(lock = %self.name, "the lease is at risk: no renewal was acknowledged");
                 metrics::at_risk();
             }
@@ -324,9 +284,12 @@ impl LeaseState {
                 LeasePhase::Held | LeasePhase::AtRisk => {}
             }
         }
-        let own = (!facts.renews_late).then_some(self.ttl);
-        let ttl = if self.session.is_some() { facts.first_ttl } else { own };
-        if ttl.is_some_and(|ttl| remaining(ttl, facts.sent, now).is_zero()) {
+        // Another guard may have let the session outlast its deadline.
+        let is_over = match &facts.late {
+            Some(late) => late.is_over(now),
+            None => remaining(self.ttl, self.sent(facts), now).is_zero(),
+        };
+        if is_over || facts.first_ttl.is_some_and(|ttl| remaining(ttl, facts.sent, now).is_zero()) {
             return Some(facts.reason_of_expiry());
         }
         if self.max_hold(facts).is_some_and(|max| now.since(self.acquired) >= max) {
@@ -348,7 +311,7 @@ impl LeaseState {
                 return false;
             }
             *facts = LeaseFacts {
-                renews_late: facts.renews_late,
+                late: facts.late.take(),
                 hold_delay: facts.hold_delay,
                 renewals: facts.renewals + 1,
                 wanted_since: facts.wanted_since,
@@ -373,7 +336,14 @@ impl LeaseState {
     }
 
     /// Notes why a renewal failed, in case the lease ends before one succeeds.
-    pub(crate) fn record_failure(&self, reason: LossReason) {
+    pub(crate) fn record_failure(&self, error: &Error) {
+        let cause = Some(with_causes(error));
+        let reason = match error.kind() {
+            ErrorKind::PermissionDenied | ErrorKind::MissingCredentials => {
+                LossReason::Denied { cause }
+            }
+            _ => LossReason::Unreachable { cause },
+        };
         self.facts.modify(|facts| {
             facts.failure = Some(Box::new(reason));
             false
@@ -417,17 +387,9 @@ impl LeaseState {
     /// Changes the phase first, because a subscriber or a recorder of the user may panic.
     fn lose(&self, facts: &mut LeaseFacts, reason: LossReason, now: ClockReading) {
         facts.phase = LeasePhase::Lost(reason.clone());
-        if self.scope != ReportScope::Holder {
-            tracing::warn!(lock = %self.name, token = %self.token, %reason, "the lease is lost");
-            metrics::lost(reason.word());
-        }
-        self.held_until(now);
-    }
-
-    fn held_until(&self, now: ClockReading) {
-        if self.scope != ReportScope::Lease {
-            metrics::held(now.since(self.acquired));
-        }
+        tracing::warn!(lock = %self.name, token = %self.token, %reason, "the lease is lost");
+        metrics::lost(reason.word());
+        metrics::held(now.since(self.acquired));
     }
 
     /// Ends the lease for its guard, before the release is written.
@@ -438,7 +400,7 @@ impl LeaseState {
                 return self.lose(facts, facts.reason_of_expiry(), now);
             }
             facts.phase = LeasePhase::Released;
-            self.held_until(now);
+            metrics::held(now.since(self.acquired));
         });
         self.loss().map_or(Ok(()), Err)
     }
@@ -472,17 +434,7 @@ impl LeaseState {
 
     /// When the lease on record ends for its holder. No write of this acquisition begins later.
     pub(crate) fn last_write(&self) -> BootTime {
-        self.renewed_at().plus(holder_validity(self.ttl))
-    }
-
-    /// A reading before the write was sent that established or last renewed the lease.
-    pub(crate) fn renewed_at(&self) -> BootTime {
-        self.sent(&self.facts.borrow()).boot
-    }
-
-    /// The same, by both clocks.
-    pub(crate) fn renewed_at_reading(&self) -> ClockReading {
-        self.sent(&self.facts.borrow())
+        self.sent(&self.facts.borrow()).boot.plus(holder_validity(self.ttl))
     }
 
     fn sent(&self, facts: &LeaseFacts) -> ClockReading {
@@ -519,80 +471,13 @@ impl LeaseState {
         };
         let is_renewable = boot == Some(self.sent(&facts).boot.plus(holder_validity(self.ttl)));
         LeaseStatus {
-            renews_late: facts.renews_late && facts.phase.is_live() && is_renewable,
+            renews_late: facts.late.is_some() && facts.phase.is_live() && is_renewable,
             phase: facts.phase.clone(),
             renewals,
             boot_deadline: boot.unwrap_or_default().since_origin(),
             wall_deadline: wall.unwrap_or_default().into(),
             wanted_since,
             trouble,
-        }
-    }
-
-    pub(crate) fn watch(self: &Arc<Self>) -> LeaseWatch {
-        let seen = self.seen();
-        self.apply_clock();
-        LeaseWatch { leases: vec![(Arc::clone(self), seen)] }
-    }
-
-    fn seen(&self) -> SeenChanges {
-        let session = self.session.as_ref().map(|session| session.facts.changes());
-        SeenChanges { own: self.facts.changes(), session: session.unwrap_or_default() }
-    }
-
-    /// Marks the present state as seen. The changes of the session are counted before the clocks are applied:
-    /// the state then includes them, and a later change is reported again.
-    fn note(&self, seen: &mut SeenChanges) {
-        let SeenChanges { session, .. } = self.seen();
-        self.apply_clock();
-        *seen = SeenChanges { own: self.facts.changes(), session };
-    }
-
-    /// Waits for a change that was not seen. Never completes after the end of the lease was seen.
-    async fn changed(&self, seen: &mut SeenChanges) {
-        let Some(session) = &self.session else {
-            // The renewal scheduler checks the clocks.
-            self.facts.changed_since(seen.own).await;
-            return *seen = self.seen();
-        };
-        // Nothing else checks the clocks for the limits of an acquisition under a session.
-        loop {
-            let live = self.is_live();
-            let limit = async {
-                if self.is_limited() {
-                    let next_check = self.clock.now().boot.plus(CLOCK_CHECK_INTERVAL);
-                    self.clock.sleep_until(next_check.min(self.next_event())).await;
-                } else {
-                    std::future::pending().await
-                }
-            };
-            tokio::select! {
-                biased;
-                () = self.facts.changed_since(seen.own) => return self.note(seen),
-                // A renewal or the end of the session changes this lease too.
-                () = session.facts.changed_since(seen.session), if live => return self.note(seen),
-                () = limit, if live => self.apply_clock(),
-            }
-        }
-    }
-
-    /// Waits until `wanted` accepts a phase.
-    pub(crate) fn wait_for<T: Send + 'static>(
-        self: &Arc<Self>,
-        wanted: impl Fn(&LeasePhase) -> Option<T> + Send + 'static,
-    ) -> impl Future<Output = T> + Send + 'static {
-        self.apply_clock();
-        let state = Arc::clone(self);
-        async move {
-            loop {
-                // Counted before the check, so that no change in between is missed.
-                let mut seen = state.seen();
-                state.apply_clock();
-                if let Some(found) = wanted(&state.facts.borrow().phase) {
-                    return found;
-                }
-                state.changed(&mut seen).await;
-            }
         }
     }
 
@@ -604,15 +489,9 @@ impl LeaseState {
     /// Every limit that ends the lease by time: its start and its length.
     fn limits(&self, facts: &LeaseFacts) -> impl Iterator<Item = (ClockReading, Duration)> {
         let lease = Some((self.sent(facts), holder_validity(self.ttl)));
-        let first =
-            first_limit(facts).or_else(|| first_limit(&self.session.as_ref()?.facts.borrow()));
+        let first = facts.first_ttl.map(|ttl| (facts.sent, holder_validity(ttl)));
         let max_hold = self.max_hold(facts).map(|max| (self.acquired, max));
         let progress = self.heartbeat_every.map(|every| (facts.heartbeat, every));
         [lease, first, max_hold, progress].into_iter().flatten()
     }
-}
-
-/// When the first lease began, and how long its holder may trust it.
-fn first_limit(facts: &LeaseFacts) -> Option<(ClockReading, Duration)> {
-    facts.first_ttl.map(|ttl| (facts.sent, holder_validity(ttl)))
 }

@@ -7,20 +7,20 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use object_store::path::Path;
 
-use crate::acquire::client::Client;
-use crate::acquire::{ObservedRecord, unreadable, unreadable_session};
-use crate::inspect::lock_info::{HolderInfo, LockInfo};
-use crate::lease::first_token::token_start;
+use crate::driver::client::Client;
+use crate::driver::session_handle::unreadable_session;
+use crate::driver::{ask_time, token_start};
+use crate::inspect::lock_info::HolderInfo;
 use crate::lease::options::UNHURRIED;
+use crate::machine::{Edit, Known, MAX_CONFLICTS, too_many_conflicts, unreadable};
 use crate::primitives::lock::Lock;
 use crate::primitives::once::Once;
-use crate::primitives::rewrite::{CONFLICTS, WriteLimits, replace, too_many_conflicts};
-use crate::protocol::expiry::{Evidence, LeaseVerdict, Sessions, judge};
+use crate::protocol::expiry::{LeaseVerdict, Sessions, judge};
 use crate::protocol::lock::{Gone, break_lease, reason_gone};
 use crate::protocol::session;
 use crate::record::key;
 use crate::record::{BreakMark, Kind, Lease, Record, Remains};
-use crate::storage::{Content, Read, check_counter};
+use crate::storage::check_counter;
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::{HolderId, Owner};
 use crate::types::token::FencingToken;
@@ -154,7 +154,7 @@ async fn run(
 
 /// One break under way.
 struct Breaker<'a> {
-    client: &'a Client,
+    client: &'a Arc<Client>,
     name: &'a str,
     order: Break,
     store_clock: bool,
@@ -182,18 +182,19 @@ impl Breaker<'_> {
             reason: order.reason.clone(),
         };
         let (mut meant, mut repaired) = (Vec::<HolderInfo>::new(), false);
-        for _ in 0..CONFLICTS {
-            let read = store.read(key, UNHURRIED).await?;
-            let (token, record) = match &read.content {
-                Content::Absent => return Err(not_held(name, "it has no record")),
-                Content::Record { record, last_modified, .. } => {
+        let handle = self.client.record(kind, name)?;
+        for _ in 0..MAX_CONFLICTS {
+            let known = handle.read(Edit::UNHURRIED).await?;
+            let (token, record) = match (known.record.as_deref(), known.damage.as_deref()) {
+                (None, None) => return Err(not_held(name, "it has no record")),
+                (Some(record), _) => {
                     // A holder may have obeyed an earlier attempt. Its successor is not meant.
                     if !meant
                         .iter()
                         .any(|holder| matches!(reason_gone(record, holder.id), Gone::Broken { .. }))
                     {
                         check_expected(name, record, order.expected)?;
-                        meant = LockInfo::of_record(name, record, *last_modified, read.now).holders;
+                        meant = known.info(name).holders;
                         meant.retain(|holder| {
                             order.expected.is_none_or(|token| holder.token == token)
                         });
@@ -201,7 +202,7 @@ impl Breaker<'_> {
                     let marks: Vec<_> = meant.iter().map(mark).collect();
                     let sessions = self.tell_sessions(record, &marks).await?;
                     repaired |= sessions.values().any(|fate| *fate == SessionFate::Repaired);
-                    let all = order.now || self.has_expired(key, &read).await;
+                    let all = order.now || self.has_expired(known.clone()).await;
                     let at_once = |lease: &Lease| {
                         let session = lease.session.and_then(|id| sessions.get(&id));
                         all || !lease.is_renewed()
@@ -210,19 +211,19 @@ impl Breaker<'_> {
                     let now = store.clock().now().wall;
                     (record.token, break_lease(record, &marks, at_once, store.nonce(), now))
                 }
-                Content::Unreadable { error, .. } if order.expected.is_some() => {
+                (_, Some((error, _))) if order.expected.is_some() => {
                     return Err(unreadable(name, error.clone()));
                 }
-                Content::Unreadable { remains, .. } => {
-                    let start = token_start(store, read.now, UNHURRIED).await?;
+                (_, Some((_, remains))) => {
+                    let start = token_start(store, known.store_now, UNHURRIED)
+                        .await?
+                        .max(known.token_floor());
                     let start = self.end_remains(key, remains, start).await?;
                     repaired = true;
                     (start, Record::free_of(kind, start, store.nonce()))
                 }
             };
-            let now = store.clock().now();
-            if replace(self.client, key, &read, &record, now, WriteLimits::UNHURRIED).await?.is_ok()
-            {
+            if handle.replace(&known, record.clone(), Edit::UNHURRIED).await? {
                 tracing::warn!(lock = %name, by, reason = ?order.reason, "broke a lease");
                 let pending =
                     meant.iter().filter_map(|holder| Some(record.lease(holder.id)?.ttl)).max();
@@ -238,14 +239,14 @@ impl Breaker<'_> {
     }
 
     /// Whether a newcomer could take over. Then there is no holder to wait for.
-    async fn has_expired(&self, key: &Path, read: &Read) -> bool {
-        let Client { context, .. } = self.client;
-        let seen = ObservedRecord::of_read(&context.cache, self.name, key, read.clone());
-        let Some(seen) = seen.ok().filter(|_| self.store_clock) else { return false };
-        let store = seen.store_time(&context.store, UNHURRIED).await;
-        let (now, observations) = (context.store.clock().now(), &seen.observations);
-        let evidence = Evidence { now, observations, store, sessions: &Sessions::NONE };
-        seen.found.iter().flat_map(|record| &record.holders).all(|lease| {
+    async fn has_expired(&self, mut known: Known) -> bool {
+        if !self.store_clock {
+            return false;
+        }
+        let (store, sessions) = (&self.client.store, Sessions::NONE);
+        ask_time(store, &mut known, UNHURRIED).await;
+        let evidence = known.evidence(store.clock().now(), Some(store.time_margin()), &sessions);
+        known.record.iter().flat_map(|record| &record.holders).all(|lease| {
             lease.own_ttl().is_some() && matches!(judge(lease, &evidence), LeaseVerdict::Expired(_))
         })
     }
@@ -258,8 +259,7 @@ impl Breaker<'_> {
         remains: &Remains,
         start: FencingToken,
     ) -> Result<FencingToken> {
-        let issued = self.client.cache.highest(key).max(remains.token);
-        let start = issued.map_or(start, |issued| issued.max(start));
+        let start = remains.token.map_or(start, |issued| issued.max(start));
         check_counter(key, start)?;
         try_join_all(remains.sessions.iter().map(|session| self.tell(*session, None))).await?;
         Ok(start)
@@ -289,31 +289,29 @@ impl Breaker<'_> {
     async fn tell(&self, session: HolderId, marks: Option<&[BreakMark]>) -> Result<SessionFate> {
         let (store, name) = (&self.client.store, session.to_string());
         let key = key::key_of(Kind::Session, store.prefix(), &name)?;
-        for _ in 0..CONFLICTS {
-            let read = store.read(&key, UNHURRIED).await?;
+        let handle = self.client.session_record(session)?;
+        for _ in 0..MAX_CONFLICTS {
+            let known = handle.read(Edit::UNHURRIED).await?;
             let (nonce, now) = (store.nonce(), store.clock().now());
-            let (fate, record) = match &read.content {
-                Content::Record { record, .. } if !record.holders.is_empty() => match marks {
-                    Some(marks) if !self.has_expired(&key, &read).await => {
+            let (fate, record) = match (known.record.as_deref(), known.damage.as_deref()) {
+                (Some(record), _) if !record.holders.is_empty() => match marks {
+                    Some(marks) if !self.has_expired(known.clone()).await => {
                         (SessionFate::Open, session::tell(record, marks, nonce))
                     }
                     _ => (SessionFate::Ended, Some(session::end(record, nonce, now.wall))),
                 },
-                Content::Record { .. } | Content::Absent => (SessionFate::Ended, None),
-                Content::Unreadable { error, .. } if self.order.expected.is_some() => {
+                (_, None) => (SessionFate::Ended, None),
+                (_, Some((error, _))) if self.order.expected.is_some() => {
                     return Err(unreadable_session(self.name, &key, error.clone()));
                 }
                 // The owner finds a foreign record, and has lost the session (hazard H10).
-                Content::Unreadable { .. } => (
+                (_, Some(_)) => (
                     SessionFate::Repaired,
                     Some(Record::free_of(Kind::Session, FencingToken::ZERO.next(), nonce)),
                 ),
             };
             let Some(record) = record else { return Ok(fate) };
-            if replace(self.client, &key, &read, &record, now, WriteLimits::UNHURRIED)
-                .await?
-                .is_ok()
-            {
+            if handle.replace(&known, record.clone(), Edit::UNHURRIED).await? {
                 return Ok(fate);
             }
         }

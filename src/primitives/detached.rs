@@ -7,16 +7,14 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use crate::acquire::AcquireRequest;
-use crate::lease::guard::LockGuard;
+use crate::driver::AcquireRequest;
+use crate::lease::guard::{LockGuard, Order, lost};
 use crate::lease::options::{LeaseConfig, LockOptions};
-use crate::lease::renewal::{LeaseEntry, lost, until_renewal};
-use crate::lease::state::{LeaseState, LossReason};
+use crate::lease::state::LossReason;
+use crate::machine::{Edit, Known};
 use crate::primitives::lock::Lock;
-use crate::primitives::rewrite::{Rewritten, rewrite};
 use crate::protocol::expiry::remaining;
 use crate::protocol::lock::{Gone, HolderDecision, OwnEntry, Renewal, reason_gone, release, renew};
-use crate::record::key;
 use crate::record::{Lease, Record};
 use crate::runtime::metrics;
 use crate::types::error::{Error, ErrorKind, Result};
@@ -75,11 +73,14 @@ impl LockGuard {
     /// # Cancel safety
     /// Dropping the future before it is done releases the lock.
     pub async fn detach(self) -> Result<DetachedLease> {
-        let Some(lease) = self.writer().own() else {
+        if !self.writer().can_detach() {
             let message = "cannot detach a shared lease: acquire the lock with auto_renew(false)";
             return Err(Error::new(ErrorKind::InvalidOptions, message));
-        };
-        let status = lease.detach().await?;
+        }
+        // A renewal that lands later would look like a clone's to the next process (hazard H12).
+        self.order(Order::StopRenewals).await?;
+        let status = self.state().status();
+        self.state().begin_release().map_err(|reason| lost(&reason))?;
         Ok(DetachedLease {
             name: self.name().to_owned(),
             holder: self.id(),
@@ -116,16 +117,16 @@ impl Lock {
             (self.target.clone(), self.options.clone(), Arc::clone(client.store.rng()));
         let caller = Arc::new(());
         let waits = Arc::downgrade(&caller);
-        let written = rewrite(&self.target, move |found, nonce, now| {
+        let record = self.target.record()?;
+        let written = record.edit(Edit::UNHURRIED, move |known, nonce, now| {
             // After a dropped call, another one may have resumed the lease. A renewal would end its guard.
             if waits.strong_count() == 0 {
                 return Ok(None);
             }
-            let found = on_record(&target, found, holder)?;
+            let found = on_record(&target, known, holder)?;
             let lease = found.lease(holder);
             let terms = lease.map(|lease| terms_of(&options, lease)).transpose()?;
-            let every = terms.and_then(|terms| terms.renew_every);
-            let next_in = every.map(|every| until_renewal(every, &*rng));
+            let next_in = terms.and_then(|terms| terms.until_renewal(&*rng));
             let payload = options.payload.as_ref();
             let with = Renewal { payload, next_in, ..Renewal::default() };
             match renew(found, OwnEntry::on_record(found, holder), with, nonce, now) {
@@ -133,7 +134,7 @@ impl Lock {
                 HolderDecision::Gone(gone) => Err(ended(gone)),
             }
         });
-        let Some(Rewritten { record, version, decided, .. }) = written.await? else {
+        let Some((record, decided)) = written.await?.written() else {
             return Err(Error::new(ErrorKind::Internal, "a renewal was not written"));
         };
         let Some(lease) = record.lease(holder) else {
@@ -146,15 +147,7 @@ impl Lock {
             let message = "the store confirmed the renewal too late: the lease had expired again";
             return Err(Error::new(ErrorKind::Unavailable, message));
         }
-        let (name, clock) = (self.name().to_owned(), Arc::clone(client.store.clock()));
-        let state = LeaseState::new(name, holder, lease.token, decided, &terms, clock);
-        let renews_in = lease.renews_at.map(|at| at.since(lease.renewed_at));
-        let own = OwnEntry::on_record(&record, holder);
-        let key = key::key(client.store.prefix(), self.name())?;
-        let entry =
-            LeaseEntry::new(client, key, Arc::new(state), &terms, renews_in, record, version);
-        tracing::info!(lock = %self.name(), token = %entry.state.token, %holder, "resumed");
-        Ok(LockGuard::renewed(client, self.target.kind, LeaseEntry { own, ..entry }))
+        self.target.resume(terms, lease, decided).await
     }
 
     /// Releases a [detached](LockGuard::detach) lease at once, with one read and one write. A lease that has
@@ -168,15 +161,16 @@ impl Lock {
     /// Dropping the future does not stop the release.
     pub async fn release_detached(&self, holder: HolderId) -> Result<()> {
         let target = self.target.clone();
-        let written = rewrite(&self.target, move |found, nonce, now| {
-            let found = on_record(&target, found, holder)?;
+        let record = self.target.record()?;
+        let written = record.edit(Edit::UNHURRIED, move |known, nonce, now| {
+            let found = on_record(&target, known, holder)?;
             match release(found, OwnEntry::on_record(found, holder), None, nonce, now) {
                 HolderDecision::Write(record) => Ok(Some(*record)),
                 HolderDecision::Gone(Gone::Released) => Ok(None),
                 HolderDecision::Gone(gone) => Err(ended(gone)),
             }
         });
-        if let Some(Rewritten { record, .. }) = written.await? {
+        if let Some((record, _)) = written.await?.written() {
             if let gone @ Gone::Broken { .. } = reason_gone(&record, holder) {
                 return Err(ended(gone));
             }
@@ -189,10 +183,10 @@ impl Lock {
 /// The record, if it can have a detached lease of `holder`.
 fn on_record<'a>(
     target: &AcquireRequest,
-    found: Option<&'a Record>,
+    known: &'a Known,
     holder: HolderId,
 ) -> Result<&'a Record> {
-    let found = found.ok_or_else(|| lost(&LossReason::RecordDeleted))?;
+    let found = known.readable(&target.name)?.ok_or_else(|| lost(&LossReason::RecordDeleted))?;
     if found.kind != target.kind {
         return Err(target.other_kind(found.kind));
     }

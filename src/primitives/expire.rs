@@ -1,15 +1,12 @@
 //! A witness of a holder's death ends its lease before its time.
 
-use std::sync::Arc;
-
-use crate::acquire::AcquireRequest;
-use crate::lease::cleanup::forget;
+use crate::driver::AcquireRequest;
+use crate::lease::options::UNHURRIED;
+use crate::machine::{Edit, Known};
 use crate::primitives::lock::Lock;
 use crate::primitives::once::Once;
-use crate::primitives::rewrite::{Found, rewrite_at};
 use crate::protocol::lock;
-use crate::record::key;
-use crate::runtime::mutex::Mutex;
+use crate::record::{Kind, key};
 use crate::types::error::{ErrorKind, Result};
 use crate::types::holder::HolderId;
 
@@ -27,7 +24,7 @@ impl Lock {
     /// Dropping the future does not stop the writes.
     #[doc(hidden)]
     pub async fn expire(&self, holders: &[HolderId]) -> Result<()> {
-        expire(&self.target, holders.to_vec()).await
+        expire(&self.target, holders).await
     }
 }
 
@@ -35,25 +32,24 @@ impl Once {
     /// As `Lock::expire`.
     #[doc(hidden)]
     pub async fn expire(&self, holders: &[HolderId]) -> Result<()> {
-        expire(&self.target, holders.to_vec()).await
+        expire(&self.target, holders).await
     }
 }
 
-async fn expire(target: &AcquireRequest, holders: Vec<HolderId>) -> Result<()> {
-    let (client, name) = (Arc::clone(&target.client), target.name.clone());
-    let key = key::key_of(target.kind, client.store.prefix(), &name)?;
+async fn expire(target: &AcquireRequest, holders: &[HolderId]) -> Result<()> {
+    let (record, holders, store) =
+        (target.record()?, holders.to_vec(), target.client.store.clone());
+    let (found, sessions) = std::sync::mpsc::channel();
+    let decide = move |known: &Known, nonce, now| {
+        let Some(record) = &known.record else { return Ok(None) };
+        let dead = record.holders.iter().find(|it| holders.contains(&it.session.unwrap_or(it.id)));
+        let _ = found.send(dead.and_then(|lease| lease.session));
+        Ok(dead.map(|lease| lock::expire(record, lease.id, nonce, now)))
+    };
     let work = async move {
-        let session = Mutex::new(None);
-        let decide = |found: Found<'_>, nonce, now| {
-            let Ok(Some(found)) = found else { return Ok(None) };
-            let is_dead = |id| holders.contains(&id);
-            let dead = found.holders.iter().find(|it| is_dead(it.session.unwrap_or(it.id)));
-            let dead = dead.inspect(|lease| *session.lock() = lease.session);
-            Ok(dead.map(|lease| lock::expire(found, lease.id, nonce, now)))
-        };
-        let (clock, mut backoff) = (client.store.clock(), client.store.backoff());
+        let (clock, mut backoff) = (store.clock(), store.backoff());
         for attempt in 1.. {
-            match rewrite_at(&client, &key, &name, decide).await {
+            match record.edit(Edit::UNHURRIED, decide.clone()).await {
                 Ok(_) => break,
                 Err(error) if error.kind() == ErrorKind::Unavailable && attempt < ATTEMPTS => {
                     clock.sleep_until(clock.now().boot.plus(backoff.next())).await;
@@ -61,10 +57,11 @@ async fn expire(target: &AcquireRequest, holders: Vec<HolderId>) -> Result<()> {
                 Err(error) => return Err(error),
             }
         }
-        let session = *session.lock();
-        if let Some(session) = session {
-            forget(&client, &session.to_string()).await;
-        }
+        let Some(session) = sessions.try_iter().flatten().next() else { return Ok(()) };
+        // A session without a record has ended.
+        store
+            .delete(&key::key_of(Kind::Session, store.prefix(), &session.to_string())?, UNHURRIED)
+            .await;
         Ok(())
     };
     target.client.call(work).await

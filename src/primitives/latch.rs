@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::acquire::client::Client;
-use crate::acquire::{AcquireRequest, Wait};
+use crate::driver::AcquireRequest;
+use crate::driver::client::Client;
 use crate::lease::options::UNHURRIED;
+use crate::machine::{Edit, Wait};
 use crate::primitives::poller::{Poller, StoreOutage};
-use crate::primitives::rewrite::rewrite;
 use crate::protocol::latch::{arrive, is_open};
 use crate::record::{Arrival, Kind, MAX_MEMBERS, Record, to_pretty_json};
 use crate::runtime::backoff::{Backoff, POLLING};
@@ -203,11 +203,11 @@ impl Latch {
         }
         let target =
             AcquireRequest::alone(Arc::clone(&self.client), Kind::Latch, self.name.clone());
-        let written = rewrite(&target, move |found, nonce, now| {
+        let written = target.rewrite(Edit::UNHURRIED, move |found, nonce, now| {
             latch.matching(found)?;
             Ok(arrive(found, latch.needed, &member, nonce, now))
         });
-        Ok(written.await?.map(|written| written.record))
+        written.await
     }
 
     async fn poll(self, mut poller: Poller, wait: Wait) -> Result<LatchWaitResult> {

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::acquire::client::Client;
-use crate::acquire::handoff;
-use crate::acquire::outcome::Attempt;
-use crate::acquire::{AcquireRequest, LeaseSource, Wait, waiting_methods};
+use crate::driver::client::Client;
+use crate::driver::session_handle::SessionHandle;
+use crate::driver::{AcquireRequest, Attempt, waiting_methods};
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
-use crate::lease::under_session::SessionHandle;
+use crate::machine::Wait;
 use crate::primitives::methods::{common_setters, record_methods, setters};
 use crate::record::{Kind, Payload};
 #[cfg(doc)]
@@ -40,8 +39,7 @@ impl Lock {
         name: String,
         session: Option<Arc<SessionHandle>>,
     ) -> Self {
-        let under = session.map_or(LeaseSource::Itself, LeaseSource::Session);
-        let target = AcquireRequest { under, ..AcquireRequest::alone(client, Kind::Lock, name) };
+        let target = AcquireRequest { session, ..AcquireRequest::alone(client, Kind::Lock, name) };
         Self { target, options: LockOptions::default() }
     }
 
@@ -56,9 +54,6 @@ impl Lock {
     #[must_use]
     pub fn fair(mut self) -> Self {
         self.target.want.queue = true;
-        if matches!(self.target.under, LeaseSource::Itself) {
-            self.target.under = LeaseSource::SharedSession;
-        }
         self
     }
 
@@ -137,6 +132,6 @@ impl Lock {
     record_methods!();
 
     async fn contend(&self, limit: Wait) -> Result<Attempt> {
-        handoff::contend(&self.target, &self.options, limit).await?.attempt()
+        self.target.attempt(&self.options, limit).await
     }
 }

@@ -14,14 +14,13 @@ use std::time::{Duration, SystemTime};
 use futures::future::{BoxFuture, FutureExt, join_all, select_all, try_join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
 
-use crate::acquire::client::Client;
-use crate::acquire::outcome::Attempt;
-use crate::acquire::{Wait, contend, waiting_methods};
+use crate::driver::client::Client;
+use crate::driver::{AcquireRequest, Attempt, waiting_methods};
 use crate::fencing::{Fence, Objects};
-use crate::lease::guard::LockGuard;
+use crate::lease::guard::{LockGuard, ReleaseOutcome, lost};
 use crate::lease::options::{LeaseConfig, LockOptions};
-use crate::lease::renewal::{ReleaseOutcome, lost};
 use crate::lease::state::{LeaseWatch, LossReason};
+use crate::machine::Wait;
 use crate::primitives::methods::common_setters;
 use crate::record::{Kind, PastHolder, key};
 use crate::runtime::clock::{Clock, timeout};
@@ -118,14 +117,16 @@ impl MultiLock {
         limit: Wait,
         guards: &mut Vec<LockGuard>,
     ) -> Result<Option<Attempt<MultiLockGuard>>> {
+        let options =
+            LockOptions { no_local_handoff: true, no_queue: true, ..self.options.clone() };
         let mut losses = FuturesUnordered::new();
         for name in &self.names {
-            let contending =
-                Box::pin(contend(&self.client, Kind::Lock, name, &self.options, limit));
+            let request = AcquireRequest::alone(Arc::clone(&self.client), Kind::Lock, name.clone());
+            let contending = request.attempt(&options, limit);
             let guard = tokio::select! {
                 biased;
                 Some(_) = losses.next() => return Ok(None),
-                contended = contending => match contended?.attempt()? {
+                contended = contending => match contended? {
                     Attempt::Acquired(guard) => guard,
                     Attempt::Held(info) => return Ok(Some(Attempt::Held(info))),
                 },
@@ -150,7 +151,7 @@ impl MultiLock {
             return;
         }
         let clock = Arc::clone(self.clock());
-        let releases = join_all(guards.into_iter().map(LockGuard::release));
+        let releases = join_all(guards.into_iter().map(LockGuard::abandon));
         let _ = self.client.call(async move { Ok(timeout(&*clock, limit, releases).await) }).await;
     }
 }

@@ -1,6 +1,6 @@
 //! Methods that several primitives share, each written and described once.
 
-use crate::acquire::AcquireRequest;
+use crate::driver::AcquireRequest;
 use crate::inspect::lock_info::LockInfo;
 use crate::record::key;
 use crate::types::error::Result;

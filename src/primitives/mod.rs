@@ -10,7 +10,6 @@ pub(crate) mod lock_all;
 pub(crate) mod methods;
 pub mod once;
 pub(crate) mod poller;
-mod rewrite;
 pub(crate) mod rwlock;
 pub(crate) mod semaphore;
 pub(crate) mod session;

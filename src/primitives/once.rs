@@ -8,13 +8,13 @@ use base64::engine::general_purpose::STANDARD;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::acquire::client::Client;
-use crate::acquire::{AcquireOutcome, AcquireRequest, Wait, contend_for};
+use crate::driver::client::Client;
+use crate::driver::{AcquireOutcome, AcquireRequest};
 pub use crate::inspect::lock_info::Completed;
 use crate::inspect::lock_info::LockInfo;
-use crate::lease::guard::LockGuard;
+use crate::lease::guard::{LockGuard, ReleaseOutcome};
 use crate::lease::options::{LockOptions, check_retention};
-use crate::lease::renewal::ReleaseOutcome;
+use crate::machine::Wait;
 use crate::primitives::methods::{common_setters, inspect, setters};
 use crate::protocol::once::Finish;
 use crate::record::{Kind, Payload};
@@ -224,10 +224,10 @@ impl Once {
 
     async fn contend(&self, limit: Wait) -> Result<Start> {
         self.retention.map_or(Ok(()), check_retention)?;
-        Ok(match contend_for(&self.target, &self.options, limit).await? {
+        Ok(match self.target.acquire(&self.options, limit).await? {
             AcquireOutcome::Acquired(guard) => Start::Run(Run { guard, retention: self.retention }),
             AcquireOutcome::Done(done) => Start::Done(Box::new((*done).into())),
-            AcquireOutcome::Held(info) => Start::Running(info),
+            AcquireOutcome::Outside(known, _) => Start::Running(known.info(self.key())),
         })
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use object_store::path::Path;
 
-use crate::acquire::{Wait, unreadable};
+use crate::machine::{Wait, unreadable};
 use crate::record::{Kind, Record, key};
 use crate::runtime::clock::BootTime;
 use crate::storage::{Content, Polled, Read, RecordStore};

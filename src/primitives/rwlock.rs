@@ -3,13 +3,12 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use crate::acquire::client::Client;
-use crate::acquire::outcome::Attempt;
-use crate::acquire::{AcquireRequest, LeaseSource, Wait, contend_for, waiting_methods};
-use crate::lease::guard::LockGuard;
+use crate::driver::client::Client;
+use crate::driver::session_handle::SessionHandle;
+use crate::driver::{AcquireRequest, Attempt, waiting_methods};
+use crate::lease::guard::{LockGuard, Order, ReleaseOutcome};
 use crate::lease::options::LockOptions;
-use crate::lease::renewal::ReleaseOutcome;
-use crate::lease::under_session::SessionHandle;
+use crate::machine::Wait;
 use crate::primitives::methods::{common_setters, record_methods};
 use crate::protocol::queue::Share;
 use crate::record::{Kind, Mode};
@@ -62,9 +61,8 @@ impl RwLock {
         session: Option<Arc<SessionHandle>>,
     ) -> Self {
         let want = Share { queue: true, ..Share::ALONE };
-        let under = session.map_or(LeaseSource::SharedSession, LeaseSource::Session);
         let alone = AcquireRequest::alone(client, Kind::RwLock, name);
-        Self { target: AcquireRequest { want, under, ..alone }, options: LockOptions::default() }
+        Self { target: AcquireRequest { want, session, ..alone }, options: LockOptions::default() }
     }
 
     common_setters!(ttl owner note max_hold polling);
@@ -104,7 +102,7 @@ impl RwLock {
     async fn contend(&self, mode: Mode, limit: Wait) -> Result<Attempt> {
         let want = Share { mode, ..self.target.want };
         let target = AcquireRequest { want, ..self.target.clone() };
-        contend_for(&target, &self.options, limit).await?.attempt()
+        target.attempt(&self.options, limit).await
     }
 }
 
@@ -118,7 +116,7 @@ impl RwLockWriteGuard {
     /// # Cancel safety
     /// Dropping the future releases the lock in the background.
     pub async fn downgrade(self) -> Result<LockGuard> {
-        self.0.downgrade().await?;
+        self.0.order(Order::Downgrade).await?;
         Ok(self.0)
     }
 

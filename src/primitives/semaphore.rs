@@ -2,14 +2,13 @@
 
 use std::sync::Arc;
 
-use crate::acquire::client::Client;
-use crate::acquire::outcome::Attempt;
-use crate::acquire::{AcquireRequest, LeaseSource, Wait, contend_for, waiting_methods};
+use crate::driver::client::Client;
+use crate::driver::session_handle::SessionHandle;
+use crate::driver::{AcquireRequest, Attempt, waiting_methods};
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
-use crate::lease::under_session::SessionHandle;
+use crate::machine::{Edit, Wait};
 use crate::primitives::methods::{common_setters, record_methods};
-use crate::primitives::rewrite::rewrite;
 use crate::protocol::lock::resize;
 use crate::protocol::queue::Share;
 use crate::record::{Kind, MAX_PERMITS, Mode};
@@ -52,9 +51,8 @@ impl Semaphore {
         session: Option<Arc<SessionHandle>>,
     ) -> Self {
         let want = Share { mode: Mode::Shared, limit, queue: true, ..Share::ALONE };
-        let under = session.map_or(LeaseSource::SharedSession, LeaseSource::Session);
         let alone = AcquireRequest::alone(client, Kind::Semaphore, name);
-        Self { target: AcquireRequest { want, under, ..alone }, options: LockOptions::default() }
+        Self { target: AcquireRequest { want, session, ..alone }, options: LockOptions::default() }
     }
 
     pub(super) fn target(&self) -> &AcquireRequest {
@@ -108,17 +106,19 @@ impl Semaphore {
         check_limit(limit)?;
         let target = self.target.clone();
         let before = self.limit();
-        rewrite(&self.target, move |found, nonce, now| match found {
-            None => {
-                let message = format!("the semaphore {:?} has no record yet", target.name);
-                Err(Error::new(ErrorKind::NotHeld, message))
-            }
-            Some(found) if found.kind != Kind::Semaphore => Err(target.other_kind(found.kind)),
-            Some(found) if found.limit == limit => Ok(None),
-            Some(found) if found.limit != before => Err(target.other_limit(found.limit)),
-            Some(found) => Ok(Some(resize(found, limit, nonce, now))),
-        })
-        .await?;
+        self.target
+            .record()?
+            .edit(Edit::UNHURRIED, move |known, nonce, now| match known.readable(&target.name)? {
+                None => {
+                    let message = format!("the semaphore {:?} has no record yet", target.name);
+                    Err(Error::new(ErrorKind::NotHeld, message))
+                }
+                Some(found) if found.kind != Kind::Semaphore => Err(target.other_kind(found.kind)),
+                Some(found) if found.limit == limit => Ok(None),
+                Some(found) if found.limit != before => Err(target.other_limit(found.limit)),
+                Some(found) => Ok(Some(resize(found, limit, nonce, now))),
+            })
+            .await?;
         let mut resized = self.clone();
         resized.target.want.limit = limit;
         Ok(resized)
@@ -140,7 +140,7 @@ impl Semaphore {
         }
         let want = Share { permits, ..self.target.want };
         let target = AcquireRequest { want, ..self.target.clone() };
-        contend_for(&target, &self.options, limit).await?.attempt()
+        target.attempt(&self.options, limit).await
     }
 }
 

@@ -6,13 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::acquire::Wait;
-use crate::acquire::client::Client;
-use crate::acquire::shared_session::open_session;
+use crate::driver::client::Client;
+use crate::driver::session_handle::{SessionHandle, open_session};
+use crate::lease::guard::{Exit, ReleaseOutcome};
 use crate::lease::options::LockOptions;
-use crate::lease::renewal::ReleaseOutcome;
 use crate::lease::state::{LeasePhase, LeaseWatch, LossReason};
-use crate::lease::under_session::SessionHandle;
+use crate::machine::Wait;
 use crate::primitives::lock::Lock;
 use crate::primitives::methods::common_setters;
 use crate::primitives::rwlock::RwLock;
@@ -137,10 +136,7 @@ impl Session {
         client
             .call(async move {
                 context.release_all_under(&open.state).await;
-                if let Some(reason) = open.state.loss() {
-                    return Ok(ReleaseOutcome::AlreadyLost(reason));
-                }
-                open.close().await.unwrap_or(Ok(ReleaseOutcome::Unconfirmed))
+                open.guard.exit(Exit::Release).await
             })
             .await
     }

@@ -184,6 +184,17 @@ pub enum Rule {
     Crash,
 }
 
+impl Rule {
+    /// The value in logs and metrics.
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Observation => "observation",
+            Self::StoreClock => "store_clock",
+            Self::Crash => "crash",
+        }
+    }
+}
+
 /// Whether a lease has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum LeaseVerdict {

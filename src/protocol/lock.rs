@@ -6,6 +6,7 @@
 //! Only an acquisition's own id allows it to renew or release. [`queue`] decides who may enter, and in which
 //! order.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -13,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::protocol::expiry::{Evidence, Rule, is_past};
 use crate::protocol::queue::{self, Admission, SessionCheck, Share, grant_waiters};
 use crate::record::{
-    BreakMark, Ended, Kind, Lease, MAX_TTL, MIN_TTL, Mode, Payload, Record, Ticket,
+    BreakMark, Ended, Kind, Lease, MAX_TTL, MAX_WAITERS, MIN_TTL, Mode, Payload, Record, Ticket,
 };
 use crate::types::holder::{HolderId, Identity, Nonce, Owner};
 use crate::types::time::{BootTime, WallTime};
@@ -119,19 +120,19 @@ pub fn acquire(
 
 /// Adds a ticket, if the contender wants one and has none.
 fn enqueue_or_wait(
-    mut record: Record,
+    record: Cow<'_, Record>,
     until: BootTime,
     now: WallTime,
     intent: &Acquire,
 ) -> AcquireDecision {
     let Acquire { id, ttl, want, .. } = *intent;
-    let session = want.session.filter(|_| want.queue && record.ticket(id).is_none());
+    let has_room = record.waiters.len() < MAX_WAITERS;
+    let session = want.session.filter(|_| want.queue && has_room && record.ticket(id).is_none());
     let Some(session) = session else { return AcquireDecision::HeldUntil(until) };
     let owner = intent.owner.clone();
     let ticket = Ticket::new(id, session, want.mode, want.permits, ttl, now, owner);
-    if !queue::enqueue(&mut record, ticket) {
-        return AcquireDecision::HeldUntil(until);
-    }
+    let mut record = record.into_owned();
+    record.waiters.push(ticket);
     record.nonce = intent.nonce;
     AcquireDecision::Queue(Box::new(record))
 }
@@ -151,6 +152,20 @@ fn add_holder(record: &mut Record, now: WallTime, intent: &Acquire) {
     if intent.payload.is_some() {
         record.payload.clone_from(&intent.payload);
     }
+}
+
+/// The record in which a contender renews its entry before it trusts it. A granted ticket gets all that the queue
+/// has no room for. An entry never returns to a record, so no other holder has come in between (hazard H41).
+pub fn claim(found: &Record, intent: &Acquire, now: WallTime) -> Record {
+    let mut record = found.clone();
+    for lease in record.holders.iter_mut().filter(|lease| lease.id == intent.id) {
+        lease.session = intent.want.session.and(lease.session);
+        lease.renew(now, intent.renews_in.filter(|_| lease.session.is_none()));
+        (lease.owner, lease.identity) = (intent.owner.clone(), intent.identity.clone());
+    }
+    record.payload = intent.payload.clone().or(record.payload);
+    record.nonce = intent.nonce;
+    record
 }
 
 /// The decision about a write of a holder.
@@ -220,8 +235,8 @@ impl OwnEntry {
     }
 }
 
-/// How many renewals keep the announcement of a waiter, at most.
-const ANNOUNCED: u64 = 8;
+/// How many renewals keep the announcement of a waiter, at most: an hour with the default TTL.
+const ANNOUNCED: u64 = 360;
 
 /// Further changes that a renewal makes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -251,14 +266,10 @@ pub fn renew(
     let Some(lease) = entry(&mut record, own) else {
         return HolderDecision::Gone(reason_gone(found, own.id));
     };
-    let renewals = Lease::renewals_after(lease.renewals);
-    lease.renewals = renewals;
-    lease.renewed_at = now;
-    lease.renews_at = with.next_in.map(|by| now.plus(by));
-    lease.expires_at = now.plus(lease.ttl);
-    lease.first_ttl = None;
+    lease.renew(now, with.next_in);
+    let renewals = lease.renewals;
     lease.session = lease.session.filter(|_| !with.leaves_session);
-    // The waiter that announced itself may have given up. Others announce themselves again.
+    // The waiter that announced itself may have died. Others announce themselves again.
     record.wanted_since = record.wanted_since.filter(|_| renewals % ANNOUNCED != 0);
     record.nonce = nonce;
     record.reserve(with.reserve);
@@ -282,7 +293,7 @@ pub fn release(
     now: WallTime,
 ) -> HolderDecision {
     if found.break_of(own.id).is_some() {
-        return HolderDecision::Write(Box::new(void_entry(found, own.id, nonce, now)));
+        return HolderDecision::Write(Box::new(remove(found, own.id, Ended::Released, nonce, now)));
     }
     let mut record = found.clone();
     let Some(lease) = entry(&mut record, own) else {
@@ -291,13 +302,10 @@ pub fn release(
     match linger {
         Some(rest) => {
             lease.ttl = rest.clamp(MIN_TTL, MAX_TTL);
-            lease.renewals = Lease::renewals_after(lease.renewals);
-            lease.renewed_at = now;
-            lease.renews_at = None;
-            lease.expires_at = now.plus(lease.ttl);
+            lease.renew(now, None);
             lease.released_at = Some(now);
             // The entry now ends by time alone, not with the session.
-            (lease.session, lease.first_ttl) = (None, None);
+            lease.session = None;
         }
         None => {
             record.retire_holder(own.id, Ended::Released, now);
@@ -356,7 +364,9 @@ pub(crate) fn reason_gone(found: &Record, id: HolderId) -> Gone {
         return if lease.released_at.is_some() { Gone::Released } else { Gone::Cloned };
     }
     match found.tenure(id) {
-        Some(tenure) if tenure.ended == Ended::Released => Gone::Released,
+        Some(tenure) if matches!(tenure.ended, Ended::Released | Ended::Abandoned) => {
+            Gone::Released
+        }
         Some(tenure) if tenure.ended == Ended::Finished => Gone::Finished,
         Some(tenure) if tenure.ended == Ended::Broken => {
             Gone::Broken { by: tenure.by.clone(), reason: tenure.reason.clone() }
@@ -369,8 +379,19 @@ pub(crate) fn reason_gone(found: &Record, id: HolderId) -> Gone {
 /// acquisition's entry and ticket. A late write expects the version that this one replaces, so it can never
 /// land (hazard H2).
 pub fn void_entry(found: &Record, id: HolderId, nonce: Nonce, now: WallTime) -> Record {
+    remove(found, id, Ended::Abandoned, nonce, now)
+}
+
+/// The record without the entry and the ticket of `id`. The same write grants the lock to the first waiters.
+pub(crate) fn remove(
+    found: &Record,
+    id: HolderId,
+    ended: Ended,
+    nonce: Nonce,
+    now: WallTime,
+) -> Record {
     let mut record = found.clone();
-    record.retire_holder(id, Ended::Released, now);
+    record.retire_holder(id, ended, now);
     record.waiters.retain(|ticket| ticket.id != id);
     grant_waiters(&mut record, now);
     record.nonce = nonce;
@@ -413,9 +434,7 @@ pub fn break_lease(
 /// The record after a witness has seen the end of a holder and of all its work (hazard H42). The same write grants
 /// the lock to the first waiters.
 pub fn expire(found: &Record, id: HolderId, nonce: Nonce, now: WallTime) -> Record {
-    let mut record = found.clone();
-    record.retire_holder(id, Ended::Expired, now);
-    void_entry(&record, id, nonce, now)
+    remove(found, id, Ended::Expired, nonce, now)
 }
 
 /// The record of a semaphore with a new limit. All holders keep their permits. If they hold more than the

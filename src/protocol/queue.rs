@@ -7,6 +7,7 @@
 //! acquisition or an operator removes it, or any contender after the session has ended. A contender first ends
 //! an expired session by a write of its own record. That voids any renewal that may still land (hazard H25).
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -40,7 +41,7 @@ impl Share {
 }
 
 /// Whether a contender may enter.
-pub(super) enum Admission {
+pub(super) enum Admission<'a> {
     /// The contender may enter. The record has no entries that had to end for that.
     Open {
         record: Record,
@@ -49,7 +50,7 @@ pub(super) enum Admission {
     },
     /// Another process holds the lock or waits for it. Without a renewal, that ends at `until`. The record
     /// has no entries that have certainly ended.
-    Closed { record: Record, until: BootTime },
+    Closed { record: Cow<'a, Record>, until: BootTime },
     /// The answer depends on a session.
     Unclear(SessionCheck),
 }
@@ -63,25 +64,25 @@ pub(super) enum SessionCheck {
 }
 
 /// Decides whether the acquisition `id` may enter.
-pub(super) fn admit(
-    found: &Record,
+pub(super) fn admit<'a>(
+    found: &'a Record,
     evidence: &Evidence<'_>,
     id: HolderId,
     want: &Share,
-) -> Admission {
-    let mut record = found.clone();
+) -> Admission<'a> {
+    let mut record = Cow::Borrowed(found);
     let own = record.waiters.iter().position(|ticket| ticket.id == id);
     // From the nearest waiter on: if it lives, the contender waits, whatever the state of those before it. So
     // each waiter watches one session, not the whole queue.
     for index in (0..own.unwrap_or(record.waiters.len())).rev() {
         match alive_until(record.waiters[index].session, evidence) {
             Ok(Some(until)) => return Admission::Closed { record, until },
-            Ok(None) => drop(record.waiters.remove(index)),
+            Ok(None) => drop(record.to_mut().waiters.remove(index)),
             Err(unclear) => return Admission::Unclear(unclear),
         }
     }
     if record.has_room(want.mode, want.permits) {
-        return Admission::Open { record, takeover: None };
+        return Admission::Open { record: record.into_owned(), takeover: None };
     }
     let (mut takeover, mut until, mut gone) = (None, None, Vec::new());
     for lease in &record.holders {
@@ -105,9 +106,13 @@ pub(super) fn admit(
         }
     }
     let ended = |id| gone.contains(&id);
-    record.retire(|lease| ended(lease.id).then(|| end_reason(lease)), evidence.now.wall);
+    if !gone.is_empty() {
+        record
+            .to_mut()
+            .retire(|lease| ended(lease.id).then(|| end_reason(lease)), evidence.now.wall);
+    }
     if record.has_room(want.mode, want.permits) {
-        return Admission::Open { record, takeover };
+        return Admission::Open { record: record.into_owned(), takeover };
     }
     // Another holder is alive, or the contender wants more permits than there are.
     let until = until.unwrap_or(BootTime::new(Duration::MAX));
@@ -128,7 +133,7 @@ fn alive_until(
 }
 
 /// Adds `ticket` to the end of the queue. Returns false if the queue is full.
-pub(super) fn enqueue(record: &mut Record, ticket: Ticket) -> bool {
+fn enqueue(record: &mut Record, ticket: Ticket) -> bool {
     let room = record.waiters.len() < MAX_WAITERS;
     if room {
         record.waiters.push(ticket);
@@ -176,7 +181,7 @@ impl ListedTickets {
 /// The acquisitions that a waiter has seen on record. A late copy or an old listing can show their ticket
 /// objects after the history has forgotten them (hazard H46).
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SeenTurns {
+pub struct SeenTurns {
     /// It knows no turns with smaller tokens.
     from: Option<FencingToken>,
     ids: BTreeSet<HolderId>,
@@ -196,7 +201,7 @@ impl SeenTurns {
     }
 
     /// Whether this ticket was never on record, as far as the waiter can know.
-    pub(crate) fn is_new(&self, ticket: &Ticket) -> bool {
+    pub fn is_new(&self, ticket: &Ticket) -> bool {
         ticket.earliest_token >= self.from && !self.ids.contains(&ticket.id)
     }
 }

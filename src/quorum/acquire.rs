@@ -5,12 +5,12 @@ use std::sync::Arc;
 use futures::future::{FutureExt, join_all, select_all};
 use tokio::sync::oneshot;
 
-use crate::acquire::Wait;
-use crate::acquire::client::Client;
-use crate::acquire::outcome::Attempt;
+use crate::driver::Attempt;
+use crate::driver::client::Client;
 use crate::inspect::lock_info::LockInfo;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::{LeaseConfig, LockOptions};
+use crate::machine::Wait;
 use crate::primitives::poller::StoreOutage;
 use crate::quorum::lease::guard_of;
 use crate::quorum::round::{QuorumContext, Round, RoundFailure};
@@ -157,7 +157,7 @@ impl QuorumAcquire {
 
     /// Releases the entries of a round, and waits for at most the usual time of a request.
     async fn release(&self, guards: Vec<LockGuard>) {
-        let released = join_all(guards.into_iter().map(LockGuard::release));
+        let released = join_all(guards.into_iter().map(LockGuard::abandon));
         // Dropping a release does not stop it.
         let limit = self.context.terms.usual_request();
         let _ = timeout(&**self.context.clock(), limit, released).await;

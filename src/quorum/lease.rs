@@ -28,11 +28,9 @@ use futures::future::{BoxFuture, FutureExt};
 use futures::stream::FuturesUnordered;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::lease::guard::LockGuard;
-use crate::lease::options::LeaseConfig;
-use crate::lease::renewal::{Command, ReleaseOutcome, lost, until_renewal};
+use crate::lease::guard::{Command, LeaseWriter, LockGuard, Order, ReleaseOutcome, lost};
+use crate::lease::options::{LeaseConfig, until_renewal};
 use crate::lease::state::{LeaseState, LossReason};
-use crate::lease::writer::LeaseWriter;
 use crate::primitives::lock_all::release_all;
 use crate::protocol::expiry::holder_validity;
 use crate::quorum::round::{MemberReport, Round};
@@ -106,15 +104,8 @@ impl CompositeTask {
             tokio::select! {
                 biased;
                 command = self.commands.recv() => match command {
-                    Some(Command::Renew { payload, done, .. }) => {
-                        let renew = |member: &LockGuard| member.start_to_renew(payload.clone());
-                        commands.push(self.on_members("renewed", renew, done));
-                    }
-                    Some(Command::Confirm { done }) => {
-                        let confirm = LockGuard::start_to_confirm;
-                        commands.push(self.on_members("confirmed", confirm, done));
-                    }
-                    Some(Command::Release { done, .. }) => {
+                    Some(Command::Order(order, done)) => commands.push(self.on_members(order, done)),
+                    Some(Command::Exit(_, done)) => {
                         let result = self.release().await;
                         if let Err(error) = &result {
                             tracing::warn!(lock = %self.state.name, %error, "the release failed");
@@ -123,12 +114,6 @@ impl CompositeTask {
                             let _ = done.send(result);
                         }
                         return;
-                    }
-                    // A composite lease is never handed off.
-                    Some(Command::Reserve { .. } | Command::Separate { .. }) => {}
-                    Some(Command::Finish { done, .. } | Command::Downgrade { done }) => {
-                        let message = "a composite lease can only be renewed and released";
-                        let _ = done.send(Err(Error::new(ErrorKind::Internal, message)));
                     }
                     None => return self.release_rest().await,
                 },
@@ -161,22 +146,17 @@ impl CompositeTask {
     }
 
     /// Starts a command on every member, and answers when enough of them are `done`. The others continue.
-    fn on_members(
-        &self,
-        done: &'static str,
-        start: impl Fn(&LockGuard) -> oneshot::Receiver<Result<()>>,
-        to: oneshot::Sender<Result<()>>,
-    ) -> BoxFuture<'static, ()> {
+    fn on_members(&self, order: Order, to: oneshot::Sender<Result<()>>) -> BoxFuture<'static, ()> {
         let (state, needed) = (Arc::clone(&self.state), self.round.context.needed);
-        let mut answers: FuturesUnordered<_> = self.round.guards().map(start).collect();
+        let mut answers: FuturesUnordered<_> =
+            self.round.guards().map(|member| member.order(order.clone())).collect();
+        let done = if order == Order::Confirm { "confirmed" } else { "renewed" };
         let all = async move {
             let (mut succeeded, mut failed) = (0, None);
             while succeeded < needed {
                 match answers.next().await {
-                    Some(Ok(Ok(()))) => succeeded += 1,
-                    Some(Ok(Err(error))) => failed = failed.or(Some(error)),
-                    // The member's writer has ended.
-                    Some(Err(_)) => {}
+                    Some(Ok(())) => succeeded += 1,
+                    Some(Err(error)) => failed = failed.or(Some(error)),
                     None => break,
                 }
             }
@@ -208,7 +188,7 @@ impl CompositeTask {
     async fn release_rest(mut self) {
         let result = self.release().await;
         tracing::debug!(lock = %self.state.name, ?result, "released the remaining members");
-        if let Ok(Command::Release { done: Some(done), .. }) = self.commands.try_recv() {
+        if let Ok(Command::Exit(_, Some(done))) = self.commands.try_recv() {
             let _ = done.send(result);
         }
     }

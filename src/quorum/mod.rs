@@ -15,17 +15,18 @@ mod acquire;
 mod lease;
 mod round;
 mod view;
+mod vote;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::join_all;
 
-use crate::acquire::client::Client;
-use crate::acquire::outcome::Attempt;
-use crate::acquire::{Wait, waiting_methods};
+use crate::driver::client::Client;
+use crate::driver::{Attempt, waiting_methods};
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
+use crate::machine::Wait;
 use crate::primitives::methods::{common_setters, setters};
 pub use crate::quorum::view::{QuorumInfo, QuorumMember};
 use crate::record::Payload;

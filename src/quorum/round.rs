@@ -13,14 +13,15 @@ use std::sync::Arc;
 use object_store::path::Path;
 use tokio::sync::{mpsc, watch};
 
-use crate::acquire::client::Client;
-use crate::acquire::vote::{MemberVote, VoteOutcome};
+use crate::driver::client::Client;
 use crate::inspect::lock_info::LockInfo;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LeaseConfig;
 use crate::quorum::view::majority_view;
+use crate::quorum::vote::MemberVote;
+use crate::record::Kind;
 use crate::runtime::clock::{BootTime, Clock};
-use crate::types::error::{Error, ErrorKind, Result};
+use crate::types::error::{Error, ErrorKind};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
 
@@ -93,17 +94,18 @@ impl Round {
         let round = Self { context, id, reports, proposal, received, sender, caller };
         for (number, (client, _)) in round.context.members.iter().enumerate() {
             let (vote, sender) = (round.vote(number), round.sender.clone());
-            client.spawn_inline(run_member(vote, number, sender, round.proposal.subscribe()));
+            let report = move |report| drop(sender.send((number, report)));
+            client.spawn_inline(vote.run(round.proposal.subscribe(), report));
         }
         round
     }
 
     /// A vote under a new identity of this acquisition.
     fn vote(&self, number: usize) -> MemberVote {
-        let (client, key) = &self.context.members[number];
+        let (client, _) = &self.context.members[number];
         let id = self.id.alias(client.store.rng().bits());
         let (name, terms) = (&self.context.name, self.context.terms.clone());
-        MemberVote::new(client, name, key.clone(), terms, id, self.caller.subscribe())
+        MemberVote::new(client, name, terms, id, self.caller.subscribe())
     }
 
     /// Starts to acquire the missing members with the acquisition's token.
@@ -117,7 +119,7 @@ impl Round {
             }
             let (vote, sender) = (self.vote(number), self.sender.clone());
             self.context.members[number].0.spawn(async move {
-                let _ = sender.send((number, report_of(vote.join(token).await)));
+                let _ = sender.send((number, vote.join(token).await));
             });
         }
     }
@@ -183,7 +185,9 @@ impl Round {
     fn propose(&self) {
         let reported = self.reports.iter().flatten().filter_map(MemberReport::floor);
         let members = self.context.members.iter();
-        let known = members.filter_map(|(client, key)| client.cache.highest(key));
+        let known = members.filter_map(|(client, _)| {
+            client.record(Kind::Lock, &self.context.name).ok()?.known().highest
+        });
         self.proposal.send_replace(reported.chain(known).max());
     }
 
@@ -272,37 +276,6 @@ impl MemberReport {
             Self::Open(floor) | Self::Taken { floor, .. } => Some(*floor),
             _ => None,
         }
-    }
-}
-
-/// The part of one member in a round.
-async fn run_member(
-    mut vote: MemberVote,
-    number: usize,
-    sender: mpsc::UnboundedSender<Report>,
-    mut proposal: watch::Receiver<Option<FencingToken>>,
-) {
-    let report = |report| drop(sender.send((number, report)));
-    let state = match vote.survey().await {
-        Ok(state) => state,
-        Err(error) => return report(MemberReport::Failed(error)),
-    };
-    let floor = state.floor;
-    if let Some((until, info)) = state.taken {
-        return report(MemberReport::Taken { floor, until, info });
-    }
-    report(MemberReport::Open(floor));
-    let proposed = proposal.wait_for(Option::is_some).await.ok().and_then(|proposed| *proposed);
-    // A proposal outlives its round, which may be over.
-    let Some(proposed) = proposed.filter(|_| proposal.has_changed().is_ok()) else { return };
-    report(report_of(vote.vote(state, proposed).await));
-}
-
-fn report_of(result: Result<VoteOutcome>) -> MemberReport {
-    match result {
-        Ok(VoteOutcome::Landed(guard)) => MemberReport::Landed(guard),
-        Ok(VoteOutcome::Refused(info)) => MemberReport::Refused(info),
-        Err(error) => MemberReport::Failed(error),
     }
 }
 

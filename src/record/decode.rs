@@ -224,7 +224,7 @@ fn break_mark(mut fields: Fields) -> Decoded<BreakMark> {
 }
 
 fn ended(word: String) -> Ended {
-    let known = [Ended::Released, Ended::Expired, Ended::Broken, Ended::Finished];
+    let known = [Ended::Released, Ended::Expired, Ended::Broken, Ended::Finished, Ended::Abandoned];
     known.into_iter().find(|ended| ended.as_str() == word).unwrap_or(Ended::Other(word))
 }
 

@@ -11,7 +11,7 @@ mod error;
 mod fence_metadata;
 pub(crate) mod key;
 mod payload;
-mod remains;
+pub(crate) mod remains;
 mod tenure;
 mod ticket;
 
@@ -329,6 +329,16 @@ impl Record {
         self.history.iter().rev().find(|tenure| tenure.id == id).map(|tenure| &**tenure)
     }
 
+    /// The last hold that work may have used.
+    pub(crate) fn previous(&self) -> Option<&SharedTenure> {
+        self.history.iter().rev().find(|tenure| tenure.ended != Ended::Abandoned)
+    }
+
+    /// Whether the history may have dropped the tenure of this acquisition.
+    pub(crate) fn may_have_forgotten(&self, id: HolderId) -> bool {
+        self.history.len() == MAX_HISTORY && self.tenure(id).is_none()
+    }
+
     /// Keeps the store's stamp in the entries that end by time. So a rewrite by others does not make them
     /// younger (hazard H45).
     pub(crate) fn keep_stamp(&mut self, last_modified: WallTime) {
@@ -341,6 +351,7 @@ impl Record {
     pub(crate) fn admit(&mut self, lease: Lease) {
         // It was news for the holders before.
         self.wanted_since = None;
+        self.holders.reserve_exact(1);
         self.holders.push(lease);
     }
 
@@ -422,6 +433,18 @@ impl Lease {
             unknown: UnknownFields::new(),
             owner_unknown: UnknownFields::new(),
         }
+    }
+
+    /// Begins its TTL again, and ends a first lease.
+    pub(crate) fn renew(&mut self, now: WallTime, next_in: Option<Duration>) {
+        self.renewals = Self::renewals_after(self.renewals);
+        (self.renewed_at, self.expires_at) = (now, now.plus(self.ttl));
+        (self.renews_at, self.first_ttl) = (next_in.map(|by| now.plus(by)), None);
+    }
+
+    /// The planned time from its last write to its next renewal. A first lease is renewed once, after half of its time.
+    pub(crate) fn renews_in(&self) -> Option<Duration> {
+        self.first_ttl.map(|ttl| ttl / 2).or_else(|| Some(self.renews_at?.since(self.renewed_at)))
     }
 
     /// The store's earliest known stamp since the last renewal, in a record of `last_modified`.

@@ -7,7 +7,7 @@ use crate::types::token::FencingToken;
 
 /// The parts that the new record needs when it replaces a damaged one. Any of them may be missing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Remains {
+pub struct Remains {
     /// The largest token. Later tokens must be larger.
     pub(crate) token: Option<FencingToken>,
     /// The sessions of the holders. These holders would not notice that their entries are gone.

@@ -48,6 +48,8 @@ pub enum Ended {
     Broken,
     /// The work was done, and its result was recorded.
     Finished,
+    /// Its caller had stopped waiting, so no work has used the lock.
+    Abandoned,
     /// A way that only a newer version knows.
     Other(String),
 }
@@ -60,6 +62,7 @@ impl Ended {
             Self::Expired => "expired",
             Self::Broken => "broken",
             Self::Finished => "finished",
+            Self::Abandoned => "abandoned",
             Self::Other(word) => word,
         }
     }

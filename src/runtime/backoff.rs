@@ -23,48 +23,40 @@ pub(crate) const RETRYING: BackoffRange =
 pub(crate) const QUEUEING: BackoffRange =
     BackoffRange { first: Duration::from_millis(2), cap: Duration::from_millis(50) };
 
+impl BackoffRange {
+    /// The same with a first bound of at least `time`, up to the cap.
+    pub(crate) fn at_least(self, time: Duration) -> Self {
+        Self { first: time.clamp(self.first, self.cap), ..self }
+    }
+
+    /// The pause after this number of earlier ones.
+    pub(crate) fn pause(self, earlier: u32, rng: &dyn Randomness) -> Duration {
+        rng.up_to(self.first.saturating_mul(2_u32.saturating_pow(earlier)).min(self.cap))
+    }
+}
+
 /// Endless exponential backoff with full jitter (Brooker 2015): each delay is uniform between zero and a
 /// bound that doubles from the first to the cap.
 #[derive(Debug)]
 pub(crate) struct Backoff {
     range: BackoffRange,
-    bound: Duration,
+    pauses: u32,
     rng: Arc<dyn Randomness>,
 }
 
 impl Backoff {
     pub(crate) fn new(range: BackoffRange, rng: Arc<dyn Randomness>) -> Self {
-        Self { range, bound: range.first, rng }
+        Self { range, pauses: 0, rng }
     }
 
     pub(crate) fn next(&mut self) -> Duration {
-        let bound = self.bound;
-        self.bound = bound.saturating_mul(2).min(self.range.cap);
-        self.rng.up_to(bound)
+        self.pauses = self.pauses.saturating_add(1);
+        self.range.pause(self.pauses - 1, &*self.rng)
     }
 
     /// Starts again with the first bound.
     pub(crate) fn reset(&mut self) {
-        self.bound = self.range.first;
-    }
-}
-
-/// Pauses from the second conflict with other writers on, so that many processes that start at once do not
-/// all keep reading and writing.
-#[derive(Debug)]
-pub(crate) struct ConflictBackoff {
-    had_conflict: bool,
-    backoff: Backoff,
-}
-
-impl ConflictBackoff {
-    pub(crate) fn new(range: BackoffRange, rng: Arc<dyn Randomness>) -> Self {
-        Self { had_conflict: false, backoff: Backoff::new(range, rng) }
-    }
-
-    /// The pause after another refused write.
-    pub(crate) fn next(&mut self) -> Option<Duration> {
-        std::mem::replace(&mut self.had_conflict, true).then(|| self.backoff.next())
+        self.pauses = 0;
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::runtime::mutex::Mutex;
 
 /// Injected, so that a simulation can be repeated.
-pub(crate) trait Randomness: Send + Sync + fmt::Debug + 'static {
+pub trait Randomness: Send + Sync + fmt::Debug + 'static {
     /// 128 fresh random bits.
     fn bits(&self) -> u128;
 

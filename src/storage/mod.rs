@@ -47,7 +47,7 @@ pub(crate) use crate::storage::cloud::connector::date_of;
 use crate::storage::failure::{Failure, NOT_THE_STORE};
 pub(crate) use crate::storage::request::MIN_TIMEOUT as USUAL_REQUEST;
 use crate::storage::retry::Retries;
-pub(crate) use crate::storage::time::StoreNow;
+pub use crate::storage::time::StoreNow;
 use crate::storage::write_pace::WritePace;
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::Nonce;
@@ -56,23 +56,26 @@ use crate::types::token::FencingToken;
 /// Identifies one write of an object, for conditions. Google's stores compare the version, the others the
 /// ETag. Both are sent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Version {
+#[doc(hidden)]
+pub struct Version {
     e_tag: Option<String>,
     version: Option<String>,
 }
 
 /// The result of a read.
 #[derive(Clone, Debug)]
-pub(crate) struct Read {
-    pub(crate) content: Content,
+#[doc(hidden)]
+pub struct Read {
+    pub content: Content,
     /// When the response had arrived.
-    pub(crate) received: BootTime,
+    pub received: BootTime,
     /// The store's time, if the response had a trustworthy date.
-    pub(crate) now: Option<StoreNow>,
+    pub now: Option<StoreNow>,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Content {
+#[doc(hidden)]
+pub enum Content {
     /// There is no such object.
     Absent,
     /// A record.
@@ -121,13 +124,14 @@ pub(crate) enum CasOutcome<Conflict> {
 
 /// Limits for the attempts of one read or write.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct RetryPolicy {
+#[doc(hidden)]
+pub struct RetryPolicy {
     /// The timeout of each request.
-    pub(crate) request: Duration,
+    pub request: Duration,
     /// No attempt begins later.
-    pub(crate) until: BootTime,
+    pub until: BootTime,
     /// The largest number of attempts.
-    pub(crate) attempts: u32,
+    pub attempts: u32,
 }
 
 /// A write that the store applies at most once, and whose bytes are unique.

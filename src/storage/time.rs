@@ -24,13 +24,14 @@ const PROBE_VALID_FOR: Duration = Duration::from_secs(30);
 
 /// Bounds of the store's time at one reading of our clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct StoreNow {
+#[doc(hidden)]
+pub struct StoreNow {
     /// The store's time was at least this.
-    pub(crate) at_least: WallTime,
+    pub at_least: WallTime,
     /// The store's time was at most this.
-    pub(crate) at_most: WallTime,
+    pub at_most: WallTime,
     /// The reading of our clock.
-    pub(crate) at: BootTime,
+    pub at: BootTime,
 }
 
 impl StoreNow {

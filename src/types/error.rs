@@ -2,6 +2,7 @@
 
 use std::error::Error as StdError;
 use std::fmt;
+use std::sync::Arc;
 
 use crate::types::token::FencingToken;
 
@@ -70,11 +71,12 @@ pub enum ErrorKind {
 /// An error of the library, with a [kind](Error::kind), a message, and the cause as
 /// [`source`](StdError::source). `{error:#}` shows the message and its causes. Some errors have a
 /// [hint](Error::hint).
+#[derive(Clone)]
 pub struct Error {
     kind: ErrorKind,
     message: String,
     hint: Option<String>,
-    source: Option<Box<dyn StdError + Send + Sync>>,
+    source: Option<Arc<dyn StdError + Send + Sync>>,
 }
 
 impl Error {
@@ -105,7 +107,7 @@ impl Error {
     }
 
     pub(crate) fn caused_by(self, source: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
-        Self { source: Some(source.into()), ..self }
+        Self { source: Some(source.into().into()), ..self }
     }
 }
 

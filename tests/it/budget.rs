@@ -127,9 +127,9 @@ async fn permit_costs_no_more_than_a_lock_under_a_session() {
     assert_eq!(second.release().await.expect("releases"), ReleaseOutcome::Released);
     assert_eq!(objects.counts(), counts(0, 0, 1), "a release by the latest holder");
     objects.reset();
-    // Other holders have changed the record, so the write is refused. The holder reads and writes again.
+    // The holders of one process share what they know of the record.
     assert_eq!(first.release().await.expect("releases"), ReleaseOutcome::Released);
-    assert_eq!(objects.counts(), counts(1, 0, 2), "a release after other holders");
+    assert_eq!(objects.counts(), counts(0, 0, 1), "a release after other holders");
 }
 
 #[tokio::test]
@@ -317,4 +317,32 @@ async fn connections_to_ministack_are_reused() {
 #[tokio::test]
 async fn connections_to_azurite_are_reused() {
     check_connection_reuse(Backend::Azurite).await;
+}
+
+#[tokio::test]
+async fn hundred_readers_or_permits_of_one_process_share_their_requests() {
+    for are_readers in [true, false] {
+        let clock = ManualClock::new();
+        let objects = CountingStore::in_memory().ignoring(".leaselock/time");
+        let store = process(&objects, &clock).await;
+        store.lock("warm-up").acquire().await.expect("acquires").release().await.expect("releases");
+        objects.answer_after(&clock, Duration::from_millis(50));
+        objects.reset();
+        let enter = async |_| match are_readers {
+            true => store.rwlock("x").read().await,
+            false => store.semaphore("x", 100).acquire().await,
+        };
+        let guards =
+            clock.passing(futures::future::try_join_all((0..100).map(enter))).await.expect("enter");
+        assert!(guards.is_sorted_by(|one, next| one.token() < next.token()));
+        assert_eq!(objects.counts().total(), 3, "a read, the session, and one write");
+        objects.reset();
+        let releases =
+            futures::future::try_join_all(guards.into_iter().map(|guard| guard.release()));
+        assert_eq!(
+            clock.passing(releases).await.expect("release"),
+            vec![ReleaseOutcome::Released; 100]
+        );
+        assert_eq!(objects.counts().total(), 2, "the first release, and all others");
+    }
 }

@@ -434,8 +434,8 @@ async fn waiter_with_other_options_acquires_through_the_store() {
         run_ready_tasks().await;
         world.objects.reset();
         release(guard).await;
-        assert_eq!(world.writes(), 1, "released");
         let guard = world.clock.passing(waiting).await.expect("no panic");
+        assert_eq!(world.writes(), 2, "released and acquired");
         assert!(guard.is_held());
         world.clock.passing(guard.release()).await.expect("releases");
     }

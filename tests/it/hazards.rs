@@ -499,7 +499,7 @@ async fn renewal_at_the_last_moment_keeps_the_lock() {
 }
 
 #[tokio::test]
-async fn acquisition_that_outlasts_its_lease_is_released_and_repeated() {
+async fn acquisition_that_outlasts_its_lease_is_renewed_before_its_guard() {
     let world = World::new();
     let lock = world.lock().await;
     world.objects.hold_put_answers();
@@ -512,9 +512,8 @@ async fn acquisition_that_outlasts_its_lease_is_released_and_repeated() {
         world.clock.passing(acquiring).await.expect("no panic").expect("acquires").acquired();
     let guard = guard.expect("is free");
     assert!(guard.remaining() > Duration::from_secs(20), "not the stale lease");
-    let history = world.lock().await.inspect().await.expect("reads").history;
-    assert_eq!(history.len(), 1, "the stale lease was released first");
-    assert!(guard.token() > history[0].token);
+    let holders = world.lock().await.inspect().await.expect("reads").holders;
+    assert_eq!((holders[0].id, holders[0].renewals), (guard.id(), 1));
 }
 
 /// Reads one clock later than the other, as a thread does that is interrupted in between.

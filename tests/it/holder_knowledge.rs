@@ -69,11 +69,11 @@ async fn holder_learns_that_a_waiter_has_given_up() {
     let open = async || clock.process(objects.as_store()).open().await.expect("opens");
     let guard = open().await.lock("x").acquire().await.expect("free");
     let other = open().await.lock("x");
-    let waits = tokio::spawn(async move { other.acquire_timeout(Duration::from_secs(25)).await });
+    let waits = tokio::spawn(async move { other.acquire_timeout(Duration::from_secs(45)).await });
     clock.pass(Duration::from_secs(40)).await;
-    assert!(waits.await.expect("no panic").expect("is asked").acquired().is_none());
     assert!(guard.wanted_since().is_some());
-    clock.pass(Duration::from_secs(90)).await;
+    clock.pass(Duration::from_secs(20)).await;
+    assert!(waits.await.expect("no panic").expect("is asked").acquired().is_none());
     assert_eq!(guard.wanted_since(), None);
 }
 

@@ -30,6 +30,7 @@ mod lease_store;
 mod lock_all;
 mod note;
 mod once;
+mod pause;
 mod policies;
 mod properties;
 mod queue_rwlock_semaphore;

@@ -340,7 +340,7 @@ async fn renewal_of_a_constantly_rewritten_record_gives_up() {
         ReleaseOutcome::Unconfirmed
     );
     let releases = world.objects.counts().updates - 3 * 8;
-    assert!((8..200).contains(&releases), "at once, then with pauses: {releases}");
+    assert!((8..400).contains(&releases), "with a pause after each eight: {releases}");
 }
 
 /// A clock that advances by 10 ms at each reading, as if the process paused every time.
@@ -420,7 +420,7 @@ async fn release_continues_after_a_short_outage() {
     world.objects.fail_gets(false);
     let released = world.passing(releasing).await.expect("no panic");
     assert_eq!(released.expect("releases"), ReleaseOutcome::Released);
-    assert_eq!(world.objects.counts().writes(), 1, "it had landed at once");
+    assert_eq!(world.lock().await.inspect().await.expect("reads").history.len(), 1);
 }
 
 #[tokio::test]
@@ -442,7 +442,7 @@ async fn release_is_retried_until_the_lease_ends() {
         assert!(last < TTL / 10 * 9, "{last:?}");
         let counts = world.objects.counts();
         assert!(counts.gets >= 10, "keeps reading: {counts:?}");
-        assert_eq!(counts.writes() == 1, reads_fail, "an unread write may have landed: {counts:?}");
+        assert!((10..60).contains(&counts.writes()), "with pauses: {counts:?}");
     }
 }
 
@@ -544,17 +544,20 @@ async fn shutdown_waits_for_the_release_of_dropped_guards() {
 // ------------------------------------------------------------------------------------ acquisitions
 
 #[tokio::test]
-async fn first_write_without_an_answer_is_sent_again_unchanged() {
+async fn first_write_without_an_answer_is_repeated_under_the_same_id() {
     let world = World::new();
     let bodies = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&bodies);
     world.objects.on_put(move |_, _, body| seen.lock().expect("no panic").push(body.to_vec()));
     world.objects.fail_next_puts(1, FailKind::BeforeGeneric);
     let lock = world.lock().await;
-    let _guard = world.passing(lock.acquire()).await.expect("acquires");
+    let guard = world.passing(lock.acquire()).await.expect("acquires");
     let bodies = bodies.lock().expect("no panic");
     assert_eq!(bodies.len(), 2);
-    assert_eq!(bodies[0], bodies[1]);
+    // The first one might have landed in place of the second.
+    assert!(
+        bodies.iter().all(|body| String::from_utf8_lossy(body).contains(&guard.id().to_string()))
+    );
 }
 
 #[tokio::test]

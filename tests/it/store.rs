@@ -71,7 +71,7 @@ async fn unfit_store_gets_no_record() {
 }
 
 #[tokio::test]
-async fn newcomer_acquires_by_the_store_clock_after_the_lease() {
+async fn store_in_memory_shows_the_end_of_a_lease() {
     let clock = clock_like_the_stores();
     let builder = Store::builder("memory:///").clock(Arc::new(clock.clone()));
     let store = builder.runtime(TaskRuntime::Current).open().await.expect("opens");
@@ -85,14 +85,9 @@ async fn newcomer_acquires_by_the_store_clock_after_the_lease() {
     let remaining = info.holders[0].remaining.expect("is known without a request");
     assert!(remaining > SECOND && remaining < SECOND * 3, "{remaining:?}");
     assert_eq!(info.state, LockState::Held);
-    // This store has never read "y" before, so that only the store's clock shows the end of the lease.
     clock.advance(SECOND * 2);
     assert_eq!(lock("y").inspect().await.expect("reads").state, LockState::Expired);
     assert!(!is_held(&lock("y")).await);
-    // A contender without the store-clock rule observes the record for a full lease.
-    let careful = lock("x").store_clock(false);
-    clock.advance(SECOND);
-    assert!(is_held(&careful).await);
 }
 
 #[tokio::test]

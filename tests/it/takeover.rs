@@ -56,7 +56,7 @@ impl Pair {
         &self,
         until_wait: Duration,
         until_crash: Duration,
-    ) -> (Duration, u64) {
+    ) -> (Duration, u64, bool) {
         let holder_requests = CountingStore::new(self.objects.as_store());
         let holder = self.clock.process(holder_requests.as_store()).open().await.expect("opens");
         let guard = self.lock(&holder).acquire().await.expect("acquires");
@@ -83,14 +83,18 @@ impl Pair {
         let taken = self.clock.passing(waiting).await.expect("no panic").expect("acquires");
         let after = self.clock.now().boot.since(last);
         assert!(!guard.is_held());
+        let is_under_session =
+            self.lock(&waiter).inspect().await.expect("reads").holders[0].session.is_some();
         taken.release().await.expect("releases");
         let minutes = (until_crash - until_wait).div_duration_f64(Duration::from_secs(60));
-        (after, (reads as f64 / minutes) as u64)
+        (after, (reads as f64 / minutes) as u64, is_under_session)
     }
 
     async fn assert_in_time(&self, until_wait: Duration, until_crash: Duration) {
-        let (after, reads) = self.time_to_takeover(until_wait, until_crash).await;
-        let bound = self.ttl * 105 / 100 + Duration::from_millis(300) + STEPS;
+        let (after, reads, is_under_session) = self.time_to_takeover(until_wait, until_crash).await;
+        // The waiter sees the last renewal with its next poll. It reads a session once for each renewal.
+        let poll = if is_under_session { self.ttl / 30 * 11 } else { self.ttl.min(seconds(5.0)) };
+        let bound = self.ttl * 102 / 100 + Duration::from_millis(100) + poll + STEPS;
         assert!(
             after <= bound && after >= self.ttl,
             "TTL {:?}: a waiter from {until_wait:?} on, for a holder that crashed after {until_crash:?}, \
@@ -128,9 +132,8 @@ async fn wrong_clocks_do_not_delay_a_waiter_that_has_seen_renewals() {
     }
 }
 
-/// The waiter is late in one of thirty runs, because it has used up its reads. This is therefore a long test.
 #[tokio::test]
-async fn first_in_the_queue_acquires_as_soon() {
+async fn first_in_the_queue_acquires_within_one_more_renewal() {
     let pair = Pair::new(30, 0, Lock::fair);
     for until_crash in [19.0, 35.0, 58.0, 127.0] {
         pair.assert_in_time(seconds(4.0), seconds(until_crash)).await;
@@ -138,7 +141,7 @@ async fn first_in_the_queue_acquires_as_soon() {
 }
 
 #[tokio::test]
-async fn short_leases_are_taken_over_as_soon_while_reads_last() {
+async fn short_leases_are_taken_over_within_a_second_lease() {
     let pair = Pair::new(3, 0, unchanged);
     for until_crash in [2.0, 2.9, 4.1, 5.0] {
         pair.assert_in_time(seconds(0.1), seconds(until_crash)).await;

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The modules of `src/`, from the top. Each imports only modules further down.
-const FLOORS: [&str; 16] = [
+const FLOORS: [&str; 17] = [
     "lib", // the public interface
     "blocking",
     "fuzzing",
@@ -13,7 +13,8 @@ const FLOORS: [&str; 16] = [
     "store",       // the handle that users open
     "lease_store", // leases as plain data
     "primitives",  // lock, read-write lock, semaphore, election, …
-    "acquire",     // who may enter next, and how a waiter waits
+    "driver",      // runs the machines: tasks, timers, requests
+    "machine",     // what a process does next with a record
     "inspect",     // what a record says, for readers
     "fencing",     // writes of objects that carry a token
     "lease",       // a lease that this process holds: renewal, loss, release
@@ -251,7 +252,7 @@ fn storage_does_not_decide_who_holds_a_lock() {
 #[test]
 fn only_records_know_their_json() {
     // A machine keeps its leases as JSON of its own.
-    let allowed = ["src/record/", "src/inspect/", "src/lease/host/"];
+    let allowed = ["src/record/", "src/inspect/", "src/driver/host/"];
     assert_eq!(offenders("src", &["serde_json"], &allowed), [""; 0]);
 }
 

@@ -179,8 +179,8 @@ async fn waiter_keeps_to_its_reads_per_minute() {
     for _ in 0..119 {
         world.clock.pass(SECOND / 2).await;
         guard.release().await.expect("releases");
-        // The same process would make way.
-        guard = world.lock().await.acquire().await.expect("acquires");
+        // A call that waits would make way.
+        guard = world.lock().await.try_acquire().await.expect("reads").acquired().expect("is free");
     }
     world.clock.advance(Duration::from_millis(499));
     run_ready_tasks().await;
@@ -205,6 +205,5 @@ async fn frequent_poller_does_not_wait_behind_a_rare_one() {
     guard.release().await.expect("releases");
     world.clock.pass(SECOND).await;
     assert!(waiting.is_finished());
-    assert!(!patient.is_finished());
-    patient.abort();
+    assert!(patient.is_finished(), "the calls of one process share their polls");
 }

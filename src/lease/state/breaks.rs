@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::lease::state::{LeaseFacts, LeaseState, LossReason, ReportScope};
+use crate::lease::state::{LeaseFacts, LeaseState, LossReason};
 use crate::record::BreakMark;
 use crate::runtime::clock::ClockReading;
 use crate::types::holder::HolderId;
@@ -41,7 +41,7 @@ impl LeaseState {
     }
 
     pub(super) fn break_in<'a>(&self, session: &'a LeaseFacts) -> Option<&'a Broken> {
-        session.breaks.as_ref()?.entries.get(&self.id)
+        session.breaks.as_ref()?.entries.get(&self.entry)
     }
 
     pub(crate) fn is_broken(&self) -> bool {
@@ -54,11 +54,10 @@ impl LeaseState {
         self.is_live() || (self.is_broken() && !stopped)
     }
 
-    /// Notes that the holder has stopped. Returns whether the caller has to release a broken entry: once, and
-    /// for a lease that is handed off only through its present holder (hazard H47).
+    /// Notes that the holder has stopped. Returns whether the caller has to release a broken entry: once (hazard H47).
     pub(crate) fn stop_broken(&self) -> bool {
         let mut is_first = false;
-        if self.is_broken() && self.scope != ReportScope::Lease {
+        if self.is_broken() {
             self.facts.modify(|facts| {
                 is_first =
                     !std::mem::replace(&mut facts.breaks.get_or_insert_default().stopped, true);

@@ -1,22 +1,37 @@
-//! For a supervisor that can stop the work, as `leaselock run` does: renewals after the deadline, and the entries to
-//! free after a crash.
+//! Renewals after the deadline, for work that stops in the meantime.
 //!
 //! **Invariant.** An overdue lease is not held. Only an acknowledged renewal makes it held again. An entry never
 //! returns to a record, so that renewal proves that no other holder came in between (hazard H41).
 
-use crate::lease::state::{LeaseFacts, LeasePhase, LeaseState, LeaseWatch};
-use crate::protocol::expiry::{holder_validity, remaining};
-use crate::runtime::clock::BootTime;
+use std::time::Duration;
+
+use crate::lease::state::{LeaseFacts, LeaseState, LeaseWatch};
+use crate::protocol::expiry::remaining;
+use crate::runtime::clock::{BootTime, ClockReading};
 use crate::types::holder::HolderId;
+
+#[derive(Clone, Debug)]
+pub(super) struct LateRenewals {
+    /// How long to ask the store.
+    pub(super) limit: Duration,
+    /// When the process noticed that the deadline had passed. A sleep before that does not count.
+    overdue_since: Option<BootTime>,
+}
+
+impl LateRenewals {
+    pub(super) fn is_over(&self, now: ClockReading) -> bool {
+        self.overdue_since.is_some_and(|since| now.boot.since(since) >= self.limit)
+    }
+}
 
 impl LeaseWatch {
     /// Continues the renewals after the deadline, until the store answers or the guard ends.
     ///
-    /// **The caller must stop the work at the deadline.** The lease stays [at risk](LeasePhase::AtRisk) beyond it, so
+    /// **The caller must stop the work at the deadline.** The lease stays [at risk](crate::LeasePhase::AtRisk) beyond it, so
     /// `lost` and `run` do not report it. `is_held` is false until a renewal succeeds.
     #[doc(hidden)]
     pub fn allow_late_renewals(&self) {
-        self.states().for_each(LeaseState::allow_late_renewals);
+        self.states().for_each(|state| state.allow_late_renewals(Duration::MAX));
     }
 
     /// The ids of the entries and sessions that this lease has on record, for `Lock::expire`.
@@ -25,15 +40,31 @@ impl LeaseWatch {
         let mut ids = Vec::new();
         // Entries know their session by its name.
         for state in self.states() {
-            state.each_part(&mut |part| ids.extend(part.name.parse().into_iter().chain([part.id])));
+            state.each_part(&mut |part| {
+                ids.extend(part.name.parse().into_iter().chain([part.entry]))
+            });
         }
         ids
     }
 }
 
 impl LeaseState {
-    pub(super) fn allow_late_renewals(&self) {
-        self.each_part(&mut |part| part.change_if_live(|facts, _| facts.renews_late = true));
+    pub(crate) fn allow_late_renewals(&self, limit: Duration) {
+        let late = || Some(Box::new(LateRenewals { limit, overdue_since: None }));
+        self.each_part(&mut |part| part.change_if_live(|facts, _| facts.late = late()));
+    }
+
+    /// Lets the lease last as long as its session, also over a pause of that.
+    pub(crate) fn pause_with_session(&self) {
+        let late = LateRenewals { limit: Duration::MAX, overdue_since: None };
+        self.change_if_live(|facts, _| facts.late = Some(Box::new(late)));
+    }
+
+    /// Returns whether the lease has just become overdue, or held again.
+    pub(super) fn note_overdue(&self, facts: &mut LeaseFacts, now: ClockReading) -> bool {
+        let is_overdue = self.is_overdue_by(facts);
+        let changed = facts.late.as_mut().filter(|late| late.overdue_since.is_some() != is_overdue);
+        changed.map(|late| late.overdue_since = is_overdue.then_some(now.boot)).is_some()
     }
 
     /// Whether the lease waits for a late renewal.
@@ -42,24 +73,9 @@ impl LeaseState {
     }
 
     pub(super) fn is_overdue_by(&self, facts: &LeaseFacts) -> bool {
-        facts.renews_late
+        facts.late.is_some()
             && facts.phase.is_live()
             && remaining(self.ttl, self.sent(facts), self.clock.now()).is_zero()
-    }
-
-    /// Whether a renewal is due before its time. The schedule misses a sleep that only the wall clock counts.
-    pub(crate) fn has_overslept(&self) -> bool {
-        let facts = self.facts.borrow();
-        facts.renews_late && facts.phase == LeasePhase::AtRisk && facts.failure.is_none()
-    }
-
-    /// No attempt of the present renewal begins later.
-    pub(crate) fn last_renewal(&self) -> BootTime {
-        let renews_late = self.facts.borrow().renews_late;
-        match renews_late {
-            true => self.clock.now().boot.plus(holder_validity(self.ttl)),
-            false => self.last_write(),
-        }
     }
 
     /// Visits this lease, and all that it rests on.

@@ -5,13 +5,20 @@ use std::time::SystemTime;
 
 use futures::future::select_all;
 
-use crate::lease::state::{LeasePhase, LeaseState, LeaseStatus, ReportScope, SeenChanges};
+use crate::lease::state::{LeasePhase, LeaseState, LeaseStatus};
 
 /// Follows a lease: see [`LockGuard::watch`](crate::LockGuard::watch). A clone continues at the same change.
 #[derive(Clone, Debug)]
 pub struct LeaseWatch {
     /// Never empty.
-    pub(super) leases: Vec<(Arc<LeaseState>, SeenChanges)>,
+    leases: Vec<(Arc<LeaseState>, SeenChanges)>,
+}
+
+/// The numbers of changes that a watcher has seen: of the state, and of the state of its session.
+#[derive(Clone, Copy, Debug)]
+struct SeenChanges {
+    own: u64,
+    session: u64,
 }
 
 impl LeaseWatch {
@@ -49,13 +56,9 @@ impl LeaseWatch {
         self.states().filter_map(LeaseState::wanted_since).min()
     }
 
-    /// Whether a lease is renewed in the record of a session. One that this process hands off has its own.
+    /// Whether a lease is renewed in the record of a session.
     pub(crate) fn is_under_session(&self) -> bool {
-        self.states().any(|state| {
-            let is_handed_off = state.scope == ReportScope::Holder;
-            let lease = state.session.as_deref().filter(|_| is_handed_off);
-            lease.unwrap_or(state).session.is_some()
-        })
+        self.states().any(|state| state.session.is_some())
     }
 
     pub(crate) fn states(&self) -> impl Iterator<Item = &LeaseState> {
@@ -65,6 +68,63 @@ impl LeaseWatch {
     /// The status as of the last check of the clocks.
     fn last_status(&self) -> LeaseStatus {
         self.states().skip(1).map(LeaseState::status).fold(self.leases[0].0.status(), worse)
+    }
+}
+
+impl LeaseState {
+    pub(crate) fn watch(self: &Arc<Self>) -> LeaseWatch {
+        let seen = self.seen();
+        self.apply_clock();
+        LeaseWatch { leases: vec![(Arc::clone(self), seen)] }
+    }
+
+    fn seen(&self) -> SeenChanges {
+        let session = self.session.as_ref().map(|session| session.facts.changes());
+        SeenChanges { own: self.facts.changes(), session: session.unwrap_or_default() }
+    }
+
+    /// Marks the present state as seen. The changes of the session are counted before the clocks are applied:
+    /// the state then includes them, and a later change is reported again.
+    fn note(&self, seen: &mut SeenChanges) {
+        let SeenChanges { session, .. } = self.seen();
+        self.apply_clock();
+        *seen = SeenChanges { own: self.facts.changes(), session };
+    }
+
+    /// Waits for a change that was not seen. Never completes after the end of the lease was seen.
+    async fn changed(&self, seen: &mut SeenChanges) {
+        let Some(session) = &self.session else {
+            // The timer of the store checks the clocks.
+            self.facts.changed_since(seen.own).await;
+            return *seen = self.seen();
+        };
+        tokio::select! {
+            biased;
+            () = self.facts.changed_since(seen.own) => {}
+            // A renewal or the end of the session changes this lease too.
+            () = session.facts.changed_since(seen.session), if self.is_live() => {}
+        }
+        self.note(seen);
+    }
+
+    /// Waits until `wanted` accepts a phase.
+    pub(crate) fn wait_for<T: Send + 'static>(
+        self: &Arc<Self>,
+        wanted: impl Fn(&LeasePhase) -> Option<T> + Send + 'static,
+    ) -> impl Future<Output = T> + Send + 'static {
+        self.apply_clock();
+        let state = Arc::clone(self);
+        async move {
+            loop {
+                // Counted before the check, so that no change in between is missed.
+                let mut seen = state.seen();
+                state.apply_clock();
+                if let Some(found) = wanted(&state.facts.borrow().phase) {
+                    return found;
+                }
+                state.changed(&mut seen).await;
+            }
+        }
     }
 }
 

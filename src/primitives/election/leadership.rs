@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::lease::guard::LockGuard;
-use crate::lease::renewal::{ReleaseOutcome, lost};
+use crate::lease::guard::{LockGuard, ReleaseOutcome, lost};
 use crate::lease::state::{LeasePhase, LossReason};
 use crate::primitives::election::health::ActiveTerm;
 use crate::types::error::{Error, Result, shut_down};

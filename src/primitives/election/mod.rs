@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use futures::Stream;
 
-use crate::acquire::client::Client;
-use crate::acquire::outcome::Attempt;
-use crate::acquire::{AcquireRequest, Wait, handoff, waiting_methods};
+use crate::driver::client::Client;
+use crate::driver::{AcquireRequest, Attempt, waiting_methods};
 #[cfg(doc)]
 use crate::lease::guard::LockGuard;
+use crate::lease::guard::ReleaseOutcome;
 use crate::lease::options::LockOptions;
-use crate::lease::renewal::ReleaseOutcome;
+use crate::machine::Wait;
 #[cfg(doc)]
 use crate::primitives::lock::Lock;
 use crate::primitives::methods::{common_setters, record_methods, setters};
@@ -169,7 +169,7 @@ impl Election {
     record_methods!();
 
     async fn contend(&self, wait: Wait) -> Result<Attempt<Leadership>> {
-        let attempt = handoff::contend(&self.target, &self.options, wait).await?.attempt()?;
+        let attempt = self.target.attempt(&self.options, wait).await?;
         Ok(attempt.map(|guard| {
             let active = self.terms.add(&guard);
             Leadership::new(guard, active)

@@ -5,9 +5,9 @@ use std::time::SystemTime;
 
 use tokio::sync::mpsc;
 
-use crate::acquire::Wait;
 use crate::inspect::lock_info::{LockInfo, LockState};
 use crate::lease::options::UNHURRIED;
+use crate::machine::Wait;
 use crate::primitives::poller::{Poller, StoreOutage};
 use crate::record::Payload;
 use crate::runtime::backoff::{Backoff, POLLING};

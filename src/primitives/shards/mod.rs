@@ -1,5 +1,6 @@
 //! [`Shards`]: numbered parts of some work, spread over the live workers of a group.
 
+mod liveness;
 mod worker;
 mod writer;
 
@@ -11,14 +12,12 @@ use std::time::SystemTime;
 use futures::future::try_join_all;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::acquire::Wait;
-use crate::acquire::client::Client;
-use crate::acquire::shared_session::open_session;
-use crate::lease::guard::LockGuard;
+use crate::driver::client::Client;
+use crate::driver::session_handle::{SessionHandle, open_session};
+use crate::lease::guard::{LockGuard, Order, ReleaseOutcome, lost};
 use crate::lease::options::{LockOptions, UNHURRIED};
-use crate::lease::renewal::{ReleaseOutcome, lost};
 use crate::lease::state::{LeaseWatch, LossReason};
-use crate::lease::under_session::{SessionHandle, SessionRequest};
+use crate::machine::Wait;
 use crate::primitives::methods::common_setters;
 use crate::primitives::poller::Poller;
 use crate::primitives::semaphore::Semaphore;
@@ -220,9 +219,7 @@ impl ShardWorker {
     /// # Cancel safety
     /// Dropping the future does not stop the write.
     pub fn set_payload(&self, payload: Payload) -> impl Future<Output = Result<()>> + use<> {
-        let (done, answer) = oneshot::channel();
-        self.session.request(SessionRequest::SetPayload { payload, done });
-        async { answer.await.unwrap_or_else(|_| Err(lost(&LossReason::SessionClosed))) }
+        self.session.guard.order(Order::Renew(Some(Box::new(payload))))
     }
 
     /// Revokes all shards, waits until their guards are dropped, and leaves the group.

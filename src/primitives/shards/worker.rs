@@ -8,17 +8,16 @@ use futures::StreamExt;
 use futures::stream;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::acquire::AcquireRequest;
-use crate::acquire::client::Client;
-use crate::acquire::session_watcher::{MemberCheck, SessionWatcher};
-use crate::lease::guard::LockGuard;
-use crate::lease::options::{LeaseConfig, LockOptions};
-use crate::lease::renewal::{ReleaseOutcome, lost, until_renewal};
+use crate::driver::AcquireRequest;
+use crate::driver::client::Client;
+use crate::driver::session_handle::SessionHandle;
+use crate::lease::guard::{LockGuard, ReleaseOutcome, lost};
+use crate::lease::options::{LeaseConfig, until_renewal};
 use crate::lease::state::{LeaseState, LossReason};
-use crate::lease::under_session::SessionHandle;
+use crate::machine::Edit;
 use crate::primitives::poller::Poller;
-use crate::primitives::rewrite::rewrite;
 use crate::primitives::shards::Shard;
+use crate::primitives::shards::liveness::{MemberCheck, SessionWatcher};
 use crate::primitives::shards::writer::{ShardWriter, WorkerCommand};
 use crate::protocol::lock::{OwnEntry, confirm};
 use crate::protocol::session;
@@ -86,7 +85,7 @@ impl WorkerTask {
         let client = Arc::clone(&target.client);
         let now = client.store.clock().now().boot;
         Ok(Self {
-            watcher: SessionWatcher::new(target, &LockOptions::default())?,
+            watcher: SessionWatcher::default(),
             count,
             poller: Poller::new(&client.store, Kind::Semaphore, &target.name)?,
             config,
@@ -270,7 +269,7 @@ impl WorkerTask {
                 self.watched = known;
                 break;
             }
-            match self.watcher.check(session, lease).await? {
+            match self.watcher.check(&self.client, &self.poller.name, session, lease).await? {
                 Some(check) => {
                     self.watched = Some(WatchedMember { id: lease.id, session, check });
                     break;
@@ -334,8 +333,9 @@ impl WorkerTask {
         let store = &self.client.store;
         if decide(self.group.as_ref(), store.nonce(), store.clock().now().wall)?.is_some() {
             let was_calm = self.assignment.silent.is_empty();
-            match rewrite(&target, decide).await? {
-                Some(written) => self.note(Some(written.record)),
+            let edit = Edit { existed: true, total: self.config.ttl / 3, ..Edit::UNHURRIED };
+            match target.rewrite(edit, decide).await? {
+                Some(written) => self.note(Some(written)),
                 None => self.read().await?,
             }
             if was_calm && !self.assignment.silent.is_empty() {
@@ -406,6 +406,7 @@ impl WorkerTask {
         let name = format!("{}/{number}", self.poller.name);
         let state = LeaseState::new(name, id, token, clock.now(), &self.config, clock);
         let state = Arc::new(state.under_session(Arc::clone(&self.session.state), None));
+        state.pause_with_session();
         let writer = Arc::new_cyclic(|writer: &Weak<ShardWriter>| ShardWriter {
             shard: number,
             guard: id,
@@ -438,7 +439,7 @@ impl WorkerTask {
     async fn confirm_worker(&mut self) -> Result<()> {
         self.read().await?;
         with_member(self.group.as_ref(), self.member()).map_err(|reason| lost(&reason))?;
-        self.session.confirm(&self.client.store, self.config.request_timeout).await
+        self.session.guard.confirm().await
     }
 
     /// Leaves the group, and gives its shards to the others.
@@ -473,7 +474,7 @@ fn with_member(found: Option<&Record>, member: HolderId) -> Result<&Record, Loss
 
 /// Tells the owner of a session to read the group's record. Nothing depends on it: every member also reads by itself.
 async fn notify(session: AcquireRequest) {
-    let written = rewrite(&session, |found, nonce, now| {
+    let written = session.rewrite(Edit::UNHURRIED, |found, nonce, now| {
         Ok(found.and_then(|found| session::notify(found, nonce, now)))
     });
     if let Err(error) = written.await {

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::lease::context::Registration;
-use crate::lease::renewal::{Command, ReleaseOutcome};
-use crate::lease::writer::LeaseWriter;
+use crate::lease::guard::{Command, LeaseWriter, Order, ReleaseOutcome};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
 
@@ -41,19 +40,16 @@ impl LeaseWriter for ShardWriter {
     fn submit(self: Arc<Self>, command: Command, _here: bool) {
         let (shard, guard) = (self.shard, self.guard);
         match command {
-            Command::Release { done, .. } => {
+            Command::Exit(_, done) => {
                 let _ = self.commands.send(WorkerCommand::Finish { shard, guard, done });
             }
-            Command::Confirm { done } => {
+            Command::Order(Order::Confirm, done) => {
                 let _ = self.commands.send(WorkerCommand::Confirm { shard, guard, done });
             }
-            Command::Renew { done, .. }
-            | Command::Downgrade { done }
-            | Command::Finish { done, .. } => {
+            Command::Order(_, done) => {
                 let message = "a shard is renewed with its worker, and has no payload of its own";
                 let _ = done.send(Err(Error::new(ErrorKind::InvalidOptions, message)));
             }
-            Command::Reserve { .. } | Command::Separate { .. } => {}
         }
     }
 }

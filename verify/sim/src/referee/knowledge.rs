@@ -30,10 +30,18 @@ impl Referee {
             return;
         }
         let since = tracked.deleted.unwrap_or_default();
-        let before = tracked.acquisitions.iter().filter(|(other, past)| {
-            **other != id && past.landed <= own.landed && past.landed >= since
-        });
-        let last = before.max_by_key(|(_, past)| past.token);
+        let before = tracked
+            .acquisitions
+            .iter()
+            .filter(|(other, past)| **other != id && (since..=own.landed).contains(&past.landed));
+        // The history has 16 tenures, and abandoned ones say nothing about work.
+        let mut before: Vec<_> = before.collect();
+        before.sort_by_key(|(_, past)| past.token);
+        let last = before
+            .into_iter()
+            .rev()
+            .take(16)
+            .find(|(_, past)| past.ended != Some(Ended::Abandoned));
         let is_right = match (&told, last) {
             (Some(told), Some((last, past))) => {
                 told.id == *last && past.ended.as_ref().is_none_or(|how| told.ended == how.as_str())

@@ -181,9 +181,16 @@ impl Referee {
                 (lease.id, self.end_of(lease, call(&lease.id), writer), writer.may_free(lease))
             })
             .collect();
-        let tracked = &mut self.locks[lock];
         for (id, proven, is_freed) in left {
             let ended = record.tenure(id).map(|tenure| tenure.ended.clone());
+            let is_abandoned = ended == Some(Ended::Abandoned);
+            if is_abandoned && self.guards.iter().any(|guard| guard.id == id) {
+                self.violate(now, "only an acquisition without a guard is abandoned", || {
+                    id.to_string()
+                });
+            }
+            let proven = proven.or(is_abandoned.then_some(Ended::Abandoned));
+            let tracked = &mut self.locks[lock];
             if let Some(acquisition) = tracked.acquisitions.get_mut(&id) {
                 (acquisition.left, acquisition.ended) = (Some(now), proven);
                 if is_freed {

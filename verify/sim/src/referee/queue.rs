@@ -150,6 +150,7 @@ impl Referee {
             let over = by_time || lease.session.is_some_and(|id| self.sessions.is_over(id));
             let fine = match tenure.ended {
                 Ended::Released => own || lease.released_at.is_some(),
+                Ended::Abandoned => own,
                 Ended::Expired => over,
                 Ended::Broken => {
                     self.sessions.is_marked(lease.id) && (own || over || writer.may_free(lease))

@@ -1,7 +1,7 @@
 //! Worlds that are built for one case each. Random seeds meet these cases too rarely, and judge no speed.
 //!
 //! A world returns whether the library kept its promise. It panics if its case did not occur, if two guards
-//! overlap, or if a token falls. So a world of an open fault cannot fail for another reason unnoticed.
+//! overlap, or if a token falls.
 
 mod copies;
 mod dates;
@@ -11,15 +11,6 @@ mod store;
 mod waiters;
 mod world;
 
-/// The worlds of faults that are not mended. `docs/VERIFICATION.md` describes them.
-const OPEN: &[&str] = &[
-    "abandoned_takeover_hides_no_crash",
-    "waiter_without_a_ticket_gets_turns_beside_two_busy_processes",
-    "restarted_holder_leaves_the_lock_to_an_announced_waiter",
-    "one_wrong_wall_clock_does_not_slow_the_queue",
-    "long_wait_costs_one_write",
-];
-
 /// An error describes the broken promise.
 type Verdict = Result<(), String>;
 
@@ -27,21 +18,11 @@ fn promise(is_kept: bool, otherwise: String) -> Verdict {
     if is_kept { Ok(()) } else { Err(otherwise) }
 }
 
-fn judge(name: &str, verdict: Verdict) {
-    match (verdict, OPEN.contains(&name)) {
-        (Ok(()), false) => {}
-        (Ok(()), true) => panic!("{name} passes: remove it from OPEN and from VERIFICATION.md"),
-        (Err(fault), true) => eprintln!("open fault: {fault}"),
-        (Err(fault), false) => panic!("{fault}"),
-    }
-}
-
 macro_rules! worlds {
     ($($module:ident::$name:ident,)*) => {
-        const ALL: &[&str] = &[$(stringify!($name)),*];
         $(#[test]
         fn $name() {
-            judge(stringify!($name), $module::$name());
+            assert_eq!($module::$name(), Ok(()));
         })*
     };
 }
@@ -74,12 +55,4 @@ worlds! {
     waiters::call_that_was_given_up_does_not_announce_itself,
     waiters::long_wait_costs_one_write,
     share::cached_view_of_a_share_is_no_damage,
-}
-
-#[test]
-fn documented_open_faults_are_the_listed_ones() {
-    let page = include_str!("../../../../docs/VERIFICATION.md");
-    let documented = ALL.iter().filter(|name| page.contains(&format!("| `{name}` |")));
-    assert_eq!(documented.clone().count(), OPEN.len());
-    assert!(documented.into_iter().all(|name| OPEN.contains(name)));
 }

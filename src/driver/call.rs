@@ -1,0 +1,321 @@
+//! A call that wants a lease: from its options to its guard.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use crate::driver::client::Client;
+use crate::driver::notices::Caller;
+use crate::driver::session_handle::SessionHandle;
+use crate::driver::{Locked, RecordHandle};
+use crate::inspect::lock_info::LockInfo;
+use crate::lease::context::ended_early;
+use crate::lease::guard::LockGuard;
+use crate::lease::options::{LeaseConfig, LockOptions};
+use crate::machine::{Call, Known, Number, Role, Wait, other_limit, wrong_kind};
+use crate::protocol::queue::Share;
+use crate::record::{Done, Kind, Lease};
+use crate::runtime::clock::{BootTime, Clock, ClockReading};
+use crate::runtime::metrics;
+use crate::types::error::{Error, ErrorKind, Result, shut_down};
+use crate::types::holder::HolderId;
+
+/// What to acquire.
+#[derive(Clone, Debug)]
+pub(crate) struct AcquireRequest {
+    pub(crate) client: Arc<Client>,
+    pub(crate) kind: Kind,
+    pub(crate) name: String,
+    pub(crate) want: Share,
+    /// The caller's session. Without one, a call that queues uses the shared session.
+    pub(crate) session: Option<Arc<SessionHandle>>,
+}
+
+/// A call that waits. If it is dropped, the machine undoes it (hazards H2, H16).
+struct PendingCall {
+    record: RecordHandle,
+    /// `None` after the answer.
+    number: Option<Number>,
+    answer: oneshot::Receiver<Result<AcquireOutcome>>,
+}
+
+impl AcquireRequest {
+    /// Beside no other holder, under a lease of its own, and without a ticket.
+    pub(crate) fn alone(client: Arc<Client>, kind: Kind, name: String) -> Self {
+        Self { client, kind, name, want: Share::ALONE, session: None }
+    }
+
+    /// As [`acquire`](Self::acquire), for a primitive without results.
+    pub(crate) async fn attempt(&self, options: &LockOptions, wait: Wait) -> Result<Attempt> {
+        self.acquire(options, wait).await?.attempt(&self.name)
+    }
+
+    /// # Errors
+    /// The name or the options are invalid, or the acquisition failed.
+    pub(crate) async fn acquire(
+        &self,
+        options: &LockOptions,
+        wait: Wait,
+    ) -> Result<AcquireOutcome> {
+        let (terms, id) =
+            (self.terms(options)?, HolderId::from_random(self.client.store.rng().bits()));
+        if self.kind != Kind::Session {
+            metrics::attempt();
+        }
+        let outcome = self.call(id, terms, Role::Alone, wait).await?;
+        if matches!(outcome, AcquireOutcome::Outside(..)) {
+            metrics::busy();
+        }
+        Ok(outcome)
+    }
+
+    /// Gives a call to the machine of the record, and waits for its reply.
+    pub(crate) async fn call(
+        &self,
+        id: HolderId,
+        terms: Arc<LeaseConfig>,
+        role: Role,
+        wait: Wait,
+    ) -> Result<AcquireOutcome> {
+        let share = Share { session: self.session.as_ref().map(|session| session.id), ..self.want };
+        self.submit(|locked| {
+            self.session.iter().for_each(|session| locked.process.attached.keep(session));
+            let call = Call { id, kind: self.kind, share, terms, role, since: locked.now, wait };
+            locked.with(|local, moment| local.want(call, moment))
+        })
+        .await
+    }
+
+    /// The guard of a detached lease, which an edit has renewed after `sent`.
+    pub(crate) async fn resume(
+        &self,
+        terms: LeaseConfig,
+        lease: &Lease,
+        sent: ClockReading,
+    ) -> Result<LockGuard> {
+        let (terms, share) = (Arc::new(LeaseConfig { hands_off: false, ..terms }), Share::ALONE);
+        let call = Call {
+            id: lease.id,
+            kind: self.kind,
+            share,
+            terms,
+            role: Role::Alone,
+            since: sent,
+            wait: Wait::No,
+        };
+        match self.submit(|locked| locked.local.resume(call, lease, sent)).await? {
+            AcquireOutcome::Acquired(guard) => Ok(guard),
+            _ => Err(Error::new(ErrorKind::Internal, "a resumed lease has no guard")),
+        }
+    }
+
+    async fn submit(&self, add: impl FnOnce(&mut Locked<'_>) -> Number) -> Result<AcquireOutcome> {
+        let (record, (send, answer)) = (self.record()?, oneshot::channel());
+        let number = record.update(true, |locked| {
+            // A shutdown that begins after this check finds the call.
+            self.client.ensure_open().ok()?;
+            let number = add(locked);
+            locked.process.attached.callers.insert(number, Caller::Call(send));
+            Some(number)
+        });
+        let mut pending = PendingCall { record, number: number.flatten(), answer };
+        let answer = (&mut pending.answer).await;
+        pending.number = None;
+        // A shutdown may have released the lock meanwhile.
+        self.client.ensure_open()?;
+        answer.unwrap_or_else(|_| Err(ended_early()))
+    }
+
+    /// # Errors
+    /// The name is invalid.
+    pub(crate) fn record(&self) -> Result<RecordHandle> {
+        self.client.record(self.kind, &self.name)
+    }
+
+    /// Checks the options, also against the session.
+    fn terms(&self, options: &LockOptions) -> Result<Arc<LeaseConfig>> {
+        let invalid = |message: String| Err(Error::new(ErrorKind::InvalidOptions, message));
+        let has_session = self.want.queue || self.session.is_some();
+        if has_session && (options.manual || options.renew_every.is_some()) {
+            return invalid("a lock under a session is renewed with the session only".to_owned());
+        }
+        if has_session && options.identity.is_some() {
+            return invalid("a lock with an identity cannot be in a queue or a session".to_owned());
+        }
+        match (options.ttl, self.session.as_ref().map(|session| session.state.ttl)) {
+            (Some(own), Some(ttl)) if own != ttl => {
+                invalid(format!("the TTL is {own:?}, but the session has {ttl:?}"))
+            }
+            (None, ttl @ Some(_)) => self.client.terms(&LockOptions { ttl, ..options.clone() }),
+            _ => self.client.terms(options),
+        }
+    }
+
+    pub(crate) fn other_kind(&self, found: Kind) -> Error {
+        wrong_kind(&self.name, self.kind, found)
+    }
+
+    pub(crate) fn other_limit(&self, stored: u32) -> Error {
+        other_limit(&self.name, self.want.limit, stored)
+    }
+}
+
+impl Drop for PendingCall {
+    fn drop(&mut self) {
+        let Some(number) = self.number else { return };
+        self.record.update(false, |locked| locked.cancel(number));
+        self.answer.close();
+        self.answer.try_recv().into_iter().for_each(AcquireOutcome::abandon);
+    }
+}
+
+impl RecordHandle {
+    /// Ends all calls, because the store is shut down.
+    pub(super) fn refuse_calls(&self) {
+        self.update(false, |locked| {
+            let callers = locked.process.attached.callers.iter();
+            let calls = callers.filter(|(_, caller)| matches!(caller, Caller::Call(_)));
+            let calls: Vec<_> = calls.map(|(number, _)| *number).collect();
+            calls.into_iter().for_each(|number| locked.cancel(number));
+        });
+    }
+}
+
+impl Locked<'_> {
+    fn cancel(&mut self, call: Number) {
+        if let Some(Caller::Call(to)) = self.process.attached.callers.remove(&call) {
+            self.with(|local, moment| local.cancel(call, moment));
+            self.send(to, Err(shut_down()));
+        }
+    }
+}
+
+impl Known {
+    /// The record for users.
+    pub(crate) fn info(&self, name: &str) -> Box<LockInfo> {
+        Box::new(match &self.record {
+            Some(record) => LockInfo::of_record(name, record, self.last_modified, self.store_now),
+            None => LockInfo::absent(name),
+        })
+    }
+}
+
+impl Wait {
+    /// A wait of at most `limit` from now on; zero does not wait, and `None` waits forever.
+    pub(crate) fn of(limit: Option<Duration>, clock: &dyn Clock) -> Self {
+        match limit {
+            Some(Duration::ZERO) => Self::No,
+            Some(limit) => Self::Until(clock.now().boot.plus(limit)),
+            None => Self::Forever,
+        }
+    }
+}
+
+/// The result of a call that does not wait forever.
+#[derive(Debug)]
+#[must_use = "another owner may hold the lock"]
+pub enum Attempt<G = LockGuard> {
+    /// The lock is acquired.
+    Acquired(G),
+    /// Another owner holds the lock. This is the lock's record.
+    Held(Box<LockInfo>),
+}
+
+impl<G> Attempt<G> {
+    /// The guard, if the lock was acquired.
+    pub fn acquired(self) -> Option<G> {
+        match self {
+            Self::Acquired(guard) => Some(guard),
+            Self::Held(_) => None,
+        }
+    }
+
+    pub(crate) fn map<H>(self, change: impl FnOnce(G) -> H) -> Attempt<H> {
+        match self {
+            Self::Acquired(guard) => Attempt::Acquired(change(guard)),
+            Self::Held(info) => Attempt::Held(info),
+        }
+    }
+
+    /// The guard of a call that waits forever.
+    pub(crate) fn certain(self) -> Result<G> {
+        self.acquired()
+            .ok_or_else(|| Error::new(ErrorKind::Internal, "a wait without a limit has ended"))
+    }
+}
+
+/// The result of an acquisition of any kind.
+#[derive(Debug)]
+pub(crate) enum AcquireOutcome {
+    Acquired(LockGuard),
+    /// The call did not enter: see [`Reply::Outside`](crate::machine::Reply::Outside).
+    Outside(Box<Known>, Option<BootTime>),
+    /// The work that was to run under the lease has a result already.
+    Done(Box<Done>),
+}
+
+impl AcquireOutcome {
+    /// The same for a primitive without results.
+    pub(crate) fn attempt(self, name: &str) -> Result<Attempt> {
+        match self {
+            Self::Acquired(guard) => Ok(Attempt::Acquired(guard)),
+            Self::Outside(known, _) => Ok(Attempt::Held(known.info(name))),
+            Self::Done(_) => Err(Error::new(ErrorKind::Internal, "a lock has a result")),
+        }
+    }
+
+    /// Undoes an acquisition whose caller has gone.
+    pub(super) fn abandon(answer: Result<Self>) {
+        if let Ok(Self::Acquired(guard)) = answer {
+            drop(guard.abandon());
+        }
+    }
+}
+
+/// The three ways to wait, as methods: forever, not at all, and for a limited time. `$contend` takes the
+/// same arguments and a [`Wait`].
+macro_rules! waiting_methods {
+    (
+        $(#[$said:meta])+
+        $name:ident, $try_name:ident, $name_timeout:ident
+        ($($argument:ident: $kind:ty),*) -> $guard:ty, by $contend:ident
+    ) => {
+        $(#[$said])+
+        pub async fn $name(&self, $($argument: $kind),*) -> Result<$guard> {
+            self.$contend($($argument,)* $crate::machine::Wait::Forever).await?.certain()
+        }
+
+        #[doc = concat!("As [`", stringify!($name), "`](Self::", stringify!($name), "), without waiting.")]
+        ///
+        /// # Errors
+        #[doc = concat!("As [`", stringify!($name), "`](Self::", stringify!($name), "), but after four")]
+        /// failures of the store.
+        ///
+        /// # Cancel safety
+        #[doc = concat!("As [`", stringify!($name), "`](Self::", stringify!($name), ").")]
+        pub async fn $try_name(&self, $($argument: $kind),*) -> Result<$crate::driver::Attempt<$guard>> {
+            self.$contend($($argument,)* $crate::machine::Wait::No).await
+        }
+
+        #[doc = concat!("As [`", stringify!($name), "`](Self::", stringify!($name), "), waiting for at")]
+        /// most `limit`. A limit of zero does not wait; `None` waits forever.
+        ///
+        /// # Errors
+        #[doc = concat!("As [`", stringify!($name), "`](Self::", stringify!($name), "), but a store that")]
+        /// does not answer is retried until the limit.
+        ///
+        /// # Cancel safety
+        #[doc = concat!("As [`", stringify!($name), "`](Self::", stringify!($name), ").")]
+        pub async fn $name_timeout(
+            &self,
+            $($argument: $kind,)*
+            limit: impl Into<Option<std::time::Duration>>,
+        ) -> Result<$crate::driver::Attempt<$guard>> {
+            let wait = $crate::machine::Wait::of(limit.into(), &**self.clock());
+            self.$contend($($argument,)* wait).await
+        }
+    };
+}
+
+pub(crate) use waiting_methods;

@@ -1,0 +1,93 @@
+//! Changes of a record that need no lease: breaks, arrivals at a latch, assignments of shards.
+
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+
+use crate::driver::notices::Caller;
+use crate::driver::{AcquireRequest, RecordHandle};
+use crate::lease::context::ended_early;
+use crate::lease::options::{DEFAULT_TTL, UNHURRIED};
+use crate::machine::{Edit, Known};
+use crate::record::Record;
+use crate::runtime::clock::{ClockReading, WallTime};
+use crate::types::error::Result;
+use crate::types::holder::Nonce;
+
+pub(super) type Decide = Box<dyn FnMut(&Known, ClockReading) -> Result<Option<Record>> + Send>;
+
+/// A record after an edit.
+pub(crate) struct Edited {
+    pub(crate) known: Known,
+    /// A reading before the write. `None` if the edit has changed nothing.
+    pub(crate) sent: Option<ClockReading>,
+}
+
+impl Edited {
+    /// The record that the edit wrote, and a reading before the write.
+    pub(crate) fn written(self) -> Option<(Arc<Record>, ClockReading)> {
+        self.known.record.zip(self.sent)
+    }
+}
+
+impl Edit {
+    /// For a change on which no lease depends.
+    pub(crate) const UNHURRIED: Self =
+        Self { reads_first: true, existed: false, request: UNHURRIED, total: DEFAULT_TTL };
+}
+
+impl AcquireRequest {
+    /// As [`RecordHandle::edit`], but a damaged record is an error. Returns the record if it was written.
+    pub(crate) async fn rewrite(
+        &self,
+        edit: Edit,
+        decide: impl Fn(Option<&Record>, Nonce, WallTime) -> Result<Option<Record>> + Send + 'static,
+    ) -> Result<Option<Record>> {
+        let name = self.name.clone();
+        let decide = move |known: &Known, nonce, now| decide(known.readable(&name)?, nonce, now);
+        let written = self.record()?.edit(edit, decide).await?.written();
+        Ok(written.map(|(record, _)| Arc::unwrap_or_clone(record)))
+    }
+}
+
+impl RecordHandle {
+    /// Writes what `decide` makes of the record, and decides again after a conflict. `None` writes nothing.
+    ///
+    /// # Errors
+    /// Those of `decide` and of the store. A write may have landed, also one before a conflict.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop the edit.
+    pub(crate) async fn edit(
+        &self,
+        edit: Edit,
+        mut decide: impl FnMut(&Known, Nonce, WallTime) -> Result<Option<Record>> + Send + 'static,
+    ) -> Result<Edited> {
+        let (send, answer) = oneshot::channel();
+        // The machine replaces the nonce.
+        let decide: Decide =
+            Box::new(move |known, now| decide(known, Nonce::from_random(0), now.wall));
+        self.update(true, |locked| {
+            locked
+                .process
+                .attached
+                .callers
+                .insert(locked.local.edit(edit), Caller::Edit(decide, send));
+        });
+        answer.await.unwrap_or_else(|_| Err(ended_early()))
+    }
+
+    /// Reads the record, with one request.
+    pub(crate) async fn read(&self, edit: Edit) -> Result<Known> {
+        Ok(self.edit(edit, |_, _, _| Ok(None)).await?.known)
+    }
+
+    /// Writes `record` over the version that was `judged`. Returns false if there is another version.
+    pub(crate) async fn replace(&self, judged: &Known, record: Record, edit: Edit) -> Result<bool> {
+        let version = judged.version.clone();
+        let decide = move |known: &Known, _, _| {
+            Ok(known.has_version(version.as_ref()).then(|| record.clone()))
+        };
+        Ok(self.edit(Edit { reads_first: false, ..edit }, decide).await?.sent.is_some())
+    }
+}

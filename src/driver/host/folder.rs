@@ -1,0 +1,137 @@
+//! Where the lines of this machine are: in a private folder of the user, on a local file system.
+
+use std::fmt::Debug;
+use std::fs::{DirBuilder, File};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use crate::types::holder::HolderId;
+use leaselock_directory::is_local;
+
+/// Turns hand-off between processes off, with the value `false`.
+const SWITCH: &str = "LEASELOCK_HOST_HANDOFF";
+
+/// The version of the holder's file.
+const FORMAT: u32 = 2;
+
+pub(super) fn path() -> &'static Path {
+    static PATH: OnceLock<PathBuf> = OnceLock::new();
+    PATH.get_or_init(|| {
+        let runtime = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
+        // `sudo` and `su` can keep the variable of another user.
+        let runtime = runtime.filter(|path| path.is_absolute() && is_safe(path));
+        let parent = runtime.unwrap_or_else(std::env::temp_dir);
+        parent.join(format!("leaselock-{}", rustix::process::geteuid().as_raw()))
+    })
+}
+
+/// Whether [`path`] is private, and may be used.
+pub(super) fn is_usable() -> bool {
+    machine().is_some()
+}
+
+/// Whether no other user but root can rename what this user creates in the folder `parent`.
+fn is_safe(parent: &Path) -> bool {
+    let user = rustix::process::geteuid().as_raw();
+    std::fs::metadata(parent).is_ok_and(|folder| {
+        let mode = folder.permissions().mode();
+        [0, user].contains(&folder.uid()) && (mode & 0o022 == 0 || mode & 0o1000 != 0)
+    })
+}
+
+/// The private folder, unless hand-off between processes is off or unsafe here.
+fn private() -> Option<PathBuf> {
+    if !cfg!(target_os = "linux") || !HostLines::are_enabled() {
+        return None;
+    }
+    let folder = path().to_owned();
+    if !is_safe(folder.parent()?) {
+        return None;
+    }
+    private_folder(folder)
+}
+
+/// The `folder`, if it is on a local file system and only this user can open it.
+fn private_folder(folder: PathBuf) -> Option<PathBuf> {
+    let user = rustix::process::geteuid().as_raw();
+    // It may exist. Others could have made it, or a link.
+    let _ = DirBuilder::new().mode(0o700).create(&folder);
+    let found = std::fs::symlink_metadata(&folder).ok()?;
+    let is_private =
+        found.is_dir() && found.uid() == user && found.permissions().mode() & 0o077 == 0;
+    (is_private && is_local(&folder)).then_some(folder)
+}
+
+/// The present path of an open line. `None` if it was deleted: another line may have its name now.
+pub(super) fn of(holder: &File) -> Option<PathBuf> {
+    holder.metadata().ok().filter(|file| file.nlink() > 0)?;
+    let link = format!("/proc/self/fd/{}", holder.as_raw_fd());
+    std::fs::read_link(link).ok()?.parent().map(Path::to_owned)
+}
+
+/// This boot of the machine.
+#[derive(Debug)]
+struct Machine {
+    /// The private folder.
+    folder: PathBuf,
+    boot: String,
+}
+
+/// `None` if hand-off between processes is off or unsafe here.
+fn machine() -> Option<&'static Machine> {
+    static MACHINE: OnceLock<Option<Machine>> = OnceLock::new();
+    let found = MACHINE.get_or_init(|| {
+        let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+        Some(Machine { folder: private()?, boot })
+    });
+    found.as_ref()
+}
+
+/// The lines that a process can share: those with its options, its version of this library, and its clock.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct HostLines {
+    folder: &'static Path,
+    terms: u64,
+}
+
+impl HostLines {
+    /// Whether the environment allows hand-off between processes.
+    pub(crate) fn are_enabled() -> bool {
+        static ENABLED: OnceLock<bool> = OnceLock::new();
+        *ENABLED.get_or_init(|| std::env::var_os(SWITCH).is_none_or(|value| value != "false"))
+    }
+
+    /// `None` if hand-off between processes is off or unsafe here.
+    pub(crate) fn new(options: &impl Debug) -> Option<Self> {
+        static CLOCK: OnceLock<Option<PathBuf>> = OnceLock::new();
+        let clock = CLOCK.get_or_init(|| std::fs::read_link("/proc/self/ns/time").ok());
+        let Machine { folder, boot } = machine()?;
+        let mut hasher = DefaultHasher::new();
+        (format!("{options:?}"), env!("CARGO_PKG_VERSION"), FORMAT, boot, clock).hash(&mut hasher);
+        Some(Self { folder, terms: hasher.finish() })
+    }
+
+    /// Whether this machine may have a line. Costs one system call.
+    pub(crate) fn exist() -> bool {
+        // Each line is a folder with a link to its parent, where the file system counts those.
+        std::fs::symlink_metadata(path()).is_ok_and(|folder| folder.nlink() != 2)
+    }
+
+    #[cfg(test)]
+    pub(super) fn at(folder: &'static Path) -> Self {
+        Self { folder, terms: 0 }
+    }
+
+    /// The folders of all lines.
+    pub(super) fn folders(&self) -> impl Iterator<Item = PathBuf> {
+        std::fs::read_dir(self.folder).into_iter().flatten().flatten().map(|entry| entry.path())
+    }
+
+    /// The folder of the line for the lease `holder`.
+    pub(crate) fn folder(&self, holder: HolderId) -> PathBuf {
+        self.folder.join(format!("{holder}.{:016x}", self.terms))
+    }
+}

@@ -1,0 +1,331 @@
+//! Runs the [machine](crate::machine) of each record: gives it the clock, sends its requests, and delivers its
+//! notices to callers and guards. This folder decides nothing about a record.
+//!
+//! A record has no task. The thread that brings news takes the next step, so a hand-off needs no other thread.
+//!
+//! **Invariant.** Nothing is sent, spawned or released while a record is locked.
+
+mod call;
+pub(crate) mod client;
+mod edit;
+pub(crate) mod host;
+mod notices;
+mod requests;
+pub(crate) mod session_handle;
+mod timer;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use object_store::path::Path;
+use tokio::sync::{oneshot, watch};
+
+pub use crate::driver::call::Attempt;
+pub(crate) use crate::driver::call::{AcquireOutcome, AcquireRequest, waiting_methods};
+use crate::driver::client::Client;
+use crate::driver::host::{HostTurns, Listener};
+use crate::driver::notices::Caller;
+pub(crate) use crate::driver::requests::{ask_time, token_start};
+use crate::driver::session_handle::SessionHandle;
+use crate::lease::options::LeaseConfig;
+use crate::lease::state::{LeaseState, LossReason};
+use crate::machine::{
+    Demand, Known, Local, Moment, NEVER, Number, PackedLocal, Step, StoreFacts, Surroundings,
+};
+use crate::record::Record;
+use crate::runtime::clock::{BootTime, ClockReading};
+use crate::runtime::mutex::Mutex;
+use crate::runtime::rng::Randomness;
+use crate::types::error::Result;
+use crate::types::holder::HolderId;
+
+/// Panics in a row after which a record stops: its runtime is ending, or its clock is broken.
+const MOST_PANICS: u32 = 8;
+/// With more records under one session, further ones are packed.
+const MANY_RECORDS: usize = 64;
+
+/// One record of an opened store.
+#[derive(Clone)]
+pub(crate) struct RecordHandle {
+    client: Arc<Client>,
+    slot: Arc<Slot>,
+}
+
+struct Slot {
+    /// Orders the records of a store, so that a simulation repeats.
+    number: u64,
+    name: Arc<str>,
+    key: Path,
+    state: Mutex<SlotState>,
+}
+
+#[derive(Default)]
+enum SlotState {
+    Open(Box<(Local, Attached)>),
+    /// With its only guard and its session.
+    Packed(Box<(PackedLocal, NumberedGuard, Arc<SessionHandle>)>),
+    #[default]
+    Stopped,
+}
+
+type NumberedGuard = (Number, Arc<LeaseState>);
+
+/// What stands behind the numbers and ids of a machine.
+#[derive(Default)]
+struct Attached {
+    callers: BTreeMap<Number, Caller>,
+    guards: Vec<NumberedGuard>,
+    /// Open while calls or entries need them.
+    sessions: Vec<Arc<SessionHandle>>,
+    /// Each ticket object is deleted when its sender is dropped.
+    tickets: Vec<(HolderId, oneshot::Sender<()>)>,
+    host: Option<Box<HostTurns>>,
+    listener: Option<Box<Listener>>,
+    /// Keeps a shutdown waiting.
+    running: Option<watch::Receiver<()>>,
+    /// The record's time in the [timer].
+    alarm: Option<BootTime>,
+}
+
+/// A locked record.
+struct Locked<'a> {
+    local: &'a mut Local,
+    process: Process<'a>,
+    now: ClockReading,
+    steps: Vec<Step>,
+    /// What has to happen after the unlock.
+    later: Vec<Box<dyn FnOnce()>>,
+}
+
+/// The process, as the machine of one record sees it.
+struct Process<'a> {
+    record: &'a RecordHandle,
+    attached: &'a mut Attached,
+}
+
+impl RecordHandle {
+    /// Gives the machine some news, and starts its next steps. With `here`, they begin on this thread.
+    fn update<T>(&self, here: bool, news: impl FnOnce(&mut Locked<'_>) -> T) -> Option<T> {
+        let (output, steps) = self.decide(news)?;
+        steps.into_iter().for_each(|step| self.start(step, here));
+        Some(output)
+    }
+
+    /// Gives the machine some news, and returns its next steps. `None` if the record has stopped.
+    fn decide<T>(&self, news: impl FnOnce(&mut Locked<'_>) -> T) -> Option<(T, Vec<Step>)> {
+        let mut state = self.slot.state.lock();
+        let Some(now) = despite_panics(|| self.client.store.clock().now()) else {
+            drop(state);
+            self.stop();
+            return None;
+        };
+        let (local, attached) = state.open(&self.slot.name, now.boot)?;
+        let process = Process { record: self, attached };
+        let mut locked = Locked { local, process, now, steps: Vec::new(), later: Vec::new() };
+        let output = news(&mut locked);
+        let output = despite_panics(|| locked.advance()).map(|()| output);
+        let Locked { steps, later, .. } = locked;
+        state.pack();
+        drop(state);
+        for action in later {
+            unless_it_panics(action);
+        }
+        if output.is_none() {
+            self.stop();
+        }
+        Some((output?, steps))
+    }
+
+    /// What the store has last said of the record.
+    pub(crate) fn known(&self) -> Known {
+        self.update(false, |locked| locked.local.known().clone()).unwrap_or_default()
+    }
+
+    /// Ends all calls and leases, because no task can run. A lease that nothing renews must not seem held.
+    fn stop(&self) {
+        let mut state = std::mem::take(&mut *self.slot.state.lock());
+        let Some((_, attached)) = state.open(&self.slot.name, NEVER) else { return };
+        self.client.forget(&self.slot.key);
+        self.client.timer.set(self, attached.alarm, None);
+        for (_, state) in &attached.guards {
+            unless_it_panics(|| state.end(LossReason::KeeperStopped));
+        }
+    }
+}
+
+impl SlotState {
+    fn open(&mut self, name: &Arc<str>, now: BootTime) -> Option<&mut (Local, Attached)> {
+        *self = match std::mem::take(self) {
+            Self::Packed(packed) => {
+                let (local, guard, session) = *packed;
+                let attached = Attached {
+                    guards: vec![guard],
+                    sessions: vec![session],
+                    ..Attached::default()
+                };
+                Self::Open(Box::new((local.unpack(Arc::clone(name), now), attached)))
+            }
+            other => other,
+        };
+        if let Self::Open(open) = self { Some(open) } else { None }
+    }
+
+    fn pack(&mut self) {
+        if let Self::Open(open) = self
+            && let (local, Attached { guards, sessions, alarm: None, host: None, .. }) = &**open
+            && let ([guard], [session]) = (&guards[..], &sessions[..])
+            && Arc::strong_count(session) > MANY_RECORDS
+            && let Some(local) = local.pack()
+        {
+            *self = Self::Packed(Box::new((local, guard.clone(), Arc::clone(session))));
+        }
+    }
+}
+
+impl Locked<'_> {
+    /// Calls the machine.
+    fn with<T>(&mut self, call: impl FnOnce(&mut Local, &mut Moment<'_>) -> T) -> T {
+        call(self.local, &mut Moment { now: self.now, process: &mut self.process, wake: None })
+    }
+
+    fn later(&mut self, action: impl FnOnce() + 'static) {
+        self.later.push(Box::new(action));
+    }
+
+    /// Collects the steps that the machine has now.
+    fn advance(&mut self) {
+        self.deliver();
+        let wake = loop {
+            self.take_host_turns();
+            let (step, wake) = self.with(|local, moment| (local.next(moment), moment.wake));
+            let is_done = step.is_none() && wake.is_none_or(|wake| wake > self.now.boot);
+            match step {
+                Some(Step::CreateTicket(ticket, limit)) => self.create_ticket(*ticket, limit),
+                step => self.steps.extend(step),
+            }
+            self.deliver();
+            if is_done {
+                break wake;
+            }
+        };
+        self.listen();
+        self.set_alarm(wake);
+        self.tidy();
+    }
+
+    /// Asks the timer for the next moment of the machine, or the next change of a guard by time.
+    fn set_alarm(&mut self, wake: Option<BootTime>) {
+        let Process { record, attached } = &mut self.process;
+        let guards = attached.guards.iter().filter(|(_, state)| state.changes_by_time());
+        // A call must learn that its runtime or a session has ended. The timer checks all its records.
+        let calls = self.local.has_calls().then_some(NEVER);
+        let next = guards.map(|(_, state)| state.next_event()).chain(wake).chain(calls).min();
+        let is_early_enough =
+            attached.alarm.is_some_and(|at| self.now.boot < at && Some(at) <= next);
+        if !is_early_enough && attached.alarm != next {
+            let before = std::mem::replace(&mut attached.alarm, next);
+            if record.client.timer.set(record, before, next) {
+                let client = Arc::clone(&record.client);
+                self.later(move || timer::start(client));
+            }
+        }
+    }
+
+    /// Drops what the machine no longer needs.
+    fn tidy(&mut self) {
+        let Process { record, attached } = &mut self.process;
+        while let Some(unused) = attached.sessions.iter().position(|it| !self.local.uses(it.id)) {
+            let session = attached.sessions.swap_remove(unused);
+            self.later.push(Box::new(move || drop(session)));
+        }
+        if attached.callers.is_empty() {
+            // Frees its memory: there may be thousands of records.
+            attached.callers = BTreeMap::new();
+        }
+        if self.local.has_last_writes() {
+            attached.running.get_or_insert_with(|| record.client.running());
+        } else if let Some(running) = attached.running.take() {
+            self.later(move || drop(running));
+        }
+    }
+}
+
+impl Attached {
+    fn guard(&self, guard: Number) -> Option<&Arc<LeaseState>> {
+        self.guards.iter().find(|(number, _)| *number == guard).map(|(_, state)| state)
+    }
+
+    fn session(&self, id: HolderId) -> Option<&Arc<SessionHandle>> {
+        self.sessions.iter().find(|session| session.id == id)
+    }
+
+    fn keep(&mut self, session: &Arc<SessionHandle>) {
+        if self.session(session.id).is_none() {
+            self.sessions.push(Arc::clone(session));
+        }
+    }
+}
+
+impl Surroundings for Process<'_> {
+    fn rng(&self) -> &dyn Randomness {
+        &**self.record.client.store.rng()
+    }
+
+    fn store(&self) -> StoreFacts {
+        self.record.client.facts()
+    }
+
+    fn loss(&self, guard: Number) -> Option<LossReason> {
+        let state = self.attached.guard(guard)?;
+        state.apply_clock();
+        state.loss()
+    }
+
+    fn session_end(&self, session: HolderId) -> Option<BootTime> {
+        let state = self.record.client.sessions.state(session)?;
+        state
+            .is_held()
+            .then(|| state.last_write())
+            .or_else(|| state.is_live().then(BootTime::default))
+    }
+
+    fn shared_session(&mut self, ttl: Duration) -> Option<HolderId> {
+        let session = self.record.client.sessions.shared(ttl)?;
+        self.attached.keep(&session);
+        session.state.is_held().then_some(session.id)
+    }
+
+    fn demand(&self, terms: &LeaseConfig, now: BootTime) -> Demand {
+        self.attached.host.as_ref().map_or(Demand::None, |host| host.demand(terms, now))
+    }
+
+    fn edit(&mut self, edit: Number, known: &Known, now: ClockReading) -> Result<Option<Record>> {
+        match self.attached.callers.get_mut(&edit) {
+            Some(Caller::Edit(decide, _)) => decide(known, now),
+            _ => Ok(None),
+        }
+    }
+}
+
+impl fmt::Debug for RecordHandle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.slot.fmt(f)
+    }
+}
+
+impl fmt::Debug for Slot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Slot").field("key", &self.key).finish_non_exhaustive()
+    }
+}
+
+/// Repeats `work` after a panic. A store, a clock, a subscriber or a recorder may be the user's (hazard H31).
+fn despite_panics<T>(mut work: impl FnMut() -> T) -> Option<T> {
+    (0..MOST_PANICS).find_map(|_| unless_it_panics(&mut work))
+}
+
+fn unless_it_panics<T>(work: impl FnOnce() -> T) -> Option<T> {
+    std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)).ok()
+}

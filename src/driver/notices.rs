@@ -1,0 +1,221 @@
+//! Between a machine and its guards: notices go to them, and their commands come back.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+
+use tokio::sync::oneshot;
+
+use crate::driver::edit::{Decide, Edited};
+use crate::driver::{AcquireOutcome, Locked, RecordHandle, despite_panics, unless_it_panics};
+use crate::lease::context::Registration;
+use crate::lease::guard::{Command, LeaseWriter, LockGuard, Order, ReleaseOutcome};
+use crate::lease::state::LeaseState;
+use crate::machine::{NewLease, Notice, Number, Reply};
+use crate::record::Kind;
+use crate::runtime::metrics;
+use crate::types::error::Result;
+
+/// The receiver of a [`Reply`].
+pub(super) enum Caller {
+    Call(oneshot::Sender<Result<AcquireOutcome>>),
+    Order(oneshot::Sender<Result<()>>),
+    Exit(Option<oneshot::Sender<Result<ReleaseOutcome>>>),
+    Edit(Decide, oneshot::Sender<Result<Edited>>),
+}
+
+/// What a guard has of its record.
+#[derive(Debug)]
+struct RecordWriter {
+    record: RecordHandle,
+    guard: Number,
+    kind: Kind,
+    can_detach: bool,
+    has_exited: AtomicBool,
+    _registration: Registration,
+}
+
+impl Locked<'_> {
+    pub(super) fn deliver(&mut self) {
+        for notice in self.local.notices() {
+            match notice {
+                Notice::Reply(number, reply) => self.reply(number, reply),
+                Notice::Left(release, saved) => self.leave_to_host(release, *saved),
+                notice => drop(despite_panics(|| self.tell_guards(&notice))),
+            }
+        }
+    }
+
+    fn tell_guards(&mut self, notice: &Notice) -> Option<()> {
+        let (attached, lock) = (&mut *self.process.attached, &self.process.record.slot.name);
+        match notice {
+            Notice::Renewed(guard, sent) => drop(attached.guard(*guard)?.extend(*sent)),
+            Notice::RenewalFailed(guard, error) => attached.guard(*guard)?.record_failure(error),
+            Notice::Lost(guard, reason) => attached.guard(*guard)?.end(reason.clone()),
+            Notice::Ended(guard) => attached.guards.retain(|(number, _)| number != guard),
+            Notice::Wanted(since) => {
+                attached.guards.iter().for_each(|(_, it)| it.note_waiters(*since))
+            }
+            Notice::Breaks(marks) => {
+                attached.guards.iter().for_each(|(_, it)| it.note_breaks(marks))
+            }
+            Notice::TicketUsed(id) => attached.tickets.retain(|(of, _)| of != id),
+            Notice::TookOver(rule) => {
+                tracing::info!(%lock, rule = rule.as_str(), "took over an expired lease");
+                metrics::takeover(rule.as_str());
+            }
+            Notice::Outage(error) => {
+                tracing::warn!(%error, "the store does not respond: trying again")
+            }
+            Notice::Reply(..) | Notice::Left(..) => {}
+        }
+        None
+    }
+
+    fn reply(&mut self, number: Number, reply: Result<Reply>) {
+        let Some(caller) = self.process.attached.callers.remove(&number) else { return };
+        match (caller, reply) {
+            (Caller::Call(to), Ok(Reply::Granted(grant))) => {
+                let outcome = AcquireOutcome::Acquired(self.guard(number, grant));
+                self.later(move || to.send(Ok(outcome)).unwrap_or_else(AcquireOutcome::abandon));
+            }
+            (Caller::Call(to), Ok(Reply::Outside(known, until))) => {
+                self.send(to, Ok(AcquireOutcome::Outside(known, until)))
+            }
+            (Caller::Call(to), Ok(Reply::Done(done))) => {
+                self.send(to, Ok(AcquireOutcome::Done(done)))
+            }
+            (Caller::Call(to), Err(error)) => self.send(to, Err(error)),
+            (Caller::Order(to), reply) => self.send(to, reply.map(drop)),
+            (Caller::Exit(to), Ok(Reply::Released(outcome))) => self.released(to, Ok(outcome)),
+            (Caller::Exit(to), Err(error)) => self.released(to, Err(error)),
+            (Caller::Edit(_, to), Ok(Reply::Edited(known, sent))) => {
+                self.send(to, Ok(Edited { known: *known, sent }))
+            }
+            (Caller::Edit(_, to), Err(error)) => self.send(to, Err(error)),
+            (_, Ok(reply)) => debug_assert!(false, "no such caller waits for {reply:?}"),
+        }
+    }
+
+    /// The caller may have stopped waiting.
+    pub(super) fn send<T: 'static>(&mut self, to: oneshot::Sender<T>, answer: T) {
+        self.later(move || drop(to.send(answer)));
+    }
+
+    fn released(
+        &mut self,
+        to: Option<oneshot::Sender<Result<ReleaseOutcome>>>,
+        outcome: Result<ReleaseOutcome>,
+    ) {
+        let lock = &self.process.record.slot.name;
+        unless_it_panics(|| match &outcome {
+            Ok(ReleaseOutcome::Unconfirmed) => {
+                tracing::warn!(%lock, "the release is not confirmed")
+            }
+            Err(error) => tracing::warn!(%lock, %error, "the release failed"),
+            Ok(_) => {}
+        });
+        if let Some(to) = to {
+            self.send(to, outcome);
+        }
+    }
+
+    fn guard(&mut self, number: Number, grant: NewLease) -> LockGuard {
+        let (record, attached) = (self.process.record, &mut *self.process.attached);
+        let NewLease { call, entry, token, sent, renewals, session, first_ttl, previous } = grant;
+        let (name, clock) =
+            (Arc::clone(&record.slot.name), Arc::clone(record.client.store.clock()));
+        let mut state = LeaseState::new(name, call.id, token, self.now, &call.terms, clock);
+        if let Some(session) = session.and_then(|id| attached.session(id)) {
+            state = state.under_session(Arc::clone(&session.state), first_ttl);
+        }
+        let state = Arc::new(state.on_record(entry, sent, renewals, previous));
+        attached.guards.reserve_exact(1);
+        attached.guards.push((number, Arc::clone(&state)));
+        unless_it_panics(|| {
+            if call.kind != Kind::Session {
+                metrics::acquired(self.now.since(call.since));
+            }
+            if entry == call.id {
+                tracing::info!(lock = %state.name, %token, holder = %call.id, "acquired");
+            } else {
+                metrics::handed_off();
+            }
+        });
+        let writer = Arc::new_cyclic(|writer: &Weak<RecordWriter>| RecordWriter {
+            record: record.clone(),
+            guard: number,
+            kind: call.kind,
+            can_detach: session.is_none() && !call.hands_off(),
+            has_exited: AtomicBool::new(false),
+            _registration: record.client.register(call.kind, Arc::clone(&state), writer.clone()),
+        });
+        LockGuard::new(state, writer)
+    }
+
+    /// The sender for the confirmation of an entry. Under a session, the confirmation of that follows.
+    fn with_session(
+        &mut self,
+        guard: Number,
+        done: oneshot::Sender<Result<()>>,
+    ) -> oneshot::Sender<Result<()>> {
+        let attached = &self.process.attached;
+        let state = attached.guard(guard);
+        let session = attached
+            .sessions
+            .iter()
+            .find(|it| state.is_some_and(|state| state.is_under(&it.state)));
+        let Some(session) = session.cloned() else { return done };
+        let (client, (first, entry)) =
+            (Arc::clone(&self.process.record.client), oneshot::channel());
+        // A session never opens again, so it was open when the entry was read.
+        let both = async move {
+            match entry.await {
+                Ok(Ok(())) => drop(done.send(session.guard.confirm().await)),
+                Ok(failure) => drop(done.send(failure)),
+                Err(_) => {}
+            }
+        };
+        self.later(move || client.spawn_untracked(both));
+        first
+    }
+}
+
+impl LeaseWriter for RecordWriter {
+    fn submit(self: Arc<Self>, command: Command, here: bool) {
+        self.record.update(here, |locked| {
+            let is_broken =
+                || locked.process.attached.guard(self.guard).is_some_and(|it| it.is_broken());
+            let (number, caller) = match command {
+                Command::Order(Order::Confirm, done) => (
+                    locked.local.order(self.guard, Order::Confirm),
+                    Caller::Order(locked.with_session(self.guard, done)),
+                ),
+                Command::Order(order, done) => {
+                    (locked.local.order(self.guard, order), Caller::Order(done))
+                }
+                // The work under a broken session may go on, so the session expires (hazard H47).
+                Command::Exit(..) if self.kind == Kind::Session && is_broken() => return,
+                Command::Exit(exit, done) => {
+                    self.has_exited.store(true, Ordering::Relaxed);
+                    (locked.local.exit(self.guard, exit), Caller::Exit(done))
+                }
+            };
+            locked.process.attached.callers.extend(number.map(|number| (number, caller)));
+        });
+    }
+
+    fn can_detach(&self) -> bool {
+        self.can_detach
+    }
+}
+
+/// A guard that was lost or detached orders no release.
+impl Drop for RecordWriter {
+    fn drop(&mut self) {
+        if !*self.has_exited.get_mut() {
+            // The machine first learns of a loss, after which it may have to withdraw the entry.
+            self.record.update(false, |_| {});
+            self.record.update(false, |locked| locked.local.detach(self.guard));
+        }
+    }
+}

@@ -1,0 +1,265 @@
+//! The requests for each [`Step`]. They run in tasks of the library, so no caller can drop a write (hazard H16).
+
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use tokio::sync::oneshot;
+use tracing::Instrument;
+
+use crate::driver::client::TicketRights;
+use crate::driver::host::Bell;
+use crate::driver::session_handle::{SessionCheckup, open_shared};
+use crate::driver::{Locked, RecordHandle, SlotState};
+use crate::machine::{Answer, Fact, Known, Question, Step, Write, WriteOutcome};
+use crate::protocol::queue::ListedTickets;
+use crate::record::Ticket;
+use crate::storage::{CasOutcome, Polled, RecordStore, StoreNow, Version};
+use crate::types::error::{Error, ErrorKind, Result, shut_down};
+use crate::types::holder::HolderId;
+use crate::types::token::FencingToken;
+
+/// Steps after which a task leaves the next one to a new task. A store in memory never lets it wait.
+const STEPS_PER_TASK: usize = 16;
+/// An older ticket object is ignored and deleted: its writer has died, or its creation landed late.
+const MAX_TICKET_AGE: Duration = Duration::from_secs(600);
+
+/// Stops the record if its task is dropped early: the runtime has ended.
+struct StepTask(Option<RecordHandle>);
+
+impl RecordHandle {
+    /// Starts a task for this step and those that follow from it.
+    pub(super) fn start(&self, step: Step, here: bool) {
+        let running = matches!(step, Step::DeleteTickets(..)).then(|| self.client.running());
+        let mut task = StepTask(Some(self.clone()));
+        let work = async move {
+            if let Some(record) = &task.0 {
+                record.run(step).await;
+            }
+            task.0 = None;
+            drop((task, running));
+        };
+        if here {
+            self.client.spawn_inline_untracked(work)
+        } else {
+            self.client.spawn_untracked(work)
+        }
+    }
+
+    async fn run(&self, mut step: Step) {
+        for _ in 0..STEPS_PER_TASK {
+            let sent = async {
+                self.send(&step)
+                    .instrument(tracing::info_span!("record", lock = %self.slot.name))
+                    .await
+            };
+            let answer =
+                AssertUnwindSafe(sent).catch_unwind().await.unwrap_or_else(|_| after_panic(&step));
+            let Some(answer) = answer else { return };
+            let decided =
+                self.decide(|locked| locked.with(|local, moment| local.answer(answer, moment)));
+            let mut steps = decided.into_iter().flat_map(|((), steps)| steps).peekable();
+            let next = steps.next_if(|step| !matches!(step, Step::DeleteTickets(..)));
+            steps.for_each(|step| self.start(step, false));
+            let Some(next) = next else { return };
+            step = next;
+        }
+        self.start(step, false);
+    }
+
+    async fn send(&self, step: &Step) -> Option<Answer> {
+        let is_one_of_many = matches!(&*self.slot.state.lock(), SlotState::Open(open) if open.0.releases_under_session());
+        let _permit = if is_one_of_many { self.client.releases.acquire().await.ok() } else { None };
+        // Each future is boxed, so that a task has only the memory of the present one.
+        Some(match step {
+            Step::Read { unless, existed, limit } => {
+                Box::pin(self.send_read(unless.as_ref(), *existed, *limit)).await
+            }
+            Step::Write(write) => Answer::Write(
+                Box::pin(self.send_write(write)).await.unwrap_or_else(WriteOutcome::Failed),
+            ),
+            Step::Ask(question, limit) => Answer::Fact(self.ask(*question, *limit).boxed().await),
+            Step::ListTickets(id, turns, limit) => {
+                let mut listed = Box::pin(self.list_tickets(&[], *limit)).await?;
+                listed.tickets.retain(|ticket| turns.is_new(ticket));
+                Answer::Tickets(*id, listed)
+            }
+            Step::DeleteTickets(dead, limit) => {
+                return Box::pin(self.list_tickets(dead, *limit)).await.and(None);
+            }
+            Step::CreateTicket(..) => return None,
+        })
+    }
+
+    async fn send_read(&self, unless: Option<&Version>, existed: bool, limit: Duration) -> Answer {
+        let (store, key) = (&self.client.store, &self.slot.key);
+        let limit = store.one_read(limit);
+        let Some(version) = unless else {
+            let read = store.beside_note(limit, store.read_given(existed, key, limit)).await;
+            return Answer::Read(read.map(Box::new));
+        };
+        match store.poll(key, version, limit).await {
+            Ok(Polled::Unchanged { now }) => Answer::Unchanged(now),
+            Ok(Polled::Changed(read)) => Answer::Read(Ok(read)),
+            Err(error) => Answer::Read(Err(error)),
+        }
+    }
+
+    async fn send_write(&self, write: &Write) -> Result<WriteOutcome> {
+        let (store, key) = (&self.client.store, &self.slot.key);
+        store.ensure_rewritable().await?;
+        Ok(match store.swap(key, write.expected.as_ref(), &write.record, write.policy).await? {
+            CasOutcome::Applied { version } => {
+                if write.closes_session {
+                    store.delete(key, write.policy.request).await;
+                } else if let Some(before) = &write.before {
+                    Bell::ring(&self.client, key, before, &write.record);
+                }
+                WriteOutcome::Applied(version)
+            }
+            CasOutcome::Conflict(read) => WriteOutcome::Conflict(read),
+            CasOutcome::Unknown(error) => WriteOutcome::Unknown(error),
+        })
+    }
+
+    async fn ask(&self, question: Question, limit: Duration) -> Result<Fact> {
+        let (client, store) = (&self.client, &self.client.store);
+        let fact = async {
+            Ok(match question {
+                // The check outlasts its caller. Otherwise callers with little patience would never get a lock.
+                Question::Fitness => store.ensure_supported().await.map(|()| Fact::Yes)?,
+                Question::Time => Fact::Time(store.ask_time(limit).await),
+                Question::FirstToken(now) => {
+                    Fact::FirstToken(token_start(store, now, limit).await?)
+                }
+                Question::OpenSession(ttl, wait) => {
+                    open_shared(client, ttl, wait).await.map(|()| Fact::Yes)?
+                }
+                Question::Session { id, ttl, store_clock } => {
+                    let checkup = SessionCheckup { lock: &self.slot.name, ttl, store_clock, limit };
+                    Fact::Session(id, checkup.run(&client.session_record(id)?, false).await?)
+                }
+            })
+        };
+        let mut closing = client.closing();
+        tokio::select! {
+            biased;
+            _ = closing.wait_for(|closing| *closing) => Err(shut_down()),
+            fact = fact => fact,
+        }
+    }
+
+    /// The ticket objects. Deletes those that are old, and those of `dead` acquisitions.
+    async fn list_tickets(&self, dead: &[HolderId], limit: Duration) -> Option<ListedTickets> {
+        let (store, key) = (&self.client.store, &self.slot.key);
+        let now = store.clock().now();
+        let listed = store.list_tickets(key, limit).await;
+        let listed =
+            listed.inspect_err(|error| tracing::debug!(%error, "ticket objects were not listed"));
+        let is_useful =
+            |it: &Ticket| now.wall.since(it.since) < MAX_TICKET_AGE && !dead.contains(&it.id);
+        let (tickets, useless): (_, Vec<_>) = listed.ok()?.into_iter().partition(is_useful);
+        for ticket in useless {
+            // If this fails, the next list tries again.
+            let _ = store.delete_ticket(key, &ticket, limit).await;
+        }
+        Some(ListedTickets { sent: now.boot, tickets })
+    }
+
+    /// Creates a ticket object, and deletes it once it is `used` (hazard H33).
+    async fn keep_ticket(
+        &self,
+        ticket: &Ticket,
+        limit: Duration,
+        used: oneshot::Receiver<()>,
+    ) -> Result<()> {
+        let (client, store, key) = (&self.client, &self.client.store, &self.slot.key);
+        // An object that nobody may delete would come back until it is old.
+        if *client.ticket_rights.lock() == TicketRights::Unknown {
+            store.delete_ticket(key, ticket, limit).await?;
+            *client.ticket_rights.lock() = TicketRights::Granted;
+        }
+        store.create_ticket(key, ticket, limit).await?;
+        let _ = used.await;
+        let is_valid =
+            || client.sessions.state(ticket.session).is_some_and(|session| session.is_held());
+        let mut backoff = store.backoff();
+        loop {
+            match store.delete_ticket(key, ticket, limit).await {
+                Err(error) if error.kind() == ErrorKind::Unavailable && is_valid() => {}
+                deleted => return deleted,
+            }
+            store.clock().sleep_until(store.clock().now().boot.plus(backoff.next())).await;
+        }
+    }
+}
+
+impl Locked<'_> {
+    pub(super) fn create_ticket(&mut self, ticket: Ticket, limit: Duration) {
+        let ((kept, used), record) = (oneshot::channel(), self.process.record.clone());
+        self.process.attached.tickets.push((ticket.id, kept));
+        let client = Arc::clone(&record.client);
+        let task = async move {
+            let Err(error) = record.keep_ticket(&ticket, limit, used).await else { return };
+            tracing::debug!(%error, "a ticket object was not created or deleted");
+            if error.kind() != ErrorKind::Unavailable {
+                *record.client.ticket_rights.lock() = TicketRights::Denied;
+            }
+            record.update(false, |it| {
+                it.with(|local, moment| local.answer(Answer::NoTicket(ticket.id), moment))
+            });
+        };
+        self.later(move || client.spawn(task));
+    }
+}
+
+impl Drop for StepTask {
+    fn drop(&mut self) {
+        self.0.iter().for_each(RecordHandle::stop);
+    }
+}
+
+/// The answer after a panic in code of the user (hazard H31). A write may have landed.
+fn after_panic(step: &Step) -> Option<Answer> {
+    let error = Error::new(ErrorKind::Unavailable, "a request panicked");
+    match step {
+        Step::Read { .. } => Some(Answer::Read(Err(error))),
+        Step::Write(_) => Some(Answer::Write(WriteOutcome::Unknown(error))),
+        Step::Ask(..) => Some(Answer::Fact(Err(error))),
+        Step::CreateTicket(..) | Step::ListTickets(..) | Step::DeleteTickets(..) => None,
+    }
+}
+
+/// Adds the store's time to a record, if that could show the end of a lease.
+pub(crate) async fn ask_time(store: &RecordStore, known: &mut Known, limit: Duration) {
+    if known.lacks_time(store.clock().now().wall, store.time_margin()) {
+        known.store_now = store.ask_time(limit).await;
+    }
+}
+
+/// A lower bound for the first token of a new record: the latest possible store time in microseconds. Tokens
+/// therefore keep rising when a record is deleted and created again (hazard H9). `now` comes from the answer
+/// that found no record.
+///
+/// # Errors
+/// The store's time is unknown. The clock of this machine is no substitute, because clocks differ between
+/// machines.
+pub(crate) async fn token_start(
+    store: &RecordStore,
+    now: Option<StoreNow>,
+    limit: Duration,
+) -> Result<FencingToken> {
+    // A time carried on from an earlier probe may be seconds ahead: a record deleted within those would start
+    // over from a smaller token. Answers from a cache have no valid time. The time stamp of a new object is valid.
+    let now = match store.time_for_free(now, limit).await {
+        Some(now) => now,
+        None => store.probe_time(limit).await?,
+    };
+    let at_most = now.at_most.plus(store.clock().now().boot.since(now.at));
+    let start = u64::try_from(at_most.micros()).ok().and_then(FencingToken::new);
+    start.filter(|start| *start < FencingToken::LAST).ok_or_else(|| {
+        let message = "the store's clock is far off: fencing tokens cannot start from its time";
+        Error::new(ErrorKind::UnfitStore, message)
+    })
+}

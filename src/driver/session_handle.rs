@@ -1,0 +1,199 @@
+//! The sessions that this process has open, and the check of those of others. A session is a lease on a record of
+//! its own, so it has a machine like any lock.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use object_store::path::Path;
+
+use crate::driver::client::Client;
+use crate::driver::{AcquireRequest, RecordHandle, ask_time};
+use crate::lease::guard::LockGuard;
+use crate::lease::options::{DEFAULT_TTL, LockOptions, usual_request};
+use crate::lease::state::LeaseState;
+use crate::machine::{Alive, Edit, Known, Wait};
+use crate::protocol::expiry::{LeaseVerdict, Observations, SessionStatus, Sessions};
+use crate::protocol::session;
+use crate::record::{Kind, Lease, RecordError};
+use crate::runtime::clock::timeout;
+use crate::runtime::mutex::Mutex;
+use crate::types::error::{Error, ErrorKind, Result};
+use crate::types::holder::HolderId;
+
+/// An open session. It ends with its last handle.
+#[derive(Debug)]
+pub(crate) struct SessionHandle {
+    pub(crate) id: HolderId,
+    pub(crate) state: Arc<LeaseState>,
+    pub(crate) guard: LockGuard,
+}
+
+/// The sessions of one opened store.
+#[derive(Debug, Default)]
+pub(super) struct OwnSessions {
+    states: Mutex<BTreeMap<HolderId, Arc<LeaseState>>>,
+    /// Tickets and permits share one for each TTL.
+    shared: Mutex<BTreeMap<Duration, SharedSession>>,
+}
+
+#[derive(Debug, Default)]
+struct SharedSession {
+    handle: Option<Arc<SessionHandle>>,
+    /// Locked while a call opens the session.
+    opening: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// How to judge the session of another owner.
+pub(crate) struct SessionCheckup<'a> {
+    /// The lock that it holds or waits for, and its TTL there.
+    pub(crate) lock: &'a str,
+    pub(crate) ttl: Duration,
+    pub(crate) store_clock: bool,
+    /// The timeout of each request.
+    pub(crate) limit: Duration,
+}
+
+impl OwnSessions {
+    pub(super) fn state(&self, id: HolderId) -> Option<Arc<LeaseState>> {
+        self.states.lock().get(&id).cloned()
+    }
+
+    pub(super) fn shared(&self, ttl: Duration) -> Option<Arc<SessionHandle>> {
+        self.shared.lock().get(&ttl)?.handle.clone()
+    }
+}
+
+/// Opens a session under a new name.
+pub(crate) async fn open_session(
+    client: &Arc<Client>,
+    options: &LockOptions,
+    wait: Wait,
+) -> Result<Arc<SessionHandle>> {
+    let id = HolderId::from_random(client.store.rng().bits());
+    let request = AcquireRequest::alone(Arc::clone(client), Kind::Session, id.to_string());
+    let guard = request.attempt(options, wait).await?.certain()?;
+    let (state, mut states) = (Arc::clone(guard.state()), client.sessions.states.lock());
+    states.retain(|_, state| state.is_live());
+    states.insert(id, Arc::clone(&state));
+    Ok(Arc::new(SessionHandle { id, state, guard }))
+}
+
+/// Opens the shared session of this TTL, unless it is open.
+///
+/// # Errors
+/// It was not opened within `wait`, by this call or another.
+pub(super) async fn open_shared(client: &Arc<Client>, ttl: Duration, wait: Wait) -> Result<()> {
+    let (clock, shared) = (&**client.store.clock(), &client.sessions.shared);
+    let longest = match wait {
+        Wait::No => usual_request(ttl),
+        Wait::Until(end) => end.since(clock.now().boot),
+        Wait::Forever => DEFAULT_TTL,
+    };
+    let opening = Arc::clone(&shared.lock().entry(ttl).or_default().opening);
+    let _opening = timeout(clock, longest, opening.lock()).await.map_err(|_| {
+        Error::new(ErrorKind::Unavailable, "the session to wait under could not be opened in time")
+    })?;
+    if client.sessions.shared(ttl).is_none_or(|open| !open.state.is_held()) {
+        let open =
+            open_session(client, &LockOptions { ttl: Some(ttl), ..LockOptions::default() }, wait)
+                .await?;
+        client.spawn(end_when_idle(Arc::clone(client), open.id, ttl));
+        let _lost = shared.lock().entry(ttl).or_default().handle.replace(open);
+    }
+    Ok(())
+}
+
+/// Ends a shared session once nothing uses it. A process that needs it again soon finds it open.
+async fn end_when_idle(client: Arc<Client>, id: HolderId, ttl: Duration) {
+    let (clock, mut closing) = (client.store.clock(), client.closing());
+    loop {
+        let is_closing =
+            timeout(&**clock, ttl / 3, closing.wait_for(|closing| *closing)).await.is_ok();
+        let mut shared = client.sessions.shared.lock();
+        let handle = &mut shared.entry(ttl).or_default().handle;
+        let Some(open) = handle.as_ref().filter(|open| open.id == id) else { return };
+        if is_closing || Arc::strong_count(open) == 1 || !open.state.is_live() {
+            let idle = handle.take();
+            drop(shared);
+            return drop(idle);
+        }
+    }
+}
+
+impl SessionCheckup<'_> {
+    /// Judges a session, and ends it if it has expired. `None` after its end. A read of its last renewal
+    /// suffices, unless the caller `reads_first`.
+    ///
+    /// # Errors
+    /// The store does not answer, or a newer version may have written the record.
+    pub(crate) async fn run(
+        &self,
+        record: &RecordHandle,
+        reads_first: bool,
+    ) -> Result<Option<Alive>> {
+        let store = &record.client.store;
+        let edit =
+            Edit { reads_first: true, existed: true, request: self.limit, total: self.limit };
+        let mut known = record.known();
+        let mut is_read = reads_first || known.is_blank() || known.damage.is_some();
+        loop {
+            if is_read {
+                known = self.legible(record, record.read(edit).await?)?;
+            }
+            if self.store_clock && is_read {
+                ask_time(store, &mut known, self.limit).await;
+            }
+            let (now, margin) =
+                (store.clock().now(), self.store_clock.then(|| store.time_margin()));
+            let found = known.record.as_deref();
+            match (session::status(found, &known.evidence(now, margin, &Sessions::NONE)), found) {
+                (SessionStatus::Ended, _) => return Ok(None),
+                (SessionStatus::Open(LeaseVerdict::AliveUntil(until)), _) => {
+                    let interval =
+                        known.holder().and_then(Lease::renews_in).unwrap_or(self.ttl / 3);
+                    let renewed_by = known.received.plus(interval);
+                    if is_read || now.boot < renewed_by {
+                        return Ok(Some(Alive { until, renewed_by }));
+                    }
+                }
+                (_, Some(found)) if is_read => {
+                    let ended = session::end(found, store.nonce(), now.wall);
+                    if record.replace(&known, ended, edit).await? {
+                        tracing::info!(lock = %self.lock, session = %record.slot.name, "ended an expired session");
+                        return Ok(None);
+                    }
+                }
+                _ => {}
+            }
+            is_read = true;
+        }
+    }
+
+    /// A damaged record counts as a session that its owner does not renew (hazard H10).
+    fn legible(&self, record: &RecordHandle, mut known: Known) -> Result<Known> {
+        let Some((error, _)) = known.damage.take().map(|damage| *damage) else { return Ok(known) };
+        let (store, key) = (&record.client.store, &record.slot.key);
+        if error.may_be_newer() {
+            return Err(unreadable_session(self.lock, key, error));
+        }
+        if known.since == known.received {
+            tracing::warn!(lock = %self.lock, %key, %error, "a session's record is damaged");
+        }
+        let id = HolderId::from_random(0);
+        let substitute = session::substitute(id, self.ttl, store.nonce(), store.clock().now().wall);
+        known.observations = Observations::default();
+        known.observations.note(&substitute, known.since);
+        known.record = Some(substitute.into());
+        Ok(known)
+    }
+}
+
+/// The error for a damaged record of a session under which an owner holds `lock` or waits for it.
+pub(crate) fn unreadable_session(lock: &str, key: &Path, error: RecordError) -> Error {
+    let message = format!(
+        "{key} cannot be understood, the record of a session that holds {lock:?} or waits for it; a \
+         forced break of {lock:?} replaces it"
+    );
+    Error::new(ErrorKind::UnreadableRecord, message).caused_by(error)
+}

@@ -1,0 +1,414 @@
+//! Hand-off: a released lease passes to the next call without a request, in this process or on this host.
+//!
+//! Calls with equal terms wait in a line, and only the first one contends at the store.
+//!
+//! **Invariants.** A lease passes only after its guard has ended, and never after a write that may end it. It keeps
+//! its deadline. Each guard gets a new token that an acknowledged write has reserved (hazard H28).
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::lease::guard::ReleaseOutcome;
+use crate::machine::entering::Wanted;
+use crate::machine::holding::Held;
+use crate::machine::intent::Intent;
+use crate::machine::waiting::precedence;
+use crate::machine::{
+    Call, Demand, Exit, LeaseConfig, Local, Moment, NEVER, NewLease, Notice, Number, Order, Reply,
+    Wait,
+};
+use crate::protocol::expiry::remaining;
+use crate::protocol::handoff::{HandoffBatch, HandoffDecision};
+use crate::record::{Lease, Record, SharedTenure};
+use crate::storage::Version;
+use crate::types::time::{BootTime, ClockReading};
+use crate::types::token::FencingToken;
+
+/// How long a process leaves the lock to others after a batch of hand-offs, give or take half (hazard H29).
+const YIELD: Duration = Duration::from_millis(50);
+/// A process continues a lease that another one left within this time. It releases an older one.
+const MAX_LEFT: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Handoffs {
+    pub(super) lines: Vec<Line>,
+    /// Until then, other processes may acquire the lock.
+    not_before: BootTime,
+    /// The number of tokens that the last batch needed.
+    tokens: u64,
+}
+
+/// Calls that wait behind a guard or a contender with their terms.
+#[derive(Clone, Debug)]
+pub(super) struct Line {
+    terms: Arc<LeaseConfig>,
+    calls: VecDeque<(Number, Call)>,
+    /// No wait in it ends earlier.
+    first_limit: BootTime,
+}
+
+/// What a process leaves to the next one of its host.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SavedState {
+    /// Most hand-offs leave it unchanged, so it is saved apart.
+    #[serde(skip)]
+    pub record: Option<Arc<Record>>,
+    pub version: Version,
+    pub at: BootTime,
+    /// The lease of the record's holder. `None` if the lock is free.
+    pub lease: Option<SavedLease>,
+    pub not_before: BootTime,
+    pub tokens: u64,
+}
+
+/// A lease without a guard. The last token of its batch is for the next guard.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct SavedLease {
+    pub sent: ClockReading,
+    pub batch: HandoffBatch,
+}
+
+impl Local {
+    /// Puts a call into its line, or returns it if it has to contend.
+    pub(super) fn line_up(&mut self, number: Number, call: Call) -> Option<Call> {
+        let line = self.handoffs.line_of(&call.terms);
+        if !call.hands_off()
+            || call.wait == Wait::No
+            || !(line.is_some() || self.has_leader(&call.terms))
+        {
+            return Some(call);
+        }
+        let lines = &mut self.handoffs.lines;
+        let line = line.unwrap_or_else(|| {
+            lines.push(Line {
+                terms: Arc::clone(&call.terms),
+                calls: VecDeque::new(),
+                first_limit: NEVER,
+            });
+            lines.len() - 1
+        });
+        lines[line].first_limit = call.wait.cut(lines[line].first_limit);
+        lines[line].calls.push_back((number, call));
+        None
+    }
+
+    /// Whether a guard or a contender will pass its lease to the line of these terms. A failing release will not.
+    fn has_leader(&self, terms: &Arc<LeaseConfig>) -> bool {
+        let leads = |held: &Held| {
+            held.passes_to(terms) && (held.leaving.is_none() || self.retries.failures == 0)
+        };
+        self.held.iter().any(leads)
+            || self.wanted.iter().any(|it| it.call.hands_off() && is_same(&it.call.terms, terms))
+    }
+
+    /// Decides what becomes of released leases, and lets the first call of a line without a leader contend.
+    pub(super) fn hand_off(&mut self, moment: &mut Moment<'_>) {
+        for place in (0..self.held.len()).rev() {
+            if self.held[place].leaving.as_ref().is_some_and(|leaving| leaving.intent.is_none()) {
+                self.pass_on(place, moment);
+            }
+        }
+        for index in 0..self.handoffs.lines.len() {
+            let is_led = self.has_leader(&self.handoffs.lines[index].terms);
+            let line = &mut self.handoffs.lines[index];
+            let mut contenders = VecDeque::new();
+            if moment.has_come(line.first_limit) {
+                // A limited wait ends with one attempt at the store.
+                contenders = line.take(|call| call.wait.is_over(moment.now.boot));
+                moment.wake_at(line.first_limit);
+            }
+            if !is_led && contenders.is_empty() {
+                contenders.extend(line.calls.pop_front());
+            }
+            contenders.into_iter().for_each(|(number, call)| self.contend(number, call, moment));
+        }
+        self.handoffs.lines.retain(|line| !line.calls.is_empty());
+    }
+
+    fn pass_on(&mut self, place: usize, moment: &Moment<'_>) {
+        let (held, now) = (&mut self.held[place], moment.now.boot);
+        let Some(mut batch) = held.batch.as_deref().copied().filter(|_| held.may_pass(moment))
+        else {
+            return held.leave_by(Intent::Exit);
+        };
+        self.handoffs.tokens = batch.to_reserve();
+        let line = self.handoffs.line_of(&held.terms);
+        let leaves = match moment.process.demand(&held.terms, now) {
+            Demand::None => false,
+            // Processes that all want the lock may all be busy.
+            Demand::Lately => line.is_none() && held.session.is_none() && batch.was_handed_off(),
+            Demand::Waits => line.is_none(),
+            Demand::IsNext => true,
+        };
+        let decision =
+            if leaves || line.is_some() { batch.next(now) } else { HandoffDecision::Release };
+        if decision == HandoffDecision::Release {
+            if line.is_some() || (leaves && batch.was_handed_off()) {
+                self.handoffs.not_before = now.plus(YIELD / 2 + moment.process.rng().up_to(YIELD));
+            }
+            return held.leave_by(Intent::Exit);
+        }
+        if let Some(number) =
+            held.leaving.as_mut().filter(|_| !leaves).and_then(|it| it.number.take())
+        {
+            self.notices.push(Notice::Reply(number, Ok(Reply::Released(ReleaseOutcome::Released))));
+        }
+        // The next guard begins after the last write of this one.
+        if held.orders.iter().any(|(_, order, _)| *order != Order::Confirm)
+            || (leaves && self.writing.is_some())
+        {
+            return;
+        }
+        // Another process cannot renew this session, and needs the record.
+        let leaves_session = leaves && (held.session.is_some() || self.known.is_blank());
+        if leaves_session || matches!(decision, HandoffDecision::Reserve(_)) {
+            return held.leave_by(Intent::Reserve { tokens: self.handoffs.tokens, leaves_session });
+        }
+        held.batch = Some(batch.into());
+        let release = held.leaving.take().and_then(|leaving| leaving.number);
+        match line.filter(|_| !leaves).and_then(|line| self.handoffs.lines[line].calls.pop_front())
+        {
+            Some((number, call)) => {
+                self.notices.push(Notice::Ended(std::mem::replace(&mut held.guard, number)));
+                let grant = held.grant(call, batch.last_token(), None);
+                self.reply(number, Ok(Reply::Granted(grant)));
+            }
+            None => {
+                let lease = Some(SavedLease { sent: held.sent, batch });
+                let saved = self.save(now).map(|saved| SavedState { lease, ..saved });
+                self.notices.extend(
+                    saved.map(|saved| Notice::Left(release.unwrap_or_default(), saved.into())),
+                );
+                self.remove(place, Ok(ReleaseOutcome::Released));
+            }
+        }
+    }
+
+    /// Until when a call sends nothing, because others have their turn.
+    pub(super) fn rests_until(&self, wanted: &Wanted) -> BootTime {
+        let yields = wanted.call.hands_off().then_some(self.handoffs.not_before);
+        yields.max(wanted.place.behind_until).unwrap_or_default()
+    }
+
+    /// The number of tokens that a call reserves for those behind it.
+    pub(super) fn tokens_to_reserve(&self, call: &Call, moment: &Moment<'_>) -> u64 {
+        let is_followed = || {
+            self.handoffs.line_of(&call.terms).is_some()
+                || moment.process.demand(&call.terms, moment.now.boot) > Demand::None
+        };
+        if call.hands_off() && is_followed() { self.handoffs.tokens } else { 0 }
+    }
+
+    /// The calls that could continue a lease of another process, each with its terms.
+    pub fn contenders(&self) -> impl Iterator<Item = (Number, &Arc<LeaseConfig>)> {
+        let waiting =
+            self.wanted.iter().filter(|it| it.call.hands_off() && it.call.wait != Wait::No);
+        waiting.map(|wanted| (wanted.number, &wanted.call.terms))
+    }
+
+    /// Whether this process has a lease that could pass to calls with these terms.
+    pub(crate) fn has_lease_for(&self, terms: &Arc<LeaseConfig>) -> bool {
+        self.held.iter().any(|held| held.passes_to(terms))
+    }
+
+    /// Notes whether an earlier process of this host is before a call. That one may be frozen, so the call
+    /// contends as well after a while.
+    pub(crate) fn set_behind(&mut self, call: Number, is_behind: bool, moment: &Moment<'_>) {
+        let changes =
+            |it: &Wanted| it.number == call && it.place.behind_until.is_some() != is_behind;
+        if let Some(index) = self.wanted.iter().position(changes) {
+            self.wanted[index].place.behind_until =
+                is_behind.then(|| moment.after(precedence(moment) * 3));
+            self.poll_now();
+        }
+    }
+
+    /// What the next process of this host needs to know.
+    pub fn save(&self, at: BootTime) -> Option<SavedState> {
+        let Handoffs { not_before, tokens, .. } = self.handoffs;
+        let (record, version) = (Some(self.known.record.clone()?), self.known.version.clone()?);
+        Some(SavedState { record, version, at, lease: None, not_before, tokens })
+    }
+
+    /// Whether a saved state can be loaded now. The answer to a write could be older than that state.
+    pub fn may_load(&self) -> bool {
+        self.writing.is_none()
+    }
+
+    /// Continues with what another process has left. Its lease goes to the first contender with these terms.
+    /// Without one, or if the lease is not `for_use`, this returns the number of its release.
+    pub fn load(
+        &mut self,
+        saved: SavedState,
+        terms: &Arc<LeaseConfig>,
+        for_use: bool,
+        moment: &Moment<'_>,
+    ) -> Option<Number> {
+        let record = saved.record?;
+        (self.handoffs.not_before, self.handoffs.tokens) = (saved.not_before, saved.tokens);
+        self.void_read();
+        let has_written = self.wanted.iter().any(|wanted| wanted.sent.is_some());
+        if has_written
+            || self.doubt.is_some()
+            || !self.withdrawals.is_empty()
+            || !self.held.is_empty()
+        {
+            // Only the store can say what became of these writes.
+            self.known.forget();
+        } else {
+            self.known = std::mem::take(&mut self.known).after_write(
+                Arc::clone(&record),
+                saved.version,
+                saved.at,
+            );
+            (self.known.seen_by, self.waiting.reads_from) = (self.number(), 0);
+        }
+        let (SavedLease { sent, batch }, lease) = saved.lease.zip(record.holders.first())?;
+        let mut held = Held::new(self.number(), Arc::clone(terms), lease, sent);
+        let is_usable =
+            for_use && moment.now.boot.since(saved.at) < MAX_LEFT && held.is_sound(moment);
+        let suits =
+            |it: &Wanted| is_usable && it.call.hands_off() && is_same(&it.call.terms, terms);
+        let Some(index) = self.wanted.iter().position(suits) else {
+            self.held.push(held);
+            return self.exit(self.last_number, Exit::Release);
+        };
+        let Wanted { number, call, .. } = self.withdraw(index, moment);
+        (held.guard, held.batch) = (number, Some(batch.into()));
+        self.reply(number, Ok(Reply::Granted(held.grant(call, batch.last_token(), None))));
+        self.held.push(held);
+        None
+    }
+
+    /// Continues a detached lease, which an edit has renewed after `sent`.
+    pub(crate) fn resume(&mut self, call: Call, lease: &Lease, sent: ClockReading) -> Number {
+        let number = self.number();
+        let held = Held::new(number, Arc::clone(&call.terms), lease, sent);
+        let grant = NewLease { renewals: 0, ..held.grant(call, lease.token, None) };
+        self.reply(number, Ok(Reply::Granted(grant)));
+        self.held.push(held);
+        number
+    }
+}
+
+impl Handoffs {
+    fn line_of(&self, terms: &Arc<LeaseConfig>) -> Option<usize> {
+        self.lines.iter().position(|line| is_same(&line.terms, terms) && !line.calls.is_empty())
+    }
+
+    pub(super) fn cancel(&mut self, call: Number) {
+        for Line { calls, .. } in &mut self.lines {
+            if let Ok(index) = calls.binary_search_by_key(&call, |(number, _)| *number) {
+                calls.remove(index);
+            }
+        }
+    }
+
+    /// Removes some of the calls that wait behind a contender.
+    pub(super) fn take_behind(
+        &mut self,
+        leader: &Call,
+        chosen: impl Fn(&Call) -> bool,
+    ) -> Vec<Number> {
+        let line = self
+            .line_of(&leader.terms)
+            .filter(|_| leader.hands_off() && leader.wait == Wait::Forever);
+        let calls = line.map(|line| self.lines[line].take(chosen));
+        calls.into_iter().flatten().map(|(number, _)| number).collect()
+    }
+}
+
+impl Line {
+    fn take(&mut self, chosen: impl Fn(&Call) -> bool) -> VecDeque<(Number, Call)> {
+        let taken;
+        (taken, self.calls) =
+            std::mem::take(&mut self.calls).into_iter().partition(|(_, call)| chosen(call));
+        self.first_limit = self.calls.iter().fold(NEVER, |first, (_, call)| call.wait.cut(first));
+        taken
+    }
+}
+
+impl Held {
+    pub(super) fn grant(
+        &self,
+        call: Call,
+        token: FencingToken,
+        previous: Option<SharedTenure>,
+    ) -> NewLease {
+        let Self { own, sent, session, first_ttl, .. } = *self;
+        NewLease {
+            call,
+            entry: own.id,
+            token,
+            sent,
+            renewals: own.renewals,
+            session,
+            first_ttl,
+            previous,
+        }
+    }
+
+    /// Begins the hand-offs of an entry. The tokens between its own and the record's counter are its reservation.
+    pub(super) fn begin_batch(
+        &mut self,
+        record: &Record,
+        token: FencingToken,
+        moment: &Moment<'_>,
+    ) {
+        let (contested, write_time) =
+            (self.is_contested(record, moment), moment.process.store().write_time);
+        self.batch = Some(
+            HandoffBatch::new(token, record.token, contested, moment.now.boot, write_time).into(),
+        );
+    }
+
+    pub(super) fn has_reserved(&mut self, record: &Record, moment: &Moment<'_>) {
+        let contested = self.is_contested(record, moment);
+        self.batch.iter_mut().for_each(|batch| batch.has_reserved(record.token, contested));
+        self.leaving.iter_mut().for_each(|leaving| leaving.intent = None);
+    }
+
+    pub(super) fn was_handed_off(&self) -> bool {
+        self.batch.as_ref().is_some_and(|batch| batch.was_handed_off())
+    }
+
+    /// Whether others wait at the store. Processes of this host get the lease without it.
+    fn is_contested(&self, record: &Record, moment: &Moment<'_>) -> bool {
+        let mut hosts = record.waiters.iter().map(|ticket| &ticket.owner.host);
+        hosts.any(|host| *host != self.terms.owner.host || !moment.process.store().has_host_handoff)
+    }
+
+    fn passes_to(&self, terms: &Arc<LeaseConfig>) -> bool {
+        self.batch.is_some() && is_same(&self.terms, terms)
+    }
+
+    /// An unused first guard is not handed on: the next holder has to learn how the hold before it ended.
+    fn may_pass(&self, moment: &Moment<'_>) -> bool {
+        let is_used = self.leaving.as_ref().is_some_and(|leaving| leaving.exit == Exit::Release);
+        (is_used || self.was_handed_off()) && !self.own.unresolved && self.is_sound(moment)
+    }
+
+    /// Whether the lease is held, and not at risk.
+    fn is_sound(&self, moment: &Moment<'_>) -> bool {
+        match self.session {
+            Some(session) => {
+                moment.holds(session)
+                    && self
+                        .first_ttl
+                        .is_none_or(|ttl| remaining(ttl, self.sent, moment.now) > ttl / 4)
+            }
+            None => moment.now.since(self.sent) < self.terms.at_risk_after,
+        }
+    }
+
+    pub(super) fn leave_by(&mut self, intent: Intent) {
+        self.leaving.iter_mut().for_each(|leaving| leaving.intent = Some(intent));
+    }
+}
+
+fn is_same(one: &Arc<LeaseConfig>, other: &Arc<LeaseConfig>) -> bool {
+    Arc::ptr_eq(one, other) || one == other
+}

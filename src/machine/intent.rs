@@ -1,0 +1,128 @@
+//! One write serves several intents. Each changes its draft by a pure function of [`crate::protocol`].
+
+use std::borrow::Cow;
+
+use crate::machine::holding::Held;
+use crate::machine::{DRAFT, Exit, Known, Moment, Number, Order};
+use crate::protocol::expiry::Rule;
+use crate::protocol::lock::{HolderDecision, Renewal, downgrade, release, renew, void_entry};
+use crate::protocol::once::finish;
+use crate::record::Record;
+use crate::types::holder::HolderId;
+use crate::types::time::{BootTime, ClockReading};
+
+/// What a write does for one id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Intent {
+    /// Writes the entry of a call, or renews it for its first guard.
+    Enter,
+    Queue,
+    Announce,
+    Renew,
+    /// Renews, and reserves tokens for hand-offs.
+    Reserve {
+        tokens: u64,
+        leaves_session: bool,
+    },
+    Order(Number),
+    Exit,
+    Withdraw,
+}
+
+/// The next write, while intents change it one after the other.
+#[derive(Default)]
+pub(super) struct Draft {
+    /// `None` before the first change.
+    pub(super) record: Option<Box<Record>>,
+    pub(super) intents: Vec<(HolderId, Intent)>,
+    /// When the write is of no more use.
+    pub(super) until: Option<BootTime>,
+    pub(super) takeover: Option<Rule>,
+}
+
+impl Draft {
+    /// The record as the intents so far leave it.
+    pub(super) fn on<'a>(&'a self, known: &'a Known) -> Option<&'a Record> {
+        self.record.as_deref().or(known.record.as_deref())
+    }
+
+    pub(super) fn add(
+        &mut self,
+        record: Box<Record>,
+        id: HolderId,
+        intent: Intent,
+        until: BootTime,
+    ) {
+        self.record = Some(record);
+        self.intents.push((id, intent));
+        self.until = Some(self.until.map_or(until, |before| before.min(until)));
+    }
+}
+
+impl Held {
+    /// What the next write has to do for it.
+    pub(super) fn due(&self, moment: &mut Moment<'_>) -> Option<Intent> {
+        let writes = |order: &Order| matches!(order, Order::Renew(_) | Order::Downgrade);
+        if let Some((number, ..)) = self.orders.iter().find(|(_, order, _)| writes(order)) {
+            return Some(Intent::Order(*number));
+        }
+        if let Some(leaving) = &self.leaving {
+            return leaving.intent;
+        }
+        // Both clocks count: only the wall clock may show a sleep (hazard H7).
+        let left = self.renews_in?.saturating_sub(moment.now.since(self.sent));
+        moment.has_come(moment.after(left)).then_some(Intent::Renew)
+    }
+
+    /// The record after one intent.
+    pub(super) fn apply(
+        &self,
+        found: &Record,
+        intent: Intent,
+        moment: &Moment<'_>,
+    ) -> HolderDecision {
+        let (own, now) = (self.own, moment.now.wall);
+        let order = self.orders.iter().find(|(number, ..)| intent == Intent::Order(*number));
+        let mut with = Renewal::default();
+        match (intent, order.map(|(_, order, _)| order), &self.leaving) {
+            (Intent::Exit, _, Some(leaving)) => {
+                return self.leave(found, &leaving.exit, moment.now);
+            }
+            (_, Some(Order::Downgrade), _) => return downgrade(found, own, DRAFT, now),
+            (_, Some(Order::Renew(payload)), _) => with.payload = payload.as_deref(),
+            (Intent::Reserve { tokens, leaves_session }, ..) => {
+                (with.reserve, with.leaves_session) = (tokens, leaves_session)
+            }
+            _ => {}
+        }
+        if self.session.is_none() || with.leaves_session {
+            with.next_in = self.terms.until_renewal(moment.process.rng());
+        }
+        renew(found, own, with, DRAFT, now)
+    }
+
+    fn leave(&self, found: &Record, exit: &Exit, now: ClockReading) -> HolderDecision {
+        let mut found = match &self.listed {
+            Some(listed) => Cow::Owned(listed.added_to(found, now.boot)),
+            None => Cow::Borrowed(found),
+        };
+        if let Some(mark) = &self.broken {
+            // The session may have the mark before the record does.
+            found.to_mut().mark(mark);
+        }
+        if let Some(at) = self.granted_at {
+            // Waiters plan by the lengths of past holds, so both ends must come from one clock.
+            let own = found.to_mut().holders.iter_mut().filter(|lease| lease.id == self.own.id);
+            own.for_each(|lease| lease.acquired_at = at);
+        }
+        match exit {
+            Exit::Finish(result) if self.broken.is_none() => {
+                finish(&found, self.own, result, DRAFT, now.wall)
+            }
+            Exit::Abandon if !self.was_handed_off() => {
+                HolderDecision::Write(void_entry(&found, self.own.id, DRAFT, now.wall).into())
+            }
+            _ => release(&found, self.own, self.rest_of_hold(now), DRAFT, now.wall),
+        }
+    }
+}

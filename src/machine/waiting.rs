@@ -1,0 +1,404 @@
+//! How calls wait while others hold the lock: polls, tickets and announcements. This affects only order and delay.
+//!
+//! A call that loses a race takes a ticket. Any call does so after half of its TTL if others have tickets.
+//! Otherwise it announces itself then, and newcomers leave the free lock to it.
+
+use std::time::Duration;
+
+use crate::machine::entering::{Progress, Wanted};
+use crate::machine::intent::Intent;
+use crate::machine::polling::{Forecast, PollSchedule};
+use crate::machine::{
+    Alive, Begun, Call, DRAFT, Draft, Local, Moment, Notice, Number, Question, Retries, Step, Wait,
+    Writing,
+};
+use crate::protocol::lock::announce_wait;
+use crate::protocol::queue::{ListedTickets, SeenTurns};
+use crate::record::{Kind, Lease, MAX_WAITERS, Mode, Record, Ticket, hold_times};
+use crate::runtime::backoff::QUEUEING;
+use crate::types::holder::HolderId;
+use crate::types::time::{BootTime, WallTime};
+
+/// How long a newcomer leaves a free lock to a waiter that announced itself: the longest usual pause of polls.
+const GIVE_WAY: Duration = Duration::from_secs(5);
+/// The same for an earlier process of this host, and in round trips: the longer time counts.
+const PRECEDENCE: (Duration, u32) = (Duration::from_secs(1), 4);
+/// How long a lost race counts as a sign of contention.
+const CONTENDED: Duration = Duration::from_secs(10);
+/// How often a process takes a lock without a read before it lists ticket objects.
+const UNREAD: u32 = 8;
+/// A turn of fewer round trips is short: a ticket in the record would often conflict with other writes.
+const SHORT_TURN: u32 = 10;
+/// A waiter writes its ticket itself after three holders have ignored its object. In a long queue, after nine.
+const MAX_IN_VAIN: u32 = 9;
+/// With this many waiters behind it, only one of [`RARELY`] holders lists ticket objects.
+const LONG_QUEUE: usize = 6;
+const RARELY: u128 = 8;
+
+/// What all calls share, while there are any.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Waiting {
+    pub(super) retries: Retries,
+    /// Calls decide only after a request that began after this number.
+    pub(super) reads_from: Number,
+    /// The question under way, and the call that has asked it.
+    pub(super) asking: Option<Box<(Question, Number, Begun)>>,
+    /// The sessions of others. `None` after the end of one.
+    pub(super) verdicts: Vec<(HolderId, Option<Alive>)>,
+    /// Whether the last decision stopped at a question.
+    pub(super) is_undecided: bool,
+    polls: Option<Box<PollSchedule>>,
+    turns: SeenTurns,
+}
+
+/// Signs that other processes want the lock. They outlast a call.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Contention {
+    until: BootTime,
+    /// The acquisitions since the last read.
+    unread: u32,
+}
+
+/// The place of one call among the waiters.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Place {
+    /// Whether it wants a ticket, and whether it may begin to want one.
+    pub(super) queues: bool,
+    pub(super) may_queue: bool,
+    /// While its ticket object is not on record: how much it has waited in vain.
+    in_vain: Option<u32>,
+    pub(super) had_object: bool,
+    /// The ticket objects of others, for its release. Empty while the listing is under way.
+    pub(super) listed: Option<Box<ListedTickets>>,
+    pub(super) granted_at: Option<WallTime>,
+    lost_races: u32,
+    /// The last holder of another process that it has seen.
+    rival: Option<HolderId>,
+    /// The holder during whose turn it last presumed that a session is alive.
+    pub(super) presumed_under: Option<HolderId>,
+    pub(super) announced: Option<BootTime>,
+    /// Set while an earlier process of this host contends. The call sends nothing before this time.
+    pub(super) behind_until: Option<BootTime>,
+}
+
+impl Local {
+    /// Lets the calls read the record before their next decision.
+    pub fn poll_now(&mut self) {
+        self.waiting.reads_from = self.number();
+    }
+
+    /// The first call that polls at its full pace, and its ticket on record.
+    pub(crate) fn poller(&self) -> Option<(Number, Option<HolderId>)> {
+        let polls = |it: &&Wanted| it.place.behind_until.is_none() && it.call.wait != Wait::No;
+        let (wanted, record) = (self.wanted.iter().find(polls)?, self.known.record.as_ref()?);
+        let ticket = record.ticket(wanted.call.id).map(|ticket| ticket.id);
+        self.rival().map(|_| (wanted.number, ticket))
+    }
+
+    /// The oldest holder of another process.
+    pub(crate) fn rival(&self) -> Option<HolderId> {
+        let mut holders = self.known.record.as_ref()?.holders.iter().map(|lease| lease.id);
+        holders.find(|id| self.held.iter().all(|held| held.own.id != *id))
+    }
+
+    /// Lets a call wait for a holder whose lease lasts `until` then.
+    pub(super) fn wait(
+        &mut self,
+        index: usize,
+        until: BootTime,
+        draft: &mut Draft,
+        moment: &mut Moment<'_>,
+    ) -> Progress {
+        let Some(record) = self.known.record.clone() else { return Progress::Reads };
+        let (rival, now) = (self.rival(), moment.now.boot);
+        let Wanted { call, place, failing, .. } = &mut self.wanted[index];
+        *failing = None;
+        let is_overtaken = place.follow(rival, &record);
+        // A ticket would pass earlier processes of this host.
+        let races = call.terms.queues_early && rival.is_some() && place.behind_until.is_none();
+        // Only a write right after a poll has a chance on a busy record.
+        let has_waited = |since| self.known.received.since(since) >= call.terms.ttl / 2;
+        let is_patient = !has_waited(call.since.boot);
+        if place.may_queue && !place.queues {
+            if races && is_overtaken {
+                self.contention.note(now);
+            }
+            place.queues = (races && now < self.contention.until)
+                || !(is_patient || record.waiters.is_empty());
+            if place.queues {
+                return Progress::Again;
+            }
+        } else if is_overtaken && place.writes_ticket() && place.has_object() {
+            return Progress::Again;
+        }
+        let may_announce = !is_patient && place.announced.is_none_or(has_waited);
+        if may_announce && let Some(told) = announce_wait(&record, call.since.wall, DRAFT) {
+            place.announced = Some(now);
+            draft.add(
+                told.into(),
+                call.id,
+                Intent::Announce,
+                moment.after(call.terms.request_timeout),
+            );
+        }
+        let is_next = record.waiters.first().is_some_and(|ticket| ticket.id == call.id);
+        if is_next && call.kind == Kind::Lock && place.listed.is_none() {
+            place.listed = Some(Box::default());
+            if record.waiters.len() <= LONG_QUEUE || moment.process.rng().bits() % RARELY == 0 {
+                self.list_tickets(index, &record);
+            }
+        }
+        Progress::Closed(until)
+    }
+
+    /// The next poll, if it is due. The call at `index` is the first one that waits.
+    pub(super) fn poll(&mut self, index: usize, moment: &mut Moment<'_>) -> Option<Step> {
+        self.waiting.retries = Retries::default();
+        let (record, now) = (self.known.record.as_deref()?, moment.now.boot);
+        let ahead = |it: &Wanted| record.waiters.iter().position(|ticket| ticket.id == it.call.id);
+        let first =
+            self.wanted[index..].iter().min_by_key(|it| ahead(it).unwrap_or(MAX_WAITERS))?;
+        // A ticket object is added behind the others.
+        let ahead = ahead(first).or(first.place.has_object().then_some(record.waiters.len()));
+        let policies = self.wanted.iter().map(|wanted| wanted.call.terms.polling);
+        let policy = policies.min_by_key(|policy| policy.longest)?;
+        self.waiting.polls.take_if(|polls| polls.policy != policy);
+        let polls = self.waiting.polls.get_or_insert_with(|| PollSchedule::new(policy).into());
+        if let Some(lease) = record.holders.first() {
+            let forecast = Forecast::of(
+                record,
+                lease.id,
+                ahead,
+                &first.call.terms.owner,
+                moment.process.store().round_trip,
+            );
+            polls.expect(forecast, self.known.observations.since(lease).unwrap_or(now), now);
+        }
+        let mut next = polls.next(now, moment.process.rng());
+        if self.wanted.iter().all(|wanted| wanted.place.behind_until.is_some()) {
+            next = next.max(self.known.received.plus(precedence(moment)));
+        }
+        if !moment.has_come(next) {
+            return None;
+        }
+        polls.polled(now);
+        self.read(true, moment)
+    }
+
+    /// Leaves a free lock to an earlier waiter for a while, and then reads again.
+    pub(super) fn give_way(&self, index: usize, moment: &mut Moment<'_>) -> Option<Progress> {
+        let (place, known) = (&self.wanted[index].place, &self.known);
+        let record = known.record.as_ref().filter(|record| record.holders.is_empty())?;
+        let time = if place.behind_until.is_some() {
+            precedence(moment)
+        } else if record.wanted_since.is_some()
+            && place.rival.is_none()
+            && place.announced.is_none()
+        {
+            let seen = moment.now.wall.minus(moment.now.boot.since(known.since));
+            GIVE_WAY.saturating_sub(seen.since(record.history.last()?.to))
+        } else {
+            return None;
+        };
+        let end = known.since.plus(time);
+        (known.received < end)
+            .then(|| if moment.has_come(end) { Progress::Reads } else { Progress::Rests })
+    }
+
+    /// Notes that another process wrote first. The second time, calls take a ticket, or pause if they wanted one.
+    pub(super) fn lost_race(&mut self, write: &Writing, moment: &Moment<'_>) {
+        for Wanted { call, place, failing, .. } in &mut self.wanted {
+            *failing = None;
+            if write.intent_of(call.id).is_some() {
+                (place.lost_races, place.listed) = (place.lost_races + 1, None);
+                if place.lost_races > 1 && place.may_queue && call.terms.queues_early {
+                    place.queues = true;
+                    self.contention.note(moment.now.boot);
+                }
+            }
+        }
+        if write.intents.iter().any(|(_, intent)| *intent == Intent::Queue) {
+            let retries = &mut self.waiting.retries;
+            retries.conflicts += 1;
+            if let Some(pauses) = retries.conflicts.checked_sub(2) {
+                retries.resume = moment.after(QUEUEING.pause(pauses, moment.process.rng()));
+                self.poll_now();
+            }
+        }
+    }
+
+    /// Creates a ticket object if a write of the record would probably conflict. The next holder adds the ticket.
+    pub(super) fn create_ticket_object(
+        &mut self,
+        index: usize,
+        draft: &Draft,
+        moment: &Moment<'_>,
+    ) -> Option<Progress> {
+        let Wanted { call, place, session, sent, .. } = &mut self.wanted[index];
+        let (record, store) = (self.known.record.as_ref()?, moment.process.store());
+        let times = hold_times(&record.history);
+        let is_short = times
+            .get(times.len() / 2)
+            .is_some_and(|median| *median < store.round_trip * SHORT_TURN);
+        let conflicts =
+            (is_short || place.lost_races > 1) && self.held.is_empty() && draft.record.is_none();
+        if !conflicts || call.kind != Kind::Lock || place.had_object || !store.has_ticket_objects {
+            return None;
+        }
+        let (terms, now) = (&call.terms, moment.now);
+        let mut ticket = Ticket::new(
+            call.id,
+            (*session)?,
+            Mode::Exclusive,
+            1,
+            terms.ttl,
+            now.wall,
+            terms.owner.clone(),
+        );
+        ticket.earliest_token = Some(record.token.next());
+        sent.get_or_insert(now);
+        (place.in_vain, place.had_object) = (Some(0), true);
+        self.waiting.turns.note(record);
+        self.chores.push(Step::CreateTicket(ticket.into(), terms.request_timeout));
+        Some(Progress::Again)
+    }
+
+    pub(super) fn lacks_ticket_object(&mut self, id: HolderId) {
+        let wanted = self.wanted.iter_mut().find(|wanted| wanted.call.id == id);
+        self.notices.extend(wanted.and_then(Wanted::drop_object));
+    }
+
+    /// Lists ticket objects after a lost race, and from time to time in a process that never reads.
+    pub(super) fn list_before_entering(
+        &mut self,
+        index: usize,
+        record: &Record,
+        moment: &Moment<'_>,
+    ) {
+        let Contention { until, unread } = &mut self.contention;
+        *unread = if self.known.is_own { *unread % UNREAD + 1 } else { 0 };
+        if record.kind == Kind::Lock && (*unread == UNREAD || moment.now.boot < *until) {
+            self.list_tickets(index, record);
+        }
+    }
+
+    fn list_tickets(&mut self, index: usize, record: &Record) {
+        let Wanted { call, place, .. } = &mut self.wanted[index];
+        place.listed = Some(Box::default());
+        let mut turns = self.waiting.turns.clone();
+        turns.note(record);
+        self.chores.push(Step::ListTickets(call.id, turns, call.terms.request_timeout));
+    }
+
+    pub(super) fn has_listed(&mut self, id: HolderId, tickets: ListedTickets) {
+        let held = self.held.iter_mut().map(|held| (held.own.id, &mut held.listed));
+        let wanted = self.wanted.iter_mut().map(|it| (it.call.id, &mut it.place.listed));
+        if let Some((_, Some(listed))) = held.chain(wanted).find(|(of, _)| *of == id) {
+            **listed = tickets;
+        }
+    }
+
+    /// Remembers who had a turn, so that an old listing brings nobody back (hazard H46).
+    pub(super) fn follow_turns(&mut self) {
+        let record = self.known.record.as_ref().filter(|record| record.kind == Kind::Lock);
+        if let Some(record) = record.filter(|_| self.wanted.iter().any(|it| it.place.queues)) {
+            self.waiting.turns.note(record);
+        }
+    }
+
+    /// Deletes the ticket objects of dead owners that a write has removed. They would return from a list.
+    pub(super) fn delete_dead_tickets(&mut self, after: &Record) {
+        let Some(before) = self.known.record.as_ref().filter(|it| it.kind == Kind::Lock) else {
+            return;
+        };
+        let holders = before.holders.iter().filter(|lease| lease.session.is_some());
+        let ids =
+            holders.map(|lease| lease.id).chain(before.waiters.iter().map(|ticket| ticket.id));
+        let dead: Vec<_> =
+            ids.filter(|id| after.ticket(*id).is_none() && after.lease(*id).is_none()).collect();
+        if !dead.is_empty() {
+            self.chores.push(Step::DeleteTickets(dead, self.timeout()));
+        }
+    }
+}
+
+pub(super) fn precedence(moment: &Moment<'_>) -> Duration {
+    PRECEDENCE.0.max(moment.process.store().round_trip.saturating_mul(PRECEDENCE.1))
+}
+
+impl Waiting {
+    /// Forgets all but the question under way.
+    pub(super) fn end(&mut self) {
+        *self = Self { asking: self.asking.take(), ..Self::default() };
+    }
+
+    pub(super) fn restart_polls(&mut self) {
+        self.polls = None;
+    }
+}
+
+impl Contention {
+    fn note(&mut self, now: BootTime) {
+        self.until = now.plus(CONTENDED);
+    }
+
+    /// Notes the release of `id`. If it let a waiter in, this process has to queue for its next turn.
+    pub(super) fn released(&mut self, record: &Record, id: HolderId, now: BootTime) {
+        if record.holders.iter().any(|lease| lease.id != id) {
+            self.note(now);
+        }
+    }
+}
+
+impl Place {
+    pub(super) fn new(call: &Call) -> Self {
+        let may_queue = call.is_plain() && call.wait != Wait::No;
+        Self { queues: call.share.queue, may_queue, ..Self::default() }
+    }
+
+    pub(super) fn has_object(&self) -> bool {
+        self.in_vain.is_some()
+    }
+
+    /// Whether the call writes its ticket into the record itself.
+    pub(super) fn writes_ticket(&self) -> bool {
+        self.queues && self.in_vain.is_none_or(|in_vain| in_vain >= MAX_IN_VAIN)
+    }
+
+    /// Notes the present holder. Returns whether it has followed another one during the wait.
+    fn follow(&mut self, rival: Option<HolderId>, record: &Record) -> bool {
+        let is_new = self.rival.zip(rival).is_some_and(|(before, now)| before != now);
+        self.rival = rival.or(self.rival);
+        if let Some(in_vain) = self.in_vain.as_mut().filter(|_| is_new) {
+            *in_vain += match record.waiters.len() {
+                MAX_WAITERS.. => 0,
+                LONG_QUEUE.. => 1,
+                _ => 3,
+            };
+        }
+        is_new
+    }
+
+    /// Notes when another process granted the ticket: after the read that arrived at `before`, and before now.
+    pub(super) fn note_grant(
+        &mut self,
+        lease: Option<&Lease>,
+        before: BootTime,
+        moment: &Moment<'_>,
+    ) {
+        if let Some(lease) = lease.filter(|lease| lease.session.is_some() && lease.renewals == 0) {
+            let (now, store) = (moment.now, moment.process.store());
+            let travel = store.write_time.max(store.round_trip);
+            let earliest = now.wall.minus(now.boot.since(before) + travel * 2);
+            let is_possible = (earliest..=now.wall).contains(&lease.acquired_at);
+            self.granted_at = (!is_possible).then(|| now.wall.minus(travel));
+        }
+    }
+}
+
+impl Wanted {
+    /// Gives up its ticket object, if it has one.
+    pub(super) fn drop_object(&mut self) -> Option<Notice> {
+        self.place.in_vain.take().map(|_| Notice::TicketUsed(self.call.id))
+    }
+}

@@ -1,0 +1,95 @@
+//! A contender at one member of a quorum. It reports what it reads, and writes under a token that the quorum
+//! chooses.
+//!
+//! **Invariants.** A vote that has landed issued exactly the token after the proposed one. The member had not
+//! issued any token as large. A vote or a join that failed, or whose outcome is unknown, is undone in the
+//! background. One that has landed is a guard, and is released when that is dropped.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use crate::driver::client::Client;
+use crate::driver::{AcquireOutcome, AcquireRequest, Attempt};
+use crate::lease::options::LeaseConfig;
+use crate::machine::{Role, Wait};
+use crate::quorum::round::MemberReport;
+use crate::record::Kind;
+use crate::types::error::{Error, ErrorKind, Result};
+use crate::types::holder::HolderId;
+use crate::types::token::FencingToken;
+
+/// In the unit of tokens that start from a time.
+const SECOND: u64 = 1_000_000;
+
+/// A contender at one member.
+#[derive(Debug)]
+pub(super) struct MemberVote {
+    request: AcquireRequest,
+    terms: Arc<LeaseConfig>,
+    id: HolderId,
+    /// Closed when the round has ended.
+    round: watch::Receiver<()>,
+}
+
+impl MemberVote {
+    /// `id` is new, and belongs to the same acquisition as the ids at other members.
+    pub(super) fn new(
+        client: &Arc<Client>,
+        name: &str,
+        terms: LeaseConfig,
+        id: HolderId,
+        round: watch::Receiver<()>,
+    ) -> Self {
+        let request = AcquireRequest::alone(Arc::clone(client), Kind::Lock, name.into());
+        Self { request, terms: terms.into(), id, round }
+    }
+
+    /// Reports the member's state. If it is free, waits for the proposal, and reports the vote for it.
+    pub(super) async fn run(
+        mut self,
+        mut proposal: watch::Receiver<Option<FencingToken>>,
+        report: impl Fn(MemberReport),
+    ) {
+        let known = match self.call(Role::Survey).await {
+            Ok(AcquireOutcome::Outside(known, None)) => known,
+            Ok(AcquireOutcome::Outside(known, Some(until))) => {
+                let (floor, info) = (known.token_floor(), known.info(&self.request.name));
+                return report(MemberReport::Taken { floor, until, info });
+            }
+            other => return report(self.report_of(other)),
+        };
+        report(MemberReport::Open(known.token_floor()));
+        let proposed = proposal.wait_for(Option::is_some).await.ok().and_then(|proposed| *proposed);
+        let Some(proposed) = proposed else { return };
+        // The proposal does not include a late survey, and only the store's time limits the tokens of a deleted
+        // record. Stores' clocks differ, so a second does not matter, as for records deleted at once (hazard H9).
+        if known.token_floor().get().saturating_sub(proposed.get()) > SECOND {
+            return report(MemberReport::Refused(known.info(&self.request.name)));
+        }
+        let vote = self.call(Role::Vote(proposed)).await;
+        report(self.report_of(vote));
+    }
+
+    /// Enters the member for an acquisition that a majority has made, with its token.
+    pub(super) async fn join(mut self, token: FencingToken) -> MemberReport {
+        let joined = self.call(Role::Join(token)).await;
+        self.report_of(joined)
+    }
+
+    async fn call(&mut self, role: Role) -> Result<AcquireOutcome> {
+        tokio::select! {
+            biased;
+            _ = self.round.changed() => Err(Error::new(ErrorKind::Internal, "the round has ended")),
+            outcome = self.request.call(self.id, Arc::clone(&self.terms), role, Wait::No) => outcome,
+        }
+    }
+
+    fn report_of(&self, outcome: Result<AcquireOutcome>) -> MemberReport {
+        match outcome.and_then(|outcome| outcome.attempt(&self.request.name)) {
+            Ok(Attempt::Acquired(guard)) => MemberReport::Landed(guard),
+            Ok(Attempt::Held(info)) => MemberReport::Refused(info),
+            Err(error) => MemberReport::Failed(error),
+        }
+    }
+}

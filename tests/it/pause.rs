@@ -1,0 +1,95 @@
+//! Guards that may continue after a sleep or an outage.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
+use std::time::Duration;
+
+use leaselock::clock::Clock;
+use leaselock::{ErrorKind, LockGuard, Store};
+use leaselock_test_support::clock::ManualClock;
+use leaselock_test_support::counting::{CountingStore, FailKind};
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+struct World {
+    clock: ManualClock,
+    /// The requests of the holder alone.
+    own: CountingStore,
+    holder: Store,
+    other: Store,
+}
+
+async fn holding(is_fair: bool) -> (World, LockGuard) {
+    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+    let own = CountingStore::new(objects.as_store());
+    let holder = clock.process(own.as_store()).open().await.expect("opens");
+    let other = clock.process(objects.as_store()).open().await.expect("opens");
+    let lock = if is_fair { holder.lock("x").fair() } else { holder.lock("x") };
+    let guard = lock.acquire().await.expect("acquires");
+    guard.allow_pause(MINUTE);
+    (World { clock, own, holder, other }, guard)
+}
+
+impl World {
+    fn cut_off(&self, is_cut: bool) {
+        self.own.fail_next_puts(if is_cut { u64::MAX } else { 0 }, FailKind::BeforeDenied);
+    }
+}
+
+#[tokio::test]
+async fn guard_continues_with_its_token_after_each_sleep() {
+    for is_fair in [false, true] {
+        let (world, guard) = holding(is_fair).await;
+        for _ in 0..2 {
+            world.clock.advance(MINUTE * 600);
+            assert!(!guard.is_held());
+            world.clock.passing(guard.recover()).await.expect("no other holder came");
+            assert!(guard.is_held());
+        }
+        let info = world.other.lock("x").inspect().await.expect("reads");
+        assert_eq!(info.holders[0].token, guard.token());
+    }
+}
+
+#[tokio::test]
+async fn guard_is_lost_after_another_holder_or_at_its_limit() {
+    for (is_fair, has_successor) in [(false, true), (true, true), (false, false), (true, false)] {
+        let (world, guard) = holding(is_fair).await;
+        let began = world.clock.now().boot;
+        world.cut_off(true);
+        if has_successor {
+            let next =
+                world.clock.passing(world.other.lock("x").acquire()).await.expect("acquires");
+            assert!(!guard.is_held());
+            next.release().await.expect("releases");
+            world.cut_off(false);
+        }
+        let error = world.clock.passing(guard.run(std::future::pending::<()>())).await;
+        assert_eq!(error.expect_err("is lost").kind(), ErrorKind::Lost);
+        let took = world.clock.now().boot.since(began).as_secs();
+        assert!(if has_successor { took < 60 } else { (87..90).contains(&took) }, "{took} s");
+    }
+}
+
+#[tokio::test]
+async fn work_rests_during_a_pause_and_other_guards_of_the_session_end() {
+    let (world, guard) = holding(true).await;
+    let other = world.holder.lock("y").fair().acquire().await.expect("acquires");
+    let other_lost = tokio::spawn(other.lost());
+    let steps = Arc::new(AtomicU32::new(0));
+    let (counter, clock) = (Arc::clone(&steps), world.clock.clone());
+    let work = async move {
+        while counter.fetch_add(1, SeqCst) < 40 {
+            clock.sleep_until(clock.now().boot.plus(Duration::from_secs(1))).await;
+        }
+    };
+    let running = tokio::spawn(async move { guard.run(work).await });
+    world.cut_off(true);
+    world.clock.pass(MINUTE / 2).await;
+    assert!(other_lost.is_finished());
+    world.clock.pass(MINUTE / 2).await;
+    assert!((20..=27).contains(&steps.load(SeqCst)), "{steps:?}");
+    world.cut_off(false);
+    world.clock.passing(running).await.expect("no panic").expect("completes");
+    assert!(!other.is_held());
+}
