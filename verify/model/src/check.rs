@@ -2,26 +2,15 @@
 
 use std::fmt::Debug;
 use std::hash::Hash;
-use std::sync::Arc;
 
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
-
-use crate::config::Config;
-use crate::coverage::{Coverage, Event};
-use crate::fence::FenceWorld;
-use crate::first_lease::FirstLeaseWorld;
-use crate::latch::LatchWorld;
-use crate::quorum::QuorumWorld;
-use crate::session_locks::SessionLockWorld;
-use crate::tickets::TicketWorld;
-use crate::world::World;
 
 /// Result of a check.
 #[derive(Debug)]
 pub(crate) struct Checked {
     /// Number of distinct states.
     pub(crate) states: usize,
-    /// Events, with the number of times they happened.
+    /// Events, each with 1 if it happened.
     pub(crate) events: Vec<(&'static str, u64)>,
     /// The shortest path to a broken promise.
     pub(crate) violation: Option<Counterexample>,
@@ -37,51 +26,6 @@ pub(crate) struct Counterexample {
 }
 
 /// Explores a world breadth-first, and stops at the first broken promise.
-pub(crate) fn check(config: &Config) -> Checked {
-    let world = World::new(config.clone());
-    let coverage = Arc::clone(&world.coverage);
-    let (states, violation, _) = explore(world);
-    Checked { states, events: counts_of(&coverage), violation }
-}
-
-/// The same for locks under sessions.
-pub(crate) fn check_session_locks(world: &SessionLockWorld) -> Checked {
-    let coverage = Arc::default();
-    let world = SessionLockWorld { coverage: Arc::clone(&coverage), ..world.clone() };
-    let (states, violation, _) = explore(world);
-    Checked { states, events: counts_of(&coverage), violation }
-}
-
-fn counts_of(coverage: &Coverage) -> Vec<(&'static str, u64)> {
-    Event::ALL.map(|(event, what)| (what, coverage.count(event))).into()
-}
-
-/// The same for fenced objects.
-pub(crate) fn check_fence(world: &FenceWorld) -> Checked {
-    check_world(world)
-}
-
-/// The same for latches and barriers.
-pub(crate) fn check_latch(world: &LatchWorld) -> Checked {
-    check_world(world)
-}
-
-/// The same for quorum locks.
-pub(crate) fn check_quorum(world: &QuorumWorld) -> Checked {
-    check_world(world)
-}
-
-/// The same for ticket objects.
-pub(crate) fn check_tickets(world: &TicketWorld) -> Checked {
-    check_world(world)
-}
-
-/// The same for first leases.
-pub(crate) fn check_first_lease(world: &FirstLeaseWorld) -> Checked {
-    check_world(world)
-}
-
-/// The same for any world that names its events in its properties.
 pub(crate) fn check_world<M>(world: &M) -> Checked
 where
     M: Model + Clone + Send + Sync + 'static,

@@ -1,0 +1,307 @@
+//! What may happen next: the actions of callers, timers, the network and operators.
+
+use leaselock::HolderId;
+use leaselock::machine::Role;
+use leaselock::protocol::lock::{break_lease, expire};
+use leaselock::protocol::session::tell;
+use leaselock::record::{BreakMark, Kind, Nonce, Record};
+
+use crate::locks::events::Event;
+use crate::locks::node::{Address, CallId, Ending, Input, Key, Node, Output};
+use crate::locks::promises::Note;
+use crate::locks::quorum::QuorumAction;
+use crate::locks::sabotage::Sabotage;
+use crate::locks::shared::Shared;
+use crate::locks::store::{Body, Fate, Operation, Stage};
+use crate::locks::world::{State, World};
+
+const LOCK: Key = Key::Lock(0);
+/// No process draws this nonce. Each write with it changes more than the nonce.
+const OPERATOR: Nonce = Nonce::from_random(u128::MAX);
+
+/// The first number is that of a process. The second one is the place of its call or guard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    Call(u8),
+    Cancel(u8, u8),
+    Order(u8, u8, u8),
+    Exit(u8, u8, Ending),
+    /// A waiter reads a record that has changed.
+    Poll(u8),
+    /// A timer runs a machine. Until then, its process is paused.
+    Wake(Address),
+    /// A process takes the lease that was left on its host.
+    Take(u8),
+    /// A process restarts without its memory.
+    Crash(u8),
+    /// With the place of the request.
+    Request(Address, u8, Fate),
+    Quorum(u8, QuorumAction),
+    /// A watchdog frees the lease of its crashed holder.
+    Expire,
+    /// An operator removes the holder's entry.
+    Break,
+    /// An operator makes the next write of a break that waits.
+    Mark,
+    Delete,
+    Tick,
+}
+
+impl World {
+    /// The state after the opening.
+    pub(super) fn start(&mut self) -> State {
+        let mut state = State { budget: self.config.budget, ..State::default() };
+        if self.config.is_busy {
+            self.overwrite(&mut state, LOCK, busy_record());
+        }
+        for action in self.config.opening {
+            self.act_undisturbed(&mut state, *action);
+        }
+        state
+    }
+
+    pub(super) fn actions(&mut self, state: &State) -> Vec<Action> {
+        let mut actions = Vec::with_capacity(16);
+        let first = state.requests.iter().position(|it| matches!(it.stage, Stage::Sent));
+        for (index, request) in state.requests.iter().enumerate() {
+            if first.is_none_or(|first| first == index) || !request.is_awaited() {
+                let add = |fate| actions.push(Action::Request(request.at, index as u8, fate));
+                self.fates(state, request, add);
+            }
+        }
+        if first.is_some() {
+            return actions;
+        }
+        for (at, node) in &state.nodes {
+            if node.is_due(at.process, &self.judge(state, at.process))
+                && self.transition(state, *at, &Input::Wake).0.fingerprint() != node.fingerprint()
+            {
+                actions.push(Action::Wake(*at));
+            }
+        }
+        for process in self.processes() {
+            if self.is_quorum() {
+                self.quorum_actions(state, process, &mut actions);
+                continue;
+            }
+            let (program, node) =
+                (self.config.program(process), state.node(Address::lock(process)));
+            let has_task = node.is_none_or(|node| node.tasks() < program.tasks);
+            if has_task && state.process(process).calls < program.calls {
+                actions.push(Action::Call(process));
+            }
+            if let Some(node) = node {
+                self.actions_of(state, process, node, &mut actions);
+            }
+        }
+        let is_held = state.record(LOCK).is_some_and(|record| !record.holders.is_empty());
+        // After a deletion, such a write would bring old tokens back.
+        let creates =
+            state.requests.iter().any(|it| matches!(it.operation, Operation::Write(None, _)));
+        let budget = &state.budget;
+        // Time does not matter before the first call, or after the last one.
+        let is_running =
+            !state.nodes.is_empty() || (!actions.is_empty() && !state.objects.is_empty());
+        let others = [
+            (Action::Expire, state.witnessed.is_some()),
+            (Action::Break, budget.breaks > 0 && is_held),
+            (Action::Mark, (budget.marks > 0 && is_held) || state.breaking.is_some()),
+            (Action::Delete, budget.deletions > 0 && state.object(LOCK).is_some() && !creates),
+            (Action::Tick, state.tick < budget.ticks && is_running),
+        ];
+        actions.extend(others.into_iter().filter_map(|(action, may)| may.then_some(action)));
+        actions
+    }
+
+    fn actions_of(&mut self, state: &State, process: u8, node: &Node, actions: &mut Vec<Action>) {
+        if self.may_poll(state, process, node) {
+            actions.push(Action::Poll(process));
+        }
+        let (config, budget, judge) = (&self.config, &state.budget, self.judge(state, process));
+        let mut allow = |is_possible: bool, action| actions.extend(is_possible.then_some(action));
+        for call in 0..node.calls.len() as u8 {
+            allow(budget.cancels > 0, Action::Cancel(process, call));
+        }
+        for (place, guard) in (0..).zip(&node.guards).filter(|(_, guard)| !guard.is_released) {
+            let (is_live, is_trusted) = (judge.loss(guard).is_none(), judge.trusts(guard));
+            let exit = |ending| Action::Exit(process, place, ending);
+            let is_broken = guard.loss.is_some();
+            allow(
+                is_trusted || is_broken || config.has(Sabotage::HandedOnAfterLoss),
+                exit(Ending::Release),
+            );
+            allow(is_trusted && budget.cancels > 0, exit(Ending::Abandon));
+            allow(is_trusted && config.kind == Kind::Once, exit(Ending::Finish));
+            for order in 0..config.orders.len() as u8 {
+                allow(is_live && budget.orders > 0, Action::Order(process, place, order));
+            }
+        }
+        let may_take = config.program(process).shares_host && node.local.may_load();
+        allow(may_take && state.left.is_some(), Action::Take(process));
+        allow(budget.crashes > 0 && !node.is_idle(), Action::Crash(process));
+    }
+
+    fn may_poll(&mut self, state: &State, process: u8, node: &Node) -> bool {
+        let (at, known) = (Address::lock(process), node.local.known().record.as_deref());
+        let reads = |output: &Output| matches!(output, Output::Send(Operation::Read(_)));
+        !self.config.is_timed
+            && !node.calls.is_empty()
+            && (known.map(|it| it.nonce) != state.record(LOCK).map(|it| it.nonce)
+                || (self.config.has(Sabotage::NonceReused) && known != state.record(LOCK)))
+            && !state.requests.iter().any(|it| it.at == at && it.is_awaited() && it.may_land())
+            && self.transition(state, at, &Input::Poll).1.iter().any(reads)
+    }
+
+    /// Takes an action, and completes the requests that have no other fate.
+    pub(super) fn act(&mut self, state: &mut State, action: Action) {
+        self.apply(state, action);
+        for step in 0.. {
+            self.drop_refused(state);
+            self.settle_rounds(state);
+            self.check_state(state, step);
+            let first = state.requests.iter().position(|it| matches!(it.stage, Stage::Sent));
+            let Some(first) = first.filter(|_| state.past.broken.is_none()) else { break };
+            let mut fates = 0;
+            self.fates(state, &state.requests[first], |_| fates += 1);
+            if fates > 1
+                || state
+                    .requests
+                    .iter()
+                    .any(|it| !it.is_awaited() && it.at == state.requests[first].at)
+            {
+                break;
+            }
+            self.serve(state, first, Fate::Complete);
+        }
+
+        self.tidy(state);
+    }
+
+    /// Takes an action, and completes all requests.
+    pub(super) fn act_undisturbed(&mut self, state: &mut State, action: Action) {
+        self.act(state, action);
+        while let Some(request) = state.requests.first().filter(|_| state.past.broken.is_none()) {
+            self.act(state, Action::Request(request.at, 0, Fate::Complete));
+        }
+    }
+
+    fn apply(&mut self, state: &mut State, action: Action) {
+        let (process, input) = match action {
+            Action::Call(process) => {
+                state.process_mut(process).calls += 1;
+                let id = CallId { process, serial: state.process(process).calls, part: 0 };
+                (process, Input::Want(id, Shared::new(Role::Alone)))
+            }
+            Action::Cancel(process, call) => {
+                state.budget.cancels -= 1;
+                (process, Input::Cancel(call))
+            }
+            Action::Order(process, guard, order) => {
+                state.budget.orders -= 1;
+                (process, Input::Order(guard, order))
+            }
+            Action::Exit(process, guard, ending) => {
+                state.budget.cancels -= u8::from(ending == Ending::Abandon);
+                (process, Input::Exit(guard, ending))
+            }
+            Action::Poll(process) => (process, Input::Poll),
+            Action::Take(process) => {
+                let saved = state.left.take().expect("a lease was left");
+                if self.config.has(Sabotage::LeftLeaseKept) && state.waits(process) {
+                    state.left = Some(saved.clone());
+                }
+                (process, Input::Load(saved))
+            }
+            Action::Wake(at) => return self.feed(state, at, Input::Wake),
+            Action::Crash(process) => {
+                state.budget.crashes -= 1;
+                return self.crash(state, process);
+            }
+            Action::Request(_, index, fate) => return self.serve(state, index.into(), fate),
+            Action::Quorum(process, action) => return self.apply_to_quorum(state, process, action),
+            Action::Expire => {
+                let id = state.witnessed.take().expect("a crash was witnessed");
+                return self.expire(state, id);
+            }
+            Action::Break => return self.force_break(state),
+            Action::Mark => return self.mark(state),
+            Action::Delete => return self.delete(state),
+            Action::Tick => {
+                self.excuse_late_tickets(state);
+                state.tick += 1;
+                return;
+            }
+        };
+        self.feed(state, Address::lock(process), input);
+    }
+
+    fn overwrite(&mut self, state: &mut State, key: Key, record: Record) {
+        self.replace(state, key, None, Body::new(record.into(), &self.config));
+    }
+
+    pub(super) fn expire(&mut self, state: &mut State, id: HolderId) {
+        if let Some(found) = state.record(LOCK).filter(|record| record.lease(id).is_some()) {
+            self.events.note(true, Event::Witnessed);
+            let record = expire(found, id, OPERATOR, self.config.store_time(state.tick));
+            self.overwrite(state, LOCK, record);
+        }
+    }
+
+    fn force_break(&mut self, state: &mut State) {
+        let id = state.record(LOCK).expect("is held").holders[0].id;
+        state.budget.breaks -= 1;
+        state.past.add(Note::Overridden(id));
+        self.write_break(state, id, true);
+    }
+
+    /// Tells the holder's session, if it has one. Then marks the entry.
+    fn mark(&mut self, state: &mut State) {
+        let is_second = state.breaking.is_some();
+        let id = state.breaking.take().unwrap_or_else(|| {
+            state.budget.marks -= 1;
+            state.record(LOCK).expect("is held").holders[0].id
+        });
+        let key = Key::Session(CallId::of(id).process);
+        state.breaking = (self.config.is_fair && !is_second).then_some(id);
+        if !self.config.is_fair || is_second != self.config.has(Sabotage::MarkedFirst) {
+            return self.write_break(state, id, self.config.has(Sabotage::FreedAtOnce));
+        }
+        let marks = [BreakMark { id, by: None, reason: None }];
+        if let Some(told) = state.record(key).and_then(|found| tell(found, &marks, OPERATOR)) {
+            self.overwrite(state, key, told);
+        }
+    }
+
+    fn write_break(&mut self, state: &mut State, id: HolderId, at_once: bool) {
+        let (marks, now) =
+            ([BreakMark { id, by: None, reason: None }], self.config.store_time(state.tick));
+        if let Some(found) = state.record(LOCK).filter(|record| record.lease(id).is_some()) {
+            self.events.note(true, Event::Broken);
+            let record = break_lease(found, &marks, |_| at_once, OPERATOR, now);
+            self.overwrite(state, LOCK, record);
+        }
+    }
+
+    fn delete(&mut self, state: &mut State) {
+        self.events.note(true, Event::Deleted);
+        state.budget.deletions -= 1;
+        let (_, object) = state.objects.remove(0);
+        for lease in &object.body.record.holders {
+            state.past.add(Note::Overridden(lease.id));
+            state.past.add(Note::Left(lease.id));
+        }
+    }
+}
+
+/// A free lock whose last holds were brief.
+fn busy_record() -> Record {
+    let (id, at) = (HolderId::from_random(u128::MAX), "2026-11-01T00:00:00Z");
+    let owner = r#""owner":{"label":"","host":""}"#;
+    let hold = format!(
+        r#"{{"id":"{id}","token":1,"from":"{at}","to":"{at}","ended":"released",{owner}}}"#
+    );
+    let lock =
+        r#""format":1,"kind":"lock","token":1,"holders":[],"limit":1,"payload":null,"waiters":[]"#;
+    let text = format!(r#"{{{lock},"nonce":"{OPERATOR}","history":[{hold},{hold}]}}"#);
+    Record::decode(text.as_bytes()).expect("is a record")
+}

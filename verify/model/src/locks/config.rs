@@ -1,0 +1,146 @@
+//! The configuration of a world: its processes, clocks and bounds.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leaselock::clock::{BootTime, ClockReading, WallTime};
+use leaselock::machine::{LeaseConfig, LockOptions, Order, Wait};
+use leaselock::record::{Identity, Kind, Mode};
+use leaselock::{ErrorKind, HolderId, Owner, PollPolicy};
+
+use crate::locks::actions::Action;
+use crate::locks::sabotage::Sabotage;
+
+/// A clock that is slow by the full margin, in parts per million of the true rate.
+pub(super) const SLOW_RATE: u32 = 940_000;
+/// A clock that is fast by the full margin: 12.8 % faster than the slow one.
+pub(super) const FAST_RATE: u32 = 1_060_000;
+/// A budget that is never used up.
+pub(super) const ANY: u8 = u8::MAX;
+const HOUR: Duration = Duration::from_secs(3600);
+/// The clocks before the first tick.
+pub(super) const BOOTED: BootTime = BootTime::new(HOUR);
+const START: WallTime = WallTime::from_micros(1_795_000_000_000_000);
+
+/// One bounded world.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Config {
+    pub(super) kind: Kind,
+    pub(super) processes: &'static [Program],
+    /// The number of stores. More than one make a quorum.
+    pub(super) members: u8,
+    pub(super) ttl: Duration,
+    /// The true time of one tick.
+    pub(super) tick: Duration,
+    pub(super) budget: Budget,
+    /// The first actions of every path. Their requests succeed at once.
+    pub(super) opening: &'static [Action],
+    /// What guards may order.
+    pub(super) orders: &'static [Order],
+    /// The kind of every failure of the store.
+    pub(super) failure: ErrorKind,
+    /// Turns the store-clock rule on. Every stamp is too early by this margin.
+    pub(super) store_clock: Option<Duration>,
+    /// How long the result of work that runs once is kept.
+    pub(super) retention: Option<Duration>,
+    /// Whether every call queues, under a session.
+    pub(super) is_fair: bool,
+    /// Whether the record begins with a history of brief holds. First leases and ticket objects need it.
+    pub(super) is_busy: bool,
+    /// Whether only timers start polls and retries. Otherwise waiters poll at any time, and retry at once.
+    pub(super) is_timed: bool,
+    /// Whether a holder renews its lease after the deadline too, as `leaselock run` does.
+    pub(super) renews_late: bool,
+    /// Whether a restarted process has the identity of the crashed one.
+    pub(super) has_identity: bool,
+    /// Whether a watchdog frees the lease of a crashed holder.
+    pub(super) has_watchdog: bool,
+    pub(super) sabotage: Option<Sabotage>,
+}
+
+/// What one process does.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Program {
+    pub(super) rate: u32,
+    /// Its calls in all, and how many of them may wait or hold at once.
+    pub(super) calls: u8,
+    pub(super) tasks: usize,
+    pub(super) wait: Wait,
+    pub(super) mode: Mode,
+    pub(super) permits: u32,
+    pub(super) hands_off: bool,
+    /// Whether it takes a ticket only after half of its TTL, even in a fair world.
+    pub(super) queues_late: bool,
+    /// Whether it shares a host with the other such processes.
+    pub(super) shares_host: bool,
+    pub(super) has_ticket_objects: bool,
+}
+
+/// How often each thing may happen on one path, for all processes together.
+#[derive(Clone, Copy, Debug, Default, Hash)]
+pub(super) struct Budget {
+    pub(super) ticks: u8,
+    /// Writes that stay on their way while other things happen. All others arrive at once.
+    pub(super) delays: u8,
+    /// The same for reads, and for requests about ticket objects.
+    pub(super) slow_reads: u8,
+    /// Requests that fail, time out, or land without an answer.
+    pub(super) faults: u8,
+    pub(super) duplicates: u8,
+    /// Callers that give up.
+    pub(super) cancels: u8,
+    pub(super) orders: u8,
+    pub(super) crashes: u8,
+    /// Breaks that remove the entry, and breaks that wait for its holder.
+    pub(super) breaks: u8,
+    pub(super) marks: u8,
+    pub(super) deletions: u8,
+    /// Attempts to add a member to a quorum lock that is held.
+    pub(super) joins: u8,
+}
+
+impl Config {
+    pub(super) fn has(&self, sabotage: Sabotage) -> bool {
+        self.sabotage == Some(sabotage)
+    }
+
+    pub(super) fn program(&self, process: u8) -> &Program {
+        &self.processes[usize::from(process)]
+    }
+
+    pub(super) fn limit(&self) -> u32 {
+        if self.kind == Kind::Semaphore { 2 } else { 1 }
+    }
+
+    /// The clocks of a process.
+    pub(super) fn clock(&self, process: u8, tick: u8) -> ClockReading {
+        let rate = u64::from(self.program(process).rate);
+        let elapsed = self.tick.as_millis() as u64 * u64::from(tick) * rate;
+        let elapsed = Duration::from_nanos(elapsed);
+        // The worst case for the store-clock rule: the wall clock of a fast process agrees with any age.
+        let ahead = HOUR * u32::from(self.store_clock.is_some() && rate > 1_000_000);
+        ClockReading { boot: BOOTED.plus(elapsed), wall: START.plus(ahead + elapsed) }
+    }
+
+    pub(super) fn store_time(&self, tick: u8) -> WallTime {
+        START.plus(self.tick * u32::from(tick))
+    }
+
+    /// The terms of all calls of a process after this number of restarts.
+    pub(super) fn terms(&self, process: u8, life: u8) -> Arc<LeaseConfig> {
+        let never = PollPolicy::new().shortest(HOUR).longest(HOUR).reads_in_first_minute(None);
+        let options = LockOptions {
+            ttl: Some(self.ttl),
+            identity: self.has_identity.then(|| process.to_string()),
+            no_store_clock: self.store_clock.is_none(),
+            no_local_handoff: !self.program(process).hands_off,
+            no_queue: self.program(process).queues_late,
+            polling: if self.is_timed { PollPolicy::new() } else { never },
+            ..LockOptions::default()
+        };
+        let terms = options.check().expect("the options are valid");
+        let process = HolderId::from_random(life.into());
+        let identity = options.identity.map(|name| Identity { name, process });
+        Arc::new(LeaseConfig { owner: Owner::default(), identity, ..terms })
+    }
+}

@@ -1,0 +1,479 @@
+//! Runs one machine for one input, as the library's `driver` does.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use leaselock::clock::{BootTime, ClockReading};
+use leaselock::machine::{
+    Alive, Answer, Call, Content, Demand, Edit, Exit, Fact, Known, LeaseConfig, Local, Moment,
+    NewLease, Notice, Number, Order, Randomness, Read, Reply, Role, Step, StoreFacts, StoreNow,
+    Surroundings, Wait, Write, WriteOutcome,
+};
+use leaselock::protocol::expiry::{LeaseVerdict, SessionStatus, Sessions, holder_validity};
+use leaselock::protocol::once::Finish;
+use leaselock::protocol::queue::Share;
+use leaselock::protocol::session;
+use leaselock::record::{Ended, Kind, Mode, Nonce, Record};
+use leaselock::{Error, ErrorKind, HolderId, LossReason, Payload, ReleaseOutcome, Result};
+
+use crate::locks::config::Config;
+use crate::locks::events::Event;
+use crate::locks::guard::{Guard, Judge};
+use crate::locks::node::{Address, CallId, Ending, Input, Key, Node, Output};
+use crate::locks::promises::{Note, Promise};
+use crate::locks::sabotage::Sabotage;
+use crate::locks::shared::Shared;
+use crate::locks::store::{Body, Object, Operation, from_version, to_version};
+
+/// Calls of `next` for one input after which the machine counts as spinning.
+const MOST_STEPS: usize = 64;
+/// The same for its writes and new ids on one path.
+const MOST_DRAWN: u64 = 24;
+
+/// All that a transition depends on, beside the node, the input and the guard of the session.
+#[derive(Clone, Copy, Hash)]
+pub(super) struct Context {
+    pub(super) at: Address,
+    pub(super) life: u8,
+    pub(super) had_session: bool,
+    pub(super) tick: u8,
+    /// Whether another process of the host waits.
+    pub(super) is_awaited: bool,
+}
+
+/// One transition.
+pub(super) struct Driver<'a> {
+    pub(super) config: &'a Config,
+    pub(super) context: Context,
+    pub(super) judge: Judge<'a>,
+    pub(super) terms: Arc<LeaseConfig>,
+    pub(super) input: &'a Input,
+    pub(super) node: Node,
+    pub(super) outputs: Vec<Output>,
+}
+
+/// The process, as its machine sees it.
+struct Process<'a> {
+    context: Context,
+    judge: Judge<'a>,
+    guards: &'a [Guard],
+    counter: Counter,
+}
+
+/// Numbers that never repeat in a world, in place of random ones.
+#[derive(Debug)]
+struct Counter {
+    origin: u64,
+    drawn: AtomicU64,
+    /// An id takes only the lower half of a number.
+    repeats_ids: bool,
+    /// Whether each jitter is the largest possible. Otherwise it is zero.
+    pauses: bool,
+}
+
+impl Driver<'_> {
+    pub(super) fn run(mut self) -> (Node, Vec<Output>) {
+        let lost = self.node.guards.iter().filter(|guard| self.judge.has_expired(guard));
+        let lost: Vec<_> = lost.filter(|it| !it.is_released).map(|guard| guard.entry).collect();
+        self.give_input();
+        self.deliver();
+        let rests = (0..MOST_STEPS).any(|_| self.advance());
+        self.check(rests && self.node.drawn < MOST_DRAWN, Promise::MachineRests);
+        if self.node.calls.is_empty() && self.node.guards.is_empty() {
+            // Its time to wake may be that of something which it has just finished.
+            self.advance();
+        }
+        self.sabotage_node();
+        let is_back = |guard: &Guard| lost.contains(&guard.entry) && self.judge.trusts(guard);
+        self.check(!self.node.guards.iter().any(is_back), Promise::LostStaysLost);
+        self.report_undone();
+        (self.node, self.outputs)
+    }
+
+    /// Takes one step. Returns whether the machine rests.
+    fn advance(&mut self) -> bool {
+        let (step, wake, now) =
+            self.with(|local, moment| (local.next(moment), moment.wake, moment.now.boot));
+        let rests = step.is_none() && wake.is_none_or(|wake| wake > now);
+        self.node.wake = wake;
+        step.into_iter().for_each(|step| self.start(step));
+        self.deliver();
+        rests
+    }
+
+    fn with<T>(&mut self, call: impl FnOnce(&mut Local, &mut Moment<'_>) -> T) -> T {
+        let (context, now) = (self.context, self.time_for_machine());
+        let counter = Counter {
+            origin: u64::from(context.at.process) << 24 | u64::from(context.life) << 16,
+            drawn: self.node.drawn.into(),
+            repeats_ids: self.config.has(Sabotage::IdKept),
+            pauses: self.config.is_timed,
+        };
+        let judge = Judge { now, ..self.judge };
+        let mut process = Process { context, judge, guards: &self.node.guards, counter };
+        let output =
+            call(&mut self.node.local, &mut Moment { now, process: &mut process, wake: None });
+        self.node.drawn = process.counter.drawn.into_inner();
+        output
+    }
+
+    fn give_input(&mut self) {
+        let failure = || Error::new(self.config.failure, "");
+        let answer = match self.input {
+            Input::Want(id, role) => return self.want(*id, **role),
+            Input::Cancel(call) => {
+                let (number, id, _) = self.node.calls.remove(usize::from(*call));
+                self.node.abandoned.push((id, self.judge.now.boot));
+                return self.with(|local, moment| local.cancel(number, moment));
+            }
+            Input::Order(guard, order) => {
+                let guard = &mut self.node.guards[usize::from(*guard)];
+                let order = self.config.orders[usize::from(*order)].clone();
+                if order == Order::Downgrade {
+                    guard.mode = Mode::Shared;
+                }
+                self.node.local.order(guard.number, order);
+                return;
+            }
+            Input::Exit(guard, ending) => return self.exit(usize::from(*guard), *ending),
+            Input::Poll => return self.node.local.poll_now(),
+            Input::Wake => return,
+            Input::CheckSession => {
+                let reads_first = !self.config.has(Sabotage::EndedUnconditionally);
+                let (request, total) = (self.config.ttl, self.config.ttl);
+                self.node.local.edit(Edit { reads_first, existed: true, request, total });
+                return;
+            }
+            Input::Load(saved) => {
+                let terms = Arc::clone(&self.terms);
+                self.with(|local, moment| local.load((**saved).clone(), &terms, true, moment));
+                return;
+            }
+            Input::Read(_, served, true) => Answer::Unchanged(self.store_now(*served)),
+            Input::Read(found, served, false) => Answer::Read(Ok(self.read(found, *served))),
+            Input::ReadFailed => Answer::Read(Err(failure())),
+            Input::Applied(version) => Answer::Write(WriteOutcome::Applied(to_version(*version))),
+            Input::Conflict(found) => {
+                Answer::Write(WriteOutcome::Conflict(self.read(found, self.context.tick)))
+            }
+            Input::Unknown => Answer::Write(WriteOutcome::Unknown(failure())),
+            Input::Failed => Answer::Write(WriteOutcome::Failed(failure())),
+            Input::Answer(answer) => (**answer).clone(),
+        };
+        self.node.is_reading &= !matches!(answer, Answer::Read(_) | Answer::Unchanged(_));
+        self.with(|local, moment| local.answer(answer, moment));
+    }
+
+    fn want(&mut self, id: CallId, role: Role) {
+        let (config, program) = (self.config, self.config.program(id.process));
+        let (mode, permits, limit) = (program.mode, program.permits, config.limit());
+        let share = Share {
+            mode,
+            permits,
+            limit,
+            session: None,
+            queue: config.is_fair && !program.queues_late,
+        };
+        let (kind, share, wait) = match self.context.at.key {
+            Key::Lock(_) => (config.kind, share, program.wait),
+            Key::Session(_) => (Kind::Session, Share::ALONE, Wait::No),
+        };
+        let (terms, since) = (Arc::clone(&self.terms), self.judge.now);
+        let mut call = Call { id: id.first_id(), kind, share, terms, role, since, wait };
+        self.sabotage_call(&mut call);
+        let number = self.with(|local, moment| local.want(call, moment));
+        self.node.calls.push((number, id, role));
+    }
+
+    fn exit(&mut self, guard: usize, ending: Ending) {
+        let guard = &mut self.node.guards[guard];
+        guard.loss = self.judge.loss(guard).filter(|loss| *loss != LossReason::Expired);
+        guard.is_released = true;
+        let exit = match ending {
+            Ending::Release => Exit::Release,
+            Ending::Abandon => Exit::Abandon,
+            Ending::Finish => {
+                let result = Payload::from_json_str("1").expect("is JSON");
+                Exit::Finish(Finish { result, retention: self.config.retention }.into())
+            }
+        };
+        let number = self.node.local.exit(guard.number, exit);
+        if ending == Ending::Finish {
+            self.node.finishing = number.map(|number| (number, guard.token));
+        }
+    }
+
+    fn store_now(&self, served: u8) -> Option<StoreNow> {
+        self.config.store_clock.map(|_| StoreNow {
+            at_least: self.config.store_time(served),
+            at_most: self.config.store_time(self.context.tick),
+            at: self.judge.now.boot,
+        })
+    }
+
+    fn read(&self, found: &Option<Object>, served: u8) -> Box<Read> {
+        let stamp = |tick| Some(self.config.store_time(tick).minus(self.config.store_clock?));
+        let content = found.as_ref().map_or(Content::Absent, |object| Content::Record {
+            record: Record::clone(&object.body.record).into(),
+            version: to_version(object.body.version),
+            last_modified: stamp(object.written),
+        });
+        let mut read = Read { content, received: self.judge.now.boot, now: self.store_now(served) };
+        self.sabotage_read(&mut read, served);
+        read.into()
+    }
+
+    fn start(&mut self, step: Step) {
+        self.node.is_reading |= matches!(step, Step::Read { .. });
+        let operation = match step {
+            Step::Read { unless, .. } => Operation::Read(unless.as_ref().map(from_version)),
+            Step::Write(write) => self.write(write),
+            Step::Ask(question, _) => return self.outputs.push(Output::Ask(question)),
+            Step::CreateTicket(ticket, _) => Operation::CreateTicket(Shared::new(*ticket)),
+            Step::ListTickets(id, turns, _) => {
+                Operation::ListTickets(id, Shared::new(turns), self.judge.now.boot)
+            }
+            Step::DeleteTickets(ids, _) => Operation::DeleteTickets(ids.into()),
+        };
+        self.outputs.push(Output::Send(operation));
+    }
+
+    fn write(&mut self, mut write: Write) -> Operation {
+        self.sabotage_write(&mut write);
+        let is_redone = matches!(self.input, Input::Conflict(_)) && self.node.finishing.is_some();
+        self.note(is_redone && write.record.done.is_some(), Event::ResultRedone);
+        let mut before = write.before.iter().flat_map(|before| &before.holders);
+        let expires = |id| write.record.tenure(id).is_some_and(|it| it.ended == Ended::Expired);
+        self.note(before.any(|lease| expires(lease.id)), Event::TakeoverTried);
+        let expected = write.expected.as_ref().map(from_version);
+        Operation::Write(expected, Body::new(write.record, self.config))
+    }
+
+    fn deliver(&mut self) {
+        for mut notice in self.node.local.notices() {
+            self.sabotage_notice(&mut notice);
+            match notice {
+                Notice::Reply(number, reply) => self.reply(number, reply),
+                Notice::Renewed(guard, sent) => self.extend(guard, sent),
+                Notice::Lost(guard, reason) => self.lose(guard, reason),
+                Notice::Ended(number) => {
+                    let is_used =
+                        self.guard(number).is_some_and(|it| it.loss.is_none() && !it.is_released);
+                    self.check(!is_used, Promise::GuardsLearnTheirEnd);
+                    self.node.guards.retain(|guard| guard.number != number);
+                }
+                Notice::Breaks(marks) => {
+                    for guard in &mut self.node.guards {
+                        guard.broken.get_or_insert((marks[0].id, guard.sent));
+                    }
+                }
+                Notice::TicketUsed(id) => {
+                    self.outputs.push(Output::Send(Operation::DeleteTickets([id].into())))
+                }
+                Notice::Left(_, saved) => self.outputs.push(Output::Left(Shared::new(*saved))),
+                Notice::TookOver(rule) => self.note(true, Event::of_takeover(rule)),
+                _ => {}
+            }
+        }
+    }
+
+    fn guard(&mut self, number: Number) -> Option<&mut Guard> {
+        self.node.guards.iter_mut().find(|guard| guard.number == number)
+    }
+
+    fn extend(&mut self, number: Number, sent: ClockReading) {
+        let judge = self.judge;
+        let Some(guard) = self.guard(number).filter(|guard| !guard.is_released) else { return };
+        if judge.loss(guard).is_some() && !judge.config.has(Sabotage::LateAnswerRevives) {
+            return self.note(true, Event::RenewedTooLate);
+        }
+        let event = if judge.trusts(guard) { Event::Renewed } else { Event::Continued };
+        (guard.sent, guard.first_ttl) = (sent, None);
+        self.note(true, event);
+    }
+
+    fn lose(&mut self, number: Number, reason: LossReason) {
+        self.note(true, Event::Lost);
+        self.check(reason != LossReason::Cloned, Promise::OwnWritesRecognised);
+        if let Some(guard) = self.guard(number) {
+            guard.loss.get_or_insert(reason);
+        }
+    }
+
+    fn reply(&mut self, number: Number, reply: Result<Reply>) {
+        if let Some(index) = self.node.calls.iter().position(|(call, ..)| *call == number) {
+            let (_, id, role) = self.node.calls.remove(index);
+            return self.end_call(number, id, role, reply);
+        }
+        if let Some((_, token)) = self.node.finishing.take_if(|(order, _)| *order == number) {
+            let is_found = reply.is_ok() && matches!(self.input, Input::Conflict(_));
+            let done = self.node.local.known().record.as_ref().and_then(|it| it.done.as_ref());
+            let event = done.map_or(Event::ResultRemembered, |_| Event::ResultFoundLanded);
+            self.note(is_found, event);
+            return match reply.map_err(|error| error.kind()) {
+                Ok(_) => self.outputs.push(Output::Reported(token, Promise::RecordedIsOnRecord)),
+                Err(ErrorKind::Unconfirmed) => {}
+                Err(kind) => {
+                    self.note(kind == ErrorKind::Lost, Event::ResultRefused);
+                    self.outputs.push(Output::Note(Note::Refused(token)));
+                }
+            };
+        }
+        match (self.context.at.key, reply) {
+            (Key::Session(owner), reply) => {
+                let verdict = reply.map(|_| self.verdict(owner));
+                self.outputs.push(Output::Verdict(Shared::new(Answer::Fact(verdict))));
+            }
+            (_, Ok(Reply::Released(ReleaseOutcome::Released))) => self.note(true, Event::Released),
+            _ => {}
+        }
+    }
+
+    fn verdict(&self, owner: u8) -> Fact {
+        let renewed_by = self.judge.now.boot.plus(self.config.ttl / 3);
+        let alive = match status(self.node.local.known(), &self.judge) {
+            SessionStatus::Open(LeaseVerdict::AliveUntil(until)) => {
+                Some(Alive { until, renewed_by })
+            }
+            _ => None,
+        };
+        Fact::Session(CallId::session(owner).first_id(), alive)
+    }
+
+    fn end_call(&mut self, number: Number, id: CallId, role: Role, reply: Result<Reply>) {
+        match reply {
+            Ok(Reply::Granted(lease)) => return self.grant(number, id, lease),
+            Ok(Reply::Outside(known, until)) if role == Role::Survey => {
+                return self.outputs.push(Output::Surveyed(known.token_floor(), until.is_none()));
+            }
+            Ok(Reply::Outside(known, _)) => {
+                let mut holders = known.record.iter().flat_map(|record| &record.holders);
+                self.check(holders.all(|it| CallId::of(it.id) != id), Promise::OwnWriteIsNoRival);
+            }
+            Ok(Reply::Done(done)) => {
+                self.note(true, Event::LearnedDone);
+                self.outputs.push(Output::Reported(done.token, Promise::ReportedIsOnRecord));
+            }
+            _ => {}
+        }
+        self.node.abandoned.push((id, self.judge.now.boot));
+    }
+
+    fn grant(&mut self, number: Number, id: CallId, lease: NewLease) {
+        let NewLease { call, entry, token, sent, session, first_ttl, renewals, .. } = lease;
+        let event = match self.input {
+            Input::Load(_) => Event::TakenFromProcess,
+            Input::Exit(..) if self.node.local.has_last_writes() => Event::HandedOnWhileRenewing,
+            _ if CallId::of(entry) != id && renewals > 0 => Event::HandedOnByRenewal,
+            _ if CallId::of(entry) != id => Event::HandedOn,
+            _ if renewals > 0 && session.is_some() => Event::RenewedBeforeEntering,
+            _ if renewals > 0 => Event::AcquiredLate,
+            Input::Read(..) if session.is_none() => Event::LateWriteRecognised,
+            _ => Event::Acquired,
+        };
+        self.note(true, event);
+        let guard = Guard {
+            number,
+            entry,
+            token,
+            mode: call.share.mode,
+            sent,
+            first_ttl,
+            has_session: session.is_some(),
+            is_released: false,
+            loss: None,
+            broken: None,
+        };
+        self.outputs.push(Output::Granted(guard.clone().into()));
+        self.node.guards.push(guard);
+    }
+
+    /// Reports the calls that the machine has undone. It may stop trying when their lease or session is over.
+    fn report_undone(&mut self) {
+        if !self.node.is_idle() {
+            return;
+        }
+        for (id, since) in std::mem::take(&mut self.node.abandoned) {
+            let lacks_session = self.judge.held_session().is_none() && self.context.had_session;
+            if self.judge.now.boot.since(since) < self.config.ttl && !lacks_session {
+                self.outputs.push(Output::Note(Note::Undone(id)));
+            }
+        }
+    }
+
+    fn note(&mut self, happened: bool, event: Event) {
+        self.outputs.extend(happened.then_some(Output::Event(event)));
+    }
+
+    fn check(&mut self, holds: bool, promise: Promise) {
+        self.outputs.extend((!holds).then_some(Output::Broke(promise)));
+    }
+}
+
+fn status(known: &Known, judge: &Judge<'_>) -> SessionStatus {
+    let (found, margin) = (known.record.as_deref(), judge.config.store_clock);
+    session::status(found, &known.evidence(judge.now, margin, &Sessions::NONE))
+}
+
+impl Surroundings for Process<'_> {
+    fn rng(&self) -> &dyn Randomness {
+        &self.counter
+    }
+
+    fn store(&self) -> StoreFacts {
+        let config = self.judge.config;
+        let program = config.program(self.context.at.process);
+        let margin = config.store_clock.filter(|_| !config.has(Sabotage::NoStoreClockMargin));
+        StoreFacts {
+            round_trip: Duration::from_millis(1),
+            // A batch of hand-offs then lasts for five seconds, and can span a tick.
+            write_time: Duration::from_secs(1),
+            margin: margin.unwrap_or_default(),
+            is_checked: true,
+            has_ticket_objects: program.has_ticket_objects,
+            has_host_handoff: program.shares_host,
+        }
+    }
+
+    fn loss(&self, number: Number) -> Option<LossReason> {
+        self.judge.loss(self.guards.iter().find(|guard| guard.number == number)?)
+    }
+
+    fn session_end(&self, session: HolderId) -> Option<BootTime> {
+        let is_own = session == CallId::session(self.context.at.process).first_id();
+        let (guard, config) = (self.judge.session.filter(|_| is_own)?, self.judge.config);
+        if config.has(Sabotage::EnteredUnverified) {
+            return Some(self.judge.now.boot.plus(config.ttl));
+        }
+        self.judge.loss(guard).is_none().then(|| guard.sent.boot.plus(holder_validity(config.ttl)))
+    }
+
+    fn shared_session(&mut self, _: Duration) -> Option<HolderId> {
+        self.judge.held_session().map(|_| CallId::session(self.context.at.process).first_id())
+    }
+
+    fn demand(&self, _: &LeaseConfig, _: BootTime) -> Demand {
+        if self.context.is_awaited { Demand::Waits } else { Demand::None }
+    }
+
+    /// The only edit ends an expired session.
+    fn edit(&mut self, _: Number, known: &Known, now: ClockReading) -> Result<Option<Record>> {
+        let ends =
+            matches!(status(known, &self.judge), SessionStatus::Open(LeaseVerdict::Expired(_)))
+                && !self.judge.config.has(Sabotage::SessionNotEnded);
+        let found = known.record.as_deref().filter(|_| ends);
+        Ok(found.map(|found| session::end(found, Nonce::from_random(0), now.wall)))
+    }
+}
+
+impl Randomness for Counter {
+    fn bits(&self) -> u128 {
+        let number = u128::from(self.origin + self.drawn.fetch_add(1, Ordering::Relaxed) + 1);
+        if self.repeats_ids { number << 64 } else { number }
+    }
+
+    fn up_to(&self, limit: Duration) -> Duration {
+        if self.pauses { limit } else { Duration::ZERO }
+    }
+}

@@ -1,0 +1,118 @@
+//! Explores the state machine that ships, [`leaselock::machine::Local`], in small worlds.
+//!
+//! Each process has one machine for each record: the lock, its own session, the sessions that it checks, or the
+//! members of a quorum. The model is all that surrounds them: callers, timers, guards, the network and the store.
+//!
+//! # Time
+//! Time passes in ticks, and each process's clock has its own rate. The length of a tick is chosen so that a
+//! missing margin would show. A timer may run any time after it is due, or never: its process is paused.
+//!
+//! # Bounds
+//! Each world has a [budget](config::Budget) of ticks, delays and faults, and a number of calls. Within these, the
+//! search takes every order of events. It computes each transition of a machine once, and compares states by
+//! fingerprints of 64 bits.
+
+/// An enum whose variants have a description.
+macro_rules! described {
+    ($(#[$said:meta])* $name:ident { $($variant:ident: $text:literal,)* }) => {
+        $(#[$said])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+        pub(super) enum $name { $($variant,)* }
+
+        impl $name {
+            /// In the order of the variants.
+            pub(super) const TEXTS: &[&str] = &[$($text,)*];
+
+            pub(super) fn text(self) -> &'static str {
+                Self::TEXTS[self as usize]
+            }
+        }
+    };
+}
+
+mod actions;
+mod config;
+mod driver;
+mod events;
+mod guard;
+mod node;
+mod progress;
+mod promises;
+mod quorum;
+mod sabotage;
+mod shared;
+mod store;
+mod world;
+mod worlds;
+
+use std::collections::{HashSet, VecDeque};
+
+use foldhash::fast::FixedState;
+
+use crate::check::{Checked, Counterexample};
+use crate::locks::actions::Action;
+use crate::locks::config::Config;
+use crate::locks::node::Key;
+use crate::locks::promises::Promise;
+use crate::locks::shared::fingerprint;
+use crate::locks::world::{State, World};
+pub(crate) use crate::locks::worlds::{sabotages, worlds};
+
+/// Explores a world breadth-first, and stops at the first broken promise.
+pub(crate) fn check(config: Config) -> Checked {
+    let mut world = World::new(config);
+    let (states, broken) = search(&mut world);
+    let violation = broken.map(|(promise, path)| {
+        let mut state = world.start();
+        let describe = |action| {
+            world.act(&mut state, action);
+            format!("{:<56} {}", format!("{action:?}"), summary(&state))
+        };
+        Counterexample { property: promise.text(), steps: path.into_iter().map(describe).collect() }
+    });
+    Checked { states, events: world.events.counts(), violation }
+}
+
+/// Returns the number of states, and the shortest path to a broken promise.
+fn search(world: &mut World) -> (usize, Option<(Promise, Vec<Action>)>) {
+    let start = world.start();
+    let mut seen: HashSet<_, FixedState> = HashSet::from_iter([fingerprint(&start)]);
+    // For each state: the number of the one before it, and the action between them.
+    let mut origins: Vec<Option<(usize, Action)>> = vec![None];
+    let mut queue = VecDeque::from([(0, start)]);
+    while let Some((number, state)) = queue.pop_front() {
+        let actions = world.actions(&state);
+        let broken = state.past.broken.map(|promise| (promise, Vec::new()));
+        if let Some((promise, rest)) = broken.or_else(|| world.check_progress(&state, &actions)) {
+            let back = std::iter::successors(origins[number], |(before, _)| origins[*before]);
+            let mut path: Vec<_> = back.map(|(_, action)| action).collect();
+            path.reverse();
+            path.extend(rest);
+            return (seen.len(), Some((promise, path)));
+        }
+        for action in actions {
+            let mut next = state.clone();
+            world.act(&mut next, action);
+            if seen.insert(fingerprint(&next)) {
+                match next.past.broken {
+                    Some(_) => queue.push_front((origins.len(), next)),
+                    None => queue.push_back((origins.len(), next)),
+                }
+                origins.push(Some((number, action)));
+            }
+        }
+    }
+    (seen.len(), None)
+}
+
+/// The records of the lock, with the processes of their holders and waiters.
+fn summary(state: &State) -> String {
+    let locks = state.objects.iter().filter(|(key, _)| matches!(key, Key::Lock(_)));
+    let records = locks.map(|(key, object)| {
+        let record = &object.body.record;
+        let processes: Vec<_> = object.body.calls.iter().map(|call| call.process).collect();
+        let (holders, waiters) = processes.split_at(record.holders.len());
+        format!("{key:?}: token {}, holders {holders:?}, waiters {waiters:?}", record.token)
+    });
+    records.collect::<Vec<_>>().join("; ")
+}

@@ -1,0 +1,87 @@
+//! Waits end: without further faults, a waiter gets its answer within a bounded time.
+//!
+//! Every state leads to a quiet one, in which only time can help the waiters. So the check begins there.
+
+use std::time::Duration;
+
+use leaselock::protocol::expiry::contender_wait;
+
+use crate::locks::actions::Action;
+use crate::locks::config::SLOW_RATE;
+use crate::locks::node::{Address, Ending, Key};
+use crate::locks::promises::Promise;
+use crate::locks::store::Fate;
+use crate::locks::world::{State, World};
+
+/// How long a newcomer leaves a free lock to a waiter that has announced itself.
+const GIVE_WAY: Duration = Duration::from_secs(5);
+const MOST_ACTIONS: usize = 1000;
+
+impl World {
+    /// Continues a quiet state beyond its budget. Returns a broken promise, with the actions that lead to it.
+    pub(super) fn check_progress(
+        &mut self,
+        state: &State,
+        actions: &[Action],
+    ) -> Option<(Promise, Vec<Action>)> {
+        if self.is_quorum() {
+            return self.check_undisturbed_round(state);
+        }
+        let waiting = waiting_calls(state);
+        if waiting == 0 || duty(state, actions).is_some() {
+            return None;
+        }
+        let (mut state, mut path, end) =
+            (state.clone(), Vec::new(), state.tick + self.patience(state));
+        while waiting_calls(&state) == waiting && state.past.broken.is_none() {
+            let action = duty(&state, &self.actions(&state)).unwrap_or(Action::Tick);
+            if (action == Action::Tick && state.tick == end) || path.len() == MOST_ACTIONS {
+                return Some((Promise::WaitsEnd, path));
+            }
+            self.act(&mut state, action);
+            path.push(action);
+        }
+        Some((state.past.broken?, path))
+    }
+
+    /// The ticks for which the entries on record may delay waiters.
+    fn patience(&self, state: &State) -> u8 {
+        let tick = self.config.tick * SLOW_RATE / 1_000_000;
+        let ticks = |time: Duration| time.as_micros().div_ceil(tick.as_micros()) as u8;
+        let lease = |ttl| ticks(contender_wait(ttl));
+        // A session may have been renewed after its first read, and is then watched once more.
+        let session = 2 * lease(self.config.ttl);
+        // The shortest pause lasts for a tick: that of a poll, of a retry, or after hand-offs.
+        let yields = self.config.processes.iter().any(|it| it.tasks > 1 || it.shares_host);
+        let pauses = 2 * u8::from(self.config.is_timed) + u8::from(yields);
+        let Some(record) = state.record(Key::Lock(0)) else { return pauses };
+        let holders = record.holders.iter().map(|it| match it.first_ttl {
+            None if it.session.is_some() => session,
+            first => lease(first.unwrap_or(it.ttl)),
+        });
+        let calls = state.object(Key::Lock(0)).into_iter().flat_map(|it| &it.body.calls);
+        let dead = calls.skip(record.holders.len()).filter(|call| !state.waits(call.process));
+        let way = record.wanted_since.map_or(0, |_| ticks(GIVE_WAY));
+        holders.chain(dead.map(|_| session)).sum::<u8>().max(way) + pauses
+    }
+}
+
+fn waiting_calls(state: &State) -> usize {
+    let locks = state.nodes.iter().filter(|(at, _)| at.is_lock());
+    locks.map(|(_, node)| node.calls.len()).sum()
+}
+
+/// The next action of a sound network and of processes that run. Holders release, unless they are broken.
+fn duty(state: &State, actions: &[Action]) -> Option<Action> {
+    actions.iter().copied().find(|action| match *action {
+        Action::Exit(process, guard, Ending::Release) => {
+            let entry = state.guards(Address::lock(process))[usize::from(guard)].entry;
+            state.record(Key::Lock(0)).is_none_or(|record| record.break_of(entry).is_none())
+        }
+        Action::Request(.., Fate::Complete)
+        | Action::Wake(_)
+        | Action::Poll(_)
+        | Action::Take(_) => true,
+        _ => false,
+    })
+}

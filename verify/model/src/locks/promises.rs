@@ -1,0 +1,253 @@
+//! What must hold after every write and in every state.
+
+use leaselock::record::{Ended, Kind, Mode, Record};
+use leaselock::{FencingToken, HolderId};
+
+use crate::locks::events::Event;
+use crate::locks::guard::Guard;
+use crate::locks::node::{Address, CallId, Key};
+use crate::locks::sabotage::Sabotage;
+use crate::locks::store::{Body, Object, Operation};
+use crate::locks::world::{State, World};
+
+/// Requests in a row after which a process counts as spinning.
+const MOST_REQUESTS: usize = 100;
+
+described! {
+    /// A property that always holds.
+    Promise {
+        HolderIsAlone: "an exclusive holder is alone",
+        PermitsWithinLimit: "held permits stay within the limit",
+        EntryIsOnRecord: "a guard's entry is on record",
+        NoneContinuesAfterAnother: "no holder continues after another",
+        TokensRise: "tokens rise",
+        CounterNeverFalls: "a record's counter never decreases",
+        LeftNeverReturns: "an entry that left never returns",
+        AbandonedStaysOut: "an abandoned acquisition never gets the lock",
+        OwnWriteIsNoRival: "no process takes its own write for a rival's",
+        OwnWritesRecognised: "a process recognises its own writes",
+        LostStaysLost: "a lost lease stays lost",
+        GuardsLearnTheirEnd: "the machine forgets no guard that is in use",
+        MachineRests: "no machine spins",
+        WaitsEnd: "each entry delays waiters for a bounded time",
+        OneResult: "at most one result is recorded",
+        ResultStays: "a result stays on record",
+        OnlyTheRunRecords: "only the run on record records a result",
+        RecordedIsOnRecord: "a result reported recorded is on record",
+        RefusedIsNeverRecorded: "a result reported refused is never recorded",
+        ReportedIsOnRecord: "a reported result is the one on record",
+        FinishedWorkRests: "no process runs finished work",
+        SessionStaysEnded: "an ended session never opens again",
+        EndedSessionNotTrusted: "no process trusts an ended session",
+        NoWaiterPassed: "no holder passes a live waiter",
+        OnlyDeadRemoved: "only dead holders and waiters are removed",
+        MarkedEndsAsBroken: "a marked entry ends as broken",
+        OneMajority: "one holds a majority at a time",
+        HolderHasLastToken: "the holder has the last token",
+        OneToken: "an acquisition has one token",
+        UndisturbedRoundWins: "an undisturbed round is won",
+    }
+}
+
+/// A fact about the past that a promise needs.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) enum Note {
+    Left(HolderId),
+    /// An operator has removed the entry, and its holder may not know.
+    Overridden(HolderId),
+    /// The machine has finished with a call that ended without a guard.
+    Undone(CallId),
+    /// A request about its ticket object took longer than a process watches for the ticket (hazard H46).
+    Excused(CallId),
+    /// The run with this token has had its result on record, or has reported that it never will.
+    Recorded(FencingToken),
+    Refused(FencingToken),
+}
+
+#[derive(Clone, Default, Hash)]
+pub(super) struct Past {
+    notes: Vec<Note>,
+    /// The largest token of an exclusive guard, and the largest counter of the lock's record.
+    pub(super) granted: Option<FencingToken>,
+    counter: Option<FencingToken>,
+    pub(super) broken: Option<Promise>,
+}
+
+impl Past {
+    pub(super) fn add(&mut self, note: Note) {
+        if let Err(index) = self.notes.binary_search(&note) {
+            self.notes.insert(index, note);
+        }
+        if let Note::Recorded(token) | Note::Refused(token) = note {
+            let is_both = self.has(Note::Recorded(token)) && self.has(Note::Refused(token));
+            self.check(!is_both, Promise::RefusedIsNeverRecorded);
+        }
+    }
+
+    pub(super) fn has(&self, note: Note) -> bool {
+        self.notes.contains(&note)
+    }
+
+    pub(super) fn is_undone(&self, call: CallId) -> bool {
+        self.has(Note::Undone(call)) && !self.has(Note::Excused(call))
+    }
+
+    pub(super) fn check(&mut self, holds: bool, promise: Promise) {
+        self.broken = self.broken.or((!holds).then_some(promise));
+    }
+}
+
+impl World {
+    /// Checks the state after this number of requests in a row.
+    pub(super) fn check_state(&mut self, state: &mut State, requests: usize) {
+        let broken = self.broken_by_guards(state);
+        state.past.broken = state.past.broken.or(broken);
+        let mut calls = state.objects.iter().flat_map(|(_, object)| &object.body.calls);
+        state
+            .past
+            .check(!calls.any(|call| state.past.is_undone(*call)), Promise::AbandonedStaysOut);
+        state.past.check(requests < MOST_REQUESTS, Promise::MachineRests);
+    }
+
+    fn broken_by_guards(&mut self, state: &State) -> Option<Promise> {
+        let (mut holders, mut writers, mut permits, mut broken) = (0, 0, 0, None);
+        let guards =
+            state.nodes.iter().flat_map(|(at, node)| node.guards.iter().map(|it| (*at, it)));
+        for (at, guard) in guards {
+            if !self.works(state, at, guard) {
+                continue;
+            }
+            let record = state.record(at.key);
+            if record.is_none_or(|record| record.lease(guard.entry).is_none()) {
+                broken = Some(match record {
+                    _ if !at.is_lock() => Promise::EndedSessionNotTrusted,
+                    Some(record) if record.done.is_some() => Promise::FinishedWorkRests,
+                    _ if self.config.renews_late => Promise::NoneContinuesAfterAnother,
+                    _ => Promise::EntryIsOnRecord,
+                });
+            }
+            if at.key == Key::Lock(0) {
+                holders += 1;
+                writers += u32::from(guard.mode == Mode::Exclusive);
+                permits += self.config.program(at.process).permits;
+                self.events.note(guard.loss.is_some(), Event::BrokenHolderWorks);
+            }
+        }
+        if self.config.kind == Kind::Semaphore {
+            self.events.note(holders > 1, Event::PermitsTogether);
+            return (permits > self.config.limit())
+                .then_some(Promise::PermitsWithinLimit)
+                .or(broken);
+        }
+        self.events.note(holders > 1, Event::ReadTogether);
+        (writers > 0 && holders > 1).then_some(Promise::HolderIsAlone).or(broken)
+    }
+
+    /// Whether work goes on under this guard, and no operator has overridden its lease.
+    pub(super) fn works(&self, state: &State, at: Address, guard: &Guard) -> bool {
+        (!guard.is_released || self.config.has(Sabotage::TrustedUntilAcknowledged))
+            && self.judge(state, at.process).is_valid(guard)
+            && !state.past.has(Note::Overridden(guard.entry))
+    }
+
+    pub(super) fn check_grant(&self, state: &mut State, at: Address, guard: &Guard) {
+        if self.works(state, at, guard) {
+            state.past.check(Some(guard.token) > state.past.granted, Promise::TokensRise);
+            // Holders beside each other may learn of their entries in any order.
+            if guard.mode == Mode::Exclusive && self.config.kind != Kind::Semaphore {
+                state.past.granted = Some(guard.token);
+            }
+        }
+    }
+
+    pub(super) fn check_write(
+        &self,
+        state: &mut State,
+        key: Key,
+        writer: Option<u8>,
+        before: Option<&Object>,
+        after: &Body,
+    ) {
+        let (old, new) = (before.map(|it| &*it.body.record), &*after.record);
+        if let Key::Session(_) = key {
+            let reopens = old.is_some_and(|old| old.holders.len() < new.holders.len());
+            return state.past.check(!reopens, Promise::SessionStaysEnded);
+        }
+        let past = &mut state.past;
+        for lease in
+            new.holders.iter().filter(|it| old.is_none_or(|old| old.lease(it.id).is_none()))
+        {
+            past.check(!past.has(Note::Left(lease.id)), Promise::LeftNeverReturns);
+            past.check(Some(lease.token) > past.counter, Promise::TokensRise);
+            let waiters = old.iter().flat_map(|old| &old.waiters);
+            let mut ahead = waiters.take_while(|ticket| ticket.id != lease.id);
+            past.check(ahead.all(|it| new.ticket(it.id).is_none()), Promise::NoWaiterPassed);
+        }
+        if !self.is_quorum() {
+            past.counter = past.counter.max(Some(new.token));
+        }
+        if let Some(before) = before {
+            past.check(new.token >= before.body.record.token, Promise::CounterNeverFalls);
+            check_removals(state, writer, &before.body, new);
+            self.check_result(state, before, new);
+        }
+    }
+
+    fn check_result(&self, state: &mut State, before: &Object, new: &Record) {
+        let (old, past, retention) = (&before.body.record, &mut state.past, self.config.retention);
+        if old.done == new.done {
+            return;
+        }
+        let age = self.config.tick * u32::from(state.tick - before.written);
+        past.check(
+            old.done.is_none() || retention.is_some_and(|it| age >= it),
+            Promise::ResultStays,
+        );
+        if let Some(done) = &new.done {
+            let is_first = !past.notes.iter().any(|note| matches!(note, Note::Recorded(_)));
+            past.check(is_first || retention.is_some(), Promise::OneResult);
+            let is_own = old.holders.iter().any(|lease| lease.token == done.token);
+            past.check(is_own, Promise::OnlyTheRunRecords);
+            past.add(Note::Recorded(done.token));
+        }
+    }
+
+    /// Time passes while an object is not deleted, or while a write with a listed ticket is on its way. The
+    /// ticket may then return after its process has stopped watching. Only the bound on waits holds for it.
+    pub(super) fn excuse_late_tickets(&self, state: &mut State) {
+        for request in state.requests.iter().filter(|_| self.config.is_busy) {
+            let calls = match &request.operation {
+                Operation::Write(_, body) => body.calls.clone(),
+                Operation::DeleteTickets(ids) => ids.iter().copied().map(CallId::of).collect(),
+                _ => continue,
+            };
+            let has_object = |call: &CallId| self.config.program(call.process).has_ticket_objects;
+            calls
+                .into_iter()
+                .filter(has_object)
+                .for_each(|call| state.past.add(Note::Excused(call)));
+        }
+    }
+}
+
+fn check_removals(state: &mut State, writer: Option<u8>, before: &Body, new: &Record) {
+    let old = &before.record;
+    for lease in old.holders.iter().filter(|lease| new.lease(lease.id).is_none()) {
+        state.past.add(Note::Left(lease.id));
+        let is_broken = new.tenure(lease.id).is_some_and(|it| it.ended == Ended::Broken);
+        state
+            .past
+            .check(is_broken || old.break_of(lease.id).is_none(), Promise::MarkedEndsAsBroken);
+    }
+    let holders =
+        old.holders.iter().map(|it| (it.id, it.session.is_some() && it.first_ttl.is_none()));
+    let all = holders.chain(old.waiters.iter().map(|ticket| (ticket.id, true)));
+    for ((id, lives_by_session), call) in all.zip(&before.calls) {
+        let is_removed = new.lease(id).is_none() && new.ticket(id).is_none();
+        if lives_by_session && is_removed && writer.is_some_and(|writer| writer != call.process) {
+            let session = state.record(Key::Session(call.process));
+            let has_ended = session.is_none_or(|session| session.holders.is_empty());
+            state.past.check(has_ended, Promise::OnlyDeadRemoved);
+        }
+    }
+}

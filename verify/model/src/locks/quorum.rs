@@ -1,0 +1,241 @@
+//! A lock over several stores. Each member has a machine. The rounds above them restate the library's `quorum`.
+//!
+//! A contender surveys members, proposes one token, and votes with it. It holds the lock while a majority of its
+//! guards is valid, and may join other members. A member that is down is one that gets no request, or fails it.
+
+use leaselock::FencingToken;
+use leaselock::machine::Role;
+
+use crate::locks::actions::Action;
+use crate::locks::events::Event;
+use crate::locks::guard::Guard;
+use crate::locks::node::{Address, CallId, Ending, Input, Key};
+use crate::locks::promises::Promise;
+use crate::locks::sabotage::Sabotage;
+use crate::locks::shared::Shared;
+use crate::locks::world::{State, World};
+
+/// Sets of members have one bit for each.
+#[derive(Clone, Copy, Default, Hash)]
+pub(super) struct Round {
+    surveyed: u8,
+    /// The free members that have had no vote yet.
+    open: u8,
+    joined: u8,
+    /// The members whose guard came while the lease was overdue (hazard H43).
+    unwanted: u8,
+    /// The largest token that members have reported, until it is proposed.
+    floor: Option<FencingToken>,
+    is_proposed: bool,
+    is_won: bool,
+}
+
+/// The numbers are those of members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum QuorumAction {
+    /// The first survey begins a round.
+    Survey(u8),
+    Vote(u8),
+    Join(u8),
+    /// The contender gives up its round, or releases the lock.
+    End,
+}
+
+impl Round {
+    fn token(self) -> Option<FencingToken> {
+        FencingToken::new(self.floor?.get() + 1)
+    }
+}
+
+impl World {
+    pub(super) fn is_quorum(&self) -> bool {
+        self.config.members > 1
+    }
+
+    fn majority(&self) -> u32 {
+        u32::from(self.config.members / 2 + 1)
+    }
+
+    fn is_enough(&self, members: u8) -> bool {
+        members.count_ones() + u32::from(self.config.has(Sabotage::MinorityCounts))
+            >= self.majority()
+    }
+
+    /// The members at which a process has such a guard.
+    fn members_with(&self, state: &State, process: u8, is: impl Fn(&Guard) -> bool) -> u8 {
+        let has = |member: &u8| state.guards(Address::member(process, *member)).iter().any(&is);
+        (0..self.config.members).filter(has).map(|member| 1 << member).sum()
+    }
+
+    pub(super) fn quorum_actions(&self, state: &State, process: u8, actions: &mut Vec<Action>) {
+        let this = state.process(process);
+        if this.round.is_none() && this.calls == self.config.program(process).calls {
+            return;
+        }
+        let round = this.round.unwrap_or_default();
+        let mut allow =
+            |may: bool, action| actions.extend(may.then_some(Action::Quorum(process, action)));
+        for member in 0..self.config.members {
+            let is_open = round.open & 1 << member != 0;
+            let is_unused =
+                state.node(Address::member(process, member)).is_none_or(|it| it.tasks() == 0);
+            allow(round.surveyed & 1 << member == 0 && !round.is_won, QuorumAction::Survey(member));
+            allow(is_open && round.is_proposed, QuorumAction::Vote(member));
+            allow(
+                round.is_won && !is_open && is_unused && state.budget.joins > 0,
+                QuorumAction::Join(member),
+            );
+        }
+        let has_read_all = round.surveyed.count_ones() == u32::from(self.config.members);
+        allow(round.is_proposed || has_read_all, QuorumAction::End);
+    }
+
+    pub(super) fn apply_to_quorum(&mut self, state: &mut State, process: u8, action: QuorumAction) {
+        let this = &mut state.processes[usize::from(process)];
+        this.calls += u8::from(this.round.is_none());
+        let round = this.round.get_or_insert_default();
+        let (member, part, role) = match action {
+            QuorumAction::Survey(member) => {
+                round.surveyed |= 1 << member;
+                (member, member, Role::Survey)
+            }
+            QuorumAction::Vote(member) => {
+                round.open &= !(1 << member);
+                (member, member, Role::Vote(round.floor.expect("is proposed")))
+            }
+            QuorumAction::Join(member) => {
+                round.joined |= 1 << member;
+                state.budget.joins -= 1;
+                let part = self.config.members + state.budget.joins;
+                (member, part, Role::Join(round.token().expect("is won")))
+            }
+            QuorumAction::End => return self.end_round(state, process),
+        };
+        let want = Input::Want(CallId { process, serial: this.calls, part }, Shared::new(role));
+        self.feed(state, Address::member(process, member), want);
+    }
+
+    fn end_round(&mut self, state: &mut State, process: u8) {
+        let round = state.process_mut(process).round.take().unwrap_or_default();
+        let is_pending = state.requests.iter().any(|it| it.at.process == process && it.may_land());
+        self.events.note(is_pending && !round.is_won, Event::VoteAfterRound);
+        if round.is_won || !self.config.has(Sabotage::RoundNotUndone) {
+            self.leave_members(state, process, u8::MAX);
+        }
+    }
+
+    fn leave_members(&mut self, state: &mut State, process: u8, members: u8) {
+        for member in (0..self.config.members).filter(|member| members & 1 << member != 0) {
+            let at = Address::member(process, member);
+            if state.node(at).is_some_and(|node| !node.calls.is_empty()) {
+                self.feed(state, at, Input::Cancel(0));
+            }
+            if let Some(guard) = state.guards(at).iter().position(|guard| !guard.is_released) {
+                self.feed(state, at, Input::Exit(guard as u8, Ending::Release));
+            }
+        }
+    }
+
+    pub(super) fn count_survey(
+        &self,
+        state: &mut State,
+        at: Address,
+        floor: FencingToken,
+        is_free: bool,
+    ) {
+        let (Key::Lock(member), Some(round)) = (at.key, &mut state.process_mut(at.process).round)
+        else {
+            return;
+        };
+        round.open |= u8::from(is_free) << member;
+        if !round.is_proposed {
+            round.floor = round.floor.max(Some(floor));
+            round.is_proposed = round.open.count_ones() >= self.majority()
+                || self.config.has(Sabotage::NoReadPhase);
+        }
+    }
+
+    pub(super) fn count_vote(&mut self, state: &mut State, at: Address, new: &Guard) {
+        let judge = self.judge(state, at.process);
+        let others =
+            self.members_with(state, at.process, |it| it.entry != new.entry && judge.trusts(it));
+        let is_below = state.record(at.key).is_some_and(|record| new.token < record.token);
+        self.events.note(is_below, Event::JoinedBelowCounter);
+        let rivals = state.nodes.iter().filter(|(other, _)| other.process != at.process);
+        let mut votes = rivals.flat_map(|(_, node)| &node.guards);
+        self.events.note(votes.any(|vote| vote.token == new.token), Event::VotesWithOneToken);
+        let (Key::Lock(member), Some(round)) = (at.key, &mut state.process_mut(at.process).round)
+        else {
+            return;
+        };
+        if round.is_won && !self.is_enough(others) && !self.config.has(Sabotage::RepairRevives) {
+            round.unwanted |= 1 << member;
+        }
+    }
+
+    /// Lets contenders win and lose, and checks the promises of a quorum.
+    pub(super) fn settle_rounds(&mut self, state: &mut State) {
+        let mut holder = None;
+        for process in self.processes() {
+            let Some(mut round) = state.process(process).round else { continue };
+            self.leave_members(state, process, std::mem::take(&mut round.unwanted));
+            let judge = self.judge(state, process);
+            let held = self.members_with(state, process, |it| judge.trusts(it));
+            let live =
+                self.members_with(state, process, |it| !it.is_released && judge.loss(it).is_none());
+            let odd = self.members_with(state, process, |it| {
+                judge.trusts(it) && Some(it.token) != round.token()
+            });
+            if self.is_enough(held) && round.is_proposed {
+                state.past.check(holder.replace(round.token()).is_none(), Promise::OneMajority);
+                state.past.check(odd == 0, Promise::OneToken);
+                if !std::mem::replace(&mut round.is_won, true) {
+                    state.past.check(round.token() > state.past.granted, Promise::TokensRise);
+                    state.past.granted = round.token();
+                }
+                self.events.note(true, Event::MajorityAcquired);
+                self.events
+                    .note(!self.is_enough(held & !round.joined), Event::HeldByOthersThanVoted);
+                let has_failed = state.budget.faults < self.config.budget.faults;
+                self.events.note(
+                    has_failed && round.surveyed & !round.open & !held != 0,
+                    Event::HeldDespiteFailure,
+                );
+            }
+            state.process_mut(process).round = Some(round);
+            if round.is_won && !self.is_enough(live) && !self.config.has(Sabotage::RepairRevives) {
+                self.end_round(state, process);
+            }
+        }
+        let has_last = holder.is_none_or(|token| token == state.past.granted);
+        state.past.check(has_last, Promise::HolderHasLastToken);
+    }
+
+    /// Lets a new contender try after all others have ended, if a majority is free.
+    pub(super) fn check_undisturbed_round(
+        &mut self,
+        state: &State,
+    ) -> Option<(Promise, Vec<Action>)> {
+        let members = 0..self.config.members;
+        let is_free =
+            |member: &u8| state.record(Key::Lock(*member)).is_none_or(|it| it.holders.is_empty());
+        let free = members.clone().filter(is_free).count() as u32;
+        if !state.nodes.is_empty() || !state.requests.is_empty() || free < self.majority() {
+            return None;
+        }
+        let (mut state, mut path) = (state.clone(), Vec::new());
+        state.process_mut(0).life += 1;
+        for action in
+            members.clone().map(QuorumAction::Survey).chain(members.map(QuorumAction::Vote))
+        {
+            let open = state.process(0).round.unwrap_or_default().open;
+            if !matches!(action, QuorumAction::Vote(member) if open & 1 << member == 0) {
+                self.act_undisturbed(&mut state, Action::Quorum(0, action));
+                path.push(Action::Quorum(0, action));
+            }
+        }
+        let is_won = state.process(0).round.is_some_and(|round| round.is_won);
+        state.past.check(is_won, Promise::UndisturbedRoundWins);
+        Some((state.past.broken?, path))
+    }
+}

@@ -1,0 +1,355 @@
+//! Deliberate mistakes. The machine has no switches, so they change what it gets and what it gives.
+
+use std::sync::Arc;
+
+use leaselock::FencingToken;
+use leaselock::clock::ClockReading;
+use leaselock::machine::{
+    Alive, Answer, Call, Content, Fact, NewLease, Notice, Read, Reply, Role, Write,
+};
+use leaselock::protocol::expiry::{Sessions, contender_wait};
+use leaselock::record::{Mode, Nonce, Record};
+
+use crate::locks::driver::Driver;
+use crate::locks::events::Event;
+use crate::locks::node::{Address, CallId, Input, Key, Output};
+use crate::locks::shared::Shared;
+use crate::locks::store::{Body, Fate, Operation};
+use crate::locks::world::{State, World};
+
+use Sabotage as S;
+
+/// A mistake that others have made, or that is easy to make.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Sabotage {
+    /// A process believes every refusal of a write.
+    NoReadBack,
+    /// A lease counts from the answer to its write.
+    DeadlineFromResponse,
+    /// A contender waits only for the TTL.
+    NoContenderMargin,
+    /// A holder trusts its lease for the whole TTL.
+    NoHolderMargin,
+    /// All writes of an acquisition have the same nonce.
+    NonceReused,
+    /// A release deletes the record.
+    ReleaseByDelete,
+    /// A renewal that finds no record creates one.
+    RenewalRecreates,
+    /// A contender's timer starts when it sends the read.
+    TimerFromSend,
+    /// A renewal does not restart a contender's timer.
+    TimerNotReset,
+    /// A holder trusts its lease until the store acknowledges the release.
+    TrustedUntilAcknowledged,
+    /// A new record starts from token 1.
+    TokenReset,
+    /// Equal contents have equal ETags.
+    ETagReused,
+    /// The store ignores If-Match.
+    IfMatchIgnored,
+    /// A contender trusts the store's clock without a margin.
+    NoStoreClockMargin,
+    /// A process abandons an acquisition and ignores its unclear write.
+    UnclearWriteIgnored,
+    /// A late answer to a renewal revives a lost lease.
+    LateAnswerRevives,
+    /// An overdue holder continues because a read shows its entry.
+    ReadRevives,
+    /// The watchdog frees a lease that its holder has left to another process.
+    WitnessAfterLeaving,
+    /// A renewal without an answer extends the lease.
+    ExtendedWithoutAnswer,
+    /// A contender forgets the time of its first write when the store refuses a later one.
+    FirstWriteForgotten,
+    /// An acquisition keeps its id although its entry may have been on record and removed.
+    IdKept,
+    /// A run records its result although another run holds the record.
+    ResultOfAnotherRun,
+    /// A run repeats work whose result is on record.
+    ResultIgnored,
+    /// A run believes the refusal of its result.
+    RefusedResultBelieved,
+    /// A run reports that its result was not recorded, although the write may still land.
+    UnknownResultDenied,
+    /// A result expires by the store's clock without a margin.
+    NoRetentionMargin,
+    /// A hand-off keeps the old token.
+    TokenNotAdvanced,
+    /// A hand-off uses tokens whose reservation is not on record.
+    TokensNotReserved,
+    /// A hand-off treats a lost lease as held.
+    HandedOnAfterLoss,
+    /// A lease counts from its hand-off.
+    LeaseRestartedByHandoff,
+    /// A lease that a process has taken stays on offer to others of its machine.
+    LeftLeaseKept,
+    /// A contender takes over from an expired session without ending it.
+    SessionNotEnded,
+    /// A contender ends a session that may have been renewed since it was last read.
+    EndedUnconditionally,
+    /// A renewal re-creates an ended session.
+    RenewalRevives,
+    /// A new holder does not check its session, and its lease counts from its entry.
+    EnteredUnverified,
+    /// A ticket has no lease, and stays valid after the end of its session.
+    TicketWithoutLease,
+    /// A reader ignores waiting writers.
+    ReaderPasses,
+    /// A release hands the lock over without a new token.
+    ReleasedWithoutToken,
+    /// The record counts one permit for every holder.
+    OnePermitEach,
+    /// A waiter that gives up leaves its ticket in the queue.
+    TicketLeft,
+    /// A process does not retry a release without an answer, although its session continues.
+    ReleaseNotRetried,
+    /// A holder counts its first lease from the read that showed the entry.
+    CountedFromRead,
+    /// A holder relies on its session, and does not renew its entry.
+    SessionTrusted,
+    /// A contender takes over by the first lease that it saw, although the entry was renewed since.
+    RenewalIgnored,
+    /// A renewal does not end the first lease.
+    FirstTtlKept,
+    /// A process leaves its entry on record after it has lost the lock.
+    LostEntryKept,
+    /// A release adds tickets that had their turn.
+    HistoryIgnored,
+    /// A release uses a list of any age.
+    OldListUsed,
+    /// A list from long before its turn, with objects that are deleted by now, counts as new.
+    ListedEarly,
+    /// A process does not check the record after it has given up its ticket object.
+    NotChecked,
+    /// The check ends although a release with an old list may still land.
+    CheckedOnce,
+    /// The check removes the entry of a guard.
+    GuardIgnored,
+    /// The break removes the entry.
+    FreedAtOnce,
+    /// The operator marks the entry before it tells the session.
+    MarkedFirst,
+    /// Renewals of the session move the deadline of a broken entry.
+    DeadlineMoved,
+    /// A contender proposes a token after it has read only one member.
+    NoReadPhase,
+    /// One vote less than a majority is enough.
+    MinorityCounts,
+    /// A member votes for a token that it has issued before.
+    IssuedTokenCounts,
+    /// A vote counts although its lease ended before the answer arrived.
+    LateVoteCounts,
+    /// The entries of a lost round stay, and count in the next one.
+    RoundNotUndone,
+    /// A late join removes a live holder.
+    RepairRemovesHolder,
+    /// A late join issues another token.
+    RepairIssuesToken,
+    /// A late join sets the member's counter to the acquisition's token.
+    RepairLowersCounter,
+    /// A lease that lost its majority continues when it regains one.
+    RepairRevives,
+}
+
+impl Driver<'_> {
+    /// The clocks that the machine sees. Stopped ones hide from it that a lease is over.
+    pub(super) fn time_for_machine(&self) -> ClockReading {
+        match (self.config.sabotage, self.input) {
+            (Some(S::HandedOnAfterLoss), Input::Exit(..))
+            | (Some(S::LateVoteCounts), Input::Applied(_))
+                if !self.node.calls.is_empty() =>
+            {
+                self.config.clock(self.context.at.process, 0)
+            }
+            _ => self.judge.now,
+        }
+    }
+
+    pub(super) fn sabotage_call(&self, call: &mut Call) {
+        match (self.config.sabotage, call.role) {
+            (Some(S::OnePermitEach), _) => call.share.permits = 1,
+            (Some(S::IssuedTokenCounts), Role::Vote(floor)) => {
+                call.role = Role::Join(FencingToken::new(floor.get() + 1).expect("is small"))
+            }
+            (Some(S::RepairIssuesToken), Role::Join(_)) => call.role = Role::Alone,
+            _ => {}
+        }
+    }
+
+    pub(super) fn sabotage_read(&self, read: &mut Read, sent: u8) {
+        let (Some(sabotage), Content::Record { record, last_modified, .. }) =
+            (self.config.sabotage, &mut read.content)
+        else {
+            return;
+        };
+        let (process, sessions) = (self.context.at.process, Sessions::NONE);
+        let evidence = self.node.local.known().evidence(self.judge.now, None, &sessions);
+        let known = self.node.local.known().record.as_deref();
+        for lease in record.holders.iter_mut().filter(|it| CallId::of(it.id).process != process) {
+            match (sabotage, known.and_then(|known| known.lease(lease.id))) {
+                (S::NoContenderMargin, _) => {
+                    lease.ttl = self.config.ttl * 2 - contender_wait(self.config.ttl)
+                }
+                (S::TimerNotReset, Some(seen)) => {
+                    read.received = evidence.observations.since(seen).unwrap_or(read.received)
+                }
+                (S::RenewalIgnored, Some(seen)) if seen.first_ttl.is_some() => {
+                    *lease = seen.clone()
+                }
+                _ => {}
+            }
+        }
+        match sabotage {
+            S::TimerFromSend => read.received = self.config.clock(process, sent).boot,
+            S::ResultIgnored => record.done = None,
+            S::NoRetentionMargin if record.done.is_some() => {
+                *last_modified = last_modified
+                    .zip(self.config.store_clock)
+                    .map(|(stamp, margin)| stamp.minus(margin))
+            }
+            S::HistoryIgnored => record.history.retain(|it| it.token.get() == 1),
+            S::ReaderPasses if self.config.program(process).mode == Mode::Shared => {
+                record.waiters.retain(|ticket| ticket.mode == Mode::Shared)
+            }
+            S::RepairRemovesHolder if self.joins() => record.holders.clear(),
+            _ => {}
+        }
+    }
+
+    pub(super) fn sabotage_write(&self, write: &mut Write) {
+        let Some(sabotage) = self.config.sabotage else { return };
+        let record = Arc::make_mut(&mut write.record);
+        if sabotage == S::NonceReused {
+            record.nonce = Nonce::from_random(self.context.at.process.into());
+        }
+        let Some((before, lease)) = write.before.as_ref().zip(record.holders.first_mut()) else {
+            return;
+        };
+        match (sabotage, before.lease(lease.id)) {
+            (S::TokensNotReserved, _) => record.token = lease.token,
+            (S::RepairLowersCounter, _) if self.joins() => record.token = lease.token,
+            (S::FirstTtlKept, Some(old)) => lease.first_ttl = old.first_ttl,
+            (S::ReleasedWithoutToken, None) if before.ticket(lease.id).is_some() => {
+                (lease.token, record.token) = (before.token, before.token)
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn sabotage_notice(&self, notice: &mut Notice) {
+        let Some(sabotage) = self.config.sabotage else { return };
+        match (sabotage, &mut *notice) {
+            (S::DeadlineFromResponse, Notice::Renewed(guard, _))
+            | (S::ExtendedWithoutAnswer, Notice::RenewalFailed(guard, _)) => {
+                *notice = Notice::Renewed(*guard, self.judge.now)
+            }
+            (_, Notice::Reply(_, Ok(Reply::Granted(lease)))) => {
+                self.sabotage_lease(sabotage, lease)
+            }
+            _ => {}
+        }
+    }
+
+    fn sabotage_lease(&self, sabotage: Sabotage, lease: &mut NewLease) {
+        let (now, is_handed_on) = (self.judge.now, lease.entry != lease.call.id);
+        let known = self.node.local.known().record.as_deref();
+        match (sabotage, self.input) {
+            (S::DeadlineFromResponse | S::LateVoteCounts, _)
+            | (S::FirstWriteForgotten, Input::Conflict(_))
+            | (S::CountedFromRead, Input::Read(..)) => lease.sent = now,
+            (S::LeaseRestartedByHandoff, _) if is_handed_on => lease.sent = now,
+            (S::HandedOnAfterLoss, _) if now.since(lease.sent) >= self.config.ttl => {
+                lease.sent = now
+            }
+            (S::TokenNotAdvanced, _) => {
+                let entry = known.and_then(|known| known.lease(lease.entry));
+                lease.token = entry.map_or(lease.token, |entry| entry.token);
+            }
+            (S::SessionTrusted, _) => lease.first_ttl = None,
+            (S::EnteredUnverified, _) => (lease.session, lease.sent) = (None, now),
+            _ => {}
+        }
+    }
+
+    /// Lets a process drop its machine while that still has something to remove from the record.
+    pub(super) fn sabotage_node(&mut self) {
+        let has_lost = || self.outputs.iter().any(|it| matches!(it, Output::Event(Event::Lost)));
+        let is_write = |it: &Output| matches!(it, Output::Send(Operation::Write(..)));
+        let writes = self.outputs.iter().any(is_write);
+        let drops = match (self.config.sabotage, self.input) {
+            (Some(S::TicketLeft), Input::Cancel(_)) => writes,
+            (Some(S::NotChecked), Input::Cancel(_)) | (Some(S::CheckedOnce), Input::Read(..)) => {
+                !self.node.local.has_last_writes() && !self.node.is_reading
+            }
+            (Some(S::ReleaseNotRetried), Input::Unknown | Input::Failed) => true,
+            (Some(S::LostEntryKept), _) => writes && has_lost(),
+            _ => false,
+        };
+        if drops && self.context.at.is_lock() && self.node.tasks() == 0 {
+            (self.node.local, self.node.guards, self.node.wake) = Default::default();
+            self.outputs.retain(|output| !is_write(output));
+        }
+    }
+
+    fn joins(&self) -> bool {
+        self.node.calls.iter().any(|(.., role)| matches!(role, Role::Join(_)))
+    }
+}
+
+impl World {
+    /// Whether this update lands over any version.
+    pub(super) fn ignores_condition(&self, state: &State, at: Address, record: &Record) -> bool {
+        let (exists, is_held) = (state.object(at.key).is_some(), !record.holders.is_empty());
+        match self.config.sabotage {
+            Some(S::IfMatchIgnored) => exists,
+            Some(S::ReleaseByDelete) => !is_held,
+            Some(S::RenewalRecreates) => !exists && record.holders.iter().any(|it| it.renewals > 0),
+            Some(S::ResultOfAnotherRun) => record.done.is_some(),
+            Some(S::EndedUnconditionally) => !at.is_lock() && !is_held,
+            Some(S::RenewalRevives) => !at.is_lock() && is_held,
+            _ => false,
+        }
+    }
+
+    /// Whether an overdue holder takes an unchanged record for a renewal.
+    pub(super) fn only_reads(&self, state: &State, at: Address, expected: Option<u64>) -> bool {
+        self.config.has(S::ReadRevives)
+            && expected == state.version(at.key)
+            && state.guards(at).iter().any(|it| !it.is_released && !self.works(state, at, it))
+    }
+
+    pub(super) fn sabotage_outcome(&self, outcome: Input, sent: &Body, fate: Fate) -> Input {
+        let is_result = sent.record.done.is_some();
+        let was_refused = fate == Fate::ReadBack && matches!(outcome, Input::Applied(_));
+        let is_denied = match self.config.sabotage {
+            Some(S::NoReadBack) => was_refused,
+            Some(S::RefusedResultBelieved) => was_refused && is_result,
+            Some(S::UnclearWriteIgnored) => matches!(outcome, Input::Unknown),
+            Some(S::UnknownResultDenied) => matches!(outcome, Input::Unknown) && is_result,
+            _ => false,
+        };
+        if is_denied { Input::Failed } else { outcome }
+    }
+
+    pub(super) fn sabotage_verdict(
+        &self,
+        state: &State,
+        at: Address,
+        verdict: &Shared<Answer>,
+    ) -> Shared<Answer> {
+        let mut waiters = state.record(Key::Lock(0)).into_iter().flat_map(|it| &it.waiters);
+        match **verdict {
+            Answer::Fact(Ok(Fact::Session(id, None)))
+                if self.config.has(S::TicketWithoutLease) && waiters.any(|it| it.session == id) =>
+            {
+                let until = self.config.clock(at.process, state.tick).boot.plus(self.config.ttl);
+                Shared::new(Answer::Fact(Ok(Fact::Session(
+                    id,
+                    Some(Alive { until, renewed_by: until }),
+                ))))
+            }
+            _ => verdict.clone(),
+        }
+    }
+}

@@ -1,0 +1,353 @@
+//! The store, and the fates of requests. The read-back of an unclear write restates that of `storage`.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use leaselock::HolderId;
+use leaselock::clock::BootTime;
+use leaselock::machine::{Answer, Version};
+use leaselock::protocol::queue::{ListedTickets, SeenTurns};
+use leaselock::record::{Nonce, Record, Ticket};
+
+use crate::locks::config::{ANY, Config};
+use crate::locks::events::Event;
+use crate::locks::node::{Address, CallId, Input, Key};
+use crate::locks::sabotage::Sabotage;
+use crate::locks::shared::Shared;
+use crate::locks::world::{State, World, set};
+
+#[derive(Debug)]
+pub(super) struct Body {
+    pub(super) record: Arc<Record>,
+    /// A digest, as the ETags of S3 are.
+    pub(super) version: u64,
+    /// The calls of its holders, then those of its waiters.
+    pub(super) calls: Vec<CallId>,
+}
+
+#[derive(Clone, Hash)]
+pub(super) struct Object {
+    pub(super) body: Shared<Body>,
+    /// The tick of its write, in worlds with the store-clock rule.
+    pub(super) written: u8,
+}
+
+#[derive(Clone, Hash)]
+pub(super) struct Request {
+    pub(super) at: Address,
+    pub(super) operation: Operation,
+    pub(super) stage: Stage,
+}
+
+#[derive(Clone, Hash)]
+pub(super) enum Operation {
+    /// With the version that the sender knows.
+    Read(Option<u64>),
+    /// With the version that it expects.
+    Write(Option<u64>, Shared<Body>),
+    CreateTicket(Shared<Ticket>),
+    ListTickets(HolderId, Shared<SeenTurns>, BootTime),
+    DeleteTickets(Rc<[HolderId]>),
+}
+
+#[derive(Clone, Hash)]
+pub(super) enum Stage {
+    /// Only late writes arrive before its fate is chosen.
+    Sent,
+    /// It is on its way. A read has the tick since which it has been.
+    Delayed(u8),
+    /// The store has read this object at this tick. The answer is on its way.
+    Served(Option<Object>, u8),
+    /// The store has applied the write. The sender does not know yet.
+    Landed,
+    /// The write is on its way, and its sender no longer waits.
+    Orphaned,
+}
+
+/// What happens next to a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fate {
+    /// It reaches the store, if it has not yet, and the answer arrives.
+    Complete,
+    Delay,
+    /// The store reads now, and the answer comes later.
+    Serve,
+    /// The write lands, and the answer is late, lost or wrong.
+    LandUnheard,
+    /// The write lands, and a copy of it stays on its way.
+    LandTwice,
+    /// The sender reads its write back. If that shows no change, the write may still land.
+    ReadBack,
+    /// The sender gets no answer, and cannot read its write back.
+    TimeOut,
+    /// It certainly has no effect.
+    Fail,
+}
+
+impl Body {
+    pub(super) fn new(record: Arc<Record>, config: &Config) -> Shared<Self> {
+        let mut digested = Arc::clone(&record);
+        if config.has(Sabotage::ETagReused) {
+            Arc::make_mut(&mut digested).nonce = Nonce::from_random(0);
+        }
+        let holders = record.holders.iter().map(|lease| lease.id);
+        let calls = holders.chain(record.waiters.iter().map(|it| it.id)).map(CallId::of).collect();
+        Shared::new(Self { record, version: Shared::new(digested).fingerprint(), calls })
+    }
+}
+
+pub(super) fn to_version(digest: u64) -> Version {
+    serde_json::from_str(&format!(r#"{{"e_tag":"{digest}"}}"#)).expect("is a version")
+}
+
+pub(super) fn from_version(version: &Version) -> u64 {
+    let text = serde_json::to_string(version).expect("is JSON");
+    text.trim_matches(|it: char| !it.is_ascii_digit()).parse().expect("has one number")
+}
+
+impl Request {
+    pub(super) fn is_awaited(&self) -> bool {
+        !matches!(self.stage, Stage::Orphaned)
+    }
+
+    pub(super) fn may_land(&self) -> bool {
+        matches!(self.operation, Operation::Write(..)) && !matches!(self.stage, Stage::Landed)
+    }
+}
+
+impl World {
+    pub(super) fn send(&mut self, state: &mut State, at: Address, operation: Operation) {
+        let is_write = matches!(operation, Operation::Write(..));
+        let reads = |it: &Request| it.at == at && matches!(it.operation, Operation::Read(_));
+        self.events.note(is_write && state.requests.iter().any(reads), Event::ReadMadeVoid);
+        let is_slow = is_write && at.is_lock() && state.budget.delays == ANY;
+        let stage = if is_slow { Stage::Delayed(0) } else { Stage::Sent };
+        let index = state.requests.partition_point(|other| other.at <= at);
+        state.requests.insert(index, Request { at, operation, stage });
+    }
+
+    /// The fates that the budget allows.
+    pub(super) fn fates(&self, state: &State, request: &Request, mut add: impl FnMut(Fate)) {
+        let (budget, is_new) = (&state.budget, matches!(request.stage, Stage::Sent));
+        let mut allow = |is_possible: bool, fates: &[Fate]| {
+            fates.iter().filter(|_| is_possible).copied().for_each(&mut add)
+        };
+        allow(true, &[Fate::Complete]);
+        let may_fail = budget.faults > 0;
+        match (&request.operation, &request.stage) {
+            (_, Stage::Orphaned | Stage::Served(..)) => {}
+            (_, Stage::Landed) => allow(true, &[Fate::ReadBack, Fate::TimeOut]),
+            // A session is opened like any lock, and the worlds of locks explore that.
+            (Operation::Write(None, _), _) if !request.at.is_lock() => {}
+            (Operation::Write(expected, _), _) => {
+                let lands = *expected == state.version(request.at.key);
+                allow(is_new && budget.delays > 0, &[Fate::Delay]);
+                allow(may_fail && lands, &[Fate::LandUnheard, Fate::ReadBack]);
+                allow(may_fail && !lands, &[Fate::TimeOut]);
+                allow(may_fail, &[Fate::Fail]);
+                allow(budget.duplicates > 0 && lands, &[Fate::LandTwice]);
+            }
+            (Operation::Read(_), _) if !self.config.is_busy => {
+                allow(is_new && budget.slow_reads > 0, &[Fate::Delay]);
+                allow(!is_new, &[Fate::Serve]);
+                allow(!is_new && may_fail, &[Fate::Fail]);
+            }
+            (Operation::CreateTicket(_), _) => allow(may_fail, &[Fate::Fail]),
+            (Operation::Read(_), _) => {}
+            _ => allow(is_new && budget.slow_reads > 0 && self.config.is_busy, &[Fate::Delay]),
+        }
+    }
+
+    pub(super) fn serve(&mut self, state: &mut State, index: usize, fate: Fate) {
+        let mut request = state.requests.remove(index);
+        let (at, is_write) = (request.at, matches!(request.operation, Operation::Write(..)));
+        match fate {
+            Fate::Complete | Fate::Serve => {}
+            _ if matches!(request.stage, Stage::Landed) => {}
+            Fate::Delay if is_write => state.budget.delays -= u8::from(state.budget.delays != ANY),
+            Fate::Delay => state.budget.slow_reads -= 1,
+            Fate::LandTwice => state.budget.duplicates -= 1,
+            _ => state.budget.faults -= 1,
+        }
+        let (stage, answer) = match (&request.operation, fate) {
+            (_, Fate::Delay) => {
+                let is_timed = self.config.has(Sabotage::TimerFromSend);
+                (Some(Stage::Delayed(if is_timed { state.tick } else { 0 })), None)
+            }
+            (Operation::Read(_), Fate::Serve) => {
+                (Some(Stage::Served(state.object(at.key).cloned(), state.tick)), None)
+            }
+            (Operation::Read(_), Fate::Fail) => (None, Some(Input::ReadFailed)),
+            (Operation::Read(known), _) => (None, Some(self.serve_read(state, &request, *known))),
+            (Operation::Write(expected, body), _) => {
+                let (stage, answer) = self.serve_write(state, &request, *expected, body, fate);
+                (stage, answer.map(|answer| self.sabotage_outcome(answer, body, fate)))
+            }
+            (operation, _) => {
+                let answer = self.serve_tickets(state, operation, fate);
+                (None, answer.map(|answer| Input::Answer(Shared::new(answer))))
+            }
+        };
+        if let Some(stage) = stage {
+            request.stage = stage;
+            state.requests.insert(index, request);
+        }
+        answer.into_iter().for_each(|answer| self.feed(state, at, answer));
+    }
+
+    fn serve_read(&self, state: &State, request: &Request, known: Option<u64>) -> Input {
+        let present = || state.object(request.at.key).cloned();
+        let (found, tick) = match &request.stage {
+            Stage::Served(found, tick) => (found.clone(), *tick),
+            Stage::Delayed(sent) if self.config.has(Sabotage::TimerFromSend) => (present(), *sent),
+            _ => (present(), state.tick),
+        };
+        let is_known = found.as_ref().is_some_and(|object| Some(object.body.version) == known);
+        Input::Read(found, tick, is_known)
+    }
+
+    /// The next stage of a write, and the answer to its sender.
+    fn serve_write(
+        &mut self,
+        state: &mut State,
+        request: &Request,
+        expected: Option<u64>,
+        body: &Shared<Body>,
+        fate: Fate,
+    ) -> (Option<Stage>, Option<Input>) {
+        let (at, applied) = (request.at, Some(Input::Applied(body.version)));
+        match (fate, &request.stage) {
+            (Fate::Fail, _) => (None, Some(Input::Failed)),
+            (Fate::TimeOut, _) => (None, Some(Input::Unknown)),
+            (Fate::ReadBack, _) => {
+                let answer = read_back(state, at.key, expected, body);
+                let event = match answer {
+                    Input::Applied(_) => Event::FoundLanded,
+                    Input::Conflict(_) => Event::FoundReplaced,
+                    _ => Event::StayedUnknown,
+                };
+                self.events.note(true, event);
+                (request.may_land().then_some(Stage::Orphaned), Some(answer))
+            }
+            (_, Stage::Landed) => (None, applied),
+            (_, Stage::Orphaned) => {
+                let has_landed = self.put(state, at, expected, body);
+                self.events.note(has_landed, Event::LateWriteLanded);
+                self.events.note(!has_landed, Event::CopyRefused);
+                (None, None)
+            }
+            _ if self.only_reads(state, at, expected) => (None, expected.map(Input::Applied)),
+            _ if !self.put(state, at, expected, body) => {
+                self.events.note(true, Event::FoundRefused);
+                if !at.is_lock() {
+                    let is_open = state.record(at.key).map(|it| !it.holders.is_empty());
+                    let is_own = at == Address::session(at.process);
+                    self.events.note(is_own && is_open == Some(false), Event::LateRenewalRefused);
+                    self.events.note(!is_own && is_open == Some(true), Event::EndRefused);
+                }
+                (None, Some(read_back(state, at.key, expected, body)))
+            }
+            (Fate::LandUnheard, _) => (Some(Stage::Landed), None),
+            (Fate::LandTwice, _) => (Some(Stage::Orphaned), applied),
+            _ => (None, applied),
+        }
+    }
+
+    /// A conditional write reaches the store. Returns whether it lands.
+    fn put(
+        &mut self,
+        state: &mut State,
+        at: Address,
+        expected: Option<u64>,
+        body: &Shared<Body>,
+    ) -> bool {
+        let is_ignored = expected.is_some() && self.ignores_condition(state, at, &body.record);
+        if state.version(at.key) != expected && !is_ignored {
+            return false;
+        }
+        self.replace(state, at.key, Some(at.process), body.clone());
+        if self.config.has(Sabotage::ReleaseByDelete) && body.record.holders.is_empty() {
+            state.objects.retain(|(key, _)| *key != at.key);
+        }
+        true
+    }
+
+    /// Replaces a record. An operator or a watchdog is no `writer`.
+    pub(super) fn replace(
+        &mut self,
+        state: &mut State,
+        key: Key,
+        writer: Option<u8>,
+        body: Shared<Body>,
+    ) {
+        let before = state.object(key).cloned();
+        self.check_write(state, key, writer, before.as_ref(), &body);
+        if let Some((before, writer)) = before.zip(writer) {
+            self.note_write(state, writer, &before.body, &body);
+        }
+        let written = self.config.store_clock.map_or(0, |_| state.tick);
+        set(&mut state.objects, key, Object { body, written });
+    }
+
+    /// Drops the late writes that the store would refuse. A world with duplicates lets them arrive.
+    pub(super) fn drop_refused(&mut self, state: &mut State) {
+        for index in (0..state.requests.len()).rev().filter(|_| self.config.budget.duplicates == 0)
+        {
+            let Request { at, operation: Operation::Write(expected, body), stage: Stage::Orphaned } =
+                &state.requests[index]
+            else {
+                continue;
+            };
+            if *expected != state.version(at.key) {
+                let is_undone = body.calls.iter().any(|call| state.past.is_undone(*call));
+                self.events.note(true, Event::LateWriteRefused);
+                self.events.note(is_undone, Event::AbandonedWriteRefused);
+                state.requests.remove(index);
+            }
+        }
+    }
+
+    fn serve_tickets(
+        &mut self,
+        state: &mut State,
+        operation: &Operation,
+        fate: Fate,
+    ) -> Option<Answer> {
+        match operation {
+            Operation::CreateTicket(ticket) if fate == Fate::Fail => {
+                return Some(Answer::NoTicket(ticket.id));
+            }
+            Operation::CreateTicket(ticket) => state.tickets.push(ticket.clone()),
+            Operation::DeleteTickets(ids) => {
+                if !self.config.has(Sabotage::ListedEarly) {
+                    state.tickets.retain(|ticket| !ids.contains(&ticket.id));
+                }
+                if self.config.has(Sabotage::GuardIgnored) {
+                    ids.iter().for_each(|id| self.expire(state, *id));
+                }
+            }
+            Operation::ListTickets(id, turns, sent) => {
+                let new = state.tickets.iter().filter(|ticket| turns.is_new(ticket));
+                let tickets: Vec<_> = new.map(|ticket| Ticket::clone(ticket)).collect();
+                let never_ages = self.config.has(Sabotage::OldListUsed);
+                let sent = if never_ages { sent.plus(self.config.ttl) } else { *sent };
+                // An empty list is as good as none.
+                return (!tickets.is_empty())
+                    .then_some(Answer::Tickets(*id, ListedTickets { sent, tickets }));
+            }
+            Operation::Read(_) | Operation::Write(..) => unreachable!("is about a record"),
+        }
+        None
+    }
+}
+
+/// What the sender of a write concludes from the present record.
+fn read_back(state: &State, key: Key, expected: Option<u64>, sent: &Body) -> Input {
+    match state.object(key) {
+        Some(found) if found.body.record.nonce == sent.record.nonce => {
+            Input::Applied(found.body.version)
+        }
+        _ if state.version(key) == expected => Input::Unknown,
+        found => Input::Conflict(found.cloned()),
+    }
+}

@@ -1,0 +1,249 @@
+//! The state of a world, and the way from its machines to its store.
+
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use foldhash::fast::FixedState;
+use leaselock::machine::{Answer, Fact, LeaseConfig, Question, Role, SavedState};
+use leaselock::record::{Record, Ticket};
+use leaselock::{Error, ErrorKind, FencingToken, HolderId, Result};
+
+use crate::locks::config::{Budget, Config};
+use crate::locks::driver::{Context, Driver};
+use crate::locks::events::{Event, Events};
+use crate::locks::guard::{Guard, Judge};
+use crate::locks::node::{Address, CallId, Input, Key, Node, Output, Transition};
+use crate::locks::promises::{Note, Past};
+use crate::locks::quorum::Round;
+use crate::locks::sabotage::Sabotage;
+use crate::locks::shared::{Shared, fingerprint};
+use crate::locks::store::{Object, Request, Stage};
+
+const MOST_PROCESSES: usize = 3;
+
+#[derive(Clone, Default, Hash)]
+pub(super) struct State {
+    pub(super) tick: u8,
+    /// What is left of it.
+    pub(super) budget: Budget,
+    pub(super) processes: [ProcessState; MOST_PROCESSES],
+    /// These three are sorted, so that the order of events leaves no trace.
+    pub(super) nodes: Vec<(Address, Shared<Node>)>,
+    pub(super) objects: Vec<(Key, Object)>,
+    pub(super) requests: Vec<Request>,
+    pub(super) tickets: Vec<Shared<Ticket>>,
+    /// The lease that a process has left to others of its host.
+    pub(super) left: Option<Shared<SavedState>>,
+    /// The entry that a watchdog is going to free.
+    pub(super) witnessed: Option<HolderId>,
+    /// The entry whose break has had the first of two writes.
+    pub(super) breaking: Option<HolderId>,
+    pub(super) past: Past,
+}
+
+#[derive(Clone, Copy, Default, Hash)]
+pub(super) struct ProcessState {
+    /// The number of its calls so far, and of its restarts.
+    pub(super) calls: u8,
+    pub(super) life: u8,
+    pub(super) had_session: bool,
+    pub(super) round: Option<Round>,
+}
+
+/// A world, with all transitions of machines that it has computed.
+pub(super) struct World {
+    pub(super) config: Config,
+    pub(super) events: Events,
+    pub(super) nodes: HashMap<u64, Shared<Node>, FixedState>,
+    transitions: HashMap<u64, Transition, FixedState>,
+    terms: HashMap<(u8, u8), Arc<LeaseConfig>, FixedState>,
+}
+
+impl World {
+    pub(super) fn new(config: Config) -> Self {
+        let (events, nodes, transitions, terms) = Default::default();
+        Self { config, events, nodes, transitions, terms }
+    }
+
+    pub(super) fn processes(&self) -> std::ops::Range<u8> {
+        0..self.config.processes.len() as u8
+    }
+
+    pub(super) fn judge<'a>(&'a self, state: &'a State, process: u8) -> Judge<'a> {
+        let now = self.config.clock(process, state.tick);
+        let session = state.guards(Address::session(process)).first();
+        Judge { config: &self.config, now, session }
+    }
+
+    /// What a machine makes of an input.
+    pub(super) fn transition(&mut self, state: &State, at: Address, input: &Input) -> Transition {
+        let shares_host = |process| self.config.program(process).shares_host;
+        let awaits = |other| other != at.process && shares_host(other) && state.waits(other);
+        let is_awaited = shares_host(at.process) && self.processes().any(awaits);
+        let ProcessState { life, had_session, .. } = *state.process(at.process);
+        let context = Context { at, life, had_session, tick: state.tick, is_awaited };
+        let session = state.guards(Address::session(at.process)).first();
+        let session = session.map(|it| (it.sent.boot, it.broken.map(|(id, sent)| (id, sent.boot))));
+        let key = fingerprint((state.node(at), context, session, input));
+        if let Some(known) = self.transitions.get(&key) {
+            return known.clone();
+        }
+        let terms = self.terms.entry((at.process, life));
+        let terms = Arc::clone(terms.or_insert_with(|| self.config.terms(at.process, life)));
+        let node = state.node(at).map(|node| Node::clone(node)).unwrap_or_default();
+        let (config, judge, outputs) = (&self.config, self.judge(state, at.process), Vec::new());
+        let (node, outputs) = Driver { config, context, judge, terms, input, node, outputs }.run();
+        let node = Shared::new(node);
+        let node = self.nodes.entry(node.fingerprint()).or_insert(node).clone();
+        self.transitions.entry(key).or_insert((node, Rc::from(outputs))).clone()
+    }
+
+    /// Gives an input to a machine, and starts what follows.
+    pub(super) fn feed(&mut self, state: &mut State, at: Address, input: Input) {
+        let (node, outputs) = self.transition(state, at, &input);
+        set(&mut state.nodes, at, node);
+        let lock = Address::lock(at.process);
+        for output in outputs.iter() {
+            match output {
+                Output::Send(operation) => self.send(state, at, operation.clone()),
+                Output::Ask(question) => self.ask(state, at, *question),
+                Output::Verdict(answer) => {
+                    let answer = self.sabotage_verdict(state, at, answer);
+                    self.feed(state, lock, Input::Answer(answer));
+                }
+                Output::Granted(_) if !at.is_lock() => self.tell(state, lock, Ok(Fact::Yes)),
+                Output::Granted(guard) if self.is_quorum() => self.count_vote(state, at, guard),
+                Output::Granted(guard) => self.check_grant(state, at, guard),
+                Output::Surveyed(floor, is_free) => self.count_survey(state, at, *floor, *is_free),
+                Output::Left(saved) => {
+                    state.left = Some(saved.clone());
+                    if self.config.has(Sabotage::WitnessAfterLeaving) {
+                        state.witnessed = saved.record.as_ref().map(|it| it.holders[0].id);
+                    }
+                }
+                Output::Note(note) => state.past.add(*note),
+                Output::Reported(token, promise) => {
+                    state.past.check(state.past.has(Note::Recorded(*token)), *promise)
+                }
+                Output::Event(event) => self.events.note(true, *event),
+                Output::Broke(promise) => state.past.check(false, *promise),
+            }
+        }
+    }
+
+    fn ask(&mut self, state: &mut State, at: Address, question: Question) {
+        let process = at.process;
+        match question {
+            Question::FirstToken(_) => {
+                // The store's time has passed all tokens when a record is deleted.
+                let deletions = self.config.budget.deletions - state.budget.deletions;
+                let deletions = if self.config.has(Sabotage::TokenReset) { 0 } else { deletions };
+                let token = FencingToken::new(u64::from(deletions) << 32).expect("is small");
+                self.tell(state, at, Ok(Fact::FirstToken(token)));
+            }
+            Question::Session { id, .. } => {
+                let key = Key::Session(CallId::of(id).process);
+                self.feed(state, Address { process, key }, Input::CheckSession);
+            }
+            Question::OpenSession(..) if state.process(process).had_session => {
+                self.tell(state, at, Err(Error::new(ErrorKind::Lost, "")));
+            }
+            Question::OpenSession(..) => {
+                state.process_mut(process).had_session = true;
+                let want = Input::Want(CallId::session(process), Shared::new(Role::Alone));
+                self.feed(state, Address::session(process), want);
+            }
+            Question::Time => self.tell(state, at, Ok(Fact::Time(None))),
+            Question::Fitness => unreachable!("the store is checked"),
+        }
+    }
+
+    fn tell(&mut self, state: &mut State, at: Address, fact: Result<Fact>) {
+        self.feed(state, at, Input::Answer(Shared::new(Answer::Fact(fact))));
+    }
+
+    pub(super) fn crash(&mut self, state: &mut State, process: u8) {
+        self.events.note(true, Event::Crashed);
+        if self.config.has_watchdog {
+            state.witnessed = state.guards(Address::lock(process)).first().map(|it| it.entry);
+        }
+        state.nodes.retain(|(at, _)| at.process != process);
+        state.requests.retain(|it| it.at.process != process || it.may_land());
+        for request in state.requests.iter_mut().filter(|it| it.at.process == process) {
+            request.stage = Stage::Orphaned;
+        }
+        let this = state.process_mut(process);
+        (this.life, this.round) = (this.life + 1, None);
+    }
+
+    /// Forgets the machines of processes that have finished, and closes their sessions unless those matter.
+    pub(super) fn tidy(&self, state: &mut State) {
+        for process in self.processes() {
+            let (program, session) = (self.config.program(process), Address::session(process));
+            let is_own = |at: Address| at.process == process && at != session;
+            let this = state.process(process);
+            if this.calls < program.calls
+                || this.round.is_some()
+                || (program.shares_host && state.left.is_some())
+                || state.nodes.iter().any(|(at, node)| is_own(*at) && !node.is_idle())
+                || state.requests.iter().any(|it| is_own(it.at) && it.is_awaited())
+            {
+                continue;
+            }
+            state.nodes.retain(|(at, _)| !is_own(*at));
+            let mut named = state.object(Key::Lock(0)).into_iter().flat_map(|it| &it.body.calls);
+            if !program.has_ticket_objects
+                && named.all(|call| call.process != process)
+                && state.requests.iter().all(|it| it.at.process != process)
+                && state.node(session).is_some()
+            {
+                state.nodes.retain(|(at, _)| *at != session);
+                state.objects.retain(|(key, _)| *key != session.key);
+            }
+        }
+    }
+}
+
+impl State {
+    pub(super) fn process(&self, process: u8) -> &ProcessState {
+        &self.processes[usize::from(process)]
+    }
+
+    pub(super) fn process_mut(&mut self, process: u8) -> &mut ProcessState {
+        &mut self.processes[usize::from(process)]
+    }
+
+    pub(super) fn node(&self, at: Address) -> Option<&Shared<Node>> {
+        self.nodes.iter().find(|(other, _)| *other == at).map(|(_, node)| node)
+    }
+
+    pub(super) fn guards(&self, at: Address) -> &[Guard] {
+        self.node(at).map_or(&[], |node| &node.guards)
+    }
+
+    /// Whether a call of this process waits.
+    pub(super) fn waits(&self, process: u8) -> bool {
+        self.node(Address::lock(process)).is_some_and(|node| !node.calls.is_empty())
+    }
+
+    pub(super) fn object(&self, key: Key) -> Option<&Object> {
+        self.objects.iter().find(|(other, _)| *other == key).map(|(_, object)| object)
+    }
+
+    pub(super) fn record(&self, key: Key) -> Option<&Record> {
+        self.object(key).map(|object| &*object.body.record)
+    }
+
+    pub(super) fn version(&self, key: Key) -> Option<u64> {
+        self.object(key).map(|object| object.body.version)
+    }
+}
+
+/// Sets a value in a sorted list.
+pub(super) fn set<K: Ord, V>(list: &mut Vec<(K, V)>, key: K, value: V) {
+    match list.binary_search_by(|(other, _)| other.cmp(&key)) {
+        Ok(index) => list[index].1 = value,
+        Err(index) => list.insert(index, (key, value)),
+    }
+}
