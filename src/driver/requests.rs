@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use futures::future::OptionFuture;
 use tokio::sync::oneshot;
 use tracing::Instrument;
 
@@ -15,6 +16,7 @@ use crate::driver::{Locked, RecordHandle, SlotState};
 use crate::machine::{Answer, Fact, Known, Question, Step, Write, WriteOutcome};
 use crate::protocol::queue::ListedTickets;
 use crate::record::Ticket;
+use crate::runtime::clock::timeout;
 use crate::storage::{CasOutcome, Polled, RecordStore, StoreNow, Version};
 use crate::types::error::{Error, ErrorKind, Result, shut_down};
 use crate::types::holder::HolderId;
@@ -54,8 +56,10 @@ impl RecordHandle {
                     .instrument(tracing::info_span!("record", lock = %self.slot.name))
                     .await
             };
-            let answer =
-                AssertUnwindSafe(sent).catch_unwind().await.unwrap_or_else(|_| after_panic(&step));
+            let answer = AssertUnwindSafe(sent)
+                .catch_unwind()
+                .await
+                .unwrap_or_else(|_| unanswered(&step, "a request panicked"));
             let Some(answer) = answer else { return };
             let decided =
                 self.decide(|locked| locked.with(|local, moment| local.answer(answer, moment)));
@@ -70,7 +74,19 @@ impl RecordHandle {
 
     async fn send(&self, step: &Step) -> Option<Answer> {
         let is_one_of_many = matches!(&*self.slot.state.lock(), SlotState::Open(open) if open.0.releases_under_session());
-        let _permit = if is_one_of_many { self.client.releases.acquire().await.ok() } else { None };
+        let clock = &**self.client.store.clock();
+        let patience = match step {
+            Step::Write(write) if is_one_of_many => {
+                Some(write.policy.until.since(clock.now().boot))
+            }
+            Step::Read { limit, .. } if is_one_of_many => Some(*limit),
+            _ => None,
+        };
+        let turn =
+            patience.map(|patience| timeout(clock, patience, self.client.releases.acquire()));
+        let Ok(_permit) = OptionFuture::from(turn).await.transpose() else {
+            return unanswered(step, "earlier releases took all the time");
+        };
         // Each future is boxed, so that a task has only the memory of the present one.
         Some(match step {
             Step::Read { unless, existed, limit } => {
@@ -220,9 +236,9 @@ impl Drop for StepTask {
     }
 }
 
-/// The answer after a panic in code of the user (hazard H31). A write may have landed.
-fn after_panic(step: &Step) -> Option<Answer> {
-    let error = Error::new(ErrorKind::Unavailable, "a request panicked");
+/// The result of a step without an answer, such as after a panic in code of the user (hazard H31). A write may have landed.
+fn unanswered(step: &Step, why: &str) -> Option<Answer> {
+    let error = Error::new(ErrorKind::Unavailable, why);
     match step {
         Step::Read { .. } => Some(Answer::Read(Err(error))),
         Step::Write(_) => Some(Answer::Write(WriteOutcome::Unknown(error))),

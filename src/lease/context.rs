@@ -24,7 +24,7 @@ pub(crate) struct Context {
     pub(crate) identity: Option<u64>,
     tasks: Tasks,
     /// Sorted, so that a simulation repeats a shutdown request by request.
-    guards: Mutex<BTreeMap<HolderId, Registered>>,
+    guards: Mutex<BTreeMap<(HolderId, usize), Registered>>,
     closing: watch::Sender<bool>,
     /// Each task that a shutdown waits for has a receiver.
     running: watch::Sender<()>,
@@ -150,7 +150,8 @@ impl Context {
         state: Arc<LeaseState>,
         writer: Weak<dyn LeaseWriter>,
     ) -> Registration {
-        let id = state.id;
+        // Two guards may have resumed one id.
+        let id = (state.id, Arc::as_ptr(&state).addr());
         self.guards.lock().insert(id, Registered { kind, state, writer });
         Registration { context: Arc::downgrade(self), id }
     }
@@ -204,7 +205,7 @@ impl Context {
 #[derive(Debug)]
 pub(crate) struct Registration {
     context: Weak<Context>,
-    id: HolderId,
+    id: (HolderId, usize),
 }
 
 impl Drop for Registration {

@@ -238,12 +238,13 @@ impl LockGuard {
     /// Use [`run`](Self::run), which suspends its work, or await [`recover`](Self::recover) before each step.
     ///
     /// After the deadline, [`is_held`](Self::is_held) is false, and the library asks the store for up to `limit`.
-    /// That time begins when the process runs again. A minute lets a network come back.
+    /// That time begins when the process runs again. A minute lets a network come back. The longest limit counts.
     pub fn allow_pause(&self, limit: Duration) {
         self.state.allow_late_renewals(limit);
     }
 
     /// Returns at once while the lock is held. After a [pause](Self::allow_pause), waits for the store's answer.
+    /// Without automatic renewals, call [`renew`](Self::renew) instead.
     ///
     /// # Errors
     /// [`Lost`](crate::ErrorKind::Lost): another holder came in between, or the store did not answer in time.
@@ -315,10 +316,11 @@ impl LockGuard {
         let mut work = pin!(work);
         loop {
             // The work makes no progress during a pause.
-            let until_pause = poll_fn(|context| match self.state.is_overdue() {
-                true => Poll::Ready(None),
-                false => work.as_mut().poll(context).map(Some),
-            });
+            let until_pause =
+                poll_fn(|context| match self.state.is_overdue() || self.state.loss().is_some() {
+                    true => Poll::Ready(None),
+                    false => work.as_mut().poll(context).map(Some),
+                });
             let output = tokio::select! {
                 biased;
                 reason = self.lost() => return Err(lost(&reason)),

@@ -11,8 +11,8 @@ use crate::machine::known::UNSTAMPED;
 use crate::machine::waiting::Place;
 use crate::machine::withdrawing::Withdrawal;
 use crate::machine::{
-    Call, DRAFT, Draft, Local, Moment, Notice, Number, Party, Question, Reply, Retries, Role, Step,
-    Wait, WriteOutcome, Writing,
+    Call, DRAFT, Draft, Local, Moment, Notice, Number, Party, Question, Reply, Role, Setbacks,
+    Step, Wait, WriteOutcome, Writing,
 };
 use crate::protocol::expiry::until_first_renewal;
 use crate::protocol::lock::{Acquire, AcquireDecision, acquire, claim};
@@ -401,7 +401,7 @@ impl Local {
         }
         match outcome {
             WriteOutcome::Applied(_) => {
-                self.waiting.retries = Retries::default();
+                self.waiting.retries = Setbacks::default();
                 self.notices.extend(write.takeover.map(Notice::TookOver));
                 self.delete_dead_tickets(&write.record);
                 for wanted in &mut self.wanted {

@@ -290,6 +290,10 @@ impl Local {
         let grant = NewLease { renewals: 0, ..held.grant(call, lease.token, None) };
         self.reply(number, Ok(Reply::Granted(grant)));
         self.held.push(held);
+        if !self.known.is_blank() {
+            // Another task may have resumed or released the lease since.
+            self.holders_learn();
+        }
         number
     }
 }

@@ -9,7 +9,7 @@ use crate::machine::intent::Intent;
 use crate::machine::withdrawing::Withdrawal;
 use crate::machine::{
     Begun, Content, Draft, Exit, LeaseConfig, Local, MAX_CONFLICTS, Moment, Notice, Number, Order,
-    Party, Reply, Retries, Step, WriteOutcome, Writing, may_pass, too_many_conflicts,
+    Party, Reply, Setbacks, Step, WriteOutcome, Writing, may_pass, too_many_conflicts,
 };
 use crate::protocol::expiry::holder_validity;
 use crate::protocol::handoff::HandoffBatch;
@@ -145,7 +145,7 @@ impl Local {
     pub(super) fn step_of_holders(&mut self, moment: &mut Moment<'_>) -> Option<Step> {
         self.settle_withdrawals(moment);
         if self.held.is_empty() && self.withdrawals.is_empty() {
-            self.retries = Retries::default();
+            self.retries = Setbacks::default();
             return None;
         }
         if !moment.has_come(self.retries.resume) {
@@ -183,7 +183,7 @@ impl Local {
     ) {
         let failure = match outcome {
             WriteOutcome::Applied(_) => {
-                self.retries = Retries::default();
+                self.retries = Setbacks::default();
                 None
             }
             WriteOutcome::Conflict(_) => {

@@ -77,11 +77,13 @@ pub struct Local {
     waiting: Waiting,
     contention: Contention,
     /// For the writes of `held` and `withdrawals`.
-    retries: Retries,
+    retries: Setbacks,
     reading: Option<Reading>,
     writing: Option<Box<Writing>>,
     /// The version that a write of unknown outcome expects.
     doubt: Option<Option<Version>>,
+    /// Whether the last request was for orders of guards.
+    has_served_orders: bool,
     last_number: Number,
     /// Steps for which nothing waits.
     chores: Vec<Step>,
@@ -131,7 +133,7 @@ struct Writing {
 
 /// The failures and conflicts of one party since its last success.
 #[derive(Clone, Copy, Debug, Default)]
-struct Retries {
+struct Setbacks {
     failures: u32,
     conflicts: u32,
     resume: BootTime,
@@ -152,12 +154,26 @@ impl Local {
         if self.writing.is_some() {
             return self.chores.pop();
         }
-        // A renewal or a release waits for no read and no question.
-        let mut step = self.step_of_holders(moment);
-        if step.is_none() && self.reading.is_none() {
-            step = self.step_of_edits(moment).or_else(|| self.step_of_calls(moment));
+        // Orders that never end must not keep calls and edits from the store.
+        if self.reading.is_none()
+            && std::mem::take(&mut self.has_served_orders)
+            && let Some(step) = self.step_of_others(moment)
+        {
+            return Some(step);
         }
-        step.or_else(|| self.chores.pop())
+        // A renewal or a release waits for no read and no question.
+        if let Some(step) = self.step_of_holders(moment) {
+            self.has_served_orders = self.held.iter().any(|held| !held.orders.is_empty());
+            return Some(step);
+        }
+        self.step_of_others(moment).or_else(|| self.chores.pop())
+    }
+
+    fn step_of_others(&mut self, moment: &mut Moment<'_>) -> Option<Step> {
+        if self.reading.is_some() {
+            return None;
+        }
+        self.step_of_edits(moment).or_else(|| self.step_of_calls(moment))
     }
 
     /// Does all that needs no request.
@@ -293,11 +309,15 @@ impl Local {
         let is_alone = party == Party::Edit && self.held.is_empty() && self.wanted.is_empty();
         let attempts = if is_alone { EDIT_ATTEMPTS } else { 1 };
         let is_exit = intents.iter().any(|(_, intent)| *intent == Intent::Exit);
+        // A call with a short TTL must not cut the renewals of others short.
+        let held = self.held.iter().filter(|_| party == Party::Holders);
+        let request =
+            held.map(|held| held.terms.request_timeout).min().unwrap_or_else(|| self.timeout());
         let write = Write {
             record: Arc::clone(&record),
             before: self.known.record.clone(),
             expected: self.known.version.clone(),
-            policy: RetryPolicy { request: self.timeout(), until: until?, attempts },
+            policy: RetryPolicy { request, until: until?, attempts },
             closes_session: record.kind == Kind::Session && is_exit,
         };
         self.void_read();
@@ -407,7 +427,7 @@ impl Writing {
     }
 }
 
-impl Retries {
+impl Setbacks {
     /// Begins a pause. The first one may last for a round trip: distant stores limit the writes of an object.
     fn fail(&mut self, moment: &Moment<'_>) {
         let range = RETRYING.at_least(moment.process.store().round_trip);

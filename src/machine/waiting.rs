@@ -9,8 +9,8 @@ use crate::machine::entering::{Progress, Wanted};
 use crate::machine::intent::Intent;
 use crate::machine::polling::{Forecast, PollSchedule};
 use crate::machine::{
-    Alive, Begun, Call, DRAFT, Draft, Local, Moment, Notice, Number, Question, Retries, Step, Wait,
-    Writing,
+    Alive, Begun, Call, DRAFT, Draft, Local, Moment, Notice, Number, Question, Setbacks, Step,
+    Wait, Writing,
 };
 use crate::protocol::lock::announce_wait;
 use crate::protocol::queue::{ListedTickets, SeenTurns};
@@ -38,7 +38,7 @@ const RARELY: u128 = 8;
 /// What all calls share, while there are any.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Waiting {
-    pub(super) retries: Retries,
+    pub(super) retries: Setbacks,
     /// Calls decide only after a request that began after this number.
     pub(super) reads_from: Number,
     /// The question under way, and the call that has asked it.
@@ -153,7 +153,7 @@ impl Local {
 
     /// The next poll, if it is due. The call at `index` is the first one that waits.
     pub(super) fn poll(&mut self, index: usize, moment: &mut Moment<'_>) -> Option<Step> {
-        self.waiting.retries = Retries::default();
+        self.waiting.retries = Setbacks::default();
         let (record, now) = (self.known.record.as_deref()?, moment.now.boot);
         let ahead = |it: &Wanted| record.waiters.iter().position(|ticket| ticket.id == it.call.id);
         let first =

@@ -79,8 +79,8 @@ impl Lock {
         /// Whether a waiter joins the queue of [`fair`](Self::fair) after it has lost one race for the lock.
         /// On by default. Turn it off if waiters crash often: each dead waiter delays the queue by one TTL.
         ///
-        /// A waiter never joins with a payload, a note or an interval of renewal, without
-        /// [`auto_renew`](Self::auto_renew), or if the store does not let it write a session.
+        /// A payload, a note, an identity or own renewals turn it off. Such a waiter still joins after half of its
+        /// TTL if others have queued, unless the store does not let it write a session.
         queue_after_lost_race(on: bool) { no_queue: !on }
 
         /// Whether a release hands the lock to the next waiter in this process without a request. On by

@@ -30,6 +30,7 @@ mod lease_store;
 mod lock_all;
 mod note;
 mod once;
+mod one_process;
 mod pause;
 mod policies;
 mod properties;

@@ -93,3 +93,19 @@ async fn work_rests_during_a_pause_and_other_guards_of_the_session_end() {
     world.clock.passing(running).await.expect("no panic").expect("completes");
     assert!(!other.is_held());
 }
+
+#[tokio::test]
+async fn each_pause_has_the_whole_limit_of_its_own_guard() {
+    let (world, guard) = holding(true).await;
+    let hasty = world.holder.lock("y").fair().acquire().await.expect("acquires");
+    hasty.allow_pause(Duration::from_secs(1));
+    for _ in 0..2 {
+        world.cut_off(true);
+        world.clock.pass(MINUTE).await;
+        assert!(!guard.is_held());
+        world.cut_off(false);
+        // Nothing checks the guard between the two pauses.
+        world.clock.pass(MINUTE / 6).await;
+    }
+    assert!(guard.is_held());
+}

@@ -42,11 +42,11 @@ const WORDS: [(&str, &str); 12] = [
 ];
 
 /// The most lines of each product, with comments and unit tests.
-const LIBRARY_LINES: usize = 33_110;
+const LIBRARY_LINES: usize = 29_400;
 const COMMAND_LINES: usize = 8_500;
 const PYTHON_LINES: usize = 5_000;
 /// The most lines of a file of the library before its unit tests.
-const FILE_LINES: usize = 670;
+const FILE_LINES: usize = 500;
 /// The most words of `README.md`, `CONTRIBUTING.md` and `docs/*.md`, as `wc -w` counts them.
 const DOCUMENT_WORDS: usize = 25_000;
 
@@ -259,6 +259,14 @@ fn only_records_know_their_json() {
 #[test]
 fn only_storage_writes() {
     assert_eq!(offenders("src", &["put_opts", "PutMode", ".put("], &["src/storage/"]), [""; 0]);
+}
+
+#[test]
+fn only_machines_and_lease_stores_write_records() {
+    let allowed = ["src/driver/requests.rs", "src/lease_store.rs", "src/storage/", "src/fencing/"];
+    assert_eq!(offenders("src", &[".swap("], &allowed), [""; 0]);
+    let impure = ["async", "tokio", "RecordStore", "runtime::clock", "SystemRandomness", "Mutex"];
+    assert_eq!(offenders("src/machine", &impure, &["simulated_queue"]), [""; 0]);
 }
 
 #[test]

@@ -10,17 +10,18 @@ use crate::protocol::expiry::remaining;
 use crate::runtime::clock::{BootTime, ClockReading};
 use crate::types::holder::HolderId;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct LateRenewals {
     /// How long to ask the store.
     pub(super) limit: Duration,
     /// When the process noticed that the deadline had passed. A sleep before that does not count.
-    overdue_since: Option<BootTime>,
+    /// With the reading from which that deadline counted.
+    overdue_since: Option<(BootTime, ClockReading)>,
 }
 
 impl LateRenewals {
     pub(super) fn is_over(&self, now: ClockReading) -> bool {
-        self.overdue_since.is_some_and(|since| now.boot.since(since) >= self.limit)
+        self.overdue_since.is_some_and(|(since, _)| now.boot.since(since) >= self.limit)
     }
 }
 
@@ -50,8 +51,12 @@ impl LeaseWatch {
 
 impl LeaseState {
     pub(crate) fn allow_late_renewals(&self, limit: Duration) {
-        let late = || Some(Box::new(LateRenewals { limit, overdue_since: None }));
-        self.each_part(&mut |part| part.change_if_live(|facts, _| facts.late = late()));
+        // Guards that share a session may allow different times.
+        let allow = |facts: &mut LeaseFacts, _| {
+            let late = facts.late.get_or_insert_default();
+            late.limit = late.limit.max(limit);
+        };
+        self.each_part(&mut |part| part.change_if_live(allow));
     }
 
     /// Lets the lease last as long as its session, also over a pause of that.
@@ -62,9 +67,10 @@ impl LeaseState {
 
     /// Returns whether the lease has just become overdue, or held again.
     pub(super) fn note_overdue(&self, facts: &mut LeaseFacts, now: ClockReading) -> bool {
-        let is_overdue = self.is_overdue_by(facts);
-        let changed = facts.late.as_mut().filter(|late| late.overdue_since.is_some() != is_overdue);
-        changed.map(|late| late.overdue_since = is_overdue.then_some(now.boot)).is_some()
+        let sent = self.is_overdue_by(facts).then(|| self.sent(facts));
+        let changed =
+            facts.late.as_mut().filter(|late| late.overdue_since.map(|(_, of)| of) != sent);
+        changed.map(|late| late.overdue_since = sent.map(|sent| (now.boot, sent))).is_some()
     }
 
     /// Whether the lease waits for a late renewal.
