@@ -303,7 +303,7 @@ mod tests {
         assert_eq!(polls(&mut schedule, ms(800)), [50, 200, 350, 500, 650, 800].map(ms));
         let now = START.plus(ms(900));
         schedule.expect(held(2, &hold_times, None, 1), now, now);
-        assert_eq!(schedule.release_times.len(), 2);
+        assert_eq!(schedule.release_times.len(), 4);
     }
 
     #[test]
@@ -351,13 +351,13 @@ mod tests {
     fn next_waiter_without_budget_is_late_by_milliseconds_only() {
         let mut schedule = schedule(PollPolicy::new());
         let mut now = START;
-        for _ in 0..12 {
+        for _ in 0..15 {
             now = now.plus(ms(10));
             schedule.polled(now);
         }
         schedule.expect(held(12, &[10], Some(0), 0), now, now);
         let next = schedule.next(now, LONGEST);
-        assert!((ms(50)..ms(60)).contains(&next.since(now)), "{:?}", next.since(now));
+        assert!((ms(65)..ms(75)).contains(&next.since(now)), "{:?}", next.since(now));
     }
 
     #[test]

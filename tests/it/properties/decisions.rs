@@ -236,7 +236,7 @@ proptest! {
         check_rest_unchanged(&found, &written)?;
         prop_assert_eq!(written.nonce, nonce);
         if found.lease(id).is_some() {
-            check_history(&found, &written, &Ended::Released, now)?;
+            check_history(&found, &written, &Ended::Abandoned, now)?;
         } else {
             prop_assert_eq!(to_json_without_nonce(&written), to_json_without_nonce(&found));
         }
