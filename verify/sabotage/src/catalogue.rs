@@ -57,23 +57,26 @@ pub(crate) const ALL: &[Sabotage] = &[
     library(
         "no-read-back",
         "a refused write counts as another process's write, without a read",
-        &[edit(
-            "src/storage/mod.rs",
-            "Some((version, record.nonce == nonce))",
-            "Some((version, false && record.nonce == nonce))",
-        ), edit(
-            "src/lease/renewal/entry.rs",
-            "if landed || tried.is_some_and(|tried| tried.is_same_write(lease)) {",
-            "if landed || tried.is_some_and(|tried| false && tried.is_same_write(lease)) {",
-        )],
+        &[
+            edit(
+                "src/storage/mod.rs",
+                "Some((version, record.nonce == nonce))",
+                "Some((version, false && record.nonce == nonce))",
+            ),
+            edit(
+                "src/machine/holding.rs",
+                "tried.is_same_write(lease)",
+                "false && tried.is_same_write(lease)",
+            ),
+        ],
     ),
     library(
         "resumed-from-response",
         "a resumed lease starts at the response to its renewal",
         &[edit(
             "src/primitives/detached.rs",
-            "LeaseState::new(name, holder, lease.token, decided, &terms, clock)",
-            "LeaseState::new(name, holder, lease.token, clock.now(), &terms, clock)",
+            "resume(terms, lease, decided)",
+            "resume(terms, lease, client.store.clock().now())",
         )],
     ),
     library(
@@ -90,16 +93,8 @@ pub(crate) const ALL: &[Sabotage] = &[
         "deadline-from-response",
         "a lease starts at the response to its write",
         &[
-            edit(
-                "src/acquire/mod.rs",
-                "Ok(WriteOutcome::Landed(LandedWrite { record, version, sent: decided }))",
-                "Ok(WriteOutcome::Landed(LandedWrite { record, version, sent: self.clock().now() }))",
-            ),
-            edit(
-                "src/lease/renewal/entry.rs",
-                "if self.state.extend(decided) {",
-                "if self.state.extend(self.context.store.clock().now()) {",
-            ),
+            edit("src/machine/entering.rs", "write.begun.at", "moment.now"),
+            edit("src/machine/holding.rs", "write.begun.at", "moment.now"),
         ],
     ),
     library(
@@ -115,61 +110,36 @@ pub(crate) const ALL: &[Sabotage] = &[
     library(
         "nonce-reused",
         "all writes of an acquisition have the same nonce",
-        &[
-            edit(
-                "src/acquire/decide.rs",
-                "nonce: self.store().nonce(),",
-                "nonce: self.id.to_string().replace('-', \"\").parse().expect(\"is hexadecimal\"),",
-            ),
-            edit(
-                "src/lease/renewal/entry.rs",
-                "let (nonce, decided) = (store.nonce(), store.clock().now());",
-                "let nonce = self.own.id.to_string().replace('-', \"\").parse();
-            let (nonce, decided) = (nonce.expect(\"is hexadecimal\"), store.clock().now());",
-            ),
-        ],
+        &[edit(
+            "src/machine/mod.rs",
+            "Nonce::from_random(moment.process.rng().bits())",
+            "match intents.first() {
+                Some((id, _)) => id.to_string().replace('-', \"\").parse().expect(\"is hexadecimal\"),
+                None => Nonce::from_random(moment.process.rng().bits()),
+            }",
+        )],
     ),
     library(
         "release-by-delete",
         "a release deletes the record",
-        &[
-            edit(
-                "src/lease/renewal/entry.rs",
-                "            let patience = RetryPolicy { until, ..self.patience(u32::MAX) };\n",
-                "            if matches!(how, FinalWrite::Release) {
-                self.context.store.delete(&self.key, self.request_timeout).await;
-                return Ok(FinalOutcome::Landed);
-            }
-            let patience = RetryPolicy { until, ..self.patience(u32::MAX) };\n",
-            ),
-        ],
+        &[edit("src/machine/mod.rs", "record.kind == Kind::Session && is_exit", "is_exit")],
     ),
     library(
         "renewal-recreates",
         "a renewal creates a deleted record again",
         &[edit(
-            "src/lease/renewal/entry.rs",
-            "                CasOutcome::Conflict(read) => {
-                    if let Some(reason) = self.rebase(*read, record.lease(self.own.id)) {
-                        return Err(self.lose(reason));
-                    }
+            "src/driver/requests.rs",
+            "CasOutcome::Conflict(read) =>",
+            "CasOutcome::Conflict(read)
+                if matches!(read.content, crate::storage::Content::Absent)
+                    && write.record.holders.iter().any(|lease| lease.renewals > 0) =>
+            {
+                match store.swap(key, None, &write.record, write.policy).await? {
+                    CasOutcome::Applied { version } => WriteOutcome::Applied(version),
+                    _ => WriteOutcome::Conflict(read),
                 }
-                CasOutcome::Unknown(error) => {",
-            "                CasOutcome::Conflict(read) if matches!(read.content, Content::Absent) => {
-                    let patience = self.patience(1);
-                    let made = self.context.store.swap(&self.key, None, &record, patience).await?;
-                    if let CasOutcome::Applied { version } = made {
-                        self.own = self.own.having_written(record.lease(self.own.id));
-                        (self.record, self.version) = (*record, version);
-                        return Ok(decided);
-                    }
-                }
-                CasOutcome::Conflict(read) => {
-                    if let Some(reason) = self.rebase(*read, record.lease(self.own.id)) {
-                        return Err(self.lose(reason));
-                    }
-                }
-                CasOutcome::Unknown(error) => {",
+            }
+            CasOutcome::Conflict(read) =>",
         )],
     ),
     library(
@@ -198,23 +168,19 @@ pub(crate) const ALL: &[Sabotage] = &[
         "a holder trusts its lease until the store acknowledges the release",
         &[edit(
             "src/lease/guard.rs",
-            "        match self.begin_release().await {
-            Ok(()) => self.write_release().await,
-            Err(reason) => Ok(ReleaseOutcome::AlreadyLost(reason)),
-        }",
-            "        let answer = self.write_release().await;
-        let _ = self.state.begin_release();
-        answer",
+            "self.exit(Exit::Release).await",
+            "if self.is_held() {
+                let (done, answer) = oneshot::channel();
+                Arc::clone(&self.writer).submit(Command::Exit(Exit::Release, Some(done)), true);
+                return answer.await.unwrap_or(Ok(ReleaseOutcome::Unconfirmed));
+            }
+            self.exit(Exit::Release).await",
         )],
     ),
     library(
         "token-reset",
         "a new record starts at token 1",
-        &[edit(
-            "src/lease/first_token.rs",
-            "    let start = u64::try_from(at_most.micros()).ok().and_then(FencingToken::new);",
-            "    let start = u64::try_from(at_most.micros() * 0).ok().and_then(FencingToken::new);",
-        )],
+        &[edit("src/driver/requests.rs", "at_most.micros()", "at_most.micros() * 0")],
     ),
     store("reused-etag", "equal contents have equal ETags"),
     store("ignored-if-match", "the store ignores If-Match"),
@@ -230,13 +196,7 @@ pub(crate) const ALL: &[Sabotage] = &[
     library(
         "unclear-write-ignored",
         "an abandoned acquisition does not undo its unclear write",
-        &[edit(
-            "src/acquire/abandon.rs",
-            "        StaleEntry { late_write, ..self.stale_entry() }.clear().await;",
-            "        if self.queued {
-            StaleEntry { late_write, ..self.stale_entry() }.clear().await;
-        }",
-        )],
+        &[edit("src/machine/withdrawing.rs", "doubt.is_none()", "(true || doubt.is_none())")],
     ),
     library(
         "late-response-revives",
@@ -257,32 +217,27 @@ pub(crate) const ALL: &[Sabotage] = &[
         "extended-without-response",
         "a renewal without a response extends the lease",
         &[edit(
-            "src/lease/renewal/entry.rs",
-            "                    self.own.unresolved = true;
-                    return Err(error);",
-            "                    self.own.unresolved = true;
-                    self.state.extend(self.context.store.clock().now());
-                    return Err(error);",
+            "src/machine/holding.rs",
+            "held.own.unresolved = true",
+            "{ held.own.unresolved = true; self.notices.push(Notice::Renewed(held.guard, moment.now)) }",
         )],
     ),
     library(
         "first-write-forgotten",
         "a contender forgets the time of its first write when a later one is refused",
         &[edit(
-            "src/acquire/mod.rs",
-            "                // The conflict may be with an earlier write of this acquisition: `observe` finds out.
-                self.call.succeeded();",
-            "                self.settled();
-                self.first_sent = None;",
+            "src/machine/entering.rs",
+            "sent.get_or_insert(moment.now)",
+            "*sent = Some(moment.now)",
         )],
     ),
     library(
         "id-kept",
         "an acquisition keeps its id although it may have been removed from the record",
         &[edit(
-            "src/acquire/read.rs",
-            "        if self.first_sent.take().is_some() {",
-            "        if self.first_sent.take().is_some() && false {",
+            "src/machine/entering.rs",
+            "(id.alias(moment.process.rng().bits()), None)",
+            "(id, None)",
         )],
     ),
     library(
@@ -377,16 +332,20 @@ pub(crate) const ALL: &[Sabotage] = &[
         "a waiter that lost its session keeps its ticket and holds under a new session",
         &[
             edit(
-                "src/acquire/sessions.rs",
-                "        self.restart_with_new_id();
-        Ok(())",
-                "        self.session = None;
-        Ok(())",
+                "src/machine/entering.rs",
+                "let Wanted { number, mut call, .. } =",
+                "if lacks_session {
+                    self.wanted[index].session = moment.process.shared_session(wanted.call.terms.ttl);
+                    continue;
+                }
+                let Wanted { number, mut call, .. } =",
             ),
             edit(
-                "src/acquire/mod.rs",
-                "under == Some(session.id) && session.state.is_held()",
-                "under.is_some() && session.state.is_held()",
+                "src/machine/entering.rs",
+                "self.enter(index, record,",
+                "let lease = &mut lease.clone();
+                lease.session = lease.session.and(wanted.session);
+                self.enter(index, record,",
             ),
         ],
     ),
@@ -412,12 +371,9 @@ pub(crate) const ALL: &[Sabotage] = &[
         "session-ended-while-used",
         "a process ends its shared session while it holds a lock under it",
         &[edit(
-            "src/acquire/shared_session.rs",
-            "            Some(open) if Arc::strong_count(open) == 1 || !open.state.is_live() => {
-                present.take();",
-            "            Some(open) => {
-                open.hold.end(crate::lease::state::LossReason::SessionClosed);
-                present.take();",
+            "src/driver/session_handle.rs",
+            "Arc::strong_count(open) == 1",
+            "Arc::strong_count(open) == 1 || { open.state.end(crate::LossReason::SessionClosed); true }",
         )],
     ),
     library(
@@ -435,10 +391,10 @@ pub(crate) const ALL: &[Sabotage] = &[
         "session-loss-hidden-by-change",
         "a watcher misses the loss of the session just before another change",
         &[edit(
-            "src/lease/state.rs",
-            "        let SeenChanges { session, .. } = self.seen();
-        self.apply_clock();",
-            "        let SeenChanges { session, .. } = self.seen();",
+            "src/lease/state/watch.rs",
+            "self.apply_clock();
+        *seen =",
+            "*seen =",
         )],
     ),
     library(
@@ -458,15 +414,17 @@ pub(crate) const ALL: &[Sabotage] = &[
     library(
         "failed-reservation-believed",
         "a hand-off uses tokens although the write that reserves them has failed",
-        &[edit(
-            "src/lease/renewal.rs",
-            "done.send(result.is_ok().then(|| TokenRange::of(&self.record)));",
-            "let mut reserved = TokenRange::of(&self.record);
-                if result.is_err() {
-                    reserved.up_to = reserved.up_to.plus(more);
-                }
-                done.send(Some(reserved));",
-        )],
+        &[
+            edit(
+                "src/machine/holding.rs",
+                "self.has_failed(place, intent, error, moment);",
+                "match intent {
+                    Intent::Reserve { .. } => self.held[place].has_reserved(&write.record, moment),
+                    _ => self.has_failed(place, intent, error, moment),
+                }",
+            ),
+            edit("src/machine/handoff.rs", " && !self.own.unresolved", ""),
+        ],
     ),
     library(
         "endless-handoffs",
@@ -480,27 +438,40 @@ pub(crate) const ALL: &[Sabotage] = &[
     library(
         "handoff-after-loss",
         "a process hands off a lost lease",
-        &[edit(
-            "src/acquire/handoff/queue.rs",
-            "        if !lease.hold.is_held() {",
-            "        if false && !lease.hold.is_held() {",
-        )],
+        &[
+            edit(
+                "src/machine/holding.rs",
+                "Some(reason) => {",
+                "Some(_) if self.held[place].batch.is_some() && self.held[place].leaving.is_none() => {
+                    self.exit(self.held[place].guard, Exit::Release);
+                    continue;
+                }
+                Some(reason) => {",
+            ),
+            edit(
+                "src/machine/handoff.rs",
+                "self.is_sound(moment)",
+                "(true || self.is_sound(moment))",
+            ),
+        ],
     ),
     library(
         "lease-restarted-by-handoff",
         "a hand-off restarts the lease",
         &[edit(
-            "src/lease/state.rs",
-            "            session: Some(Arc::clone(lease)),
-            scope: ReportScope::Holder,",
-            "            session: None,
-            scope: ReportScope::Holder,",
+            "src/machine/handoff.rs",
+            "let grant = held.grant(",
+            "held.sent = moment.now; let grant = held.grant(",
         )],
     ),
     library(
         "queue-misses-loss",
         "the waiters in a process do not learn that their shared lease is lost",
-        &[edit("src/acquire/handoff/queue.rs", "            drop(watcher);", "            std::mem::forget(watcher);")],
+        &[edit(
+            "src/machine/holding.rs",
+            ".loss(self.held[place].guard)",
+            ".loss(self.held[place].guard).filter(|_| self.handoffs.lines.is_empty())",
+        )],
     ),
     library(
         "release-without-token",
@@ -546,64 +517,63 @@ pub(crate) const ALL: &[Sabotage] = &[
         "a waiter with an expired session keeps its place in the queue",
         &[edit(
             "src/protocol/queue.rs",
-            "            Ok(None) => drop(record.waiters.remove(index)),",
-            "            Ok(None) => return Admission::Closed { record, until: evidence.now.boot },",
+            "drop(record.to_mut().waiters.remove(index))",
+            "return Admission::Closed { record, until: evidence.now.boot.plus(Duration::from_secs(1)) }",
         )],
     ),
     library(
         "ticket-left",
         "a cancelled waiter leaves its ticket in the queue",
         &[edit(
-            "src/acquire/mod.rs",
-            "        self.doubt.is_some() || self.queued",
-            "        self.doubt.is_some()",
+            "src/machine/entering.rs",
+            "if wanted.sent.is_some() ||",
+            "if (wanted.sent.is_some() && (!wanted.place.queues || self.doubt.is_some())) ||",
         )],
     ),
     library(
         "first-lease-from-read",
         "a waiter counts its first lease from the read that showed its entry",
         &[edit(
-            "src/acquire/mod.rs",
-            "        let (own, now) = (OwnEntry::on_record(record, self.id), self.clock().now());",
-            "        let (own, now) = (OwnEntry::on_record(record, self.id), self.clock().now());
-        let sent = if record.lease(self.id).is_some_and(|own| own.first_ttl.is_some()) { now } else { sent };",
+            "src/machine/entering.rs",
+            "wanted.sent?",
+            "record.lease(id)?.first_ttl.map_or(wanted.sent?, |_| moment.now)",
         )],
     ),
     library(
         "first-lease-kept",
         "a renewal under a session does not end the first lease",
-        &[edit("src/protocol/lock.rs", "    lease.first_ttl = None;\n", "")],
+        &[edit("src/record/mod.rs", "now.plus(by)), None)", "now.plus(by)), self.first_ttl)")],
     ),
     tested(
         "first-lease-entry-left",
         "a process leaves an entry on record whose first renewal came too late",
         "contention::lock_is_free_again_after_its_first_renewal_was_confirmed_too_late",
         &[edit(
-            "src/lease/under_session.rs",
-            "Arc::clone(&stale.context).spawn(stale.clear());",
-            "drop(stale);",
+            "src/machine/holding.rs",
+            "if held.session.is_some() {",
+            "if held.session.is_some() && held.first_ttl.is_none() {",
         )],
     ),
     tested(
         "dead-ticket-object-left",
         "a contender removes the entry of a dead waiter, but not its ticket object",
         "contention::ticket_object_of_a_dead_waiter_is_deleted_with_its_entry",
-        &[edit("src/acquire/mod.rs", "self.delete_dead_tickets(before, &record);", "")],
+        &[edit("src/machine/entering.rs", "self.delete_dead_tickets(&write.record);", "")],
     ),
     tested(
         "ticket-object-only",
         "a waiter relies on its ticket object although no holder takes it in",
         "contention::waiters_queue_on_record_if_no_holder_can_list_their_ticket_objects",
         &[edit(
-            "src/acquire/queueing.rs",
-            "ticket.in_vain < 3 * MAX_IN_VAIN && !ticket.object.has_failed()",
-            "!ticket.object.has_failed()",
+            "src/machine/waiting.rs",
+            "in_vain >= MAX_IN_VAIN",
+            "false && in_vain >= MAX_IN_VAIN",
         )],
     ),
     library(
         "limit-under-session-ignored",
         "a lease under a session stays on record after its own time limit",
-        &[edit("src/lease/state.rs", "self.max_hold.is_some() || self.heartbeat_every.is_some()", "false")],
+        &[edit("src/lease/state.rs", "self.max_hold.or(self.heartbeat_every)", "None")],
     ),
     library(
         "downgrade-not-recorded",
@@ -628,19 +598,15 @@ pub(crate) const ALL: &[Sabotage] = &[
         "a member votes for a token although it has issued that one or a larger one",
         &[
             edit(
-                "src/acquire/vote.rs",
-                "MemberEntry::Vote(proposed) => this.decide(&seen, proposed, acquire).await,",
-                "MemberEntry::Vote(proposed) => {
-                    this.decide(&seen, proposed, |found, evidence, intent| {
-                        join(found, evidence, intent, proposed.next())
-                    })
-                    .await
-                }",
+                "src/machine/entering.rs",
+                "Role::Join(token) =>",
+                "Role::Vote(token) => join(found, &evidence, &intent, token.next()),
+                Role::Join(token) =>",
             ),
             edit(
-                "src/acquire/vote.rs",
-                "if !is_vote(&record, proposed) =>",
-                "if !is_vote(&record, proposed) && false =>",
+                "src/machine/entering.rs",
+                "!is_vote(&record, token)",
+                "false && !is_vote(&record, token)",
             ),
         ],
     ),
@@ -674,18 +640,16 @@ pub(crate) const ALL: &[Sabotage] = &[
     library(
         "confirm-believes-itself",
         "a holder confirms its lock although the record has another holder or none",
-        &[edit(
-            "src/lease/renewal/entry.rs",
-            "            if let Err(gone) = confirm(&self.record, self.own) {
-                return Err(self.lose(gone.into()));
-            }",
-            "            let _ = confirm(&self.record, self.own);",
-        )],
+        &[edit("src/machine/holding.rs", " && *number <= self.known.answers", "")],
     ),
     library(
         "previous-is-the-first",
         "a holder takes the oldest hold on record for the last one",
-        &[edit("src/acquire/grant.rs", "record.history.last()", "record.history.first()")],
+        &[edit(
+            "src/record/mod.rs",
+            ".rev().find(|tenure| tenure.ended",
+            ".find(|tenure| tenure.ended",
+        )],
     ),
     library(
         "wanted-forever",
