@@ -82,7 +82,10 @@ impl AcquireRequest {
         self.submit(|locked| {
             self.session.iter().for_each(|session| locked.process.attached.keep(session));
             let call = Call { id, kind: self.kind, share, terms, role, since: locked.now, wait };
-            locked.with(|local, moment| local.want(call, moment))
+            let number = locked.with(|local, moment| local.want(call, moment));
+            locked.is_unchanged =
+                wait == Wait::Forever && locked.local.is_behind_another_call(number);
+            number
         })
         .await
     }

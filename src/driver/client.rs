@@ -5,7 +5,6 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use object_store::path::Path;
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::driver::session_handle::OwnSessions;
@@ -44,10 +43,11 @@ pub(crate) struct Client {
 
 #[derive(Debug, Default)]
 struct Records {
-    slots: HashMap<Path, Arc<Slot>>,
+    /// By name: those of run-once, of sessions, and of all kinds that share the keys of locks.
+    slots: [HashMap<Arc<str>, Arc<Slot>>; 3],
     last_number: u64,
     /// How many were in use when the idle ones were last forgotten.
-    in_use: usize,
+    in_use: [usize; 3],
 }
 
 /// Whether the store lets this process create and delete ticket objects.
@@ -97,29 +97,41 @@ impl Client {
     /// # Errors
     /// The name is invalid.
     pub(crate) fn record(self: &Arc<Self>, kind: Kind, name: &str) -> Result<RecordHandle> {
-        let key = key::key_of(kind, self.store.prefix(), name)?;
         let Records { slots, last_number, in_use } = &mut *self.records.lock();
+        let space = [Kind::Once, Kind::Session].iter().position(|own| *own == kind).unwrap_or(2);
+        let (slots, in_use) = (&mut slots[space], &mut in_use[space]);
+        if let Some(slot) = slots.get(name) {
+            return Ok(RecordHandle { client: Arc::clone(self), slot: Arc::clone(slot) });
+        }
+        let key = key::key_of(kind, self.store.prefix(), name)?;
         if slots.len() >= *in_use * 2 + IDLE_RECORDS {
             // Each call, guard, request and alarm has a handle.
             slots.retain(|_, slot| Arc::strong_count(slot) > 1);
             *in_use = slots.len();
         }
-        let slot = slots.entry(key).or_insert_with_key(|key| {
-            *last_number += 1;
-            let name = Arc::from(name);
-            let open = Box::new((Local::new(Arc::clone(&name)), Attached::default()));
-            let state = Mutex::new(SlotState::Open(open));
-            Arc::new(Slot { number: *last_number, name, key: key.clone(), state })
+        *last_number += 1;
+        let name = Arc::from(name);
+        let open = Box::new((Local::new(Arc::clone(&name)), Attached::default()));
+        let slot = Arc::new(Slot {
+            number: *last_number,
+            name,
+            key,
+            state: Mutex::new(SlotState::Open(open)),
         });
-        Ok(RecordHandle { client: Arc::clone(self), slot: Arc::clone(slot) })
+        slots.insert(Arc::clone(&slot.name), Arc::clone(&slot));
+        Ok(RecordHandle { client: Arc::clone(self), slot })
     }
 
     pub(crate) fn session_record(self: &Arc<Self>, id: HolderId) -> Result<RecordHandle> {
         self.record(Kind::Session, &id.to_string())
     }
 
-    pub(super) fn forget(&self, key: &Path) {
-        self.records.lock().slots.remove(key);
+    pub(super) fn forget(&self, slot: &Slot) {
+        for slots in &mut self.records.lock().slots {
+            if slots.get(&slot.name).is_some_and(|known| known.number == slot.number) {
+                slots.remove(&slot.name);
+            }
+        }
     }
 
     /// # Errors
@@ -145,7 +157,8 @@ impl Client {
 
     pub(crate) async fn shutdown(self: Arc<Self>) -> ShutdownReport {
         self.close();
-        let mut slots: Vec<_> = self.records.lock().slots.values().cloned().collect();
+        let mut slots: Vec<_> =
+            self.records.lock().slots.iter().flat_map(HashMap::values).cloned().collect();
         slots.sort_unstable_by_key(|slot| slot.number);
         for slot in slots {
             RecordHandle { client: Arc::clone(&self), slot }.refuse_calls();

@@ -94,6 +94,8 @@ struct Locked<'a> {
     local: &'a mut Local,
     process: Process<'a>,
     now: ClockReading,
+    /// Whether the news cannot change the next step.
+    is_unchanged: bool,
     steps: Vec<Step>,
     /// What has to happen after the unlock.
     later: Vec<Box<dyn FnOnce()>>,
@@ -123,7 +125,14 @@ impl RecordHandle {
         };
         let (local, attached) = state.open(&self.slot.name, now.boot)?;
         let process = Process { record: self, attached };
-        let mut locked = Locked { local, process, now, steps: Vec::new(), later: Vec::new() };
+        let mut locked = Locked {
+            local,
+            process,
+            now,
+            is_unchanged: false,
+            steps: Vec::new(),
+            later: Vec::new(),
+        };
         let output = news(&mut locked);
         let output = despite_panics(|| locked.advance()).map(|()| output);
         let Locked { steps, later, .. } = locked;
@@ -147,7 +156,7 @@ impl RecordHandle {
     fn stop(&self) {
         let mut state = std::mem::take(&mut *self.slot.state.lock());
         let Some((_, attached)) = state.open(&self.slot.name, NEVER) else { return };
-        self.client.forget(&self.slot.key);
+        self.client.forget(&self.slot);
         self.client.timer.set(self, attached.alarm, None);
         for (_, state) in &attached.guards {
             unless_it_panics(|| state.end(LossReason::KeeperStopped));
@@ -196,6 +205,9 @@ impl Locked<'_> {
 
     /// Collects the steps that the machine has now.
     fn advance(&mut self) {
+        if self.is_unchanged {
+            return;
+        }
         self.deliver();
         let wake = loop {
             self.take_host_turns();

@@ -38,9 +38,7 @@ pub(crate) struct LeaseState {
     pub(crate) token: FencingToken,
     pub(crate) ttl: Duration,
     clock: Arc<dyn Clock>,
-    at_risk_after: Duration,
-    max_hold: Option<Duration>,
-    heartbeat_every: Option<Duration>,
+    terms: Arc<LeaseConfig>,
     acquired: ClockReading,
     /// The session under which it is held.
     session: Option<Arc<LeaseState>>,
@@ -102,7 +100,7 @@ impl LeaseState {
         id: HolderId,
         token: FencingToken,
         now: ClockReading,
-        terms: &LeaseConfig,
+        terms: &Arc<LeaseConfig>,
         clock: Arc<dyn Clock>,
     ) -> Self {
         let facts = Watched::new(LeaseFacts::new(now, now));
@@ -112,9 +110,7 @@ impl LeaseState {
             token,
             clock,
             ttl: terms.ttl,
-            at_risk_after: terms.at_risk_after,
-            max_hold: terms.max_hold,
-            heartbeat_every: terms.heartbeat_every,
+            terms: Arc::clone(terms),
             acquired: now,
             session: None,
             previous: None,
@@ -175,7 +171,8 @@ impl LeaseState {
     ) -> Self {
         let now = clock.now();
         let members = Some(Box::new(Members::new(members.0, members.1)));
-        let composite = Self { members, ..Self::new(name, id, token, now, terms, clock) };
+        let composite =
+            Self { members, ..Self::new(name, id, token, now, &terms.clone().into(), clock) };
         composite.apply_clock();
         composite
     }
@@ -201,7 +198,7 @@ impl LeaseState {
     /// Whether time changes its phase, other than through its session.
     pub(crate) fn changes_by_time(&self) -> bool {
         let facts = self.facts.borrow();
-        let limit = self.max_hold.or(self.heartbeat_every).or(facts.first_ttl);
+        let limit = self.terms.max_hold.or(self.terms.heartbeat_every).or(facts.first_ttl);
         facts.phase.is_live() && (self.session.is_none() || limit.is_some())
     }
 
@@ -253,7 +250,7 @@ moved |= self.note_overdue(facts, now);
         match &self.session {
             Some(session) if session.status().phase == LeasePhase::AtRisk => LeasePhase::AtRisk,
             Some(_) => LeasePhase::Held,
-            None if now.since(facts.sent) >= self.at_risk_after => LeasePhase::AtRisk,
+            None if now.since(facts.sent) >= self.terms.at_risk_after => LeasePhase::AtRisk,
             None => facts.phase.clone(),
         }
     }
@@ -266,7 +263,7 @@ moved |= self.note_overdue(facts, now);
         let age = now.since(sent);
         facts.renewals += u64::from(age < now.since(facts.sent));
         facts.sent = sent;
-        if age < self.at_risk_after {
+        if age < self.terms.at_risk_after {
             facts.phase = LeasePhase::Held;
         }
         true
@@ -295,7 +292,7 @@ moved |= self.note_overdue(facts, now);
         if self.max_hold(facts).is_some_and(|max| now.since(self.acquired) >= max) {
             return Some(LossReason::MaxHold);
         }
-        if self.heartbeat_every.is_some_and(|every| now.since(facts.heartbeat) >= every) {
+        if self.terms.heartbeat_every.is_some_and(|every| now.since(facts.heartbeat) >= every) {
             return Some(LossReason::NoProgress);
         }
         None
@@ -365,7 +362,7 @@ moved |= self.note_overdue(facts, now);
     }
 
     fn max_hold(&self, facts: &LeaseFacts) -> Option<Duration> {
-        self.max_hold?.checked_add(facts.hold_delay)
+        self.terms.max_hold?.checked_add(facts.hold_delay)
     }
 
     /// Ends the lease as lost, unless it has ended before.
@@ -425,8 +422,10 @@ moved |= self.note_overdue(facts, now);
         let is_overdue = self.is_overdue_by(&facts);
         let mut left = if is_overdue { CLOCK_CHECK_INTERVAL } else { self.time_left(&facts, now) };
         if facts.phase == LeasePhase::Held {
-            let at_risk_after =
-                self.session.as_ref().map_or(self.at_risk_after, |session| session.at_risk_after);
+            let at_risk_after = self
+                .session
+                .as_ref()
+                .map_or(self.terms.at_risk_after, |session| session.terms.at_risk_after);
             left = left.min(at_risk_after.saturating_sub(now.since(self.sent(&facts))));
         }
         now.boot.plus(left)
@@ -491,7 +490,7 @@ moved |= self.note_overdue(facts, now);
         let lease = Some((self.sent(facts), holder_validity(self.ttl)));
         let first = facts.first_ttl.map(|ttl| (facts.sent, holder_validity(ttl)));
         let max_hold = self.max_hold(facts).map(|max| (self.acquired, max));
-        let progress = self.heartbeat_every.map(|every| (facts.heartbeat, every));
+        let progress = self.terms.heartbeat_every.map(|every| (facts.heartbeat, every));
         [lease, first, max_hold, progress].into_iter().flatten()
     }
 }

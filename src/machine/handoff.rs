@@ -95,6 +95,12 @@ impl Local {
         None
     }
 
+    /// Whether the newest call has joined a line that was not empty.
+    pub(crate) fn is_behind_another_call(&self, call: Number) -> bool {
+        let is_last = |line: &Line| line.calls.back().is_some_and(|(last, _)| *last == call);
+        self.handoffs.lines.iter().any(|line| line.calls.len() > 1 && is_last(line))
+    }
+
     /// Whether a guard or a contender will pass its lease to the line of these terms. A failing release will not.
     fn has_leader(&self, terms: &Arc<LeaseConfig>) -> bool {
         let leads = |held: &Held| {

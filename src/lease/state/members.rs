@@ -153,7 +153,7 @@ mod tests {
         let shared: Arc<dyn Clock> = Arc::new(clock.clone());
         let member = |(boot, wall): &(u64, i64)| {
             let (sent, clock) = (moment(*boot, *wall), Arc::clone(&shared));
-            Arc::new(LeaseState::new("x", id, token, sent, &terms, clock))
+            Arc::new(LeaseState::new("x", id, token, sent, &terms.clone().into(), clock))
         };
         let members: Vec<_> = sent.iter().map(member).collect();
         let of = (needed, members.clone());

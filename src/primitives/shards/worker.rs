@@ -50,7 +50,7 @@ pub(super) struct WorkerTask {
     watcher: SessionWatcher,
     count: u32,
     poller: Poller,
-    config: LeaseConfig,
+    config: Arc<LeaseConfig>,
     /// The entry in the group's record.
     membership: LockGuard,
     session: Arc<SessionHandle>,
@@ -88,7 +88,7 @@ impl WorkerTask {
             watcher: SessionWatcher::default(),
             count,
             poller: Poller::new(&client.store, Kind::Semaphore, &target.name)?,
-            config,
+            config: config.into(),
             membership,
             session,
             group: None,
@@ -445,8 +445,8 @@ impl WorkerTask {
     /// Leaves the group, and gives its shards to the others.
     async fn end(mut self, left: Option<oneshot::Sender<Result<()>>>) {
         let ended = BTreeMap::from([(self.member(), Ended::Released)]);
-        // Only the write below may remove a broken member.
-        self.membership.state().apply_clock();
+        // The write below removes the member, which is no loss. Only that write may remove a broken one.
+        let _ = self.membership.state().begin_release();
         self.membership.state().stop_broken();
         let may_write = self.session.state.is_held() || self.session.state.is_broken();
         let departed = if may_write && self.held.is_empty() {
