@@ -5,15 +5,18 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use leaselock::Store;
 use leaselock::clock::Clock as _;
+use leaselock::{LockGuard, Store};
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::counting::{CountingStore, Counts};
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::proxy::{Entry, Fault};
+use leaselock_test_support::record::record_in;
 use leaselock_test_support::test_store::TestStore;
+use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
+use tokio::task::JoinHandle;
 
 const ROUND_TRIP: Duration = Duration::from_millis(50);
 const PROCESSES: usize = 8;
@@ -321,6 +324,48 @@ async fn next_waiter_follows_soon_after_a_brief_holder_died() {
     assert!(!guard.is_held(), "two holders");
     stop.store(true, Ordering::Relaxed);
     contention.pass(Duration::from_secs(40)).await;
+}
+
+/// A holder with a long lease, and the call of another process that has queued behind it.
+async fn holder_and_waiter(
+    clock: &ManualClock,
+    raw: &Arc<InMemory>,
+) -> (LockGuard, JoinHandle<LockGuard>) {
+    let lock =
+        async || clock.process(Arc::clone(raw) as _).open().await.expect("opens").lock("x").fair();
+    let (first, second) = (lock().await.ttl(Duration::from_secs(600)), lock().await);
+    let held = first.acquire().await.expect("acquires");
+    let waiting = tokio::spawn(async move { second.acquire().await.expect("acquires") });
+    clock.pass(Duration::from_millis(100)).await;
+    (held, waiting)
+}
+
+#[tokio::test]
+async fn first_lease_counts_from_the_ticket_and_ends_with_a_renewal() {
+    let (clock, raw) = (ManualClock::new(), Arc::new(InMemory::new()));
+    let first_ttl = || record_in(&raw, "x.lock").expect("is there").holders[0].first_ttl;
+    let queued = clock.now();
+    let (held, waiting) = holder_and_waiter(&clock, &raw).await;
+    held.release().await.expect("releases");
+    let guard = clock.passing(waiting).await.expect("no panic");
+    let ttl = first_ttl().expect("is a first lease");
+    assert_eq!(clock.now().boot.since(queued.boot) + guard.remaining(), ttl / 10 * 9);
+    clock.pass(ttl).await;
+    assert!(guard.is_held());
+    assert_eq!(first_ttl(), None);
+}
+
+#[tokio::test]
+async fn waiter_that_lost_its_session_takes_a_new_ticket() {
+    let (clock, raw) = (ManualClock::new(), Arc::new(InMemory::new()));
+    let last = || record_in(&raw, "x.lock").expect("is there").waiters.pop().expect("has queued");
+    let _both = holder_and_waiter(&clock, &raw).await;
+    let before = last();
+    // Only the session of the holder outlasts this pause.
+    clock.advance(before.ttl);
+    clock.pass(Duration::from_secs(10)).await;
+    assert_ne!(last().session, before.session);
+    assert_ne!(last().id, before.id);
 }
 
 #[tokio::test]

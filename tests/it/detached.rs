@@ -141,6 +141,20 @@ async fn detach_costs_nothing_and_resume_one_read_and_one_write() {
 }
 
 #[tokio::test]
+async fn resumed_lease_counts_from_before_its_write() {
+    let world = World::new();
+    let detached = world.detached().await;
+    world.objects.hold_put_answers();
+    let lock = world.lock().await;
+    let resuming = tokio::spawn(async move { lock.resume(detached.holder).await });
+    world.objects.wait_for_held(1).await;
+    world.clock.pass(SECOND).await;
+    world.objects.release_puts();
+    let guard = resuming.await.expect("no panic").expect("is on record");
+    assert_eq!(guard.remaining(), TTL / 10 * 9 - SECOND);
+}
+
+#[tokio::test]
 async fn detached_lease_is_not_renewed() {
     let world = World::new();
     let store = world.clock.process(world.objects.as_store()).open().await.expect("opens");

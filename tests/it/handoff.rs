@@ -84,6 +84,21 @@ async fn handoff_keeps_the_order_raises_tokens_and_needs_no_request() {
 }
 
 #[tokio::test]
+async fn handoff_keeps_the_deadline() {
+    let world = World::new();
+    let store = world.process().await;
+    let first = acquire(&store).await;
+    let (second, third) = (waiter(&store).await, waiter(&store).await);
+    // The first hand-off renews the lease, because it reserves tokens.
+    release(first).await;
+    let second = second.await.expect("no panic");
+    world.clock.pass(Duration::from_millis(1)).await;
+    let remaining = second.remaining();
+    release(second).await;
+    assert_eq!(third.await.expect("no panic").remaining(), remaining);
+}
+
+#[tokio::test]
 async fn used_up_tokens_are_reserved_again() {
     let world = World::new();
     let store = world.process().await;

@@ -256,6 +256,23 @@ async fn h9_renewal_does_not_create_a_deleted_record() {
 // --------------------------------------------- H11: a renewal that hangs while the deadline passes
 
 #[tokio::test]
+async fn h11_answer_after_the_deadline_does_not_revive_the_lease() {
+    let world = World::new();
+    let guard = world.acquire().await;
+    world.pass(SECOND).await;
+    world.objects.hold_put_answers();
+    let (renewed, ()) = tokio::join!(guard.renew(), async {
+        world.objects.wait_for_held(1).await;
+        // Only the wall clock moves, so that no request times out.
+        world.clock.move_wall(i64::try_from(guard.remaining().as_micros()).expect("fits"));
+        assert!(!guard.is_held());
+        world.objects.release_puts();
+    });
+    assert!(!guard.is_held());
+    assert_eq!(renewed.expect_err("is too late").kind(), ErrorKind::Lost);
+}
+
+#[tokio::test]
 async fn h11_lease_is_lost_at_its_deadline_while_a_renewal_hangs() {
     let world = World::new();
     let guard = world.acquire().await;

@@ -13,7 +13,7 @@ use leaselock::{
     ErrorKind, Lock, LockGuard, LockState, LossReason, Payload, ReleaseOutcome, Store,
     StoreBuilder, TaskRuntime,
 };
-use leaselock_test_support::clock::{eventually, eventually_async};
+use leaselock_test_support::clock::{ManualClock, eventually, eventually_async};
 use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::load::fitted_seconds;
 use object_store::ObjectStoreExt;
@@ -109,6 +109,19 @@ async fn lock_under_a_session_is_released_at_its_maximum_hold() {
     let other = other.expect("in time").expect("writes");
     assert!(!writer.is_held(), "its guard still exists");
     assert_eq!(other.release().await.expect("releases"), ReleaseOutcome::Released);
+}
+
+#[tokio::test]
+async fn watch_of_a_lock_reports_the_loss_of_its_session() {
+    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+    let store = clock.process(objects.as_store()).open().await.expect("opens");
+    let session = store.session().open().await.expect("opens");
+    let guard = session.lock("x").acquire().await.expect("acquires");
+    let mut watch = guard.watch();
+    clock.advance(session.remaining());
+    assert!(!session.is_held());
+    let phase = watch.changed().await.phase;
+    assert!(matches!(phase, leaselock::LeasePhase::Lost(_)), "{phase:?}");
 }
 
 #[tokio::test]

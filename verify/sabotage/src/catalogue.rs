@@ -10,7 +10,7 @@ pub(crate) struct Sabotage {
 pub(crate) enum How {
     /// Edits of the library's source.
     Library(&'static [Edit]),
-    /// Edits that the simulation does not detect, because nothing unsafe happens. This test of `tests/it` does.
+    /// Edits that the simulation detects rarely or never. This test of `tests/it` does.
     Tested(&'static [Edit], &'static str),
     /// A fault of the simulated store: a value of the simulation's option `--sabotage`.
     Store(&'static str),
@@ -70,9 +70,10 @@ pub(crate) const ALL: &[Sabotage] = &[
             ),
         ],
     ),
-    library(
+    tested(
         "resumed-from-response",
         "a resumed lease starts at the response to its renewal",
+        "detached::resumed_lease_counts_from_before_its_write",
         &[edit(
             "src/primitives/detached.rs",
             "resume(terms, lease, decided)",
@@ -198,9 +199,10 @@ pub(crate) const ALL: &[Sabotage] = &[
         "an abandoned acquisition does not undo its unclear write",
         &[edit("src/machine/withdrawing.rs", "doubt.is_none()", "(true || doubt.is_none())")],
     ),
-    library(
+    tested(
         "late-response-revives",
         "a late response to a renewal revives a lost lease",
+        "hazards::h11_answer_after_the_deadline_does_not_revive_the_lease",
         &[edit(
             "src/lease/state.rs",
             "            if !facts.phase.is_live() {
@@ -249,15 +251,25 @@ pub(crate) const ALL: &[Sabotage] = &[
             "is_some_and(|done| false && !is_past(done, evidence.store))",
         )],
     ),
-    library(
+    tested(
         "result-of-another-run",
         "a run records its result after another run has taken over",
-        &[edit(
-            "src/protocol/once.rs",
-            "let Some(lease) = entry(&mut record, own) else {",
-            "let Some(lease) = record.holders.first_mut() else {
+        "once::run_with_a_stopped_clock_cannot_record_after_a_takeover",
+        &[
+            edit(
+                "src/protocol/once.rs",
+                "let Some(lease) = entry(&mut record, own) else {",
+                "let Some(lease) = record.holders.first_mut() else {
         let _ = entry;",
-        )],
+            ),
+            edit(
+                "src/machine/holding.rs",
+                "Some((_, Ok(()))) => continue,",
+                "Some((_, Ok(()))) => continue,
+                Some((_, Err(Gone::TakenOver(_))))
+                    if held.leaving.as_ref().is_some_and(|it| matches!(it.exit, Exit::Finish(_))) => continue,",
+            ),
+        ],
     ),
     library(
         "no-retention-margin",
@@ -309,9 +321,10 @@ pub(crate) const ALL: &[Sabotage] = &[
             "mark.filter(|_| false && new.pad && has_digests)",
         )],
     ),
-    library(
+    tested(
         "write-ids-ignored",
         "a write that landed and was overwritten counts as refused",
+        "fencing::put_before_a_later_claim_succeeds_only_if_it_landed",
         &[edit(
             "src/protocol/fencing.rs",
             "    if write_ids.contains(&write_id) {",
@@ -322,14 +335,15 @@ pub(crate) const ALL: &[Sabotage] = &[
         "session-not-ended",
         "a contender takes over a lease under an expired session without ending the session",
         &[edit(
-            "src/protocol/queue.rs",
-            "Some(SessionStatus::Open(LeaseVerdict::Expired(_))) => Err(SessionCheck::End(session)),",
-            "Some(SessionStatus::Open(LeaseVerdict::Expired(_))) => Ok(None),",
+            "src/driver/session_handle.rs",
+            "record.replace(&known, ended, edit)",
+            "true || record.replace(&known, ended, edit)",
         )],
     ),
-    library(
+    tested(
         "session-changed-while-waiting",
         "a waiter that lost its session keeps its ticket and holds under a new session",
+        "contention::waiter_that_lost_its_session_takes_a_new_ticket",
         &[
             edit(
                 "src/machine/entering.rs",
@@ -376,9 +390,10 @@ pub(crate) const ALL: &[Sabotage] = &[
             "Arc::strong_count(open) == 1 || { open.state.end(crate::LossReason::SessionClosed); true }",
         )],
     ),
-    library(
+    tested(
         "session-loss-unreported",
         "a guard does not report the loss of its session",
+        "handoff::lost_session_ends_the_lease_under_it",
         &[edit(
             "src/lease/state.rs",
             "LeasePhase::Lost(reason) => return Some(reason.clone()),
@@ -387,9 +402,10 @@ pub(crate) const ALL: &[Sabotage] = &[
                 LeasePhase::Released => return",
         )],
     ),
-    library(
+    tested(
         "session-loss-hidden-by-change",
         "a watcher misses the loss of the session just before another change",
+        "regressions::watch_of_a_lock_reports_the_loss_of_its_session",
         &[edit(
             "src/lease/state/watch.rs",
             "self.apply_clock();
@@ -455,9 +471,10 @@ pub(crate) const ALL: &[Sabotage] = &[
             ),
         ],
     ),
-    library(
+    tested(
         "lease-restarted-by-handoff",
         "a hand-off restarts the lease",
+        "handoff::handoff_keeps_the_deadline",
         &[edit(
             "src/machine/handoff.rs",
             "let grant = held.grant(",
@@ -530,18 +547,20 @@ pub(crate) const ALL: &[Sabotage] = &[
             "if (wanted.sent.is_some() && (!wanted.place.queues || self.doubt.is_some())) ||",
         )],
     ),
-    library(
+    tested(
         "first-lease-from-read",
         "a waiter counts its first lease from the read that showed its entry",
+        "contention::first_lease_counts_from_the_ticket_and_ends_with_a_renewal",
         &[edit(
             "src/machine/entering.rs",
             "wanted.sent?",
             "record.lease(id)?.first_ttl.map_or(wanted.sent?, |_| moment.now)",
         )],
     ),
-    library(
+    tested(
         "first-lease-kept",
         "a renewal under a session does not end the first lease",
+        "contention::first_lease_counts_from_the_ticket_and_ends_with_a_renewal",
         &[edit("src/record/mod.rs", "now.plus(by)), None)", "now.plus(by)), self.first_ttl)")],
     ),
     tested(
@@ -570,10 +589,11 @@ pub(crate) const ALL: &[Sabotage] = &[
             "false && in_vain >= MAX_IN_VAIN",
         )],
     ),
-    library(
+    tested(
         "limit-under-session-ignored",
         "a lease under a session stays on record after its own time limit",
-        &[edit("src/lease/state.rs", "self.max_hold.or(self.heartbeat_every)", "None")],
+        "regressions::lock_under_a_session_is_released_at_its_maximum_hold",
+        &[edit("src/lease/state.rs", "self.terms.max_hold.or(self.terms.heartbeat_every)", "None")],
     ),
     library(
         "downgrade-not-recorded",
