@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use crate::machine::entering::{Progress, Wanted};
-use crate::machine::{Alive, Call, Fact, Local, Moment, Notice, Question, Step, Wait, may_pass};
+use crate::machine::{
+    Alive, Call, Fact, Local, Moment, Notice, Number, Question, Step, Wait, may_pass,
+};
 use crate::protocol::expiry::{LeaseVerdict, SessionStatus, Sessions};
 use crate::record::{Kind, MAX_TTL};
 use crate::types::error::{Error, ErrorKind, Result};
@@ -18,9 +20,9 @@ const FAILURES: u32 = 4;
 const PRESUMED: Duration = Duration::from_secs(20);
 
 impl Local {
-    pub(super) fn ask(&mut self, index: usize, question: Question, moment: &Moment<'_>) -> Step {
-        self.waiting.asking =
-            Some(Box::new((question, self.wanted[index].number, self.begin(moment))));
+    /// Asks for the call of this number, or with 0 for withdrawals.
+    pub(super) fn ask(&mut self, asker: Number, question: Question, moment: &Moment<'_>) -> Step {
+        self.waiting.asking = Some(Box::new((question, asker, self.begin(moment))));
         self.waiting.is_undecided = true;
         Step::Ask(question, self.read_timeout(moment))
     }
@@ -59,6 +61,7 @@ impl Local {
                 }
                 None => {}
             },
+            (Err(_), _) if asker == 0 => self.retries.fail(moment),
             (Err(error), Question::Fitness) => self.calls_failed(&error, |_| true, moment),
             (Err(error), _) => self.calls_failed(&error, |wanted| wanted.number == asker, moment),
         }

@@ -199,7 +199,9 @@ impl Local {
                     let has_read = self.wanted[index].contends_from <= self.known.seen_by;
                     return self.read(has_read, moment);
                 }
-                Progress::Asks(question) => return Some(self.ask(index, question, moment)),
+                Progress::Asks(question) => {
+                    return Some(self.ask(self.wanted[index].number, question, moment));
+                }
                 Progress::Ends(reply) => {
                     self.end_call(index, reply, moment);
                     // Its withdrawal, or the next call in its line, may have a step now.
@@ -395,10 +397,7 @@ impl Local {
             // An announcement decides nothing, so its outcome does not matter.
             return;
         }
-        if self.known.record.is_none() && matches!(outcome, WriteOutcome::Unknown(_)) {
-            // The record that voids this write must not have smaller tokens.
-            self.known.highest = self.known.highest.max(self.known.first_token);
-        }
+
         match outcome {
             WriteOutcome::Applied(_) => {
                 self.waiting.retries = Setbacks::default();

@@ -171,7 +171,7 @@ impl Local {
         reads |= self.draft_withdrawals(&mut draft, moment);
         match self.write(Party::Holders, draft, moment) {
             None if reads => self.read(true, moment),
-            write => write,
+            write => write.or_else(|| self.ask_for_withdrawals(moment)),
         }
     }
 

@@ -331,6 +331,8 @@ impl Local {
         if matches!(outcome, WriteOutcome::Unknown(_)) {
             self.doubt = Some(self.known.version.clone());
         }
+        // The record may have come and gone, so the next one needs a later start (hazard H9).
+        self.known.first_token = None;
         match write.party {
             Party::Holders => self.holders_wrote(&write, &outcome, moment),
             Party::Calls => self.calls_wrote(&write, &outcome, moment),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::machine::entering::Wanted;
 use crate::machine::holding::Held;
 use crate::machine::intent::Intent;
-use crate::machine::{DRAFT, Draft, LeaseConfig, Local, Moment};
+use crate::machine::{DRAFT, Draft, LeaseConfig, Local, Moment, Question, Step};
 use crate::protocol::expiry::contender_wait;
 use crate::protocol::lock::remove;
 use crate::protocol::queue::LIST_LIFETIME;
@@ -100,6 +100,14 @@ impl Local {
         });
     }
 
+    /// Asks where the tokens of a free record start, if that has to void a late creation.
+    pub(super) fn ask_for_withdrawals(&mut self, moment: &Moment<'_>) -> Option<Step> {
+        let creates =
+            self.known.version.is_none() && self.doubt.is_some() && !self.withdrawals.is_empty();
+        let asks = creates && self.known.first_token.is_none() && self.waiting.asking.is_none();
+        asks.then(|| self.ask(0, Question::FirstToken(None), moment))
+    }
+
     /// Adds the withdrawals that are due. Returns whether one needs a read.
     pub(super) fn draft_withdrawals(&self, draft: &mut Draft, moment: &mut Moment<'_>) -> bool {
         let mut reads = false;
@@ -117,7 +125,9 @@ impl Local {
             let mut record = match (draft.on(&self.known), it.creates) {
                 (Some(found), _) if !it.is_in(found) => found.clone(),
                 (Some(found), _) => remove(found, it.id, it.ended.clone(), DRAFT, moment.now.wall),
-                (None, Some((kind, limit))) if self.known.damage.is_none() => {
+                (None, Some((kind, limit)))
+                    if self.known.first_token.is_some() || kind == Kind::Session =>
+                {
                     let mut free = Record::free_of(kind, self.known.token_floor(), DRAFT);
                     free.limit = limit;
                     free
