@@ -158,6 +158,10 @@ impl RecordHandle {
                 }
             })
         };
+        if matches!(question, Question::FirstToken(_)) {
+            // A withdrawal needs it during a shutdown too.
+            return fact.await;
+        }
         let mut closing = client.closing();
         tokio::select! {
             biased;
