@@ -419,6 +419,8 @@ impl WorkerTask {
         });
         let (revoked, receiver) = watch::channel(false);
         let guard = LockGuard::new(Arc::clone(&state), writer);
+        // A shutdown that has begun misses this guard, and releases the worker's entry.
+        self.client.ensure_open().ok()?;
         Some((HeldShard { state, revoked }, Shard { guard, number, revoked: receiver }))
     }
 

@@ -8,8 +8,18 @@ use leaselock_sim::{Counts, Options, Outcome, Sabotage, draw, missing, run, shri
 /// Seeds that once showed a fault of the library. 10,108: a loss was reported late. 8,560: a
 /// session was opened too late. 259: the store's time was carried forward too long. 18: the last worker of a
 /// group never slept.
-const REGRESSIONS: &[u64] =
-    &[9_200_000_197, 9_200_007_160, 9_300_005_960, 1802, 3476, 18, 259, 8_560, 10_108];
+const REGRESSIONS: &[u64] = &[
+    9_200_000_197,
+    9_200_007_160,
+    9_400_015_587,
+    9_300_005_960,
+    1802,
+    3476,
+    18,
+    259,
+    8_560,
+    10_108,
+];
 
 fn first_violation(seeds: u64, options: &Options) -> Option<Outcome> {
     (0..seeds).map(|seed| run(seed, options)).find(|outcome| outcome.violation.is_some())
