@@ -11,7 +11,7 @@ mod inspect;
 mod latch;
 mod values;
 
-pub(crate) use acquire::{AcquireArgs, ElectArgs, HandleArgs, OnLost, RunArgs};
+pub(crate) use acquire::{AcquireArgs, ElectArgs, HandleArgs, HoldArgs, OnLost, RunArgs};
 pub(crate) use inspect::{
     BreakArgs, CompletionsArgs, DoctorArgs, HistoryArgs, LsArgs, ManualArgs, ShowArgs,
 };
@@ -60,7 +60,7 @@ pub(crate) struct Cli {
 #[command(next_help_heading = "Options of every command")]
 pub(crate) struct GlobalArgs {
     /// Where the locks are: file:///dir, s3://bucket/prefix, gs://bucket/prefix or
-    /// az://container/prefix. Default: ~USER/.local/state/leaselock/locks. `run` accepts an odd
+    /// az://container/prefix. Default: ~USER/.local/state/leaselock/locks. `run` and `hold` accept an odd
     /// number of stores (repeat the option; in the variable, one a line): a majority decides [env: LEASELOCK_STORE]
     #[arg(long, global = true, value_name = "URL", value_delimiter = '\n')]
     pub(crate) store: Vec<String>,
@@ -92,6 +92,11 @@ pub(crate) struct GlobalArgs {
     #[arg(hide_env_values = true)]
     pub(crate) profile: Option<String>,
 
+    /// Count waits, holds, losses, errors and requests by lock in this file, for the node exporter of Prometheus.
+    /// Example: --metrics /var/lib/prometheus/node-exporter/leaselock.prom [env: LEASELOCK_METRICS]
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) metrics: Option<String>,
+
     #[arg(skip)]
     pub(crate) store_settings: StoreSettings,
 
@@ -121,6 +126,9 @@ pub(crate) enum Command {
     /// CMD runs while this command leads the election NAME. After a loss it campaigns again.
     #[command(after_help = EXIT_CODES, after_long_help = help!("elect"))]
     Elect(ElectArgs),
+    /// Hold a lock for a program in any language, which talks through stdin and stdout
+    #[command(after_help = EXIT_CODES, after_long_help = help!("hold"))]
+    Hold(HoldArgs),
     /// Take a lock and exit; release it from a later step
     #[command(after_help = EXIT_CODES, after_long_help = help!("acquire"))]
     Acquire(AcquireArgs),

@@ -93,6 +93,7 @@ impl Settings {
         }
         global.no_check = self.is_on("no-check");
         global.require_store = self.is_on("require-store");
+        global.metrics = self.text("metrics").filter(|path| !path.is_empty()).map(str::to_owned);
 
         let owner = self.text("owner").map(str::to_owned);
         match command {
@@ -108,6 +109,11 @@ impl Settings {
                 args.ttl = self.duration("ttl").unwrap_or(args.ttl);
                 args.kill_grace = self.duration("kill-grace");
                 args.on_lost = self.on_lost();
+            }
+            Command::Hold(args) => {
+                args.owner.owner = owner;
+                args.ttl = self.duration("ttl").unwrap_or(args.ttl);
+                args.busy.wait = self.duration("wait").filter(|_| !args.busy.no_wait);
             }
             // Nothing renews this lease, so each call needs its own TTL.
             Command::Acquire(args) => {

@@ -10,6 +10,7 @@ use crate::display;
 use crate::exit::{self, Failure};
 use crate::handle::file::{Draft, Handle};
 use crate::held::HeldGuard;
+use crate::metrics;
 use crate::output;
 use crate::request::{AcquireOutcome, AcquireRequest};
 use crate::signals::Signals;
@@ -19,6 +20,7 @@ use crate::waiting;
 mod file;
 
 pub(crate) async fn acquire(global: &GlobalArgs, args: &AcquireArgs) -> Result<u8, Failure> {
+    metrics::start(global, &args.lock);
     // First, because a lock without a handle could not be released.
     let draft = args.handle.as_deref().map(Draft::prepare).transpose()?;
     let mut signals = Signals::listen()?;
@@ -85,6 +87,7 @@ fn write(handle: &Handle, args: &AcquireArgs, draft: Option<Draft<'_>>) -> Resul
 
 pub(crate) async fn renew(global: &GlobalArgs, args: &HandleArgs) -> Result<u8, Failure> {
     let (store, name, holder) = find(global, args).await?;
+    metrics::start(global, &name);
     let guard = store.lock(name).auto_renew(false).resume(holder).await?;
     let handle = Handle::of_lease(&store, guard.detach().await?);
     if let Some(Err(failure)) = args.handle.as_ref().map(|path| handle.replace(path)) {
@@ -99,6 +102,7 @@ pub(crate) async fn renew(global: &GlobalArgs, args: &HandleArgs) -> Result<u8, 
 
 pub(crate) async fn release(global: &GlobalArgs, args: &HandleArgs) -> Result<u8, Failure> {
     let (store, name, holder) = find(global, args).await?;
+    metrics::start(global, &name);
     let lost = match store.lock(&name).release_detached(holder).await {
         Ok(()) => None,
         Err(error) if error.kind() == ErrorKind::Lost => Some(error),

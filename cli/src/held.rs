@@ -103,6 +103,15 @@ impl HeldGuard {
         }
     }
 
+    /// Proves with a read that the lock is on record.
+    pub(crate) async fn confirm(&self) -> leaselock::Result<()> {
+        match self {
+            Self::Lock(guard) => guard.confirm().await,
+            Self::Locks(guard) => guard.confirm().await,
+            Self::Run(_) | Self::Shards(_) => unreachable!("`hold` has no --once or --shards"),
+        }
+    }
+
     /// The numbers of the shards, one a line.
     pub(crate) fn shards(&self) -> Option<String> {
         let Self::Shards(set) = self else { return None };

@@ -19,6 +19,7 @@ mod exit;
 mod handle;
 mod held;
 mod history;
+mod hold;
 mod identity;
 mod init;
 mod job;
@@ -26,6 +27,7 @@ mod latch;
 mod log;
 mod ls;
 mod manual;
+mod metrics;
 mod outer;
 mod output;
 mod owned_file;
@@ -70,6 +72,7 @@ fn main() -> ExitCode {
         // These fork their watchdog before they start the runtime.
         Command::Run(args) => run::run(global, &args),
         Command::Elect(args) => run::elect(global, args),
+        Command::Hold(args) => block_on(hold::hold(global, args)),
         Command::Acquire(args) => block_on(handle::acquire(global, &args)),
         Command::Renew(args) => block_on(handle::renew(global, &args)),
         Command::Release(args) => block_on(handle::release(global, &args)),
@@ -85,7 +88,8 @@ fn main() -> ExitCode {
         Command::Completions(args) => manual::completions(&args),
         Command::Man(args) => manual::manual(&args),
     };
-    let code = ended.unwrap_or_else(|failure| failure.print());
+    let code = ended.inspect_err(metrics::count_failure).unwrap_or_else(|failure| failure.print());
+    metrics::finish();
     stderr::flush();
     ExitCode::from(code)
 }

@@ -14,6 +14,7 @@ use crate::exit::{self, Failure};
 use crate::held::HeldGuard;
 use crate::identity::IdentityClaim;
 use crate::job::Job;
+use crate::metrics::{self, Stopwatch};
 use crate::process::ChildStatus;
 use crate::report::Report;
 use crate::request::{self, AcquireOutcome, AcquireRequest};
@@ -69,10 +70,12 @@ fn run_job(global: &GlobalArgs, args: &RunArgs, is_election: bool) -> Result<u8,
         Role::Wrapper(watchdog) => watchdog,
         Role::Watchdog(watchdog) => return block_on(witness(&job, &watchdog, claim)),
     };
+    metrics::start(global, &job.name);
     let mut report = Report::default();
     let ended = block_on(run_terms(&job, &watchdog, claim.as_ref(), &mut report));
     watchdog.end();
-    let code = ended.unwrap_or_else(|failure| failure.print());
+    let code = ended.inspect_err(metrics::count_failure).unwrap_or_else(|failure| failure.print());
+    metrics::finish();
     if args.json {
         report.print(code);
     }
@@ -96,6 +99,8 @@ async fn witness(
     job.directory.remove();
     drop(claim);
     if !holders.is_empty() {
+        metrics::start(job.global, &job.name);
+        metrics::count(metrics::LOST);
         job.expire(&stores::open_all(job.global).await?, &holders).await;
     }
     Ok(0)
@@ -199,7 +204,11 @@ impl Terms<'_> {
         self.report.waited += since(begun);
         match outcome? {
             AcquireOutcome::Acquired(held) => {
+                let _holding = Stopwatch::start(metrics::HOLD_SECONDS);
                 let code = self.hold(held).await;
+                if matches!(self.report.outcome, "lost" | "overrun") {
+                    metrics::count(metrics::LOST);
+                }
                 self.report.held += since(acquired);
                 code
             }

@@ -32,7 +32,7 @@ pub(crate) async fn open(global: &GlobalArgs) -> Result<Store, Failure> {
             })?;
             open_at(global, &url).await
         }
-        _ => Err(Failure::new(exit::USAGE, "only `run` accepts several --store")
+        _ => Err(Failure::new(exit::USAGE, "only `run` and `hold` accept several --store")
             .hint("choose one of them with --store")),
     }
 }

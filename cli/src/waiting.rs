@@ -10,6 +10,7 @@ use leaselock::Store;
 use crate::clock::{self, Moment};
 use crate::display;
 use crate::exit::{self, Failure};
+use crate::metrics::{self, Stopwatch};
 use crate::outer::OuterConflict;
 use crate::request::{AcquireOutcome, AcquireRequest};
 use crate::signals::Signals;
@@ -26,7 +27,7 @@ const ANSWER: Duration = Duration::from_secs(10);
 /// The limit for the rest of a store's check. Its races end after 30 s.
 const CHECK: Duration = Duration::from_secs(45);
 /// The limit for undoing an acquisition after a signal.
-const WITHDRAWAL: Duration = Duration::from_secs(5);
+pub(crate) const WITHDRAWAL: Duration = Duration::from_secs(5);
 /// The limit for requests after the release: to end a session, or to release a lock at a slow store of a
 /// quorum. The rest expires by itself.
 pub(crate) const CLEANUP: Duration = Duration::from_secs(2);
@@ -40,6 +41,7 @@ pub(crate) async fn acquire(
     quiet: bool,
 ) -> Result<AcquireOutcome, Failure> {
     let begun = Moment::now();
+    let _waiting = Stopwatch::start(metrics::WAIT_SECONDS);
     let show_holder = async {
         match quiet {
             true => std::future::pending().await,
@@ -52,7 +54,11 @@ pub(crate) async fn acquire(
         outcome = acquire_unless_held_outside(request, limit, quiet) => outcome?,
         never = show_holder => match never {},
     };
+    if matches!(outcome, AcquireOutcome::Busy(_)) {
+        metrics::count(metrics::BUSY);
+    }
     match &outcome {
+        AcquireOutcome::Acquired(_) => metrics::count(metrics::ACQUIRED),
         AcquireOutcome::Busy(info) if !quiet => {
             let waited =
                 limit.filter(|limit| !limit.is_zero() && begun.plus(*limit).reached(Moment::now()));

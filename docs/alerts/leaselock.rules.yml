@@ -1,4 +1,4 @@
-# Alerts on the metrics of the library, for Prometheus. What to do at each: docs/OPERATIONS.md.
+# Alerts on the metrics of the library and the command, for Prometheus. What to do at each: docs/OPERATIONS.md.
 #
 # A counter that a process shows for the first time is there at 1, and `increase` sees no increase in
 # that: `… unless … offset` finds those, and has to come first.
@@ -93,3 +93,16 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: a late write was refused by the store"
           description: The fence has done its work. A writer was paused for longer than its lease.
+
+      - alert: LeaselockCommandLost
+        expr: |
+          sum by (instance, lock) (
+              (leaselock_command_lost_total unless leaselock_command_lost_total offset 15m)
+            or
+              increase(leaselock_command_lost_total[15m])
+          ) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }}: a command lost the lock {{ $labels.lock }}"
+          description: Its work may be incomplete.

@@ -11,6 +11,8 @@ tests:
         values: "0x40 1x60"
       - series: leaselock_lost_total{job="etl", reason="max_hold"}
         values: "0x40 5x60"
+      - series: leaselock_command_lost_total{instance="a", lock="nightly"}
+        values: "1x30 2x60"
       - series: leaselock_at_risk_total{job="etl"}
         values: "0+1x60"
       - series: leaselock_store_requests_total{job="etl", kind="update", outcome="ok"}
@@ -92,3 +94,12 @@ tests:
             exp_annotations:
               summary: "etl: a late write was refused by the store"
               description: The fence has done its work. A writer was paused for longer than its lease.
+      - alertname: LeaselockCommandLost
+        eval_time: 33m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a, lock: nightly }
+            exp_annotations:
+              summary: "a: a command lost the lock nightly"
+              description: Its work may be incomplete.
+      - alertname: LeaselockCommandLost
+        eval_time: 50m

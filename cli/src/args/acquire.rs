@@ -158,6 +158,40 @@ pub(crate) struct RunArgs {
 }
 
 #[derive(Args, Debug)]
+#[command(group = ArgGroup::new("kind").args(["shared", "exclusive", "limit"]))]
+pub(crate) struct HoldArgs {
+    #[command(flatten)]
+    pub(crate) busy: BusyArgs,
+
+    /// How long the lock stays busy after a crash; 1s to 24h [env: LEASELOCK_TTL]
+    #[arg(long, value_name = "DUR", default_value = DEFAULT_TTL, value_parser = duration)]
+    pub(crate) ttl: Duration,
+
+    /// Share LOCK with other --shared commands, but not with --exclusive ones
+    #[arg(long)]
+    pub(crate) shared: bool,
+
+    /// Hold LOCK alone, without --shared commands
+    #[arg(long)]
+    pub(crate) exclusive: bool,
+
+    /// LOCK is a semaphore with M permits, 1 to 65536; the same number in every command
+    #[arg(long, value_name = "M")]
+    pub(crate) limit: Option<u32>,
+
+    /// Wait in a queue: first come, first served
+    #[arg(long)]
+    pub(crate) fair: bool,
+
+    #[command(flatten)]
+    pub(crate) owner: OwnerArgs,
+
+    /// A path such as etl/nightly; several are taken together, all or none
+    #[arg(value_name = "LOCK", required = true)]
+    pub(crate) locks: Vec<String>,
+}
+
+#[derive(Args, Debug)]
 pub(crate) struct AcquireArgs {
     #[command(flatten)]
     pub(crate) busy: BusyArgs,

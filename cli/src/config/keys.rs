@@ -14,7 +14,7 @@ pub(crate) const STORE_OPTIONS: &str = "store-options";
 
 /// Settings that apply to all runs. Options of a single lock (`--limit`) or of a single call (`-n`, `--json`) stay
 /// on the command line.
-pub(crate) const KEYS: [Key; 9] = [
+pub(crate) const KEYS: [Key; 10] = [
     Key { name: STORE, default: "none", check: |_| Ok(()) },
     Key { name: STORE_OPTIONS, default: "none", check: |_| Ok(()) },
     Key { name: "no-check", default: "false", check: |text| switch(text).map(drop) },
@@ -24,6 +24,7 @@ pub(crate) const KEYS: [Key; 9] = [
     Key { name: "owner", default: "the user's name", check: |_| Ok(()) },
     Key { name: "on-lost", default: "term", check: |text| on_lost(text).map(drop) },
     Key { name: "require-store", default: "false", check: |text| switch(text).map(drop) },
+    Key { name: "metrics", default: "none", check: |_| Ok(()) },
 ];
 
 #[derive(Debug)]

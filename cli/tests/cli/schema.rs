@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::support::{Running, Sandbox, assert_code, report, stdout, wait_for};
 
 /// The tables of the document: the fields of each object.
-struct Schema(BTreeMap<&'static str, BTreeMap<&'static str, Field>>);
+pub(crate) struct Schema(BTreeMap<&'static str, BTreeMap<&'static str, Field>>);
 
 #[derive(Clone, Copy)]
 struct Field {
@@ -17,7 +17,7 @@ struct Field {
 }
 
 impl Schema {
-    fn read() -> Self {
+    pub(crate) fn read() -> Self {
         let page = include_str!("../../../docs/COMMAND.md");
         let (_, json) = page.split_once("\n## JSON\n").unwrap();
         let json = json.split("\n## ").next().unwrap();
@@ -39,7 +39,7 @@ impl Schema {
 
     /// Checks that all fields are documented with their types, and that none is missing.
     #[track_caller]
-    fn check(&self, object: &str, value: &Value) {
+    pub(crate) fn check(&self, object: &str, value: &Value) {
         let fields = self.0.get(object).unwrap_or_else(|| panic!("{object} is not on the page"));
         let found = value.as_object().unwrap_or_else(|| panic!("{object} is not {value}"));
         for (name, value) in found {

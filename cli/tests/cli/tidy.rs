@@ -9,6 +9,7 @@ const FLOORS: &[&str] = &[
     "main",
     // commands
     "run",
+    "hold",
     "handle",
     "latch",
     "break_lock",
@@ -34,6 +35,7 @@ const FLOORS: &[&str] = &[
     "terminal",
     // the wait for a lock
     "waiting",
+    "metrics",
     "signals",
     "identity",
     "outer",

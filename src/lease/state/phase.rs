@@ -52,8 +52,8 @@ pub enum LossReason {
 }
 
 impl LossReason {
-    /// The value of the metric's label.
-    pub(super) fn word(&self) -> &'static str {
+    /// The name in metrics and events, such as `taken_over`.
+    pub fn word(&self) -> &'static str {
         match self {
             Self::Expired => "expired",
             Self::Unreachable { .. } => "unreachable",

@@ -1,0 +1,286 @@
+//! `leaselock hold`. The test is the program at the other end of its pipes.
+
+use std::fs::File;
+use std::io::{BufRead, BufReader, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::process::{Child, ChildStdin, Stdio};
+
+use nix::sys::signal::{Signal, kill};
+use nix::sys::socket::getsockopt;
+use nix::sys::socket::sockopt::SndBuf;
+use nix::unistd::Pid;
+use serde_json::Value;
+
+use crate::schema::Schema;
+use crate::support::{PATIENCE, Sandbox, assert_code, is_stopped, line_of, wait_for};
+
+const KINDS: [&[&str]; 5] = [&[], &["--fair"], &["--exclusive"], &["--limit", "1"], &["b"]];
+
+struct Hold {
+    child: Child,
+    input: Option<ChildStdin>,
+    /// A socket, for its timeout.
+    output: Option<BufReader<UnixStream>>,
+}
+
+impl Hold {
+    /// Asks for the lock `a`. Without `--ttl`, the lease outlasts the test.
+    fn start(sandbox: &Sandbox, options: &[&str]) -> Self {
+        let (ours, its) = UnixStream::pair().unwrap();
+        ours.set_read_timeout(Some(PATIENCE)).unwrap();
+        let mut command = sandbox.leaselock(&["hold", "a"]);
+        command.args(options).env("LEASELOCK_TTL", "1h");
+        command.stderr(File::create(sandbox.file("log")).unwrap());
+        let mut child = command.stdin(Stdio::piped()).stdout(OwnedFd::from(its)).spawn().unwrap();
+        Self { input: child.stdin.take(), output: Some(BufReader::new(ours)), child }
+    }
+
+    fn held(sandbox: &Sandbox, options: &[&str]) -> Self {
+        let mut hold = Self::start(sandbox, options);
+        hold.expect("held");
+        hold
+    }
+
+    fn write(&mut self, text: impl AsRef<[u8]>) {
+        self.input.as_ref().unwrap().write_all(text.as_ref()).unwrap();
+    }
+
+    /// Skips events that depend on the speed of the machine.
+    #[track_caller]
+    fn expect(&mut self, name: &str) -> Value {
+        loop {
+            let line = self.output.as_mut().unwrap().lines().next();
+            let line = line.unwrap_or_else(|| panic!("the output closed before {name}")).unwrap();
+            let event: Value = serde_json::from_str(&line).unwrap();
+            Schema::read().check("event", &event);
+            match event["event"].as_str().unwrap() {
+                found if found == name => return event,
+                "at_risk" | "recovered" | "wanted" => {}
+                _ => panic!("expected {name}, found {event}"),
+            }
+        }
+    }
+
+    fn pid(&self) -> Pid {
+        Pid::from_raw(self.child.id().try_into().unwrap())
+    }
+
+    fn code(&mut self) -> i32 {
+        wait_for("the exit", || self.child.try_wait().unwrap()).code().unwrap()
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+#[track_caller]
+fn assert_busy(sandbox: &Sandbox, kind: &[&str]) {
+    let mut rival = Hold::start(sandbox, &[kind, &["-n"]].concat());
+    assert_eq!(rival.code(), 75, "{kind:?}");
+    assert!(rival.output.take().unwrap().lines().next().is_none());
+}
+
+fn await_waiters(sandbox: &Sandbox, count: usize) {
+    let waiters = || sandbox.show("a")["waiters"].as_array().unwrap().len();
+    wait_for("the queue", || (waiters() == count).then_some(()));
+}
+
+#[test]
+fn release_frees_each_kind_of_lock() {
+    for kind in KINDS {
+        let sandbox = Sandbox::new();
+        let mut hold = Hold::start(&sandbox, kind);
+        let held = hold.expect("held");
+        let token = if kind == ["b"] { &held["tokens"]["a"] } else { &held["token"] };
+        assert_eq!(*token, sandbox.show("a")["holders"][0]["token"]);
+        assert_busy(&sandbox, kind);
+        hold.write("confirm\r\nrelease\n");
+        hold.expect("confirmed");
+        hold.expect("released");
+        assert_eq!(hold.code(), 0);
+        assert_eq!(Hold::start(&sandbox, kind).expect("held")["previous"], "released");
+    }
+}
+
+#[test]
+fn closed_input_frees_nothing() {
+    for kind in KINDS {
+        let sandbox = Sandbox::new();
+        let mut hold = Hold::held(&sandbox, kind);
+        hold.input = None;
+        assert_eq!(hold.expect("lost")["reason"], "abandoned");
+        assert_eq!(hold.code(), 120);
+        assert_busy(&sandbox, kind);
+    }
+}
+
+#[test]
+fn quorum_is_freed_only_by_release() {
+    let sandboxes = [Sandbox::new(), Sandbox::new(), Sandbox::new()];
+    let stores: Vec<_> = sandboxes.iter().flat_map(|it| ["--store", &it.url]).collect();
+    for (lines, code) in [("confirm\nrelease\n", 0), ("confirm\n", 120)] {
+        let mut hold = Hold::held(&sandboxes[0], &stores);
+        hold.write(lines);
+        hold.input = None;
+        hold.expect("confirmed");
+        assert_eq!(hold.code(), code);
+    }
+    assert_busy(&sandboxes[0], &stores);
+}
+
+#[test]
+fn closed_output_ends_the_renewals_and_frees_nothing() {
+    let sandbox = Sandbox::new();
+    let mut hold = Hold::held(&sandbox, &[]);
+    hold.output = None;
+    assert_eq!(hold.code(), 120);
+    assert_busy(&sandbox, &[]);
+}
+
+#[test]
+fn program_may_exit_right_after_release() {
+    let sandbox = Sandbox::new();
+    let mut hold = Hold::held(&sandbox, &[]);
+    kill(hold.pid(), Signal::SIGSTOP).unwrap();
+    wait_for("the stop", || is_stopped(hold.pid()).then_some(()));
+    hold.write("confirm\nconfirm\nrelease\n");
+    (hold.input, hold.output) = (None, None);
+    kill(hold.pid(), Signal::SIGCONT).unwrap();
+    assert_eq!(hold.code(), 0);
+    assert_eq!(sandbox.state("a"), "free");
+}
+
+#[test]
+fn unread_output_does_not_prevent_the_release() {
+    let sandbox = Sandbox::new();
+    let mut hold = Hold::held(&sandbox, &[]);
+    // The answers are larger than the socket's buffer.
+    let lines = getsockopt(hold.output.as_ref().unwrap().get_ref(), SndBuf).unwrap() / 50;
+    hold.write("?\n".repeat(lines) + "release\n");
+    assert_eq!(hold.code(), 0);
+    assert_eq!(sandbox.state("a"), "free");
+    assert!(hold.output.take().unwrap().lines().count() < lines);
+}
+
+#[test]
+fn unknown_line_gets_one_error_and_frees_nothing() {
+    let sandbox = Sandbox::new();
+    let mut hold = Hold::held(&sandbox, &[]);
+    let (tail, head) = ("x".repeat(100) + "release", format!("{:200}x", "release"));
+    for line in [b"release a", &b"\xff"[..], tail.as_bytes(), head.as_bytes()] {
+        hold.write([line, b"\n\nconfirm\n"].concat());
+        hold.expect("error");
+        hold.expect("confirmed");
+    }
+}
+
+#[test]
+fn waiter_leaves_the_queue_with_its_program() {
+    let sandbox = Sandbox::new();
+    let _holder = Hold::held(&sandbox, &["--fair"]);
+    for end in ["input", "output", "line", "signal"] {
+        let mut waiter = Hold::start(&sandbox, &["--fair"]);
+        await_waiters(&sandbox, 1);
+        match end {
+            "input" => waiter.input = None,
+            "output" => waiter.output = None,
+            "line" => waiter.write("release\n"),
+            _ => kill(waiter.pid(), Signal::SIGTERM).unwrap(),
+        }
+        assert_eq!(waiter.code(), if end == "signal" { 143 } else { 75 });
+        await_waiters(&sandbox, 0);
+    }
+}
+
+#[test]
+fn first_signal_lets_the_program_release() {
+    for signal in [Signal::SIGINT, Signal::SIGTERM] {
+        let sandbox = Sandbox::new();
+        let mut hold = Hold::held(&sandbox, &[]);
+        kill(hold.pid(), signal).unwrap();
+        hold.write("confirm\n");
+        hold.expect("confirmed");
+        hold.write("release\n");
+        assert_eq!(hold.code(), 0);
+    }
+}
+
+#[test]
+fn repeated_signal_frees_nothing() {
+    let sandbox = Sandbox::new();
+    let mut hold = Hold::held(&sandbox, &[]);
+    wait_for("the exit", || {
+        kill(hold.pid(), Signal::SIGTERM).unwrap();
+        hold.child.try_wait().unwrap()
+    });
+    assert!(line_of(&sandbox.file("log")).contains("SIGTERM: still waiting"));
+    assert_eq!(hold.expect("lost")["reason"], "abandoned");
+    assert_busy(&sandbox, &[]);
+}
+
+#[test]
+fn broken_lease_is_lost_but_not_freed() {
+    for kind in KINDS {
+        let sandbox = Sandbox::new();
+        let mut hold = Hold::held(&sandbox, kind);
+        assert_code(&sandbox.output(&["break", "--force", "a"]), 0);
+        hold.write("confirm\n");
+        assert_eq!(hold.expect("lost")["reason"], "broken");
+        assert_eq!(hold.code(), 120);
+        assert_busy(&sandbox, kind);
+    }
+}
+
+#[test]
+fn waiter_of_this_machine_gets_no_hand_off_after_a_crash() {
+    let sandbox = Sandbox::new();
+    let mut first = Hold::held(&sandbox, &["--ttl", "8s"]);
+    let mut second = Hold::start(&sandbox, &["--ttl", "8s"]);
+    first.expect("wanted");
+    first.write("release\n");
+    // It has waited, so it heads the line of this machine.
+    second.expect("held");
+    let mut third = Hold::start(&sandbox, &["--ttl", "8s"]);
+    wait_for("the waiter", || line_of(&sandbox.file("log")).contains("waiting").then_some(()));
+    second.input = None;
+    assert_eq!(third.expect("held")["previous"], "expired");
+}
+
+#[test]
+fn pause_beyond_the_lease_is_a_loss() {
+    let sandbox = Sandbox::new();
+    let mut hold = Hold::held(&sandbox, &["--ttl", "4s"]);
+    kill(hold.pid(), Signal::SIGSTOP).unwrap();
+    wait_for("the expiry", || (sandbox.state("a") == "expired").then_some(()));
+    hold.write("confirm\n");
+    kill(hold.pid(), Signal::SIGCONT).unwrap();
+    hold.expect("lost");
+    assert_eq!(hold.code(), 120);
+}
+
+#[test]
+fn store_that_fails_confirms_nothing() {
+    let sandbox = Sandbox::new();
+    let mut hold = Hold::held(&sandbox, &[]);
+    let outage = sandbox.outage();
+    hold.write("confirm\n");
+    hold.expect("unconfirmed");
+    drop(outage);
+    hold.write("confirm\n");
+    hold.expect("confirmed");
+}
+
+#[test]
+fn outage_is_reported_until_the_lease_recovers() {
+    let sandbox = Sandbox::new();
+    let mut hold = Hold::held(&sandbox, &["--ttl", "20s"]);
+    let outage = sandbox.outage();
+    hold.expect("at_risk");
+    drop(outage);
+    hold.expect("recovered");
+}
