@@ -115,7 +115,7 @@ impl RecordHandle {
             let read = store.beside_note(limit, store.read_given(existed, key, limit)).await;
             return Answer::Read(read.map(Box::new));
         };
-        match store.poll(key, version, limit).await {
+        match store.poll(key, Some(version), true, limit).await {
             Ok(Polled::Unchanged { now }) => Answer::Unchanged(now),
             Ok(Polled::Changed(read)) => Answer::Read(Ok(read)),
             Err(error) => Answer::Read(Err(error)),

@@ -7,12 +7,11 @@ use std::future::ready;
 use std::sync::Arc;
 
 use futures::stream::{self, BoxStream};
-use futures::{FutureExt, StreamExt};
-use object_store::ObjectMeta;
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use object_store::path::Path;
 use tokio::sync::mpsc;
 
-use crate::inspect::lock_info::LockInfo;
+use crate::inspect::lock_info::{LockInfo, LockState};
 use crate::lease::context::Context;
 use crate::lease::options::UNHURRIED;
 use crate::record::{Kind, key};
@@ -86,32 +85,29 @@ impl Context {
         stream::poll_fn(move |waker| receive.poll_recv(waker)).boxed()
     }
 
-    fn names_and_keys(self: &Arc<Self>, kind: Kind, prefix: &str) -> BoxStream<'static, Listed> {
-        // A store lists by whole segments. `listed` compares the rest of the prefix.
+    fn names_and_keys(&self, kind: Kind, prefix: &str) -> BoxStream<'static, Listed> {
+        // A store lists by whole segments. The filter compares the rest of the prefix.
         let folder = prefix.rsplit_once('/').map_or("", |(folder, _)| folder);
-        let root = self.store.prefix();
+        let (root, prefix) = (self.store.prefix().clone(), prefix.to_owned());
         let folder: Path = root.parts().chain(Path::from(folder).parts()).collect();
-        let (context, prefix) = (Arc::clone(self), prefix.to_owned());
-        let listed = self.store.list(&folder);
-        listed.filter_map(move |entry| ready(context.listed(kind, entry, &prefix))).boxed()
-    }
-
-    /// The lock of a listed object, if it is a lock's record and its name starts with `prefix`.
-    fn listed(&self, kind: Kind, entry: Result<ObjectMeta>, prefix: &str) -> Option<Listed> {
-        match entry {
-            Ok(meta) => key::record_name(kind, self.store.prefix(), &meta.location)
-                .filter(|name| name.starts_with(prefix))
-                .map(|name| Ok((name, meta.location))),
-            Err(error) => Some(Err(error)),
-        }
+        let records = self.store.list(&folder).try_filter_map(move |meta| {
+            let name = key::record_name(kind, &root, &meta.location);
+            ready(Ok(name.filter(|name| name.starts_with(&prefix)).zip(Some(meta.location))))
+        });
+        records.boxed()
     }
 }
 
 pub(crate) async fn read(store: Arc<RecordStore>, listed: Listed) -> Result<LockInfo> {
     let (name, key) = listed?;
     let read = store.read(&key, UNHURRIED).await?;
+    if let Some(damage) = read.damage {
+        let (state, problem) = (LockState::Unreadable, Some(damage.0.to_string()));
+        return Ok(LockInfo { name, state, problem, ..LockInfo::default() });
+    }
+    let Some(record) = read.record else { return Ok(LockInfo::absent(&name)) };
     let now = store.time_for_free(read.now, UNHURRIED).await;
-    Ok(LockInfo::of_read(&name, &read, now, &store))
+    Ok(LockInfo::judged(&name, &record, read.last_modified, now, &store))
 }
 
 /// Reads and sends all locks, and then `None` as the end.

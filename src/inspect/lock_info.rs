@@ -10,12 +10,12 @@ use crate::record::{
     self, Kind, Mode, PastHolder, Payload, Record, rfc3339_or_null, to_pretty_json,
 };
 use crate::runtime::clock::WallTime;
-use crate::storage::{Content, Read, RecordStore, StoreNow};
+use crate::storage::{RecordStore, StoreNow};
 use crate::types::holder::{HolderId, Owner};
 use crate::types::token::FencingToken;
 
 /// The record of a lock, or of work that runs once, at the time of a read.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 #[non_exhaustive]
 pub struct LockInfo {
     /// The lock's name, or the work's key.
@@ -48,11 +48,12 @@ pub struct LockInfo {
 }
 
 /// The state of a lock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum LockState {
     /// There is no record: the lock was never used, or its record was deleted.
+    #[default]
     Absent,
     /// The lock has no holder.
     Free,
@@ -168,54 +169,34 @@ pub struct Completed {
 
 impl LockInfo {
     pub(crate) fn absent(name: &str) -> Self {
-        Self {
-            name: name.to_owned(),
-            kind: None,
-            state: LockState::Absent,
-            token: None,
-            holders: Vec::new(),
-            limit: None,
-            waiters: Vec::new(),
-            payload: None,
-            done: None,
-            history: Vec::new(),
-            last_modified: None,
-            problem: None,
-        }
+        Self { name: name.to_owned(), ..Self::default() }
     }
 
-    pub(crate) fn of_read(
+    /// As [`of_record`](Self::of_record), but the store's clock decides whether leases and results have expired.
+    pub(crate) fn judged(
         name: &str,
-        read: &Read,
+        record: &Record,
+        last_modified: Option<WallTime>,
         now: Option<StoreNow>,
         store: &RecordStore,
     ) -> Self {
-        match &read.content {
-            Content::Absent => Self::absent(name),
-            Content::Unreadable { error, .. } => Self {
-                state: LockState::Unreadable,
-                problem: Some(error.to_string()),
-                ..Self::absent(name)
-            },
-            Content::Record { record, last_modified, .. } => {
-                let mut info = Self::of_record(name, record, *last_modified, now);
-                let time = now.zip(*last_modified).map(|(now, stamp)| time_of(store, stamp, now));
-                // A lease under a session does not age with this record.
-                let ended = |lease: &record::Lease| {
-                    lease
-                        .own_ttl()
-                        .and(time)
-                        .is_some_and(|time| time.end_of(lease) == Some(time.at))
-                };
-                if info.state == LockState::Held && record.holders.iter().all(ended) {
-                    info.state = LockState::Expired;
-                }
-                if record.done.as_ref().is_some_and(|done| is_past(done, time)) {
-                    info.state = LockState::Free;
-                }
-                info
-            }
+        let (mut info, own) =
+            (Self::of_record(name, record, last_modified, now), store.clock().now());
+        let time = now.zip(last_modified).map(|(StoreNow { at_least, at, .. }, last_modified)| {
+            let wall = own.wall.minus(own.boot.since(at));
+            StoreTime { at_least, at, wall, last_modified, margin: store.time_margin() }
+        });
+        // A lease under a session does not age with this record.
+        let ended = |lease: &record::Lease| {
+            lease.own_ttl().and(time).is_some_and(|time| time.end_of(lease) == Some(time.at))
+        };
+        if info.state == LockState::Held && record.holders.iter().all(ended) {
+            info.state = LockState::Expired;
         }
+        if record.done.as_ref().is_some_and(|done| is_past(done, time)) {
+            info.state = LockState::Free;
+        }
+        info
     }
 
     pub(crate) fn of_record(
@@ -250,13 +231,6 @@ impl LockInfo {
     pub fn to_json(&self) -> String {
         to_pretty_json(self)
     }
-}
-
-/// The facts of the store-clock rule, for a record of `last_modified`.
-pub(crate) fn time_of(store: &RecordStore, last_modified: WallTime, now: StoreNow) -> StoreTime {
-    let (own, StoreNow { at_least, at, .. }) = (store.clock().now(), now);
-    let wall = own.wall.minus(own.boot.since(at));
-    StoreTime { at_least, at, wall, last_modified, margin: store.time_margin() }
 }
 
 impl From<record::Done> for Completed {

@@ -8,8 +8,8 @@ use crate::lease::state::LossReason;
 use crate::machine::intent::Intent;
 use crate::machine::withdrawing::Withdrawal;
 use crate::machine::{
-    Begun, Content, Draft, Exit, LeaseConfig, Local, MAX_CONFLICTS, Moment, Notice, Number, Order,
-    Party, Reply, Setbacks, Step, WriteOutcome, Writing, may_pass, too_many_conflicts,
+    Begun, Draft, Exit, LeaseConfig, Local, MAX_CONFLICTS, Moment, Notice, Number, Order, Party,
+    Reply, Setbacks, Step, WriteOutcome, Writing, may_pass, too_many_conflicts,
 };
 use crate::protocol::expiry::holder_validity;
 use crate::protocol::handoff::HandoffBatch;
@@ -209,7 +209,9 @@ impl Local {
             }
             match outcome {
                 WriteOutcome::Applied(_) => self.has_landed(place, intent, write, moment),
-                WriteOutcome::Conflict(read) => held.recognise(&write.record, &read.content),
+                WriteOutcome::Conflict(read) => {
+                    held.recognise(&write.record, read.record.as_deref())
+                }
                 WriteOutcome::Unknown(_) => held.own.unresolved = true,
                 WriteOutcome::Failed(_) => {}
             }
@@ -395,8 +397,8 @@ impl Held {
     }
 
     /// Counts a refused write that had landed before another process changed the rest of the record (hazard H27).
-    fn recognise(&mut self, tried: &Record, found: &Content) {
-        let Content::Record { record, .. } = found else { return };
+    fn recognise(&mut self, tried: &Record, found: Option<&Record>) {
+        let Some(record) = found else { return };
         let lease = record.lease(self.own.id);
         if tried
             .lease(self.own.id)

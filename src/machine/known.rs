@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::machine::Number;
 use crate::protocol::expiry::{Evidence, Observations, Sessions, StoreTime, contender_wait};
 use crate::record::{Lease, Record, RecordError, Remains};
-use crate::storage::{Content, Read, StoreNow, Version};
+use crate::storage::{Read, StoreNow, Version};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::time::{BootTime, ClockReading, WallTime};
 use crate::types::token::FencingToken;
@@ -43,15 +43,7 @@ pub struct Known {
 impl Known {
     /// What is known after this read.
     pub(crate) fn after_read(self, read: Read) -> Self {
-        let (record, damage, version, last_modified) = match read.content {
-            Content::Absent => (None, None, None, None),
-            Content::Record { record, version, last_modified } => {
-                (Some(record.into()), None, Some(version), last_modified)
-            }
-            Content::Unreadable { error, version, last_modified, remains } => {
-                (None, Some(Box::new((error, remains))), Some(version), last_modified)
-            }
-        };
+        let Read { record, damage, version, last_modified, .. } = read;
         // Equal damage has an equal version, so its stamp counts too.
         let is_same = self.has_version(version.as_ref()) && self.last_modified == last_modified;
         let since = if is_same { self.since } else { read.received };

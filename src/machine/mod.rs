@@ -46,7 +46,7 @@ use crate::record::{Kind, Record};
 use crate::runtime::backoff::RETRYING;
 pub use crate::runtime::rng::Randomness;
 use crate::storage::is_full;
-pub use crate::storage::{Content, Read, RetryPolicy, StoreNow, Version};
+pub use crate::storage::{Read, RetryPolicy, StoreNow, Version};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::{HolderId, Nonce};
 use crate::types::time::{BootTime, ClockReading};

@@ -5,14 +5,16 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::driver::AcquireRequest;
+use crate::driver::RecordHandle;
 use crate::driver::client::Client;
 use crate::lease::options::UNHURRIED;
-use crate::machine::{Edit, Wait};
-use crate::primitives::poller::{Poller, StoreOutage};
+use crate::machine::{Edit, Known, Wait, wrong_kind};
+use crate::primitives::methods::read_once;
+use crate::primitives::outage::StoreOutage;
 use crate::protocol::latch::{arrive, is_open};
-use crate::record::{Arrival, Kind, MAX_MEMBERS, Record, to_pretty_json};
+use crate::record::{Arrival, Kind, MAX_MEMBERS, to_pretty_json};
 use crate::runtime::backoff::{Backoff, POLLING};
+use crate::runtime::clock::timeout;
 use crate::storage::USUAL_REQUEST;
 use crate::types::error::{Error, ErrorKind, Result};
 
@@ -107,7 +109,7 @@ impl Latch {
             );
             return Err(Error::new(ErrorKind::InvalidOptions, message));
         }
-        self.client.call_cancellable(Box::pin(self.clone().enter(self.poller()?, member))).await
+        self.client.call_cancellable(Box::pin(self.clone().enter(self.record()?, member))).await
     }
 
     /// Waits until the latch is open. Polls with conditional reads, at first up to 100 ms apart, and later up to 3 s.
@@ -133,7 +135,7 @@ impl Latch {
         limit: impl Into<Option<Duration>>,
     ) -> Result<LatchWaitResult> {
         let wait = Wait::of(limit.into(), &**self.client.store.clock());
-        self.client.call_cancellable(Box::pin(self.clone().poll(self.poller()?, wait))).await
+        self.client.call_cancellable(Box::pin(self.clone().poll(self.record()?, wait))).await
     }
 
     /// Arrives, and waits until the latch is open.
@@ -155,69 +157,69 @@ impl Latch {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn inspect(&self) -> Result<LatchInfo> {
-        let (latch, mut poller) = (self.clone(), self.poller()?);
-        let read = async move { latch.info(poller.poll(UNHURRIED).await?) };
+        self.record()?;
+        let latch = self.clone();
+        let read = async move {
+            latch.info(&read_once(&latch.client.store, Kind::Latch, &latch.name).await?)
+        };
         self.client.call_cancellable(Box::pin(read)).await
     }
 
-    fn poller(&self) -> Result<Poller> {
+    fn record(&self) -> Result<RecordHandle> {
         if !(1..=MAX_MEMBERS).contains(&self.needed) {
             let message =
                 format!("a latch waits for 1 to {MAX_MEMBERS} members, not for {}", self.needed);
             return Err(Error::new(ErrorKind::InvalidOptions, message));
         }
-        Poller::new(&self.client.store, Kind::Latch, &self.name)
+        self.client.record(Kind::Latch, &self.name)
     }
 
     /// Repeats an arrival while the store fails for a short time, or other members are faster.
-    async fn enter(self, mut poller: Poller, member: String) -> Result<LatchInfo> {
+    async fn enter(self, record: RecordHandle, member: String) -> Result<LatchInfo> {
         let (clock, mut pauses) = (self.client.store.clock(), self.client.store.backoff());
         let (mut outage, mut arrived) = (StoreOutage::default(), 0);
         loop {
-            let failure = match self.write(member.clone()).await {
-                Ok(Some(record)) => return self.info(Some(&record)),
-                Err(error) if error.kind() != ErrorKind::Unavailable => return Err(error),
-                unwritten => unwritten.err(),
+            let error = match self.write(&record, member.clone()).await {
+                Ok(known) => return self.info(&known),
+                Err(error) => error,
             };
-            match (poller.poll(UNHURRIED).await.and_then(|found| self.info(found)), failure) {
-                (Ok(info), None) => return Ok(info),
-                (Ok(info), _) if std::mem::replace(&mut arrived, info.arrived) < info.arrived => {
-                    outage.end()
-                }
-                (_, Some(error)) | (Err(error), None) => {
-                    if !outage.allows_retry(&error, clock.now().boot, Wait::Forever) {
-                        return Err(error);
-                    }
-                }
+            let before = arrived;
+            arrived = record.known().record.map_or(0, |found| found.arrived.len());
+            if arrived > before {
+                outage.end();
+            }
+            if !outage.allows_retry(&error, clock.now().boot, Wait::Forever) {
+                return Err(error);
             }
             clock.sleep_until(clock.now().boot.plus(pauses.next())).await;
         }
     }
 
-    /// Returns the record with the arrival, unless no write was needed.
-    async fn write(&self, member: String) -> Result<Option<Record>> {
+    /// Returns the record after the arrival.
+    async fn write(&self, record: &RecordHandle, member: String) -> Result<Known> {
         let (latch, store) = (self.clone(), Arc::clone(&self.client.store));
         if !store.is_known_fit() {
             // The check outlasts its caller.
             self.client.call(async move { store.ensure_supported().await }).await?;
         }
-        let target =
-            AcquireRequest::alone(Arc::clone(&self.client), Kind::Latch, self.name.clone());
-        let written = target.rewrite(Edit::UNHURRIED, move |found, nonce, now| {
-            latch.matching(found)?;
-            Ok(arrive(found, latch.needed, &member, nonce, now))
+        let edited = record.edit(Edit::UNHURRIED, move |known, nonce, now| {
+            latch.matching(known)?;
+            Ok(arrive(known.record.as_deref(), latch.needed, &member, nonce, now))
         });
-        written.await
+        Ok(edited.await?.known)
     }
 
-    async fn poll(self, mut poller: Poller, wait: Wait) -> Result<LatchWaitResult> {
+    async fn poll(self, record: RecordHandle, wait: Wait) -> Result<LatchWaitResult> {
         let clock = self.client.store.clock();
         let mut pauses = Backoff::new(POLLING, Arc::clone(self.client.store.rng()));
         let (mut outage, mut arrived) = (StoreOutage::default(), 0);
         loop {
             let sent = clock.now().boot;
             let limit = wait.cut(sent.plus(UNHURRIED)).since(sent).max(USUAL_REQUEST);
-            let polled = poller.poll(limit).await.and_then(|found| self.matching(found));
+            // The read may wait behind the arrival of another task.
+            let read = timeout(&**clock, limit, record.read(Edit::UNHURRIED)).await;
+            let late = |late| Error::new(ErrorKind::Unavailable, format!("the store gave {late}"));
+            let polled = read.map_err(late).and_then(|read| self.matching(&read?));
             let now = clock.now().boot;
             match polled {
                 Ok(info) if info.is_open => return Ok(LatchWaitResult::Open(info)),
@@ -235,10 +237,10 @@ impl Latch {
         }
     }
 
-    fn info(&self, found: Option<&Record>) -> Result<LatchInfo> {
+    fn info(&self, known: &Known) -> Result<LatchInfo> {
+        let found = known.readable(&self.name)?;
         if let Some(other) = found.filter(|record| record.kind != Kind::Latch) {
-            let message = format!("{:?} is {}, not a latch", self.name, other.kind.described());
-            return Err(Error::new(ErrorKind::WrongKind, message));
+            return Err(wrong_kind(&self.name, Kind::Latch, other.kind));
         }
         let members = found.map(|record| record.arrived.clone()).unwrap_or_default();
         Ok(LatchInfo {
@@ -251,8 +253,8 @@ impl Latch {
     }
 
     /// As [`info`](Self::info), but refuses another number of members.
-    fn matching(&self, found: Option<&Record>) -> Result<LatchInfo> {
-        let info = self.info(found)?;
+    fn matching(&self, known: &Known) -> Result<LatchInfo> {
+        let info = self.info(known)?;
         let (name, stored) = (&self.name, info.needed);
         if stored != self.needed {
             let message = format!("{name:?} waits for {stored} members, not for {}", self.needed);

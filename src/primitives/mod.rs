@@ -9,7 +9,7 @@ pub(crate) mod lock;
 pub(crate) mod lock_all;
 pub(crate) mod methods;
 pub mod once;
-pub(crate) mod poller;
+pub(crate) mod outage;
 pub(crate) mod rwlock;
 pub(crate) mod semaphore;
 pub(crate) mod session;

@@ -55,10 +55,6 @@ impl Semaphore {
         Self { target: AcquireRequest { want, session, ..alone }, options: LockOptions::default() }
     }
 
-    pub(super) fn target(&self) -> &AcquireRequest {
-        &self.target
-    }
-
     /// The number of permits that this handle was opened with.
     pub fn limit(&self) -> u32 {
         self.target.want.limit
@@ -106,19 +102,17 @@ impl Semaphore {
         check_limit(limit)?;
         let target = self.target.clone();
         let before = self.limit();
-        self.target
-            .record()?
-            .edit(Edit::UNHURRIED, move |known, nonce, now| match known.readable(&target.name)? {
-                None => {
-                    let message = format!("the semaphore {:?} has no record yet", target.name);
-                    Err(Error::new(ErrorKind::NotHeld, message))
-                }
-                Some(found) if found.kind != Kind::Semaphore => Err(target.other_kind(found.kind)),
-                Some(found) if found.limit == limit => Ok(None),
-                Some(found) if found.limit != before => Err(target.other_limit(found.limit)),
-                Some(found) => Ok(Some(resize(found, limit, nonce, now))),
-            })
-            .await?;
+        let written = self.target.rewrite(Edit::UNHURRIED, move |found, nonce, now| match found {
+            None => {
+                let message = format!("the semaphore {:?} has no record yet", target.name);
+                Err(Error::new(ErrorKind::NotHeld, message))
+            }
+            Some(found) if found.kind != Kind::Semaphore => Err(target.other_kind(found.kind)),
+            Some(found) if found.limit == limit => Ok(None),
+            Some(found) if found.limit != before => Err(target.other_limit(found.limit)),
+            Some(found) => Ok(Some(resize(found, limit, nonce, now))),
+        });
+        written.await?;
         let mut resized = self.clone();
         resized.target.want.limit = limit;
         Ok(resized)

@@ -10,7 +10,7 @@ use crate::driver::client::Client;
 use crate::driver::session_handle::{SessionHandle, open_session};
 use crate::lease::guard::{Exit, ReleaseOutcome};
 use crate::lease::options::LockOptions;
-use crate::lease::state::{LeasePhase, LeaseWatch, LossReason};
+use crate::lease::state::{LeaseWatch, LossReason};
 use crate::machine::Wait;
 use crate::primitives::lock::Lock;
 use crate::primitives::methods::common_setters;
@@ -110,10 +110,7 @@ impl Session {
     /// # Cancel safety
     /// Cancel safe.
     pub fn lost(&self) -> impl Future<Output = LossReason> + Send + 'static {
-        self.open.state.wait_for(|phase| match phase {
-            LeasePhase::Lost(reason) => Some(reason.clone()),
-            _ => None,
-        })
+        self.open.guard.lost()
     }
 
     /// Follows the lease: each renewal, the warning, and the end.

@@ -11,7 +11,7 @@ use crate::inspect::lock_info::LockInfo;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::{LeaseConfig, LockOptions};
 use crate::machine::Wait;
-use crate::primitives::poller::StoreOutage;
+use crate::primitives::outage::StoreOutage;
 use crate::quorum::lease::guard_of;
 use crate::quorum::round::{QuorumContext, Round, RoundFailure};
 use crate::quorum::{Quorum, no_majority};

@@ -11,23 +11,6 @@ use leaselock_directory::DirectoryError;
 use crate::storage::failure::chain;
 use crate::types::error::{Error, ErrorKind, with_causes};
 
-/// A recognised cause of a failure.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct KnownCause {
-    /// [`Unavailable`](ErrorKind::Unavailable) if the failure may soon pass by itself.
-    pub(super) kind: ErrorKind,
-    pub(super) message: String,
-    pub(super) hint: String,
-    /// The source to show instead of the whole error, which would repeat the message.
-    pub(super) detail: Option<String>,
-}
-
-impl KnownCause {
-    fn new(kind: ErrorKind, message: impl Into<String>, hint: impl Into<String>) -> Self {
-        Self { kind, message: message.into(), hint: hint.into(), detail: None }
-    }
-}
-
 /// No connection to the store was made. The connector knows more about the reason than `object_store`.
 #[derive(Debug, thiserror::Error)]
 #[error("no connection to {store}: {source}")]
@@ -41,21 +24,17 @@ pub(super) struct NoConnection {
     pub(super) source: Box<dyn StdError + Send + Sync>,
 }
 
-/// The cause of a failed request, if a person can do something about it.
-pub(super) fn of(error: &(dyn StdError + 'static)) -> Option<KnownCause> {
+/// The cause of a failed request, if a person can do something about it. Its kind is
+/// [`Unavailable`](ErrorKind::Unavailable) if it may soon pass. Its source, if any, replaces the whole `error`.
+pub(super) fn of(error: &(dyn StdError + 'static)) -> Option<Error> {
     let known = chain(error).find_map(|error| {
         (error.downcast_ref().map(of_connection))
             .or_else(|| error.downcast_ref().map(of_directory))
             .or_else(|| error.downcast_ref().and_then(of_file))
-            .or_else(|| error.downcast_ref().and_then(of_library))
+            // Errors of this library pass through `object_store`, such as missing credentials.
+            .or_else(|| error.downcast_ref::<Error>().filter(|it| it.hint().is_some()).cloned())
     });
     known.or_else(|| of_response(&with_causes(error)))
-}
-
-/// An error of this library that passed through `object_store`, such as missing credentials.
-fn of_library(error: &Error) -> Option<KnownCause> {
-    let detail = error.source().map(with_causes);
-    Some(KnownCause { detail, ..KnownCause::new(error.kind(), error.to_string(), error.hint()?) })
 }
 
 /// Whether the request failed because the disk or the quota is full. That seldom passes by itself.
@@ -65,9 +44,9 @@ pub(crate) fn is_full(error: &Error) -> bool {
     of_files.any(|error| full.contains(&error.kind())) || error.to_string().starts_with(FULL)
 }
 
-fn of_directory(error: &DirectoryError) -> KnownCause {
+fn of_directory(error: &DirectoryError) -> Error {
     use ErrorKind::{OutsideRoot, StoreAbsent, UnfitStore, UnreadableRecord};
-    let known = |kind, hint: &str| KnownCause::new(kind, error.to_string(), hint);
+    let known = |kind, hint: &str| Error::new(kind, error.to_string()).with_hint(hint);
     match error {
         DirectoryError::Absent(path) => {
             let url = url::Url::from_file_path(path);
@@ -93,7 +72,7 @@ fn of_directory(error: &DirectoryError) -> KnownCause {
     }
 }
 
-fn of_file(error: &io::Error) -> Option<KnownCause> {
+fn of_file(error: &io::Error) -> Option<Error> {
     use ErrorKind::{PermissionDenied, Unavailable};
     // Linux and macOS use the same numbers for these errors.
     let (kind, message, hint) = match (error.kind(), error.raw_os_error()) {
@@ -124,7 +103,7 @@ fn of_file(error: &io::Error) -> Option<KnownCause> {
         (_, Some(5)) => (Unavailable, "the disk reports an error", "see `dmesg` for its cause"),
         _ => return None,
     };
-    Some(KnownCause::new(kind, message, hint))
+    Some(Error::new(kind, message).with_hint(hint))
 }
 
 /// The error for an endpoint that uses plain HTTP without permission.
@@ -134,35 +113,26 @@ pub(super) fn plain_http(endpoint: &str) -> Error {
     Error::new(ErrorKind::InvalidUrl, message).with_hint(hint)
 }
 
-fn of_connection(failure: &NoConnection) -> KnownCause {
+fn of_connection(failure: &NoConnection) -> Error {
     let NoConnection { store, proxy, responded_before, source } = failure;
     let text = with_causes(&**source);
     let says = |words: &[&str]| words.iter().any(|word| text.contains(word));
     // An address that worked before is right: the fault lies in the network, and may pass.
     let address_error =
         if *responded_before { ErrorKind::Unavailable } else { ErrorKind::InvalidUrl };
-    if says(&["URL scheme is not allowed"]) {
-        let error = plain_http(store);
-        return KnownCause::new(error.kind(), error.to_string(), error.hint().unwrap_or_default());
-    }
-    if says(&["CaUsedAsEndEntity"]) {
-        let message = format!("the TLS certificate of {store} is that of an authority");
+    let (kind, message, hint) = if says(&["URL scheme is not allowed"]) {
+        return plain_http(store);
+    } else if says(&["CaUsedAsEndEntity"]) {
         let hint = "make one with `openssl req -x509 -addext basicConstraints=critical,CA:FALSE`";
-        return KnownCause::new(address_error, message, hint);
-    }
-    if says(&["certificate", "CertExpired", "UnknownIssuer"]) {
-        return KnownCause::new(
-            address_error,
-            format!("the TLS certificate of {store} is not trusted"),
-            "check the host name and this machine's clock; for a private store, set SSL_CERT_FILE to the \
-             certificate of its authority",
-        );
-    }
-    if says(&["InvalidContentType", "corrupt message"]) {
+        (address_error, format!("the TLS certificate of {store} is that of an authority"), hint)
+    } else if says(&["certificate", "CertExpired", "UnknownIssuer"]) {
+        let hint = "check the host name and this machine's clock; for a private store, set SSL_CERT_FILE to \
+                    the certificate of its authority";
+        (address_error, format!("the TLS certificate of {store} is not trusted"), hint)
+    } else if says(&["InvalidContentType", "corrupt message"]) {
         let hint = "use http:// in the endpoint, with the option allow_http=true, or another port";
-        return KnownCause::new(address_error, format!("{store} does not speak TLS"), hint);
-    }
-    if let Some(proxy) = proxy {
+        (address_error, format!("{store} does not speak TLS"), hint)
+    } else if let Some(proxy) = proxy {
         let message = if says(&["tunnel error: unsuccessful"]) {
             format!("the proxy {proxy} does not connect to {store}")
         } else if says(&["proxy authorization required"]) {
@@ -172,32 +142,26 @@ fn of_connection(failure: &NoConnection) -> KnownCause {
         };
         let hint = "check HTTP_PROXY, HTTPS_PROXY and the option proxy_url; list hosts without a proxy in \
                     NO_PROXY";
-        return KnownCause::new(ErrorKind::Unavailable, message, hint);
-    }
-    // The resolver says this if the name does not exist. An outage of the resolver reads differently.
-    if says(&["Name or service not known", "Name does not resolve", "nodename nor servname"]) {
+        (ErrorKind::Unavailable, message, hint)
+    } else if says(UNKNOWN_HOST) {
         let hint = "check the endpoint, the region and the account name for typing errors";
-        return KnownCause::new(address_error, format!("the host {store} does not exist"), hint);
-    }
-    if says(&["failed to lookup address", "dns error"]) {
+        (address_error, format!("the host {store} does not exist"), hint)
+    } else if says(&["failed to lookup address", "dns error"]) {
         let hint = "is this machine online? Its DNS servers are in /etc/resolv.conf";
-        return KnownCause::new(
-            ErrorKind::Unavailable,
-            format!("the host name of {store} cannot be resolved"),
-            hint,
-        );
-    }
-    if says(&["Connection refused"]) {
+        (ErrorKind::Unavailable, format!("the host name of {store} cannot be resolved"), hint)
+    } else if says(&["Connection refused"]) {
         let hint = "is the store running, and is the port right?";
-        return KnownCause::new(
-            ErrorKind::Unavailable,
-            format!("no connection to {store}: nothing listens there"),
-            hint,
-        );
-    }
-    let hint = "can this machine reach it? Check for a firewall, a VPN or a proxy in between";
-    KnownCause::new(ErrorKind::Unavailable, format!("no connection to {store}"), hint)
+        (ErrorKind::Unavailable, format!("no connection to {store}: nothing listens there"), hint)
+    } else {
+        let hint = "can this machine reach it? Check for a firewall, a VPN or a proxy in between";
+        (ErrorKind::Unavailable, format!("no connection to {store}"), hint)
+    };
+    Error::new(kind, message).with_hint(hint)
 }
+
+/// The resolver says this if the name does not exist. An outage of the resolver reads differently.
+const UNKNOWN_HOST: &[&str] =
+    &["Name or service not known", "Name does not resolve", "nodename nor servname"];
 
 /// A store's error response, recognised by words in it. Codes include their markup, so that a key with the
 /// same name does not match.
@@ -336,7 +300,7 @@ const RESPONSES: &[KnownResponse] = &[
     },
 ];
 
-fn of_response(text: &str) -> Option<KnownCause> {
+fn of_response(text: &str) -> Option<Error> {
     let says = |words: &[&str]| words.iter().any(|word| text.contains(word));
     let known = RESPONSES.iter().find(|known| says(known.words))?;
     let region =
@@ -346,8 +310,9 @@ fn of_response(text: &str) -> Option<KnownCause> {
         None => known.message.to_owned(),
     };
     let said = between(text, "<Code>", "</Code>").zip(between(text, "<Message>", "</Message>"));
-    let detail = said.map(|(code, said)| format!("{code}: {}", said.replace('\n', " ")));
-    Some(KnownCause { detail, ..KnownCause::new(known.kind, message, known.hint) })
+    let error = Error::new(known.kind, message).with_hint(known.hint);
+    let Some((code, said)) = said else { return Some(error) };
+    Some(error.caused_by(format!("{code}: {}", said.replace('\n', " "))))
 }
 
 fn between<'a>(text: &'a str, start: &str, end: &str) -> Option<&'a str> {
@@ -370,11 +335,11 @@ mod tests {
         ] {
             let source = Box::new(io::Error::from_raw_os_error(number));
             let cause = of(&object_store::Error::Generic { store: "a directory", source }).unwrap();
-            assert_eq!(cause.kind, kind);
-            assert!(cause.message.contains(message), "{cause:?}");
+            assert_eq!(cause.kind(), kind);
+            assert!(cause.to_string().contains(message), "{cause:?}");
         }
         let source = Box::new(io::Error::from_raw_os_error(11));
-        assert_eq!(of(&object_store::Error::Generic { store: "a directory", source }), None);
+        assert!(of(&object_store::Error::Generic { store: "a directory", source }).is_none());
     }
 
     #[test]
@@ -385,8 +350,8 @@ mod tests {
             responded_before,
             source: "dns error: Name or service not known".into(),
         };
-        assert_eq!(of(&failure(false)).unwrap().kind, ErrorKind::InvalidUrl);
-        assert_eq!(of(&failure(true)).unwrap().kind, ErrorKind::Unavailable);
+        assert_eq!(of(&failure(false)).unwrap().kind(), ErrorKind::InvalidUrl);
+        assert_eq!(of(&failure(true)).unwrap().kind(), ErrorKind::Unavailable);
     }
 
     #[test]
@@ -394,13 +359,13 @@ mod tests {
         let response = "412 Precondition Failed: <Error><Code>LeaseIdMissing</Code></Error>";
         let path = "x.lock".to_owned();
         let error = object_store::Error::Precondition { path, source: response.into() };
-        assert!(of(&error).unwrap().hint.contains("lease break"));
+        assert!(of(&error).unwrap().hint().unwrap().contains("lease break"));
     }
 
     #[test]
     fn key_named_like_an_error_code_does_not_match() {
         let path = "etl/ExpiredToken".to_owned();
         let error = object_store::Error::PermissionDenied { path, source: "403".into() };
-        assert_eq!(of(&error), None);
+        assert!(of(&error).is_none());
     }
 }

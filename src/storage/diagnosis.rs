@@ -61,7 +61,7 @@ impl Subject<Error> for CheckedStore<'_> {
         // Text gets a clear answer from more servers than JSON does.
         let attributes = if attributes.is_empty() { uncached("text/plain") } else { attributes };
         let written = self.store.put(key, body, mode, attributes, LIMIT).await;
-        written.map(|(version, _)| version.into()).map_err(|failure| for_check(failure, key))
+        written.map(Into::into).map_err(|failure| for_check(failure, key))
     }
 
     async fn read(&self, key: &Path, if_none_match: Option<String>) -> Answer<Object, Error> {

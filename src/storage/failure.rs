@@ -12,7 +12,7 @@ use crate::storage::response::Exchange;
 use crate::types::error::ErrorKind::{
     InvalidName, InvalidUrl, PermissionDenied, StoreAbsent, Unavailable, UnfitStore,
 };
-use crate::types::error::{Error, ErrorKind};
+use crate::types::error::{Error, ErrorKind, with_causes};
 
 pub(super) const NOT_THE_STORE: &str =
     "the response is not from the store, but from something like a login page or a proxy";
@@ -82,7 +82,7 @@ impl Failure {
             }
             E::AlreadyExists { .. } | E::Precondition { .. } => return Self::Refused(error.into()),
             E::PermissionDenied { .. } if chain(&error).any(|it| it.is::<DirectoryError>()) => {
-                let kind = cause::of(&error).map_or(PermissionDenied, |known| known.kind);
+                let kind = cause::of(&error).map_or(PermissionDenied, |known| known.kind());
                 (kind, "the store's directory cannot be used")
             }
             E::PermissionDenied { .. } | E::Unauthenticated { .. } => {
@@ -124,13 +124,13 @@ impl Failure {
             Some(501) => (UnfitStore, "the store does not know a request that locks need"),
             _ => return Self::Unclear(cause),
         };
-        let kind = cause::of(&*cause).map_or(kind, |known| known.kind);
+        let kind = cause::of(&*cause).map_or(kind, |known| known.kind());
         Self::NotApplied { kind, message, cause }
     }
 
     /// Classifies the error of a listing. Listings have no [`Exchange`], but they write nothing.
     pub(super) fn of_listing(error: object_store::Error) -> Self {
-        match cause::of(&error).map(|known| known.kind) {
+        match cause::of(&error).map(|known| known.kind()) {
             Some(kind) if kind != Unavailable => {
                 Self::NotApplied { kind, message: "the store cannot list", cause: error.into() }
             }
@@ -192,11 +192,9 @@ impl Failure {
         let Some(known) = cause::of(&*cause) else {
             return Error::new(kind, format!("{message}{at}")).caused_by(cause);
         };
-        let error = Error::new(kind, format!("{}{at}", known.message)).with_hint(known.hint);
-        match known.detail {
-            Some(detail) => error.caused_by(detail),
-            None => error.caused_by(cause),
-        }
+        let (message, hint) = (format!("{known}{at}"), known.hint().unwrap_or_default());
+        let cause = known.source().map_or(cause, |detail| with_causes(detail).into());
+        Error::new(kind, message).with_hint(hint).caused_by(cause)
     }
 
     pub(super) fn metric_label(&self) -> &'static str {

@@ -1,7 +1,6 @@
 //! Whether a store has passed the check of its conditional writes, and the note that tells other processes
 //! (hazards H14, H52). `docs/PROTOCOL.md` has the format of the note.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
@@ -27,7 +26,7 @@ const MOST_PASSES: usize = 32;
 const LARGEST_NOTE: usize = 64 << 10;
 
 /// This process's knowledge of one store.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Fitness {
     trust: Mutex<Trust>,
     /// False if the user vouches for the store, or the store is fit by construction.
@@ -36,11 +35,12 @@ pub(super) struct Fitness {
     dialect: Mutex<Option<Dialect>>,
     keeps_metadata: AtomicBool,
     has_read_note: AtomicBool,
-    checking: Arc<tokio::sync::Mutex<()>>,
+    checking: tokio::sync::Mutex<()>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Trust {
+    #[default]
     Unchecked,
     /// By the note. Only a write shows whether the bucket has versions now.
     Noted {
@@ -53,14 +53,8 @@ enum Trust {
 
 impl Fitness {
     pub(super) fn new(is_checked: bool) -> Self {
-        Self {
-            trust: Mutex::new(if is_checked { Trust::Unchecked } else { Trust::Fit }),
-            is_checked,
-            dialect: Mutex::default(),
-            keeps_metadata: (!is_checked).into(),
-            has_read_note: false.into(),
-            checking: Arc::default(),
-        }
+        let trust = Mutex::new(if is_checked { Trust::Unchecked } else { Trust::Fit });
+        Self { trust, is_checked, keeps_metadata: (!is_checked).into(), ..Self::default() }
     }
 }
 
@@ -79,19 +73,7 @@ impl RecordStore {
     /// # Errors
     /// [`UnfitStore`](crate::ErrorKind::UnfitStore), or the check had no clear result.
     pub(crate) async fn ensure_supported(&self) -> Result<()> {
-        self.ensure_supported_in(self.turn_to_check().await).await
-    }
-
-    /// Waits for the end of a running check.
-    pub(crate) async fn turn_to_check(&self) -> tokio::sync::OwnedMutexGuard<()> {
-        Arc::clone(&self.fitness.checking).lock_owned().await
-    }
-
-    /// As [`ensure_supported`](Self::ensure_supported), for a caller that has waited for its turn.
-    pub(crate) async fn ensure_supported_in(
-        &self,
-        _turn: tokio::sync::OwnedMutexGuard<()>,
-    ) -> Result<()> {
+        let _turn = self.fitness.checking.lock().await;
         // Another process may have left a note since the first read.
         Box::pin(self.read_note(USUAL_REQUEST)).await;
         if self.is_known_fit() {
@@ -106,7 +88,7 @@ impl RecordStore {
     pub(crate) async fn ensure_rewritable(&self) -> Result<()> {
         let is_ready = || self.is_known_fit() || self.fitness.dialect.lock().is_some();
         if !is_ready() {
-            let _turn = self.turn_to_check().await;
+            let _turn = self.fitness.checking.lock().await;
             Box::pin(self.read_note(USUAL_REQUEST)).await;
             if !is_ready() {
                 self.check(Depth::Short).await?;

@@ -63,36 +63,21 @@ pub struct Version {
 }
 
 /// The result of a read.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 #[doc(hidden)]
 pub struct Read {
-    pub content: Content,
+    /// `None` if it is absent or damaged.
+    pub record: Option<Arc<Record>>,
+    /// Why the object is not a valid record, and its readable parts.
+    pub damage: Option<Box<(RecordError, Remains)>>,
+    /// `None` if there is no object.
+    pub version: Option<Version>,
+    /// When it was written, by the store's clock. `None` if the store does not say.
+    pub last_modified: Option<WallTime>,
     /// When the response had arrived.
     pub received: BootTime,
     /// The store's time, if the response had a trustworthy date.
     pub now: Option<StoreNow>,
-}
-
-#[derive(Clone, Debug)]
-#[doc(hidden)]
-pub enum Content {
-    /// There is no such object.
-    Absent,
-    /// A record.
-    Record {
-        record: Box<Record>,
-        version: Version,
-        /// When it was written, by the store's clock. `None` if the store does not say.
-        last_modified: Option<WallTime>,
-    },
-    /// An object that is not a valid record.
-    Unreadable {
-        error: RecordError,
-        version: Version,
-        /// When it was written, by the store's clock. `None` if the store does not say.
-        last_modified: Option<WallTime>,
-        remains: Remains,
-    },
 }
 
 /// The result of a poll.
@@ -181,7 +166,7 @@ impl RecordStore {
     /// Reads a record, with one request.
     ///
     /// # Errors
-    /// The request failed. A damaged record is no error but [`Content::Unreadable`].
+    /// The request failed. A damaged record is no error but [`Read::damage`].
     pub(crate) async fn read(&self, key: &Path, limit: Duration) -> Result<Read> {
         self.read_given(false, key, limit).await
     }
@@ -194,7 +179,7 @@ impl RecordStore {
         key: &Path,
         limit: Duration,
     ) -> Result<Read> {
-        match self.get_record(key, None, existed, limit).await? {
+        match self.poll(key, None, existed, limit).await? {
             Polled::Changed(read) => Ok(*read),
             Polled::Unchanged { .. } => Err(Error::new(
                 ErrorKind::UnfitStore,
@@ -203,20 +188,11 @@ impl RecordStore {
         }
     }
 
-    /// Reads a record unless it still is the `known` version, with one request.
+    /// Like [`read_given`](Self::read_given), unless the record still is the `known` version.
     ///
     /// # Errors
     /// The request failed.
     pub(crate) async fn poll(
-        &self,
-        key: &Path,
-        known: &Version,
-        limit: Duration,
-    ) -> Result<Polled> {
-        self.get_record(key, Some(known), true, limit).await
-    }
-
-    async fn get_record(
         &self,
         key: &Path,
         known: Option<&Version>,
@@ -227,14 +203,14 @@ impl RecordStore {
         let kind = key::kind_of(key);
         let answer = self.get(key, if_none_match, kind.max_bytes(), limit).await;
         let received = self.clock.now().boot;
-        let read = |content, now| Ok(Polled::Changed(Box::new(Read { content, received, now })));
+        let absent = |now| Box::new(Read { received, now, ..Read::default() });
         let fetched = match answer {
             Ok(answer) => answer,
             Err(Failure::NotModified { now }) => return Ok(Polled::Unchanged { now }),
             Err(Failure::Absent { doubtful: true, .. }) if existed => {
                 return Err(Failure::Unclear(NOT_THE_STORE.into()).into_error(key));
             }
-            Err(Failure::Absent { now, .. }) => return read(Content::Absent, now),
+            Err(Failure::Absent { now, .. }) => return Ok(Polled::Changed(absent(now))),
             Err(failure) => return Err(failure.into_error(key)),
         };
         let (version, now) = (Version::of(&fetched.meta), fetched.now);
@@ -243,7 +219,7 @@ impl RecordStore {
         if known.is_some_and(|known| known.is(&version)) {
             return Ok(Polled::Unchanged { now });
         }
-        let content = match decode(kind, &fetched) {
+        let (record, damage) = match decode(kind, &fetched) {
             Ok(mut record) => {
                 // Only the store has records.
                 if let Some(response) = &fetched.response {
@@ -255,19 +231,18 @@ impl RecordStore {
                 if let Some(stamp) = last_modified {
                     record.keep_stamp(stamp);
                 }
-                Content::Record { record: Box::new(record), version, last_modified }
+                (Some(Arc::new(record)), None)
             }
             Err(_) if fetched.response.as_ref().is_some_and(|response| !response.is_usual()) => {
                 return Err(Failure::Unclear(NOT_THE_STORE.into()).into_error(key));
             }
-            Err(error) => Content::Unreadable {
-                error,
-                version,
-                last_modified,
-                remains: fetched.body.as_deref().map(Remains::of).unwrap_or_default(),
-            },
+            Err(error) => {
+                let remains = fetched.body.as_deref().map(Remains::of).unwrap_or_default();
+                (None, Some(Box::new((error, remains))))
+            }
         };
-        read(content, now)
+        let read = Read { record, damage, version: Some(version), last_modified, received, now };
+        Ok(Polled::Changed(Box::new(read)))
     }
 
     /// Writes `record` if the object still is the `expected` version, or absent if that is `None`.
@@ -316,7 +291,7 @@ impl RecordStore {
             Err(failure) if failure.is_throttled() => self.throttled(key, sent),
             _ => {}
         }
-        answer.map(|(version, _)| version)
+        answer
     }
 
     /// Finds the outcome of a record's write, which it recognises by its nonce.
@@ -330,10 +305,9 @@ impl RecordStore {
         let existed = write.expected.is_some();
         let read = |limit| self.read_given(existed, write.key, limit).map_ok(Box::new);
         let mut retries = Retries::new(self, policy);
-        let outcome = retries.resolve(write, failure, read, |read| match &read.content {
-            Content::Record { record, version, .. } => Some((version, record.nonce == nonce)),
-            Content::Unreadable { version, .. } => Some((version, false)),
-            Content::Absent => None,
+        let outcome = retries.resolve(write, failure, read, |read| {
+            let is_own = read.record.as_ref().is_some_and(|record| record.nonce == nonce);
+            Some((read.version.as_ref()?, is_own))
         });
         outcome.await
     }

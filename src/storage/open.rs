@@ -168,12 +168,11 @@ fn directory(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
         let is_denied = matches!(error, PermissionDenied { .. });
         let kind = if is_denied { ErrorKind::PermissionDenied } else { ErrorKind::StoreAbsent };
         let message = format!("the directory {} cannot hold locks", root.display());
+        let unusable = Error::new(kind, message);
         match cause::of(&error) {
-            Some(known) if matches!(error, NotFound { .. } | NotSupported { .. }) => {
-                Error::new(known.kind, known.message).with_hint(known.hint)
-            }
-            Some(known) => Error::new(kind, message).with_hint(known.hint).caused_by(error),
-            None => Error::new(kind, message).caused_by(error),
+            Some(known) if matches!(error, NotFound { .. } | NotSupported { .. }) => known,
+            Some(known) => unusable.with_hint(known.hint().unwrap_or_default()).caused_by(error),
+            None => unusable.caused_by(error),
         }
     })?;
     Ok((Arc::new(objects.clone()), Backend::Directory(objects)))

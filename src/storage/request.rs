@@ -12,7 +12,7 @@ use object_store::{
     Attribute, Attributes, GetOptions, ObjectMeta, ObjectStoreExt, PutMode, PutOptions,
 };
 
-use crate::runtime::backoff::{Backoff, BackoffRange, RETRYING};
+use crate::runtime::backoff::{Backoff, RETRYING};
 use crate::runtime::clock::timeout;
 use crate::runtime::metrics;
 use crate::storage::failure::{Failure, NOT_THE_STORE, WithoutETag};
@@ -44,7 +44,7 @@ pub(super) struct FetchedObject {
 
 impl RecordStore {
     /// Writes an object under a condition. Waits for the response as long as the store usually needs, and at
-    /// most for `limit`. Also returns whether the request was sent again: the first copy may land later.
+    /// most for `limit`.
     pub(super) async fn put(
         &self,
         key: &Path,
@@ -52,7 +52,7 @@ impl RecordStore {
         mode: PutMode,
         attributes: Attributes,
         limit: Duration,
-    ) -> Result<(Version, bool), Failure> {
+    ) -> Result<Version, Failure> {
         let kind = if mode == PutMode::Create { "create" } else { "update" };
         let options = PutOptions { attributes: attributes.clone(), ..mode.into() };
         let request = |extensions| {
@@ -79,7 +79,7 @@ impl RecordStore {
             }
             response.learn();
         }
-        Ok((version, exchange.sends > 1))
+        Ok(version)
     }
 
     /// Reads an object of up to `max_bytes`. A read that exceeds the store's usual response time is retried
@@ -237,8 +237,7 @@ impl RecordStore {
     /// The pauses between attempts of a request that failed. The first one may last for a round trip, because
     /// stores that are far away limit the writes of an object to a few in a second.
     pub(crate) fn backoff(&self) -> Backoff {
-        let first = RETRYING.first.max(self.round_trip()).min(RETRYING.cap);
-        Backoff::new(BackoffRange { first, ..RETRYING }, self.rng.clone())
+        Backoff::new(RETRYING.at_least(self.round_trip()), self.rng.clone())
     }
 }
 

@@ -16,8 +16,8 @@ use crate::types::error::Result;
 const PAGE: usize = 1000;
 
 impl RecordStore {
-    /// Creates the object of a `ticket` for the lock at `lock`, with one request. Returns false if the
-    /// object may still appear, even after its deletion.
+    /// Creates the object of a `ticket` for the lock at `lock`, with one request. The object may appear
+    /// late, even after its deletion (hazard H33).
     ///
     /// # Errors
     /// There is no such object, and never will be.
@@ -26,12 +26,11 @@ impl RecordStore {
         lock: &Path,
         ticket: &Ticket,
         limit: Duration,
-    ) -> Result<bool> {
+    ) -> Result<()> {
         let key = self.ticket_key(lock, ticket);
         match self.put(&key, "".into(), PutMode::Create, Attributes::new(), limit).await {
-            Ok((_, sent_again)) => Ok(!sent_again),
-            Err(failure) if failure.may_have_been_applied() => Ok(false),
-            Err(failure) => Err(failure.into_error(&key)),
+            Err(failure) if !failure.may_have_been_applied() => Err(failure.into_error(&key)),
+            _ => Ok(()),
         }
     }
 
@@ -69,35 +68,5 @@ impl RecordStore {
 
     fn ticket_key(&self, lock: &Path, ticket: &Ticket) -> Path {
         key::ticket_folder(&self.prefix, lock).join(ticket.object_name())
-    }
-}
-
-#[cfg(all(test, feature = "aws-base"))]
-mod tests {
-    use std::time::Duration;
-
-    use leaselock_test_support::emulators::Backend;
-    use leaselock_test_support::proxy::Fault;
-    use leaselock_test_support::test_store::TestStore;
-
-    use crate::record::{Mode, Ticket};
-    use crate::runtime::clock::WallTime;
-    use crate::storage::open;
-    use crate::types::holder::{HolderId, Owner};
-
-    /// The first copy may land after the deletion of the object (hazard H33).
-    #[tokio::test]
-    async fn ticket_that_was_sent_twice_may_come_back() {
-        let Some(test_store) = TestStore::on(Backend::Ministack) else { return };
-        let (proxy, url) = test_store.url().expect("has a URL").proxied();
-        let (store, _) = open::url(&url, Default::default()).unwrap();
-        let (limit, at) = (Duration::from_secs(30), WallTime::from_micros(1));
-        for (id, fault, is_certain) in [(1, Fault::Pass, true), (2, Fault::CloseBefore, false)] {
-            proxy.on_put(1, fault);
-            let [id, session] = [id, 9].map(HolderId::from_random);
-            let ticket = Ticket::new(id, session, Mode::Exclusive, 1, limit, at, Owner::default());
-            let created = store.create_ticket(&"x.lock".into(), &ticket, limit).await;
-            assert_eq!(created.unwrap(), is_certain);
-        }
     }
 }

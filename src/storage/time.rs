@@ -8,6 +8,7 @@ use crate::runtime::clock::{BootTime, WallTime, timeout};
 use crate::runtime::mutex::Mutex;
 use crate::storage::{Backend, RecordStore, last_modified, uncached};
 use crate::types::error::{Error, ErrorKind, Result};
+use crate::types::time::micros;
 
 /// The resolution of `Date`: whole seconds.
 pub(crate) const RESOLUTION: Duration = Duration::from_secs(1);
@@ -172,10 +173,6 @@ impl StoreClock {
 
 fn offset(wall: WallTime, boot: BootTime) -> i64 {
     wall.micros().saturating_sub(micros(boot.since_origin()))
-}
-
-fn micros(duration: Duration) -> i64 {
-    i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)
 }
 
 #[cfg(test)]

@@ -402,11 +402,11 @@ async fn arrival_costs_two_requests() {
     let arrival = latch.arrive("a").await;
     assert_eq!(cost(arrival).await, (1, 1));
     let arrival = latch.arrive("a").await;
-    assert_eq!(cost(arrival).await, (2, 0), "has arrived already");
+    assert_eq!(cost(arrival).await, (1, 0), "has arrived already");
     let arrival = latch.arrive("b").await;
     assert_eq!(cost(arrival).await, (1, 1));
     let arrival = latch.arrive("c").await;
-    assert_eq!(cost(arrival).await, (2, 0), "is open");
+    assert_eq!(cost(arrival).await, (1, 0), "is open");
 }
 
 #[tokio::test]

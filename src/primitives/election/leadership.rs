@@ -20,15 +20,11 @@ use crate::types::token::FencingToken;
 #[derive(Debug)]
 #[must_use = "dropping it resigns"]
 pub struct Leadership {
-    guard: LockGuard,
-    _active: Arc<ActiveTerm>,
+    pub(super) guard: LockGuard,
+    pub(super) _active: Arc<ActiveTerm>,
 }
 
 impl Leadership {
-    pub(super) fn new(guard: LockGuard, active: Arc<ActiveTerm>) -> Self {
-        Self { guard, _active: active }
-    }
-
     /// The term: the lock's fencing token, larger than each earlier leader's. A receiver that keeps the
     /// largest term and refuses smaller ones obeys no former leader.
     pub fn term(&self) -> FencingToken {

@@ -13,8 +13,7 @@ use crate::lease::options::LockOptions;
 use crate::machine::Wait;
 #[cfg(doc)]
 use crate::primitives::lock::Lock;
-use crate::primitives::methods::{common_setters, record_methods, setters};
-use crate::primitives::poller::Poller;
+use crate::primitives::methods::{common_setters, read_once, record_methods, setters};
 use crate::record::{Kind, Payload};
 use crate::types::error::{ErrorKind, Result};
 
@@ -133,8 +132,12 @@ impl Election {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn leader(&self) -> Result<Option<Leader>> {
-        let mut poller = Poller::new(&self.target.client.store, Kind::Lock, self.name())?;
-        self.target.client.call(async move { observe::leader(&mut poller).await }).await
+        let target = self.target.clone();
+        let read = async move {
+            let known = read_once(&target.client.store, target.kind, &target.name).await;
+            Leader::of(&target, known).await
+        };
+        self.target.client.call(read).await
     }
 
     /// Streams the present leader, and then each change of term or payload. `None` means that nobody leads.
@@ -152,9 +155,10 @@ impl Election {
     /// answer is reported after 30 s. The stream continues, and ends only after an invalid name or a shutdown
     /// of the store.
     pub fn observe(&self) -> impl Stream<Item = Result<Option<Leader>>> + Send + Unpin + use<> {
-        let poller = Poller::new(&self.target.client.store, Kind::Lock, self.name());
         // A larger buffer would deliver outdated leaders.
-        self.target.client.stream(1, |receiver| observe::send_changes(poller, receiver))
+        self.target
+            .client
+            .stream(1, |receiver| observe::send_changes(self.target.clone(), receiver))
     }
 
     /// The health of this candidate, for a liveness probe. It sends no request.
@@ -170,9 +174,6 @@ impl Election {
 
     async fn contend(&self, wait: Wait) -> Result<Attempt<Leadership>> {
         let attempt = self.target.attempt(&self.options, wait).await?;
-        Ok(attempt.map(|guard| {
-            let active = self.terms.add(&guard);
-            Leadership::new(guard, active)
-        }))
+        Ok(attempt.map(|guard| Leadership { _active: self.terms.add(&guard), guard }))
     }
 }

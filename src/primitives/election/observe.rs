@@ -5,10 +5,11 @@ use std::time::SystemTime;
 
 use tokio::sync::mpsc;
 
+use crate::driver::AcquireRequest;
 use crate::inspect::lock_info::{LockInfo, LockState};
 use crate::lease::options::UNHURRIED;
-use crate::machine::Wait;
-use crate::primitives::poller::{Poller, StoreOutage};
+use crate::machine::{Edit, Known, Wait};
+use crate::primitives::outage::StoreOutage;
 use crate::record::Payload;
 use crate::runtime::backoff::{Backoff, POLLING};
 use crate::types::error::{Error, Result};
@@ -32,44 +33,38 @@ pub struct Leader {
 }
 
 impl Leader {
-    fn of(info: LockInfo) -> Option<Self> {
-        if info.state != LockState::Held {
-            return None;
-        }
+    /// The leader that a `read` of the election's record shows.
+    pub(super) async fn of(target: &AcquireRequest, read: Result<Known>) -> Result<Option<Self>> {
+        let (store, known) = (&target.client.store, read?);
+        let Some(record) = known.readable(&target.name)? else { return Ok(None) };
+        let now = store.time_for_free(known.store_now, UNHURRIED).await;
+        let info = LockInfo::judged(&target.name, record, known.last_modified, now, store);
         // A released entry can stay for its shortest hold.
-        let holder = info.holders.into_iter().find(|holder| holder.released_at.is_none())?;
-        Some(Self {
+        let holder = info.holders.into_iter().find(|holder| holder.released_at.is_none());
+        Ok(holder.filter(|_| info.state == LockState::Held).map(|holder| Self {
             term: holder.token,
             id: holder.id,
             owner: holder.owner,
             payload: info.payload,
             since: holder.acquired_at,
-        })
+        }))
     }
-}
-
-/// Reads who leads, with one request.
-pub(super) async fn leader(poller: &mut Poller) -> Result<Option<Leader>> {
-    poller.poll(UNHURRIED).await?;
-    let Poller { store, name, last: Some(read), .. } = poller else { return Ok(None) };
-    let now = store.time_for_free(read.now, UNHURRIED).await;
-    Ok(Leader::of(LockInfo::of_read(name, read, now, store)))
 }
 
 /// Sends each change of leader, and each new kind of error.
 pub(super) async fn send_changes(
-    poller: Result<Poller>,
+    target: AcquireRequest,
     receiver: mpsc::Sender<Result<Option<Leader>>>,
 ) {
-    let mut poller = match poller {
-        Ok(poller) => poller,
+    let record = match target.record() {
+        Ok(record) => record,
         Err(error) => return drop(receiver.try_send(Err(error))),
     };
-    let clock = Arc::clone(poller.store.clock());
-    let mut pauses = Backoff::new(POLLING, Arc::clone(poller.store.rng()));
+    let clock = target.client.store.clock();
+    let mut pauses = Backoff::new(POLLING, Arc::clone(target.client.store.rng()));
     let (mut outage, mut last_sent) = (StoreOutage::default(), None);
     loop {
-        let leader = leader(&mut poller).await;
+        let leader = Leader::of(&target, record.read(Edit::UNHURRIED).await).await;
         let seen = Some(leader.as_ref().cloned().map_err(Error::kind));
         let is_passing = |error| outage.allows_retry(error, clock.now().boot, Wait::Forever);
         if !leader.as_ref().is_err_and(is_passing) {

@@ -13,18 +13,15 @@ use futures::future::try_join_all;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::driver::client::Client;
-use crate::driver::session_handle::{SessionHandle, open_session};
-use crate::lease::guard::{LockGuard, Order, ReleaseOutcome, lost};
-use crate::lease::options::{LockOptions, UNHURRIED};
-use crate::lease::state::{LeaseWatch, LossReason};
-use crate::machine::Wait;
-use crate::primitives::methods::common_setters;
-use crate::primitives::poller::Poller;
-use crate::primitives::semaphore::Semaphore;
+use crate::driver::session_handle::SessionHandle;
+use crate::lease::guard::{LockGuard, Order, ReleaseOutcome};
+use crate::lease::options::LockOptions;
+use crate::lease::state::LeaseWatch;
+use crate::primitives::methods::{common_setters, read_once};
 use crate::primitives::shards::worker::WorkerTask;
 use crate::primitives::shards::writer::WorkerCommand;
 use crate::protocol::shards::{Assignment, MAX_SHARDS};
-use crate::record::{Kind, MAX_PERMITS, Payload};
+use crate::record::{Kind, Payload};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::{HolderId, Owner};
 
@@ -106,27 +103,7 @@ impl Shards {
             let message = format!("a group has 1 to {MAX_SHARDS} shards, not {}", self.count);
             return Err(Error::new(ErrorKind::InvalidOptions, message));
         }
-        let config = self.options.check()?;
-        let session = open_session(&self.client, &self.options, Wait::Forever).await?;
-        let client = Arc::clone(&self.client);
-        let group =
-            Semaphore::new(client, self.name.clone(), MAX_PERMITS, Some(Arc::clone(&session)))
-                .owner(&*self.options.owner);
-        let membership = group.acquire().await?;
-        let (commands, received) = mpsc::unbounded_channel();
-        let (sender, shards) = mpsc::unbounded_channel();
-        let (changes, changed) = watch::channel(());
-        let task = WorkerTask::new(
-            (group.target(), self.count, config),
-            (membership, Arc::clone(&session)),
-            (commands.downgrade(), sender, changes),
-        )?;
-        // The first assignment, or the reason why there is none.
-        let (joined, first) = oneshot::channel();
-        self.client.spawn(task.run(received, joined));
-        let worker = ShardWorker { shards, commands, session, changed };
-        first.await.unwrap_or_else(|_| Err(lost(&LossReason::KeeperStopped)))?;
-        Ok(worker)
+        WorkerTask::start(self).await
     }
 
     /// The live workers, the first to join first. Reads the record of the group, and one for each worker.
@@ -137,23 +114,23 @@ impl Shards {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn members(&self) -> Result<Vec<Member>> {
-        let store = Arc::clone(&self.client.store);
-        let mut group = Poller::new(&store, Kind::Semaphore, &self.name)?;
+        let (store, name) = (Arc::clone(&self.client.store), self.name.clone());
         let work = async move {
-            let Some(record) = group.poll(UNHURRIED).await? else { return Ok(Vec::new()) };
+            let group = read_once(&store, Kind::Semaphore, &name).await?;
+            let Some(record) = group.readable(&name)? else { return Ok(Vec::new()) };
             let assignment = Assignment::on_record(record).unwrap_or_default();
             let members = record.holders.iter().filter_map(|lease| Some((lease, lease.session?)));
             let members = members.map(|(lease, session)| {
-                let session = Poller::new(&store, Kind::Session, &session.to_string());
+                let (store, name) = (&store, session.to_string());
                 let shards = assignment.of(lease.id).into_keys().collect();
                 async move {
-                    let session = session?.poll(UNHURRIED).await?.cloned();
-                    let open = session.filter(|record| !record.holders.is_empty());
+                    let session = read_once(store, Kind::Session, &name).await?;
+                    let open = session.readable(&name)?.filter(|record| !record.holders.is_empty());
                     Ok::<_, Error>(open.map(|record| Member {
                         id: lease.id,
                         owner: lease.owner.clone(),
                         since: lease.acquired_at.into(),
-                        payload: record.payload,
+                        payload: record.payload.clone(),
                         shards,
                     }))
                 }

@@ -10,21 +10,21 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::driver::AcquireRequest;
 use crate::driver::client::Client;
-use crate::driver::session_handle::SessionHandle;
+use crate::driver::session_handle::{SessionHandle, open_session};
 use crate::lease::guard::{LockGuard, ReleaseOutcome, lost};
 use crate::lease::options::{LeaseConfig, until_renewal};
 use crate::lease::state::{LeaseState, LossReason};
-use crate::machine::Edit;
-use crate::primitives::poller::Poller;
-use crate::primitives::shards::Shard;
+use crate::machine::{Edit, Wait};
+use crate::primitives::semaphore::Semaphore;
 use crate::primitives::shards::liveness::{MemberCheck, SessionWatcher};
 use crate::primitives::shards::writer::{ShardWriter, WorkerCommand};
+use crate::primitives::shards::{Shard, ShardWorker, Shards};
 use crate::protocol::lock::{OwnEntry, confirm};
 use crate::protocol::session;
 use crate::protocol::shards::{Assignment, MAX_SHARDS, OwnPart, assign};
-use crate::record::{Ended, Kind, Record};
+use crate::record::{Ended, Kind, MAX_PERMITS, Record};
 use crate::runtime::clock::{BootTime, timeout};
-use crate::types::error::{Error, ErrorKind, Result, with_causes};
+use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
 
@@ -49,7 +49,6 @@ pub(super) struct WorkerTask {
     client: Arc<Client>,
     watcher: SessionWatcher,
     count: u32,
-    poller: Poller,
     config: Arc<LeaseConfig>,
     /// The entry in the group's record.
     membership: LockGuard,
@@ -71,26 +70,23 @@ pub(super) struct WorkerTask {
 }
 
 impl WorkerTask {
-    /// # Errors
-    /// The group's name is invalid.
-    pub(super) fn new(
-        (target, count, config): (&AcquireRequest, u32, LeaseConfig),
-        (membership, session): (LockGuard, Arc<SessionHandle>),
-        (commands, shards, changes): (
-            mpsc::WeakUnboundedSender<WorkerCommand>,
-            mpsc::UnboundedSender<Shard>,
-            watch::Sender<()>,
-        ),
-    ) -> Result<Self> {
-        let client = Arc::clone(&target.client);
+    /// Joins the group, and waits for the first assignment.
+    pub(super) async fn start(group: &Shards) -> Result<ShardWorker> {
+        let Shards { client, name, count, options } = group.clone();
+        let config = options.check()?.into();
+        let session = open_session(&client, &options, Wait::Forever).await?;
+        let permits = Semaphore::new(client.clone(), name, MAX_PERMITS, Some(session.clone()));
+        let membership = permits.owner(options.owner).acquire().await?;
+        let (commands, received) = mpsc::unbounded_channel();
+        let (sender, shards) = mpsc::unbounded_channel();
+        let (changes, changed) = watch::channel(());
         let now = client.store.clock().now().boot;
-        Ok(Self {
+        let task = Self {
             watcher: SessionWatcher::default(),
             count,
-            poller: Poller::new(&client.store, Kind::Semaphore, &target.name)?,
-            config: config.into(),
+            config,
             membership,
-            session,
+            session: Arc::clone(&session),
             group: None,
             changed: now,
             assignment: Assignment::new(count),
@@ -99,14 +95,19 @@ impl WorkerTask {
             held: BTreeMap::new(),
             finished: BTreeMap::new(),
             watched: None,
-            commands,
-            shards,
+            commands: commands.downgrade(),
+            shards: sender,
             changes,
             client,
-        })
+        };
+        let (joined, first) = oneshot::channel();
+        group.client.spawn(task.run(received, joined));
+        let worker = ShardWorker { shards, commands, session, changed };
+        first.await.unwrap_or_else(|_| Err(lost(&LossReason::KeeperStopped)))?;
+        Ok(worker)
     }
 
-    pub(super) async fn run(
+    async fn run(
         mut self,
         mut commands: mpsc::UnboundedReceiver<WorkerCommand>,
         joined: oneshot::Sender<Result<()>>,
@@ -173,7 +174,7 @@ impl WorkerTask {
                 break;
             }
             if let Err(error) = self.update(leaving.is_some()).await {
-                tracing::debug!(group = %self.poller.name, %error, "the shards were not updated");
+                tracing::debug!(group = %self.membership.name(), %error, "the shards were not updated");
                 // Not at once.
                 self.watched = None;
                 self.next_read = clock.now().boot.plus(self.interval());
@@ -226,7 +227,6 @@ impl WorkerTask {
         if !is_due && !is_notified && !has_news && self.finished.is_empty() {
             return Ok(());
         }
-        self.read().await?;
         let ended = dead.into_iter().map(|member| (member, Ended::Expired)).collect();
         self.rebalance(leaving, ended).await?;
         self.hand_out(leaving);
@@ -269,7 +269,7 @@ impl WorkerTask {
                 self.watched = known;
                 break;
             }
-            match self.watcher.check(&self.client, &self.poller.name, session, lease).await? {
+            match self.watcher.check(&self.client, self.membership.name(), session, lease).await? {
                 Some(check) => {
                     self.watched = Some(WatchedMember { id: lease.id, session, check });
                     break;
@@ -282,14 +282,15 @@ impl WorkerTask {
 
     /// Reads the group's record if it has changed. The worker ends if it has no entry there.
     async fn read(&mut self) -> Result<()> {
-        let found = self.poller.poll(self.config.request_timeout).await?;
+        let edit = Edit { existed: true, request: self.config.request_timeout, ..Edit::UNHURRIED };
+        let known = self.client.record(Kind::Semaphore, self.membership.name())?.read(edit).await?;
+        let found = known.readable(self.membership.name())?;
         if let Err(reason) = with_member(found, self.membership.id()) {
             // This also ends the shards, and the task.
             self.session.state.end(reason);
         }
         if found.map(|record| record.nonce) != self.group.as_ref().map(|record| record.nonce) {
-            let group = found.cloned();
-            self.note(group);
+            self.note(found.cloned());
         }
         Ok(())
     }
@@ -303,9 +304,10 @@ impl WorkerTask {
         self.next_read = self.changed;
     }
 
-    /// Writes another assignment, if one is needed.
+    /// Reads the record, and writes another assignment if one is needed.
     async fn rebalance(&mut self, leaves: bool, ended: BTreeMap<HolderId, Ended>) -> Result<()> {
-        let (name, count, member) = (self.poller.name.clone(), self.count, self.member());
+        self.read().await?;
+        let (name, count, member) = (self.membership.name().to_owned(), self.count, self.member());
         let target = AcquireRequest::alone(Arc::clone(&self.client), Kind::Semaphore, name.clone());
         let finished = self.finished.keys().copied().collect();
         let watched = self.watched.map(|watched| (watched.id, watched.check.is_silent));
@@ -333,7 +335,8 @@ impl WorkerTask {
         let store = &self.client.store;
         if decide(self.group.as_ref(), store.nonce(), store.clock().now().wall)?.is_some() {
             let was_calm = self.assignment.silent.is_empty();
-            let edit = Edit { existed: true, total: self.config.ttl / 3, ..Edit::UNHURRIED };
+            let total = self.config.ttl / 3;
+            let edit = Edit { reads_first: false, existed: true, total, ..Edit::UNHURRIED };
             match target.rewrite(edit, decide).await? {
                 Some(written) => self.note(Some(written)),
                 None => self.read().await?,
@@ -403,7 +406,7 @@ impl WorkerTask {
     fn shard(&self, number: u32, token: FencingToken) -> Option<(HeldShard, Shard)> {
         let (commands, store) = (self.commands.upgrade()?, &self.client.store);
         let (id, clock) = (HolderId::from_random(store.rng().bits()), Arc::clone(store.clock()));
-        let name = format!("{}/{number}", self.poller.name);
+        let name = format!("{}/{number}", self.membership.name());
         let state = LeaseState::new(name, id, token, clock.now(), &self.config, clock);
         let state = Arc::new(state.under_session(Arc::clone(&self.session.state), None));
         state.pause_with_session();
@@ -432,7 +435,7 @@ impl WorkerTask {
             let _ = done.send(match &confirmed {
                 Ok(()) if is_own && self.has(shard, guard) => Ok(()),
                 Ok(()) => Err(lost(&LossReason::TakenOver { by: None })),
-                Err(error) => Err(Error::new(error.kind(), with_causes(error))),
+                Err(error) => Err(error.clone()),
             });
         }
     }
@@ -452,10 +455,7 @@ impl WorkerTask {
         self.membership.state().stop_broken();
         let may_write = self.session.state.is_held() || self.session.state.is_broken();
         let departed = if may_write && self.held.is_empty() {
-            match self.read().await {
-                Ok(()) => self.rebalance(true, ended).await,
-                Err(error) => Err(error),
-            }
+            self.rebalance(true, ended).await
         } else {
             self.session.state.loss().map_or(Ok(()), |reason| Err(lost(&reason)))
         };

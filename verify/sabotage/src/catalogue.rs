@@ -60,8 +60,8 @@ pub(crate) const ALL: &[Sabotage] = &[
         &[
             edit(
                 "src/storage/mod.rs",
-                "Some((version, record.nonce == nonce))",
-                "Some((version, false && record.nonce == nonce))",
+                "|record| record.nonce == nonce",
+                "|record| false && record.nonce == nonce",
             ),
             edit(
                 "src/machine/holding.rs",
@@ -132,7 +132,7 @@ pub(crate) const ALL: &[Sabotage] = &[
             "src/driver/requests.rs",
             "CasOutcome::Conflict(read) =>",
             "CasOutcome::Conflict(read)
-                if matches!(read.content, crate::storage::Content::Absent)
+                if read.version.is_none()
                     && write.record.holders.iter().any(|lease| lease.renewals > 0) =>
             {
                 match store.swap(key, None, &write.record, write.policy).await? {
@@ -293,7 +293,7 @@ pub(crate) const ALL: &[Sabotage] = &[
     library(
         "refused-arrival-believed",
         "a member believes that its refused arrival counts",
-        &[edit("src/primitives/latch.rs", "unwritten => unwritten.err(),", "unwritten => unwritten.err().filter(|_| false),")],
+        &[edit("src/primitives/latch.rs", "Err(error) => error,", "Err(error) if error.kind() == ErrorKind::Unavailable => return self.info(&record.known()), Err(error) => error,")],
     ),
     library(
         "arrivals-carried-over",

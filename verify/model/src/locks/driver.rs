@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use leaselock::clock::{BootTime, ClockReading};
 use leaselock::machine::{
-    Alive, Answer, Call, Content, Demand, Edit, Exit, Fact, Known, LeaseConfig, Local, Moment,
-    NewLease, Notice, Number, Order, Randomness, Read, Reply, Role, Step, StoreFacts, StoreNow,
-    Surroundings, Wait, Write, WriteOutcome,
+    Alive, Answer, Call, Demand, Edit, Exit, Fact, Known, LeaseConfig, Local, Moment, NewLease,
+    Notice, Number, Order, Randomness, Read, Reply, Role, Step, StoreFacts, StoreNow, Surroundings,
+    Wait, Write, WriteOutcome,
 };
 use leaselock::protocol::expiry::{LeaseVerdict, SessionStatus, Sessions, holder_validity};
 use leaselock::protocol::once::Finish;
@@ -214,12 +214,14 @@ impl Driver<'_> {
 
     fn read(&self, found: &Option<Object>, served: u8) -> Box<Read> {
         let stamp = |tick| Some(self.config.store_time(tick).minus(self.config.store_clock?));
-        let content = found.as_ref().map_or(Content::Absent, |object| Content::Record {
-            record: Record::clone(&object.body.record).into(),
-            version: to_version(object.body.version),
-            last_modified: stamp(object.written),
-        });
-        let mut read = Read { content, received: self.judge.now.boot, now: self.store_now(served) };
+        let mut read = Read {
+            record: found.as_ref().map(|object| Record::clone(&object.body.record).into()),
+            damage: None,
+            version: found.as_ref().map(|object| to_version(object.body.version)),
+            last_modified: found.as_ref().and_then(|object| stamp(object.written)),
+            received: self.judge.now.boot,
+            now: self.store_now(served),
+        };
         self.sabotage_read(&mut read, served);
         read.into()
     }

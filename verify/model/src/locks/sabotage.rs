@@ -4,9 +4,7 @@ use std::sync::Arc;
 
 use leaselock::FencingToken;
 use leaselock::clock::ClockReading;
-use leaselock::machine::{
-    Alive, Answer, Call, Content, Fact, NewLease, Notice, Read, Reply, Role, Write,
-};
+use leaselock::machine::{Alive, Answer, Call, Fact, NewLease, Notice, Read, Reply, Role, Write};
 use leaselock::protocol::expiry::{Sessions, contender_wait};
 use leaselock::record::{Mode, Nonce, Record};
 
@@ -178,9 +176,11 @@ impl Driver<'_> {
     }
 
     pub(super) fn sabotage_read(&self, read: &mut Read, sent: u8) {
-        let (Some(sabotage), Content::Record { record, last_modified, .. }) =
-            (self.config.sabotage, &mut read.content)
-        else {
+        let (Some(sabotage), Some(record), last_modified) = (
+            self.config.sabotage,
+            read.record.as_mut().map(std::sync::Arc::make_mut),
+            &mut read.last_modified,
+        ) else {
             return;
         };
         let (process, sessions) = (self.context.at.process, Sessions::NONE);
