@@ -150,13 +150,6 @@ pub use types::error::{Error, ErrorKind, Result};
 pub use types::holder::{HolderId, Owner};
 pub use types::token::FencingToken;
 
-/// The library's error type, and the errors of parsing ids and tokens.
-pub mod error {
-    pub use crate::types::error::{Error, ErrorKind, Result};
-    pub use crate::types::holder::ParseHolderIdError;
-    pub use crate::types::token::ParseTokenError;
-}
-
 /// Compiles the examples in the documents, so that they stay correct.
 #[cfg(doctest)]
 mod guides {

@@ -174,7 +174,7 @@ impl SessionCheckup<'_> {
     fn legible(&self, record: &RecordHandle, mut known: Known) -> Result<Known> {
         let Some((error, _)) = known.damage.take().map(|damage| *damage) else { return Ok(known) };
         let (store, key) = (&record.client.store, &record.slot.key);
-        if error.may_be_newer() {
+        if error.may_be_newer {
             return Err(unreadable_session(self.lock, key, error));
         }
         if known.since == known.received {

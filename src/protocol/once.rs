@@ -36,7 +36,7 @@ pub fn finish(
     };
     let done = Done::of(lease, finish.result.clone(), finish.retention, now);
     record.done = Some(done);
-    record.retire_holders(|_| Ended::Finished, now);
+    record.retire(|_| Some(Ended::Finished), now);
     record.nonce = nonce;
     HolderDecision::Write(Box::new(record))
 }

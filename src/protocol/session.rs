@@ -43,7 +43,7 @@ pub fn substitute(session: HolderId, ttl: Duration, nonce: Nonce, now: WallTime)
 /// Otherwise, no renewal can land any more (hazard H25).
 pub fn end(found: &Record, nonce: Nonce, now: WallTime) -> Record {
     let mut record = found.clone();
-    record.retire_holders(|_| Ended::Expired, now);
+    record.retire(|_| Some(Ended::Expired), now);
     record.nonce = nonce;
     record
 }

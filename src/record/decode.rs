@@ -1,19 +1,20 @@
 //! Decodes JSON to a [`Record`]. An error reports the first fault with its path.
 
 use std::collections::HashSet;
+use std::ops::RangeInclusive;
 use std::str::FromStr;
 use std::time::Duration;
 
 use chrono::DateTime;
 use serde::Deserialize;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use crate::record::encode::clamp_to_rfc3339;
+use crate::record::error::{out_of_range, too_large, unexpected};
 use crate::record::{
-    Arrival, BreakMark, Done, Ended, FORMAT, Fault, Kind, Lease, MAX_HISTORY, MAX_HOLDERS,
-    MAX_MEMBER, MAX_MEMBERS, MAX_PERMITS, MAX_RETENTION, MAX_TTL, MAX_WAITERS, MIN_RETENTION,
-    MIN_TTL, Mode, Payload, Record, RecordError, SharedTenure, TOKENS, Tenure, Ticket,
-    UnknownFields,
+    Arrival, BreakMark, Done, Ended, FORMAT, Kind, Lease, MAX_HISTORY, MAX_HOLDERS, MAX_MEMBER,
+    MAX_MEMBERS, MAX_PERMITS, MAX_RETENTION, MAX_TTL, MAX_WAITERS, MIN_RETENTION, MIN_TTL, Mode,
+    Payload, Record, RecordError, SharedTenure, TOKENS, Tenure, Ticket, UnknownFields,
 };
 use crate::types::holder::{HolderId, Identity, Nonce, Owner};
 use crate::types::time::WallTime;
@@ -26,20 +27,18 @@ const MAX_TEXT: usize = 1024;
 
 pub(super) fn record(expected: Kind, bytes: &[u8]) -> Decoded<Record> {
     if bytes.len() > expected.max_bytes() {
-        let limit = expected.max_bytes() as u64;
-        let fault = Fault::TooLarge { size: bytes.len() as u64, limit };
-        return Err(RecordError { path: String::new(), fault });
+        return Err(RecordError::oversized(bytes.len(), expected.max_bytes()));
     }
-    let document = serde_json::from_slice(bytes).map_err(|error| RecordError {
-        path: String::new(),
-        fault: Fault::NotJson(error.to_string()),
-    })?;
+    let document = serde_json::from_slice(bytes)
+        .map_err(|error| RecordError::new("", format!("not JSON: {error}")))?;
     let mut fields = Fields::new(String::new(), document)?;
 
     // The format comes first: this version cannot judge the other fields of a newer record.
     let format = fields.integer("format", 1..=u64::MAX, "1 or more")?;
     if format > FORMAT {
-        return Err(fields.error("format", Fault::NewerFormat { found: format }));
+        let fault =
+            format!("format {format} is newer than {FORMAT}, the newest this version understands");
+        return Err(RecordError { may_be_newer: true, ..fields.error("format", fault) });
     }
     let kind = kind(&mut fields, expected)?;
     let token = fields.token("token")?;
@@ -55,7 +54,7 @@ pub(super) fn record(expected: Kind, bytes: &[u8]) -> Decoded<Record> {
         _ => None,
     };
     if done.is_some() && !holders.is_empty() {
-        let fault = unexpected("nothing while the work runs", "a result".to_owned());
+        let fault = unexpected("nothing while the work runs", "a result");
         return Err(fields.error("done", fault));
     }
     let marks = |fields: &mut Fields, key: &str| fields.list(key, usize::MAX, "a list", break_mark);
@@ -73,16 +72,17 @@ pub(super) fn record(expected: Kind, bytes: &[u8]) -> Decoded<Record> {
         wanted_since: fields.optional("wanted_since", Fields::time)?,
         breaks: fields.optional("breaks", marks)?.unwrap_or_default(),
         history: fields.list("history", MAX_HISTORY, "at most 16 tenures", tenure)?,
-        unknown: fields.rest(),
+        unknown: fields.rest,
     })
 }
 
 fn kind(fields: &mut Fields, expected: Kind) -> Decoded<Kind> {
     let found = fields.text("kind", 64)?;
-    Kind::ALL
-        .into_iter()
-        .find(|kind| kind.as_str() == found && kind.shares_keys_with(expected))
-        .ok_or_else(|| fields.error("kind", Fault::WrongKind { found, expected }))
+    let known = Kind::ALL.into_iter().find(|kind| kind.as_str() == found);
+    known.filter(|kind| kind.shares_keys_with(expected)).ok_or_else(|| {
+        let fault = format!("this is a {found:?}, not {}", expected.described());
+        RecordError { may_be_newer: known.is_none(), ..fields.error("kind", fault) }
+    })
 }
 
 fn holders(fields: &mut Fields, kind: Kind, highest: FencingToken) -> Decoded<Vec<Lease>> {
@@ -96,7 +96,7 @@ fn holders(fields: &mut Fields, kind: Kind, highest: FencingToken) -> Decoded<Ve
     if let Some(index) = exclusive.filter(|_| holders.len() > 1) {
         let found = format!("\"exclusive\" beside {} others", holders.len() - 1);
         let path = format!("{}[{index}].mode", fields.path_of("holders"));
-        return Err(RecordError { path, fault: unexpected("\"shared\"", found) });
+        return Err(RecordError::new(path, unexpected("\"shared\"", found)));
     }
     Ok(holders)
 }
@@ -125,7 +125,7 @@ fn lease(mut fields: Fields, kind: Kind, highest: FencingToken) -> Decoded<Lease
         owner,
         identity: fields.lenient("identity", |found| Identity::deserialize(found).ok()),
         stamped: stamped.filter(|(count, _)| *count == renewals),
-        unknown: fields.rest(),
+        unknown: fields.rest,
         owner_unknown,
     })
 }
@@ -145,7 +145,7 @@ fn ticket(mut fields: Fields, kind: Kind) -> Decoded<Ticket> {
         owner,
         first_lease: first_lease.is_some(),
         earliest_token: fields.optional("earliest_token", Fields::token)?,
-        unknown: fields.rest(),
+        unknown: fields.rest,
         owner_unknown,
     })
 }
@@ -179,7 +179,7 @@ fn done(mut fields: Fields, highest: FencingToken) -> Decoded<Done> {
         retention: fields.optional("retention_ms", |fields, key| {
             fields.integer(key, allowed, "1000 to 3155760000000").map(Duration::from_millis)
         })?,
-        unknown: fields.rest(),
+        unknown: fields.rest,
         owner_unknown,
     })
 }
@@ -189,13 +189,13 @@ fn arrivals(fields: &mut Fields, limit: u32) -> Decoded<Vec<Arrival>> {
     fields.list("arrived", limit as usize, "at most `limit` members", |mut fields| {
         let member = fields.text("member", MAX_MEMBER)?;
         if let Some(fault) = Arrival::fault(&member) {
-            return Err(fields.error("member", unexpected("a member's name", fault.to_owned())));
+            return Err(fields.error("member", unexpected("a member's name", fault)));
         }
         if !seen.insert(member.clone()) {
             let fault = unexpected("another member", format!("{member:?} again"));
             return Err(fields.error("member", fault));
         }
-        Ok(Arrival { member, at: fields.time("at")?, unknown: fields.rest() })
+        Ok(Arrival { member, at: fields.time("at")?, unknown: fields.rest })
     })
 }
 
@@ -210,7 +210,7 @@ fn tenure(mut fields: Fields) -> Decoded<SharedTenure> {
         ended: ended(fields.text("ended", 64)?),
         by: fields.optional("by", |fields, key| fields.text(key, MAX_TEXT))?,
         reason: fields.optional("reason", |fields, key| fields.text(key, MAX_TEXT))?,
-        unknown: fields.rest(),
+        unknown: fields.rest,
         owner_unknown,
     }))
 }
@@ -239,33 +239,29 @@ fn owner(fields: &mut Fields) -> Decoded<(Owner, UnknownFields)> {
         })?,
         note: fields.optional("note", |fields, key| fields.text(key, Owner::MAX_NOTE))?,
     };
-    Ok((owner, fields.rest()))
+    Ok((owner, fields.rest))
 }
 
 /// The fields of one object. Each read removes one, and the rest are unknown fields.
 struct Fields {
     path: String,
-    map: Map<String, Value>,
+    rest: UnknownFields,
 }
 
 impl Fields {
     fn new(path: String, value: Value) -> Decoded<Self> {
         match value {
-            Value::Object(map) => Ok(Self { path, map }),
-            other => Err(RecordError { path, fault: unexpected("an object", describe(&other)) }),
+            Value::Object(rest) => Ok(Self { path, rest }),
+            other => Err(RecordError::new(path, unexpected("an object", describe(&other)))),
         }
-    }
-
-    fn rest(self) -> UnknownFields {
-        self.map
     }
 
     fn path_of(&self, key: &str) -> String {
         if self.path.is_empty() { key.to_owned() } else { format!("{}.{key}", self.path) }
     }
 
-    fn error(&self, key: &str, fault: Fault) -> RecordError {
-        RecordError { path: self.path_of(key), fault }
+    fn error(&self, key: &str, fault: impl Into<String>) -> RecordError {
+        RecordError::new(self.path_of(key), fault)
     }
 
     fn object(&mut self, key: &str) -> Decoded<Self> {
@@ -277,7 +273,7 @@ impl Fields {
     }
 
     fn required(&mut self, key: &str) -> Decoded<Value> {
-        self.map.remove(key).ok_or_else(|| self.error(key, Fault::Missing))
+        self.rest.remove(key).ok_or_else(|| self.error(key, "missing"))
     }
 
     /// A field that may be absent or null.
@@ -286,28 +282,18 @@ impl Fields {
         key: &str,
         read: impl FnOnce(&mut Self, &str) -> Decoded<T>,
     ) -> Decoded<Option<T>> {
-        match self.map.get(key) {
-            None | Some(Value::Null) => {
-                self.map.remove(key);
-                Ok(None)
-            }
-            Some(_) => read(self, key).map(Some),
-        }
+        self.lenient(key, Value::as_null);
+        self.rest.contains_key(key).then(|| read(self, key)).transpose()
     }
 
     /// A field that stays an unknown one if its value is unexpected.
     fn lenient<T>(&mut self, key: &str, read: impl FnOnce(&Value) -> Option<T>) -> Option<T> {
-        let found = read(self.map.get(key)?)?;
-        self.map.remove(key);
+        let found = read(self.rest.get(key)?)?;
+        self.rest.remove(key);
         Some(found)
     }
 
-    fn integer(
-        &mut self,
-        key: &str,
-        allowed: std::ops::RangeInclusive<u64>,
-        range: &'static str,
-    ) -> Decoded<u64> {
+    fn integer(&mut self, key: &str, allowed: RangeInclusive<u64>, range: &str) -> Decoded<u64> {
         let value = self.required(key)?;
         let found = || describe(&value);
         match value.as_u64() {
@@ -315,12 +301,12 @@ impl Fields {
             None if !value.is_number() => {
                 Err(self.error(key, unexpected("a whole number", found())))
             }
-            _ => Err(self.error(key, Fault::OutOfRange { found: found(), range })),
+            _ => Err(self.error(key, out_of_range(found(), range))),
         }
     }
 
     /// A count of at least one.
-    fn count(&mut self, key: &str, most: u32, range: &'static str) -> Decoded<u32> {
+    fn count(&mut self, key: &str, most: u32, range: &str) -> Decoded<u32> {
         let count = self.integer(key, 1..=u64::from(most), range)?;
         Ok(u32::try_from(count).unwrap_or(most))
     }
@@ -338,8 +324,7 @@ impl Fields {
     fn token_up_to(&mut self, key: &str, highest: FencingToken) -> Decoded<FencingToken> {
         let token = self.token(key)?;
         if token > highest {
-            let range = "up to the record's own token";
-            return Err(self.error(key, Fault::OutOfRange { found: token.to_string(), range }));
+            return Err(self.error(key, out_of_range(token, "up to the record's own token")));
         }
         Ok(token)
     }
@@ -347,10 +332,7 @@ impl Fields {
     fn text(&mut self, key: &str, limit: usize) -> Decoded<String> {
         match self.required(key)? {
             Value::String(text) if text.len() <= limit => Ok(text),
-            Value::String(text) => {
-                let (size, limit) = (text.len() as u64, limit as u64);
-                Err(self.error(key, Fault::TooLarge { size, limit }))
-            }
+            Value::String(text) => Err(self.error(key, too_large(text.len(), limit))),
             other => Err(self.error(key, unexpected("a text", describe(&other)))),
         }
     }
@@ -371,14 +353,13 @@ impl Fields {
         &mut self,
         key: &str,
         limit: usize,
-        range: &'static str,
+        range: &str,
         mut read: impl FnMut(Self) -> Decoded<T>,
     ) -> Decoded<Vec<T>> {
         let path = self.path_of(key);
         match self.required(key)? {
             Value::Array(values) if values.len() > limit => {
-                let found = values.len().to_string();
-                Err(self.error(key, Fault::OutOfRange { found, range }))
+                Err(self.error(key, out_of_range(values.len(), range)))
             }
             Value::Array(values) => (0..)
                 .zip(values)
@@ -389,16 +370,10 @@ impl Fields {
     }
 }
 
-fn unexpected(expected: &'static str, found: String) -> Fault {
-    Fault::Unexpected { expected, found }
-}
-
 /// A short form of any value for an error message.
 fn describe(value: &Value) -> String {
     match value {
-        Value::Null => "null".to_owned(),
-        Value::Bool(value) => value.to_string(),
-        Value::Number(number) => number.to_string(),
+        Value::Null | Value::Bool(_) | Value::Number(_) => value.to_string(),
         Value::String(text) if text.len() <= 64 => format!("{text:?}"),
         Value::String(_) => "a text".to_owned(),
         Value::Array(_) => "a list".to_owned(),

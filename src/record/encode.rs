@@ -5,9 +5,10 @@ use std::time::SystemTime;
 use chrono::{DateTime, Datelike, Timelike};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 
+use crate::record::error::out_of_range;
 use crate::record::{
-    Arrival, Done, FORMAT, Fault, Kind, Lease, Record, RecordError, SharedTenure, TOKENS, Tenure,
-    Ticket, UnknownFields,
+    Arrival, Done, FORMAT, Kind, Lease, Record, RecordError, SharedTenure, TOKENS, Tenure, Ticket,
+    UnknownFields,
 };
 use crate::types::holder::Owner;
 use crate::types::time::WallTime;
@@ -18,25 +19,23 @@ const TYPICAL_BYTES: usize = 768;
 const TYPICAL_TENURE_BYTES: usize = 256;
 
 pub(super) fn record(record: &Record) -> Result<Vec<u8>, RecordError> {
-    let error = |path: &str, fault| RecordError { path: path.to_owned(), fault };
     // Only the token can leave its range by a change: all other values were checked when they were read or set.
     if record.token > FencingToken::LAST {
-        let found = record.token.to_string();
-        return Err(error("token", Fault::OutOfRange { found, range: TOKENS }));
+        return Err(RecordError::new("token", out_of_range(record.token, TOKENS)));
     }
     let limit = record.kind.max_bytes();
     let mut body = Vec::with_capacity(TYPICAL_BYTES + TYPICAL_TENURE_BYTES * record.history.len());
     for dropped in 0..=record.history.len() {
         body.clear();
         serde_json::to_writer(&mut body, &Document(record, &record.history[dropped..]))
-            .map_err(|cause| error("", Fault::NotJson(cause.to_string())))?;
+            .map_err(|cause| RecordError::new("", format!("not JSON: {cause}")))?;
         if body.len() <= limit {
             // The bytes stay in memory while the lock is held, and some stores keep them as well.
             body.shrink_to_fit();
             return Ok(body);
         }
     }
-    Err(error("", Fault::TooLarge { size: body.len() as u64, limit: limit as u64 }))
+    Err(RecordError::oversized(body.len(), limit))
 }
 
 /// A record with the part of its history that fits.

@@ -6,7 +6,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::record::{Fault, RecordError};
+use crate::record::RecordError;
+use crate::record::error::unexpected;
 use crate::types::token::FencingToken;
 
 /// The token of the last holder that wrote the object.
@@ -109,8 +110,7 @@ impl FenceMetadata {
 }
 
 fn fault(name: &str, expected: &'static str, found: &str) -> RecordError {
-    let found = format!("{found:?}");
-    RecordError { path: format!("metadata.{name}"), fault: Fault::Unexpected { expected, found } }
+    RecordError::new(format!("metadata.{name}"), unexpected(expected, format!("{found:?}")))
 }
 
 /// The padding at the end of an object: its write id as blanks and tabs. Used on stores whose ETags are

@@ -21,7 +21,7 @@ use serde::Serialize;
 
 pub use crate::record::arrival::{Arrival, MAX_MEMBER, MAX_MEMBERS};
 pub(crate) use crate::record::encode::{rfc3339_or_null, to_pretty_json};
-pub use crate::record::error::{Fault, RecordError};
+pub use crate::record::error::RecordError;
 pub use crate::record::fence_metadata::{FenceMetadata, MAX_WRITE_IDS, WriteId};
 pub(crate) use crate::record::fence_metadata::{content_length, padding};
 pub use crate::record::payload::{Done, Payload};
@@ -265,7 +265,7 @@ impl Record {
     /// Decodes a record of this kind, or of one that [shares its keys](Kind::shares_keys_with).
     ///
     /// # Errors
-    /// The first fault, with its path in the document. For any other kind, this is [`Fault::WrongKind`].
+    /// The first fault, with its path in the document. Any other kind is a fault.
     pub fn decode_of(kind: Kind, bytes: &[u8]) -> Result<Self, RecordError> {
         decode::record(kind, bytes)
     }
@@ -353,11 +353,6 @@ impl Record {
         self.wanted_since = None;
         self.holders.reserve_exact(1);
         self.holders.push(lease);
-    }
-
-    /// Moves every holder's entry into the history.
-    pub(crate) fn retire_holders(&mut self, how: impl Fn(&Lease) -> Ended, at: WallTime) {
-        self.retire(|lease| Some(how(lease)), at);
     }
 
     /// Moves the entry of this acquisition into the history, if it is on record.

@@ -143,13 +143,7 @@ fn escape_char(char: char) -> String {
 }
 
 fn unescape(text: &str) -> Option<String> {
-    let mut parts = text.split('_');
-    let mut bytes = parts.next()?.as_bytes().to_vec();
-    for part in parts {
-        let (byte, rest) = part.split_at_checked(2)?;
-        bytes.push(u8::from_str_radix(byte, 16).ok()?);
-        bytes.extend_from_slice(rest.as_bytes());
-    }
+    let bytes = percent_encoding::percent_decode_str(&text.replace('_', "%")).collect();
     String::from_utf8(bytes).ok().filter(|text| !text.contains(char::is_control))
 }
 

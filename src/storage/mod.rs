@@ -37,7 +37,7 @@ use object_store::path::Path;
 use object_store::{Attribute, Attributes, ObjectMeta, ObjectStore, UpdateVersion};
 use serde::{Deserialize, Serialize};
 
-use crate::record::{Fault, Kind, Record, RecordError, Remains, key};
+use crate::record::{Record, RecordError, Remains, key};
 use crate::runtime::clock::{BootTime, Clock, WallTime};
 use crate::runtime::mutex::Mutex;
 use crate::runtime::rng::Randomness;
@@ -219,7 +219,9 @@ impl RecordStore {
         if known.is_some_and(|known| known.is(&version)) {
             return Ok(Polled::Unchanged { now });
         }
-        let (record, damage) = match decode(kind, &fetched) {
+        let oversized = || RecordError::oversized(fetched.meta.size, kind.max_bytes());
+        let body = fetched.body.as_deref().ok_or_else(oversized);
+        let (record, damage) = match body.and_then(|body| Record::decode_of(kind, body)) {
             Ok(mut record) => {
                 // Only the store has records.
                 if let Some(response) = &fetched.response {
@@ -385,7 +387,7 @@ pub(crate) fn check_counter(key: &Path, counter: FencingToken) -> Result<()> {
     )))
 }
 
-/// Encodes the record. Never returns bytes that [`decode`] would refuse: they would block the lock forever.
+/// Encodes the record. Never returns bytes that a reader would refuse: they would block the lock forever.
 fn encode(key: &Path, record: &Record) -> Result<Bytes> {
     check_counter(key, record.token)?;
     let readable = |body: Vec<u8>| match cfg!(debug_assertions) {
@@ -398,16 +400,6 @@ fn encode(key: &Path, record: &Record) -> Result<Bytes> {
         let message = format!("{key} was not changed: no process could read the new record");
         Error::new(ErrorKind::InvalidOptions, message).caused_by(error)
     })
-}
-
-fn decode(kind: Kind, fetched: &request::FetchedObject) -> Result<Record, RecordError> {
-    match &fetched.body {
-        Some(body) => Record::decode_of(kind, body),
-        None => Err(RecordError {
-            path: String::new(),
-            fault: Fault::TooLarge { size: fetched.meta.size, limit: kind.max_bytes() as u64 },
-        }),
-    }
 }
 
 /// When the object was written, or `None` if the store does not say. A missing header reads as the epoch, and

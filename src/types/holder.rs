@@ -4,13 +4,14 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::OnceLock;
 
-use serde::de::Error as _;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 use uuid::Uuid;
+
+use crate::types::error::{Error, ErrorKind};
 
 /// The identity of one acquisition. Each call that acquires gets a new one, so a restarted process cannot
 /// release its successor's lock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct HolderId(Uuid);
 
 impl HolderId {
@@ -33,37 +34,18 @@ impl HolderId {
     }
 }
 
-impl Serialize for HolderId {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        // This avoids a `String`: each write of a record has dozens of ids.
-        serializer.serialize_str(self.0.as_hyphenated().encode_lower(&mut Uuid::encode_buffer()))
-    }
-}
-
-impl<'de> Deserialize<'de> for HolderId {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        String::deserialize(from)?.parse().map_err(D::Error::custom)
-    }
-}
-
 impl fmt::Display for HolderId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
 }
 
-/// The text is not a holder id.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not a holder id (a UUID)")]
-pub struct ParseHolderIdError {
-    text: String,
-}
-
 impl FromStr for HolderId {
-    type Err = ParseHolderIdError;
+    type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        Uuid::parse_str(text).map(Self).map_err(|_| ParseHolderIdError { text: text.to_owned() })
+        let fault = || format!("{text:?} is not a holder id (a UUID)");
+        Uuid::parse_str(text).map(Self).map_err(|_| Error::new(ErrorKind::InvalidOptions, fault()))
     }
 }
 
@@ -168,7 +150,7 @@ mod tests {
     #[test]
     fn ids_and_nonces_survive_a_round_trip() {
         let id = HolderId::from_random(0x1234_5678);
-        assert_eq!(id.to_string().parse(), Ok(id));
+        assert_eq!(id.to_string().parse().ok(), Some(id));
         let nonce = Nonce::from_random(7);
         assert_eq!(nonce.to_string().parse(), Ok(nonce));
         assert_eq!(nonce.to_string().len(), 32);
@@ -181,7 +163,7 @@ mod tests {
         assert_ne!(id, another);
         assert!(id.is_of_same_acquisition(another) && another.is_of_same_acquisition(id));
         assert_eq!(another.0.get_version_num(), 4);
-        assert_eq!(another.to_string().parse(), Ok(another));
+        assert_eq!(another.to_string().parse().ok(), Some(another));
         assert!(!id.is_of_same_acquisition(HolderId::from_random(u128::MAX / 7)));
     }
 

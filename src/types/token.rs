@@ -6,6 +6,8 @@ use std::str::FromStr;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
+use crate::types::error::{Error, ErrorKind};
+
 /// A number that rises with every acquisition of a lock.
 ///
 /// The tokens of one lock rise strictly, across releases, crashes, takeovers and breaks. They also rise after
@@ -74,21 +76,14 @@ impl From<FencingToken> for u64 {
     }
 }
 
-/// The text is not a fencing token.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not a fencing token (a whole number from 0 to 2^53 - 1)")]
-pub struct ParseTokenError {
-    text: String,
-}
-
 impl FromStr for FencingToken {
-    type Err = ParseTokenError;
+    type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        text.parse()
-            .ok()
-            .and_then(Self::new)
-            .ok_or_else(|| ParseTokenError { text: text.to_owned() })
+        text.parse().ok().and_then(Self::new).ok_or_else(|| {
+            let fault = "is not a fencing token (a whole number from 0 to 2^53 - 1)";
+            Error::new(ErrorKind::InvalidOptions, format!("{text:?} {fault}"))
+        })
     }
 }
 
@@ -99,7 +94,7 @@ mod tests {
     #[test]
     fn token_survives_a_round_trip() {
         let token = FencingToken::new(1_795_227_959_644_000).unwrap();
-        assert_eq!(token.to_string().parse(), Ok(token));
+        assert_eq!(token.to_string().parse().ok(), Some(token));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The wire format: files that every later version must read, write and refuse in the same way.
 
-use leaselock::record::{Fault, Kind, Mode, Record, RecordError};
+use leaselock::record::{Kind, Mode, Record, RecordError};
 
 const FREE: &str = include_str!("golden/free.json");
 const HELD: &str = include_str!("golden/held.json");
@@ -227,7 +227,7 @@ fn once_record_is_limited_to_128_kib() {
     assert_eq!(Record::decode_of(Kind::Once, &written).expect("is a record"), record);
     let huge = format!("{ONCE_DONE}{}", " ".repeat(131_072));
     let error = decode_once(&huge).expect_err("huge");
-    assert!(matches!(error.fault, Fault::TooLarge { limit: 131_072, .. }), "{error}");
+    assert!(error.fault.ends_with("more than the 131072 allowed"), "{error}");
 }
 
 #[test]
@@ -293,8 +293,9 @@ fn invalid_fields_are_refused_with_the_path() {
         ("/history/0/to", "0", "history[0].to: expected a text, found 0"),
     ];
     for (pointer, new, message) in cases {
-        let error = decode(&with(pointer, new)).expect_err(pointer).to_string();
-        assert!(error.contains(message), "{pointer} = {new}: {error}");
+        let error = decode(&with(pointer, new)).expect_err(pointer);
+        assert_eq!(error.may_be_newer, pointer == "/kind" || message.contains("newer"), "{error}");
+        assert!(error.to_string().contains(message), "{pointer} = {new}: {error}");
     }
     for (parent, key, path) in [
         ("", "token", "token: missing"),
@@ -309,12 +310,12 @@ fn invalid_fields_are_refused_with_the_path() {
 #[test]
 fn documents_that_are_no_records_are_refused() {
     let not_json =
-        |text: &str| matches!(decode(text), Err(RecordError { fault: Fault::NotJson(_), .. }));
+        |text: &str| decode(text).is_err_and(|error| error.fault.starts_with("not JSON"));
     assert!(not_json("") && not_json("{\"format\": 1,") && not_json("NaN"));
     let two = HELD.replacen("\"holders\": [", "\"holders\": [null, ", 1);
     assert!(decode(&two).expect_err("two").to_string().contains("at most one holder"));
     let huge = format!("{HELD}{}", " ".repeat(262_144));
-    assert!(matches!(decode(&huge), Err(RecordError { fault: Fault::TooLarge { .. }, .. })));
+    assert!(decode(&huge).is_err_and(|error| error.may_be_newer && error.fault.contains("262144")));
     let long = with("/holders/0/owner/label", &format!("\"{}\"", "x".repeat(129)));
     assert!(decode(&long).expect_err("long").to_string().contains("holders[0].owner.label"));
 }

@@ -3,7 +3,6 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use leaselock::error::ParseHolderIdError;
 use leaselock::{FencingToken, HolderId};
 
 pub(crate) const DEFAULT_TTL: &str = "30s";
@@ -22,7 +21,7 @@ pub(super) fn interval(text: &str) -> Result<Duration, String> {
 }
 
 pub(super) fn holder(text: &str) -> Result<HolderId, String> {
-    text.parse().map_err(|error: ParseHolderIdError| error.to_string())
+    text.parse().map_err(|error: leaselock::Error| error.to_string())
 }
 
 pub(super) fn token(text: &str) -> Result<FencingToken, String> {

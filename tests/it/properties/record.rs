@@ -1,6 +1,6 @@
 //! Records survive a rewrite, and decoding refuses implausible ones.
 
-use leaselock::record::{Fault, Record, RecordError};
+use leaselock::record::{Record, RecordError};
 use proptest::prelude::*;
 use serde_json::Value;
 
@@ -78,8 +78,8 @@ proptest! {
         document["xxxxxxx"] = "y".repeat(size).into();
         let text = document.to_string();
         match Record::decode(text.as_bytes()) {
-            Err(RecordError { fault: Fault::TooLarge { size, limit }, .. }) => {
-                prop_assert_eq!((size, limit), (text.len() as u64, 262_144));
+            Err(RecordError { fault, may_be_newer: true, .. }) => {
+                prop_assert_eq!(fault, format!("{} bytes are more than the 262144 allowed", text.len()));
                 prop_assert!(text.len() > 262_144);
             }
             Err(other) => prop_assert!(false, "{}", other),
