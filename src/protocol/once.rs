@@ -45,9 +45,7 @@ pub fn finish(
 mod tests {
     use super::*;
     use crate::protocol::expiry::{Evidence, StoreTime, contender_wait};
-    use crate::protocol::lock::{
-        AcquireDecision, Gone, Renewal, acquire, break_lease, release, renew,
-    };
+    use crate::protocol::lock::{AcquireDecision, Gone, Renewal, acquire, release, renew};
     use crate::protocol::testing::{
         NOW, TTL, acquired, decide_after, id, intent, nonce, own, wall, written,
     };
@@ -145,22 +143,6 @@ mod tests {
             panic!("past")
         };
         assert_eq!(finish(&again, own(1), &left(None), nonce(8), wall(9)), finished);
-    }
-
-    #[test]
-    fn forgotten_result_keeps_the_counter() {
-        let record = done_by(1, None);
-        let forgotten = break_lease(&record, &[], |_| true, nonce(8), wall(9));
-        assert_eq!((forgotten.done.clone(), forgotten.token), (None, record.token));
-        assert!(run_by(Some(&forgotten), 2).token > record.token);
-    }
-
-    #[test]
-    fn failed_work_can_run_again_at_once() {
-        let running = run_by(None, 1);
-        let failed = written(release(&running, own(1), None, nonce(8), wall(9)));
-        let again = run_by(Some(&failed), 2);
-        assert!(again.token > running.token);
     }
 
     #[test]

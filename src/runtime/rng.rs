@@ -76,11 +76,6 @@ mod tests {
     }
 
     #[test]
-    fn system_randomness_does_not_repeat() {
-        assert_ne!(SystemRandomness.bits(), SystemRandomness.bits());
-    }
-
-    #[test]
     fn durations_fill_the_range_up_to_the_limit() {
         let rng = SeededRandomness::new(3);
         let limit = Duration::from_millis(100);

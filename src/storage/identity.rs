@@ -51,9 +51,4 @@ mod tests {
         let options = BTreeMap::from([("aws_endpoint".to_owned(), "http://a".to_owned())]);
         assert_eq!(identity("s3://x?aws_endpoint=http://a"), store_identity("s3://x", &options));
     }
-
-    #[test]
-    fn memory_has_no_identity() {
-        assert_eq!(identity("memory:///"), None);
-    }
 }

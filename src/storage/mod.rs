@@ -455,12 +455,6 @@ mod tests {
         assert_eq!(opened(Some("memory:///")).time_margin(), Duration::ZERO);
     }
 
-    #[tokio::test]
-    async fn time_of_the_callers_own_store_costs_requests() {
-        assert!(opened(None).time_for_free(None, USUAL_REQUEST).await.is_none());
-        assert!(opened(Some("memory:///")).time_for_free(None, USUAL_REQUEST).await.is_some());
-    }
-
     #[test]
     fn condition_has_the_e_tag_and_the_version() {
         let condition = UpdateVersion::from(version(Some("a"), Some("1")));

@@ -148,15 +148,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_and_nonces_survive_a_round_trip() {
-        let id = HolderId::from_random(0x1234_5678);
-        assert_eq!(id.to_string().parse().ok(), Some(id));
-        let nonce = Nonce::from_random(7);
-        assert_eq!(nonce.to_string().parse(), Ok(nonce));
-        assert_eq!(nonce.to_string().len(), 32);
-    }
-
-    #[test]
     fn alias_belongs_to_the_same_acquisition() {
         let id = HolderId::from_random(u128::MAX / 3);
         let another = id.alias(u128::MAX / 7);

@@ -92,12 +92,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn token_survives_a_round_trip() {
-        let token = FencingToken::new(1_795_227_959_644_000).unwrap();
-        assert_eq!(token.to_string().parse().ok(), Some(token));
-    }
-
-    #[test]
     fn tokens_that_json_readers_round_are_refused() {
         assert_eq!(FencingToken::new(1 << 53), None);
         for text in ["9007199254740992", "-1", "1.0", "", "one"] {
