@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use crate::driver::client::Client;
+use crate::driver::dead_if::DeadIf;
 use crate::driver::notices::Caller;
 use crate::driver::session_handle::SessionHandle;
 use crate::driver::{Locked, RecordHandle};
@@ -30,6 +31,7 @@ pub(crate) struct AcquireRequest {
     pub(crate) want: Share,
     /// The caller's session. Without one, a call that queues uses the shared session.
     pub(crate) session: Option<Arc<SessionHandle>>,
+    pub(crate) dead_if: Option<DeadIf>,
 }
 
 /// A call that waits. If it is dropped, the machine undoes it (hazards H2, H16).
@@ -43,7 +45,7 @@ struct PendingCall {
 impl AcquireRequest {
     /// Beside no other holder, under a lease of its own, and without a ticket.
     pub(crate) fn alone(client: Arc<Client>, kind: Kind, name: String) -> Self {
-        Self { client, kind, name, want: Share::ALONE, session: None }
+        Self { client, kind, name, want: Share::ALONE, session: None, dead_if: None }
     }
 
     /// As [`acquire`](Self::acquire), for a primitive without results.
@@ -58,12 +60,16 @@ impl AcquireRequest {
         options: &LockOptions,
         wait: Wait,
     ) -> Result<AcquireOutcome> {
-        let (terms, id) =
-            (self.terms(options)?, HolderId::from_random(self.client.store.rng().bits()));
+        let terms = self.terms(options)?;
+        let id = || HolderId::from_random(self.client.store.rng().bits());
         if self.kind != Kind::Session {
             metrics::attempt();
         }
-        let outcome = self.call(id, terms, Role::Alone, wait).await?;
+        let call = || self.call(id(), Arc::clone(&terms), Role::Alone, wait);
+        let outcome = match &self.dead_if {
+            None => call().await?,
+            Some(dead_if) => Box::pin(dead_if.beside(call, self, &terms.owner, wait)).await?,
+        };
         if matches!(outcome, AcquireOutcome::Outside(..)) {
             metrics::busy();
         }

@@ -7,6 +7,7 @@
 
 mod call;
 pub(crate) mod client;
+pub(crate) mod dead_if;
 mod edit;
 pub(crate) mod host;
 mod notices;

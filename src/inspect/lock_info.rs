@@ -126,6 +126,8 @@ pub struct HolderInfo {
     /// The estimated time to the end of the lease, by the store's clock, if that is known.
     #[serde(rename = "remaining_ms", serialize_with = "ms")]
     pub remaining: Option<Duration>,
+    /// The name from [`identity`](crate::Lock::identity).
+    pub identity: Option<String>,
     /// The owner.
     pub owner: Owner,
 }
@@ -259,6 +261,7 @@ fn holder(record: &Record, lease: &record::Lease, age: Option<Duration>) -> Hold
         expires_at: lease.expires_at.into(),
         released_at: lease.released_at.map(Into::into),
         owner: lease.owner.clone(),
+        identity: lease.identity.as_ref().map(|identity| identity.name.clone()),
         renewing: lease.is_renewed(),
         broken: record.break_of(lease.id).is_some(),
         remaining: lease.own_ttl().zip(age).map(|(ttl, age)| ttl.saturating_sub(age)),
@@ -303,6 +306,7 @@ mod tests {
         assert_eq!(holder.remove("remaining_ms"), Some(30_000.into()));
         assert_eq!(holder.remove("released_at"), Some(serde_json::Value::Null));
         assert_eq!(holder.remove("session"), Some(serde_json::Value::Null));
+        assert_eq!(holder.remove("identity"), Some(serde_json::Value::Null));
         assert_eq!(holder.remove("renewing"), Some(true.into()));
         assert_eq!(holder.remove("broken"), Some(false.into()));
         assert_eq!(info["holders"], stored["holders"]);

@@ -57,7 +57,7 @@ impl Lock {
         self
     }
 
-    common_setters!(ttl renew_every owner note identity max_hold polling store_clock);
+    common_setters!(ttl renew_every owner note identity max_hold polling store_clock dead_if);
 
     setters! {
         /// The shortest hold, up to 24 h. After an earlier release the lock stays taken until then:

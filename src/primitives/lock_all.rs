@@ -15,6 +15,7 @@ use futures::future::{BoxFuture, FutureExt, join_all, select_all, try_join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
 
 use crate::driver::client::Client;
+use crate::driver::dead_if::DeadIf;
 use crate::driver::{AcquireRequest, Attempt, waiting_methods};
 use crate::fencing::{Fence, Objects};
 use crate::lease::guard::{LockGuard, ReleaseOutcome, lost};
@@ -52,11 +53,12 @@ pub struct MultiLock {
     client: Arc<Client>,
     names: BTreeSet<String>,
     options: LockOptions,
+    dead_if: Option<DeadIf>,
 }
 
 impl MultiLock {
     pub(crate) fn new(client: Arc<Client>, names: BTreeSet<String>) -> Self {
-        Self { client, names, options: LockOptions::default() }
+        Self { client, names, options: LockOptions::default(), dead_if: None }
     }
 
     /// The names, in the order of acquisition.
@@ -65,6 +67,7 @@ impl MultiLock {
     }
 
     common_setters!(ttl owner note max_hold polling);
+    common_setters!(dead_if: dead_if);
 
     waiting_methods! {
         /// Acquires all locks, one after the other. Waits while another owner holds one of them.
@@ -122,6 +125,7 @@ impl MultiLock {
         let mut losses = FuturesUnordered::new();
         for name in &self.names {
             let request = AcquireRequest::alone(Arc::clone(&self.client), Kind::Lock, name.clone());
+            let request = AcquireRequest { dead_if: self.dead_if.clone(), ..request };
             let contending = request.attempt(&options, limit);
             let guard = tokio::select! {
                 biased;

@@ -68,6 +68,27 @@ macro_rules! common_setters {
         /// waiter first has to observe the lease for as long as it lasts.
         store_clock(on: bool) { no_store_clock: !on }
     } };
+    (dead_if: $($field:ident).+) => {
+        /// Asks `is_dead` about each holder of a busy lock, also in this process. `true` ends that lease at once.
+        /// **A wrong `true` makes two holders**: answer `false` after an error, and for an unknown holder.
+        ///
+        /// A wait asks after 0.25 s, and then at pauses that double up to 30 s. A call that does not wait asks once.
+        /// The future must not block. It is dropped after 30 s, or at the end of the wait.
+        ///
+        /// Name the job in [`owner`](Self::owner): a holder from a queue has no note. A lease that may have been handed
+        /// off only expires, so this option turns off hand-offs, and the queue after a lost race.
+        #[must_use = "it returns the changed value"]
+        pub fn dead_if<F: Future<Output = bool> + Send + 'static>(
+            mut self,
+            is_dead: impl Fn($crate::inspect::lock_info::HolderInfo) -> F + Send + Sync + 'static,
+        ) -> Self {
+            let is_dead = std::sync::Arc::new(move |holder| futures::FutureExt::boxed(is_dead(holder)));
+            self.$($field).+ = Some($crate::driver::dead_if::DeadIf(is_dead));
+            (self.options.no_local_handoff, self.options.no_queue) = (true, true);
+            self
+        }
+    };
+    (dead_if) => { $crate::primitives::methods::common_setters!(dead_if: target.dead_if); };
     ($first:ident $($other:ident)+) => {
         $crate::primitives::methods::common_setters!($first);
         $crate::primitives::methods::common_setters!($($other)+);

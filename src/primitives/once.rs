@@ -101,7 +101,7 @@ impl Once {
         &self.target.name
     }
 
-    common_setters!(ttl owner note max_hold);
+    common_setters!(ttl owner note max_hold dead_if);
 
     setters! {
         /// The shortest time from the start of a failed run to the next run, up to 24 h.

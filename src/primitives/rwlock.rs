@@ -65,7 +65,7 @@ impl RwLock {
         Self { target: AcquireRequest { want, session, ..alone }, options: LockOptions::default() }
     }
 
-    common_setters!(ttl owner note max_hold polling);
+    common_setters!(ttl owner note max_hold polling dead_if);
 
     waiting_methods! {
         /// Acquires the lock beside other readers. Waits behind writers that came before.

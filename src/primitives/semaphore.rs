@@ -60,7 +60,7 @@ impl Semaphore {
         self.target.want.limit
     }
 
-    common_setters!(ttl owner note max_hold polling);
+    common_setters!(ttl owner note max_hold polling dead_if);
 
     waiting_methods! {
         /// Acquires one permit. Waits behind those that came before.

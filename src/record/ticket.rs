@@ -123,12 +123,12 @@ impl Ticket {
 }
 
 /// The text in letters, digits and hyphens. Each other byte becomes `_` and two hexadecimal digits.
-/// The result is cut to [`MAX_TEXT`] bytes.
+/// The result is cut after [`MAX_TEXT`] bytes, and then ends with [`Owner::CUT`].
 fn escape(text: &str) -> String {
     let mut escaped = String::new();
     for char in text.chars().map(escape_char) {
         if escaped.len() + char.len() > MAX_TEXT {
-            break;
+            return escaped + &escape_char(Owner::CUT);
         }
         escaped.push_str(&char);
     }
@@ -179,7 +179,7 @@ mod tests {
             let read = Ticket::of_object_name(&name).unwrap();
             assert_eq!((read.id, read.session, read.ttl), (long.id, long.session, long.ttl));
             assert_eq!(read.object_name(), name);
-            assert!(long.owner.label.starts_with(&read.owner.label));
+            assert!(long.owner.label.starts_with(read.owner.label.strip_suffix('…').unwrap()));
         }
     }
 

@@ -78,7 +78,7 @@ impl FromStr for Nonce {
     }
 }
 
-/// A holder's description of itself, for people who read the record. No decision depends on it.
+/// A holder's description of itself, for people who read the record, and for `dead_if`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Owner {
     /// A name for the work, such as `nightly-etl`. At most 128 bytes.
@@ -98,6 +98,8 @@ impl Owner {
     pub const MAX_HOST: usize = 255;
     /// The longest note in bytes.
     pub const MAX_NOTE: usize = 1024;
+    /// Ends a label or host that a ticket object had no room for.
+    pub(crate) const CUT: char = '…';
 
     /// This process on this host.
     pub(crate) fn of_this_process(label: String, note: Option<String>) -> Self {

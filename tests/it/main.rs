@@ -15,6 +15,7 @@ mod connections;
 mod contention;
 mod corpus;
 mod damage;
+mod dead_if;
 mod detached;
 mod diagnosis;
 mod election;

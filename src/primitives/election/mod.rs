@@ -70,7 +70,7 @@ impl Election {
         }
     }
 
-    common_setters!(ttl renew_every owner note identity);
+    common_setters!(ttl renew_every owner note identity dead_if);
 
     setters! {
         /// Data of this candidate for others to read while it leads, such as its address: up to 16 KiB. A new

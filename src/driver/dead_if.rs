@@ -1,0 +1,101 @@
+//! A call that asks the user whether the holders are dead, and force-releases those that are.
+//!
+//! **Invariant.** An answer ends only the entry that it is about, and only if nothing has renewed that since.
+
+use std::convert::Infallible;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+
+use crate::driver::{AcquireOutcome, AcquireRequest};
+use crate::inspect::lock_info::HolderInfo;
+use crate::machine::{Edit, Known, Wait};
+use crate::protocol::lock::{break_lease, may_be_declared_dead};
+use crate::protocol::session;
+use crate::record::BreakMark;
+use crate::runtime::clock::timeout;
+use crate::types::error::Result;
+use crate::types::holder::Owner;
+
+/// The pauses between questions double within these bounds. GitHub allows workflows 1,000 requests an hour.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(30));
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The callback of `dead_if`.
+#[derive(Clone)]
+pub(crate) struct DeadIf(pub Arc<dyn Fn(HolderInfo) -> BoxFuture<'static, bool> + Send + Sync>);
+
+impl DeadIf {
+    /// Asks while the call waits. A call that does not wait is repeated after one round of questions.
+    pub(super) async fn beside<F: Future<Output = Result<AcquireOutcome>>>(
+        &self,
+        call: impl Fn() -> F,
+        target: &AcquireRequest,
+        waiter: &Owner,
+        wait: Wait,
+    ) -> Result<AcquireOutcome> {
+        let outcome = tokio::select! {
+            biased;
+            outcome = call() => outcome?,
+            never = self.keep_asking(target, waiter), if wait != Wait::No => match never {},
+        };
+        let (AcquireOutcome::Outside(..), Wait::No) = (&outcome, wait) else { return Ok(outcome) };
+        self.ask(target, waiter).await?;
+        call().await
+    }
+
+    async fn keep_asking(&self, target: &AcquireRequest, waiter: &Owner) -> Infallible {
+        let (clock, mut pause) = (target.client.store.clock(), PAUSE.0);
+        loop {
+            clock.sleep_until(clock.now().boot.plus(pause)).await;
+            pause = PAUSE.1.min(pause * 2);
+            if let Err(error) = self.ask(target, waiter).await {
+                tracing::warn!(lock = target.name, %error, "cannot end the lease of a dead holder");
+            }
+        }
+    }
+
+    /// Asks about the holders that the call has seen last, so a question costs no request.
+    async fn ask(&self, target: &AcquireRequest, waiter: &Owner) -> Result<()> {
+        let (known, clock) = (target.record()?.known(), &**target.client.store.clock());
+        let Some(record) = &known.record else { return Ok(()) };
+        for (lease, holder) in record.holders.iter().zip(known.info(&target.name).holders) {
+            if may_be_declared_dead(record, lease)
+                && timeout(clock, ANSWER_TIMEOUT, self.0(holder.clone())).await == Ok(true)
+            {
+                tracing::warn!(lock = target.name, holder = %holder.owner, "the holder is dead");
+                force_release(target, holder, waiter).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn force_release(target: &AcquireRequest, dead: HolderInfo, waiter: &Owner) -> Result<()> {
+    let (by, reason) = (Some(waiter.to_string()), Some("found dead".to_owned()));
+    let marks = [BreakMark { id: dead.id, by, reason }];
+    // Hazard H48: after a wrong answer, a holder under a session learns of its loss only there.
+    if let Some(session) = dead.session {
+        let marks = marks.clone();
+        let tell = move |known: &Known, nonce, _| {
+            let open = known.record.as_ref().filter(|record| !record.holders.is_empty());
+            Ok(open.and_then(|record| session::tell(record, &marks, nonce)))
+        };
+        target.client.session_record(session)?.edit(Edit::UNHURRIED, tell).await?;
+    }
+    let released = target.rewrite(Edit::UNHURRIED, move |found, nonce, now| {
+        // Hazard H54: a hand-off, a `resume` and a minimum hold all begin with a renewal.
+        let renewals = found.and_then(|found| Some(found.lease(dead.id)?.renewals));
+        let unchanged = found.filter(|_| renewals == Some(dead.renewals));
+        Ok(unchanged.map(|found| break_lease(found, &marks, |_| true, nonce, now)))
+    });
+    released.await.map(drop)
+}
+
+impl fmt::Debug for DeadIf {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("DeadIf")
+    }
+}

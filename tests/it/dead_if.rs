@@ -1,0 +1,222 @@
+//! A waiter asks whether the holder is dead.
+
+use std::any::Any;
+use std::future::{Ready, pending, ready};
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use leaselock::once::Start;
+use leaselock::{HolderInfo, LockInfo, LossReason, Store};
+use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
+use leaselock_test_support::counting::{CountingStore, FailKind};
+
+const SECOND: Duration = Duration::from_secs(1);
+const DAY: Duration = Duration::from_secs(86_400);
+
+struct World {
+    clock: ManualClock,
+    objects: CountingStore,
+    questions: Arc<AtomicUsize>,
+}
+
+impl World {
+    fn new() -> Self {
+        let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+        Self { clock, objects, questions: Arc::default() }
+    }
+
+    async fn process(&self) -> Store {
+        self.clock.process(self.objects.as_store()).open().await.expect("opens")
+    }
+
+    async fn info(&self) -> LockInfo {
+        self.process().await.lock("x").inspect().await.expect("reads")
+    }
+
+    /// A callback that believes labels which begin with `dead`.
+    fn by_label(&self) -> impl Fn(HolderInfo) -> Ready<bool> + use<> {
+        let questions = Arc::clone(&self.questions);
+        move |holder| {
+            questions.fetch_add(1, SeqCst);
+            ready(holder.owner.label.starts_with("dead"))
+        }
+    }
+
+    async fn gets_the_lock(&self) -> bool {
+        let lock = self.process().await.lock("x").dead_if(self.by_label());
+        lock.try_acquire().await.expect("answers").acquired().is_some()
+    }
+
+    /// Says that the holder is dead, but only after `meanwhile`. The lock must stay busy.
+    async fn answers_after(&self, meanwhile: impl Future<Output = ()> + Send + 'static) {
+        let meanwhile = Mutex::new(Some(meanwhile));
+        let lock = self.process().await.lock("x").dead_if(move |_| {
+            let meanwhile = meanwhile.lock().expect("locks").take().expect("is asked once");
+            async {
+                meanwhile.await;
+                true
+            }
+        });
+        assert!(lock.try_acquire().await.expect("answers").acquired().is_none());
+        assert!(!self.info().await.holders[0].broken);
+    }
+}
+
+async fn hold(world: &World, kind: &str, owner: &str, limit: Duration) -> Option<Box<dyn Any>> {
+    let store = world.process().await;
+    macro_rules! call {
+        ($lock:expr, $method:ident) => {{
+            let lock = $lock.ttl(DAY).owner(owner).dead_if(world.by_label());
+            world.clock.passing(lock.$method(limit)).await.expect("answers")
+        }};
+    }
+    Some(match kind {
+        "plain" => Box::new(call!(store.lock("x"), acquire_timeout).acquired()?),
+        "fair" => Box::new(call!(store.lock("x").fair(), acquire_timeout).acquired()?),
+        "writer" => Box::new(call!(store.rwlock("x"), write_timeout).acquired()?),
+        "permit" => Box::new(call!(store.semaphore("x", 1), acquire_timeout).acquired()?),
+        "several" => Box::new(call!(store.lock_all(["w", "x"]), acquire_timeout).acquired()?),
+        "leader" => Box::new(call!(store.election("x"), campaign_timeout).acquired()?),
+        _ => match call!(store.once("x"), start_timeout) {
+            Start::Run(run) => Box::new(run),
+            _ => return None,
+        },
+    })
+}
+
+#[tokio::test]
+async fn only_a_dead_holder_loses_its_lock_and_the_history_names_the_waiter() {
+    for kind in ["plain", "fair", "writer", "permit", "several", "leader", "once"] {
+        for limit in [Duration::ZERO, SECOND * 3] {
+            let world = World::new();
+            let _dead = hold(&world, kind, "dead", limit).await.expect(kind);
+            let _next = hold(&world, kind, "next", limit).await.expect(kind);
+            assert!(hold(&world, kind, "third", limit).await.is_none(), "{kind}");
+            let info = match kind {
+                "once" => world.process().await.once("x").inspect().await.unwrap(),
+                _ => world.info().await,
+            };
+            let past = &info.history[0];
+            assert_eq!((&*past.ended, past.reason.as_deref()), ("broken", Some("found dead")));
+            assert!(past.by.as_ref().unwrap().starts_with("next on "), "{kind}");
+            assert!(info.holders[0].token > past.token, "{kind}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn free_lock_costs_no_question_and_no_further_request() {
+    let (plain, asking) = (World::new(), World::new());
+    let _plain = plain.process().await.lock("x").acquire().await.unwrap();
+    let lock = asking.process().await.lock("x").dead_if(asking.by_label());
+    let _asking = lock.acquire().await.unwrap();
+    assert_eq!(asking.objects.counts().total(), plain.objects.counts().total());
+    asking.clock.pass(SECOND).await;
+    assert_eq!(asking.questions.load(SeqCst), 0);
+}
+
+#[tokio::test]
+async fn questions_slow_down_to_two_a_minute() {
+    let world = World::new();
+    let _holder = hold(&world, "plain", "alive", Duration::ZERO).await;
+    assert!(!world.gets_the_lock().await);
+    assert_eq!(world.questions.swap(0, SeqCst), 1);
+    assert!(hold(&world, "plain", "next", SECOND * 170).await.is_none());
+    assert_eq!(world.questions.load(SeqCst), 7 + 4);
+}
+
+#[tokio::test]
+async fn callback_that_hangs_frees_nothing_and_delays_no_waiter() {
+    let world = World::new();
+    let holder = world.process().await.lock("x").acquire().await.unwrap();
+    let lock = world.process().await.lock("x").dead_if(|_| pending());
+    assert!(world.clock.passing(lock.try_acquire()).await.unwrap().acquired().is_none());
+    let waiter = tokio::spawn(async move { lock.acquire().await });
+    world.clock.pass(SECOND).await;
+    assert!(!waiter.is_finished());
+    holder.release().await.unwrap();
+    world.clock.pass(SECOND * 7).await;
+    assert!(waiter.is_finished());
+}
+
+#[tokio::test]
+async fn waiter_asks_again_if_the_store_refuses_the_release() {
+    let world = World::new();
+    let _dead = hold(&world, "plain", "dead", Duration::ZERO).await;
+    let lock = world.process().await.lock("x").store_clock(false).dead_if(world.by_label());
+    world.objects.fail_next_puts(1, FailKind::BeforeDenied);
+    drop(world.clock.passing(lock.acquire()).await.unwrap());
+    assert_eq!(world.questions.load(SeqCst), 2);
+}
+
+#[tokio::test]
+async fn h48_wrong_answer_ends_one_guard_of_a_session() {
+    let world = World::new();
+    let session = world.process().await.session().open().await.unwrap();
+    let wronged = session.rwlock("x").owner("dead").read().await.unwrap();
+    let other = session.rwlock("x").owner("alive").read().await.unwrap();
+    assert!(hold(&world, "writer", "next", Duration::ZERO).await.is_none());
+    assert_eq!(world.info().await.holders.len(), 1);
+    world.clock.pass(SECOND * 12).await;
+    assert!(!wronged.is_held() && other.is_held());
+    assert!(matches!(wronged.lost().await, LossReason::Broken { .. }));
+}
+
+#[tokio::test]
+async fn h54_late_answer_spares_the_successor() {
+    let world = World::new();
+    let lock = world.process().await.lock("x").auto_renew(false);
+    let first = lock.acquire().await.unwrap();
+    let meanwhile = async move {
+        first.release().await.unwrap();
+        lock.acquire().await.unwrap().detach().await.unwrap();
+    };
+    world.answers_after(meanwhile).await;
+    assert_eq!(world.info().await.history.len(), 1);
+}
+
+#[tokio::test]
+async fn h54_late_answer_spares_a_resumed_lease() {
+    let world = World::new();
+    let lock = world.process().await.lock("x").auto_renew(false);
+    let holder = lock.acquire().await.unwrap().detach().await.unwrap().holder;
+    let meanwhile = async move {
+        lock.resume(holder).await.unwrap().detach().await.unwrap();
+    };
+    world.answers_after(meanwhile).await;
+    assert_eq!(world.info().await.holders[0].renewals, 1);
+}
+
+#[tokio::test]
+async fn h54_minimum_hold_outlasts_its_holder() {
+    let world = World::new();
+    let lock = world.process().await.lock("x").owner("dead").min_hold(DAY);
+    let guard = lock.acquire().await.unwrap();
+    world.answers_after(async { drop(guard.release().await) }).await;
+    assert!(world.info().await.holders[0].released_at.is_some());
+    assert!(!world.gets_the_lock().await);
+}
+
+#[tokio::test]
+async fn h54_lease_that_was_handed_off_stays_and_the_option_prevents_hand_offs() {
+    for has_option in [false, true] {
+        let world = World::new();
+        let lock = world.process().await.lock("x").owner("dead");
+        let lock = if has_option { lock.dead_if(|_| ready(false)) } else { lock };
+        let first = lock.acquire().await.unwrap();
+        let second = tokio::spawn(async move { lock.acquire().await });
+        run_ready_tasks().await;
+        first.release().await.unwrap();
+        let second = world.clock.passing(second).await.unwrap().unwrap();
+        assert_eq!(world.info().await.holders[0].token == second.token(), has_option);
+        assert_eq!(world.gets_the_lock().await, has_option);
+    }
+}
+
+#[tokio::test]
+async fn h54_cut_label_names_no_holder() {
+    let world = World::new();
+    let _holder = hold(&world, "fair", "dead…", Duration::ZERO).await;
+    assert!(!world.gets_the_lock().await);
+}
