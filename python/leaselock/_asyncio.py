@@ -26,6 +26,22 @@ def deliver(future: asyncio.Future[Any], failed: bool, value: Any) -> None:
         (future.set_exception if failed else future.set_result)(value)
 
 
+def blocking_check(dead_if: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    """`dead_if` for another thread. A coroutine runs for at most 30 s, in the present event loop if there is one."""
+    import asyncio
+
+    loop = asyncio._get_running_loop()
+
+    def ask(holder: Any) -> Any:
+        answer = dead_if(holder)
+        if not hasattr(answer, "__await__"):
+            return answer
+        limited = asyncio.wait_for(answer, 30)
+        return asyncio.run_coroutine_threadsafe(limited, loop).result() if loop else asyncio.run(limited)
+
+    return ask
+
+
 #: How long a task waits for a lock that it holds itself before it gets a warning, in seconds.
 OWN_WAIT = 1
 

@@ -38,10 +38,7 @@ def fetch(provider: Any) -> tuple[dict[str, str], list[tuple[str, str]], float]:
     if hasattr(given, "__await__"):
         import asyncio
 
-        async def awaited() -> Any:
-            return await given
-
-        given = asyncio.run(awaited())
+        given = asyncio.run(asyncio.wait_for(given, None))
     if hasattr(given, "get_frozen_credentials"):
         given = given.get_frozen_credentials()
     if hasattr(given, "secret_key"):

@@ -106,17 +106,18 @@ class LeaseOptions(TypedDict, total=False):
 class SessionOptions(LeaseOptions, total=False):
     renew_every: Optional[Seconds]
 
-class SessionLockOptions(TypedDict, total=False):
+class WaitOptions(TypedDict, total=False):
     timeout: Optional[Seconds]
-    owner: Optional[str]
     note: Optional[str]
+
+class AcquireOptions(WaitOptions, total=False):
+    dead_if: Optional[Callable[[dict[str, Any]], Union[bool, Awaitable[bool]]]]
+
+class SessionLockOptions(AcquireOptions, total=False):
+    owner: Optional[str]
     polling: Optional[Polling]
 
-class AcquireOptions(LeaseOptions, total=False):
-    timeout: Optional[Seconds]
-    note: Optional[str]
-
-class HoldOptions(AcquireOptions, total=False):
+class HoldOptions(AcquireOptions, LeaseOptions, total=False):
     max_hold: Optional[Seconds]
 
 class SharedOptions(HoldOptions, total=False):
@@ -125,7 +126,8 @@ class SharedOptions(HoldOptions, total=False):
 class OnceOptions(HoldOptions, total=False):
     retention: Optional[Seconds]
 
-class QuorumOptions(HoldOptions, SessionOptions, total=False):
+class QuorumOptions(WaitOptions, SessionOptions, total=False):
+    max_hold: Optional[Seconds]
     payload: Any
 
 class ElectionOptions(AcquireOptions, SessionOptions, total=False):

@@ -90,7 +90,8 @@ fn warn_of_drop(py: Python<'_>, name: &str) {
 impl Guard {
     pub(crate) fn new(py: Python<'_>, request: &Request, held: Held) -> PyResult<Py<Self>> {
         let (name, store) = (request.name.clone(), Arc::clone(&request.store));
-        Py::new(py, Self::of(name, store, request.is_detachable(), held))
+        // Only plain locks have this option.
+        Py::new(py, Self::of(name, store, request.options.auto_renew == Some(false), held))
     }
 
     pub(crate) fn of(
@@ -317,7 +318,15 @@ impl Guard {
     /// Waits until `is_at_risk` is true, and returns True. Returns False if the
     /// lease has ended.
     fn at_risk_async(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        self.lease.at_risk(py)
+        let mut watch = self.lease.watch()?;
+        let work = async move {
+            let mut phase = watch.status().phase;
+            while phase == LeasePhase::Held {
+                phase = watch.changed().await.phase;
+            }
+            phase == LeasePhase::AtRisk
+        };
+        Call::raw(work, |_, is_at_risk| Ok(is_at_risk)).coroutine(py)
     }
 
     /// Returns a `Fence`, which writes objects with the token of this guard.

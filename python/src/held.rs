@@ -56,10 +56,7 @@ impl Held {
     }
 
     pub(crate) fn wanted(&self) -> BoxFuture<'static, SystemTime> {
-        match self.one_or_all() {
-            Ok(guard) => guard.wanted().boxed(),
-            Err(guard) => guard.wanted().boxed(),
-        }
+        self.one_or_all().map_or_else(|all| all.wanted().boxed(), |one| one.wanted().boxed())
     }
 
     pub(crate) fn tokens(&self) -> BTreeMap<String, u64> {

@@ -137,7 +137,7 @@ impl Lease {
         }
     }
 
-    fn watch(&self) -> PyResult<LeaseWatch> {
+    pub(crate) fn watch(&self) -> PyResult<LeaseWatch> {
         self.watch.get().cloned().ok_or_else(|| self.over())
     }
 
@@ -154,19 +154,6 @@ impl Lease {
                 output = work => Some(output),
             }
         })
-    }
-
-    /// A coroutine that returns True once the lease is at risk, or False after its end.
-    pub(crate) fn at_risk(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        let mut watch = self.watch()?;
-        let work = async move {
-            let mut phase = watch.status().phase;
-            while phase == LeasePhase::Held {
-                phase = watch.changed().await.phase;
-            }
-            phase == LeasePhase::AtRisk
-        };
-        Call::raw(work, |_, is_at_risk| Ok(is_at_risk)).coroutine(py)
     }
 }
 

@@ -29,7 +29,7 @@ pub(crate) struct NativeOnce {
 impl NativeOnce {
     fn once(&self, py: Python<'_>) -> PyResult<leaselock::Once> {
         let once = self.store.live(py)?.once(&self.key);
-        Ok(with!(once, self.options; ttl max_hold retention; owner note))
+        Ok(with!(once, self.options; ttl max_hold retention; owner note; dead_if(py)))
     }
 }
 
@@ -38,7 +38,7 @@ impl NativeOnce {
     #[new]
     #[pyo3(signature = (store, key, **options))]
     fn new(store: &Store, key: String, options: Option<&Keywords<'_>>) -> PyResult<Self> {
-        let options = Options::parse(options, "ttl timeout retention owner note max_hold")?;
+        let options = Options::parse(options, "ttl timeout retention owner note max_hold dead_if")?;
         Ok(Self { store: Arc::clone(&store.0), key, options })
     }
 

@@ -2,12 +2,15 @@
 
 use std::sync::Arc;
 
+use futures::future::{BoxFuture, FutureExt};
+use leaselock::HolderInfo;
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyType};
 
-use crate::convert::{Json, Seconds};
+use crate::convert::{self, Json, Seconds};
 use crate::pickle::{self, Recipe};
+use crate::{callbacks, gil};
 
 /// The keyword arguments of a call.
 pub(crate) type Keywords<'py> = Bound<'py, PyDict>;
@@ -27,6 +30,7 @@ macro_rules! options {
             fn set(&mut self, name: &str, value: &Bound<'_, PyAny>) -> PyResult<()> {
                 match name {
                     $($(stringify!($name) => self.$name = value.extract()?,)+)+
+                    "dead_if" => {} // It stays in `given`.
                     _ => return Err(PyTypeError::new_err(format!("unknown option {name:?}"))),
                 }
                 Ok(())
@@ -74,11 +78,32 @@ impl Options {
     pub(crate) fn given<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
         self.given.as_ref().map_or_else(|| Ok(PyDict::new(py)), |given| given.bind(py).copy())
     }
+
+    /// The function `dead_if`, for the library. Each question has a thread of its own.
+    pub(crate) fn dead_if(
+        &self,
+        py: Python<'_>,
+    ) -> PyResult<Option<impl Fn(HolderInfo) -> BoxFuture<'static, bool> + use<>>> {
+        let function = self.given(py)?.get_item("dead_if")?.filter(|given| !given.is_none());
+        let Some(function) = function else { return Ok(None) };
+        let ask = py.import("leaselock._asyncio")?.call_method1("blocking_check", (function,))?;
+        let ask = Arc::new(ask.unbind());
+        Ok(Some(move |holder: HolderInfo| {
+            let ask = Arc::clone(&ask);
+            let answer = callbacks::on_own_thread(async move {
+                gil::attach(|py| {
+                    let answer = convert::value(py, holder).and_then(|it| ask.call1(py, (it,)));
+                    answer.map_err(|error| error.write_unraisable(py, None)).ok()?.extract(py).ok()
+                })?
+            });
+            answer.map(|answer| answer.flatten() == Some(true)).boxed()
+        }))
+    }
 }
 
 /// Sets the named options on a builder, if they were given: first those whose type wraps one of the library.
 macro_rules! with {
-    ($builder:expr, $options:expr; $($wrapped:ident)*; $($plain:ident)*) => {{
+    ($builder:expr, $options:expr; $($wrapped:ident)*; $($plain:ident)* $(; dead_if($py:expr))?) => {{
         let mut builder = $builder;
         $(if let Some(wrapped) = $options.$wrapped.clone() {
             builder = builder.$wrapped(wrapped.0);
@@ -86,6 +111,9 @@ macro_rules! with {
         $(if let Some(plain) = $options.$plain.clone() {
             builder = builder.$plain(plain);
         })*
+        $(if let Some(is_dead) = $options.dead_if($py)? {
+            builder = builder.dead_if(is_dead);
+        })?
         builder
     }};
 }

@@ -91,11 +91,6 @@ impl Request {
         }
     }
 
-    /// Whether another process can resume the lease.
-    pub(crate) fn is_detachable(&self) -> bool {
-        matches!(self.kind, Kind::Lock) && self.options.auto_renew == Some(false)
-    }
-
     pub(crate) fn primitive(&self, py: Python<'_>) -> PyResult<Primitive> {
         let (name, options) = (&self.name, &self.options);
         let session = self.session.as_ref().map(|session| session.live()).transpose()?;
@@ -106,14 +101,15 @@ impl Request {
                 let lock = with!(
                     lock, options;
                     ttl renew_every max_hold min_hold heartbeat_every polling payload;
-                    owner note identity auto_renew store_clock local_handoff queue_after_lost_race
+                    owner note identity auto_renew store_clock local_handoff queue_after_lost_race;
+                    dead_if(py)
                 );
                 Primitive::Lock(if options.fair == Some(true) { lock.fair() } else { lock })
             }
             Kind::Read | Kind::Write => {
                 let lock =
                     session.map_or_else(|| store.rwlock(name), |session| session.rwlock(name));
-                let lock = with!(lock, options; ttl max_hold polling; owner note);
+                let lock = with!(lock, options; ttl max_hold polling; owner note; dead_if(py));
                 match self.kind {
                     Kind::Read => Primitive::Read(lock),
                     _ => Primitive::Write(lock),
@@ -124,12 +120,12 @@ impl Request {
                     Some(session) => session.semaphore(name, *limit),
                     None => store.semaphore(name, *limit),
                 };
-                let semaphore = with!(semaphore, options; ttl max_hold polling; owner note);
-                Primitive::Semaphore(semaphore, options.permits.unwrap_or(1))
+                let lock = with!(semaphore, options; ttl max_hold polling; owner note; dead_if(py));
+                Primitive::Semaphore(lock, options.permits.unwrap_or(1))
             }
-            Kind::All(names) => {
-                Primitive::All(with!(store.lock_all(names), options; ttl max_hold; owner note))
-            }
+            Kind::All(names) => Primitive::All(
+                with!(store.lock_all(names), options; ttl max_hold; owner note; dead_if(py)),
+            ),
             Kind::Quorum(stores) => {
                 let stores: PyResult<Vec<_>> = stores.iter().map(|store| store.live(py)).collect();
                 let lock = leaselock::Quorum::new(stores?).map_err(errors::raise)?.lock(name);
@@ -137,12 +133,9 @@ impl Request {
                     with!(lock, options; ttl renew_every max_hold payload; owner note),
                 )
             }
-            Kind::Election => {
-                let election = store.election(name);
-                Primitive::Election(
-                    with!(election, options; ttl renew_every payload; owner note identity),
-                )
-            }
+            Kind::Election => Primitive::Election(with!(
+                store.election(name), options; ttl renew_every payload; owner note identity; dead_if(py)
+            )),
         })
     }
 }

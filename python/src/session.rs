@@ -46,7 +46,8 @@ impl Session {
 
     fn request(&self, name: String, kind: Kind, options: Option<&Keywords<'_>>) -> PyResult<Lock> {
         let permits = if matches!(kind, Kind::Semaphore { .. }) { "permits " } else { "" };
-        let options = Options::parse(options, &format!("{permits}timeout owner note polling"))?;
+        let options =
+            Options::parse(options, &format!("{permits}timeout owner note polling dead_if"))?;
         let (store, session) = (Arc::clone(&self.store), Some(self.clone()));
         Ok(Lock::new(Request { store, session, name, kind, options }))
     }
@@ -64,7 +65,7 @@ impl Session {
     /// The lock `name` under this session.
     #[pyo3(
         signature = (name, **options),
-        text_signature = "($self, name, *, timeout=None, owner=None, note=None, polling=None)",
+        text_signature = "($self, name, *, timeout=None, owner=None, note=None, polling=None, dead_if=None)",
     )]
     fn lock(&self, name: String, options: Option<&Keywords<'_>>) -> PyResult<Lock> {
         self.request(name, Kind::Lock, options)
@@ -73,7 +74,7 @@ impl Session {
     /// A read lock under this session.
     #[pyo3(
         signature = (name, **options),
-        text_signature = "($self, name, *, timeout=None, owner=None, note=None, polling=None)",
+        text_signature = "($self, name, *, timeout=None, owner=None, note=None, polling=None, dead_if=None)",
     )]
     fn read_lock(&self, name: String, options: Option<&Keywords<'_>>) -> PyResult<Lock> {
         self.request(name, Kind::Read, options)
@@ -82,7 +83,7 @@ impl Session {
     /// A write lock under this session.
     #[pyo3(
         signature = (name, **options),
-        text_signature = "($self, name, *, timeout=None, owner=None, note=None, polling=None)",
+        text_signature = "($self, name, *, timeout=None, owner=None, note=None, polling=None, dead_if=None)",
     )]
     fn write_lock(&self, name: String, options: Option<&Keywords<'_>>) -> PyResult<Lock> {
         self.request(name, Kind::Write, options)
@@ -91,7 +92,7 @@ impl Session {
     /// `permits` of a semaphore, under this session.
     #[pyo3(
         signature = (name, limit, **options),
-        text_signature = "($self, name, limit, *, permits=1, timeout=None, owner=None, note=None, polling=None)",
+        text_signature = "($self, name, limit, *, permits=1, timeout=None, owner=None, note=None, polling=None, dead_if=None)",
     )]
     fn semaphore(
         &self,

@@ -27,7 +27,7 @@ use crate::{convert, gil, wait};
 const EXIT_LIMIT: Duration = Duration::from_secs(5);
 
 /// The options of read-write locks and semaphores.
-const SHARED: &str = "ttl timeout owner note max_hold polling";
+const SHARED: &str = "ttl timeout owner note max_hold polling dead_if";
 
 #[pyfunction]
 pub(crate) fn open(
@@ -95,6 +95,8 @@ impl Store {
     /// - owner, note: texts for people who look at the lock.
     /// - identity: a name that one process at a time has, such as that of a
     ///   pod. Its next process gets the lock at once.
+    /// - dead_if: a function or coroutine function that gets each holder of the
+    ///   busy lock, as in `Lock.inspect`. Only True ends that lease at once.
     /// - max_hold: the lease is lost after this time.
     /// - min_hold: the lock stays taken for this time, even after a release.
     /// - heartbeat_every: the lease is lost unless `Guard.heartbeat` is called
@@ -111,18 +113,18 @@ impl Store {
         signature = (name, **options),
         text_signature = "($self, name, *, ttl=None, timeout=None, renew_every=None, owner=None, note=None, \
             identity=None, max_hold=None, min_hold=None, heartbeat_every=None, payload=None, fair=False, auto_renew=True, \
-            store_clock=True, local_handoff=True, queue_after_lost_race=True, polling=None)",
+            store_clock=True, local_handoff=True, queue_after_lost_race=True, polling=None, dead_if=None)",
     )]
     fn lock(&self, name: String, options: Option<&Keywords<'_>>) -> PyResult<Lock> {
         let accepted = "ttl timeout renew_every owner note identity max_hold min_hold heartbeat_every payload fair \
-                        auto_renew store_clock local_handoff queue_after_lost_race polling";
+                        auto_renew store_clock local_handoff queue_after_lost_race polling dead_if";
         self.request(name, Kind::Lock, options, accepted)
     }
 
     /// A read lock. Several readers can hold it at the same time.
     #[pyo3(
         signature = (name, **options),
-        text_signature = "($self, name, *, ttl=None, timeout=None, owner=None, note=None, max_hold=None, polling=None)",
+        text_signature = "($self, name, *, ttl=None, timeout=None, owner=None, note=None, max_hold=None, polling=None, dead_if=None)",
     )]
     fn read_lock(&self, name: String, options: Option<&Keywords<'_>>) -> PyResult<Lock> {
         self.request(name, Kind::Read, options, SHARED)
@@ -131,7 +133,7 @@ impl Store {
     /// A write lock. It excludes all readers and other writers.
     #[pyo3(
         signature = (name, **options),
-        text_signature = "($self, name, *, ttl=None, timeout=None, owner=None, note=None, max_hold=None, polling=None)",
+        text_signature = "($self, name, *, ttl=None, timeout=None, owner=None, note=None, max_hold=None, polling=None, dead_if=None)",
     )]
     fn write_lock(&self, name: String, options: Option<&Keywords<'_>>) -> PyResult<Lock> {
         self.request(name, Kind::Write, options, SHARED)
@@ -142,7 +144,7 @@ impl Store {
     #[pyo3(
         signature = (name, limit, **options),
         text_signature = "($self, name, limit, *, permits=1, ttl=None, timeout=None, owner=None, note=None, \
-            max_hold=None, polling=None)",
+            max_hold=None, polling=None, dead_if=None)",
     )]
     fn semaphore(
         &self,
@@ -156,11 +158,11 @@ impl Store {
     /// Several locks at once: all or none. Their order does not matter.
     #[pyo3(
         signature = (names, **options),
-        text_signature = "($self, names, *, ttl=None, timeout=None, owner=None, note=None, max_hold=None)",
+        text_signature = "($self, names, *, ttl=None, timeout=None, owner=None, note=None, max_hold=None, dead_if=None)",
     )]
     fn lock_all(&self, names: Vec<String>, options: Option<&Keywords<'_>>) -> PyResult<Lock> {
         let name = names.join(", ");
-        self.request(name, Kind::All(names), options, "ttl timeout owner note max_hold")
+        self.request(name, Kind::All(names), options, "ttl timeout owner note max_hold dead_if")
     }
 
     /// An election. One candidate leads at a time. The token of its guard is
@@ -168,7 +170,7 @@ impl Store {
     #[pyo3(
         signature = (name, **options),
         text_signature = "($self, name, *, ttl=None, timeout=None, renew_every=None, owner=None, note=None, \
-            identity=None, payload=None)",
+            identity=None, payload=None, dead_if=None)",
     )]
     fn election(
         &self,
@@ -176,7 +178,7 @@ impl Store {
         name: String,
         options: Option<&Keywords<'_>>,
     ) -> PyResult<Py<Election>> {
-        let accepted = "ttl timeout renew_every owner note identity payload";
+        let accepted = "ttl timeout renew_every owner note identity payload dead_if";
         let lock = self.request(name, Kind::Election, options, accepted)?;
         Py::new(py, PyClassInitializer::from(lock).add_subclass(Election))
     }
@@ -188,7 +190,7 @@ impl Store {
     /// seconds the work can run again; None means never.
     #[pyo3(
         signature = (key, **options),
-        text_signature = "($self, key, *, ttl=None, timeout=None, retention=None, owner=None, note=None, max_hold=None)",
+        text_signature = "($self, key, *, ttl=None, timeout=None, retention=None, owner=None, note=None, max_hold=None, dead_if=None)",
     )]
     fn once(
         slf: &Bound<'_, Self>,
