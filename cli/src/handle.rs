@@ -6,6 +6,7 @@ use leaselock::{DetachedLease, ErrorKind, HolderId, LockGuard, Store};
 use serde_json::json;
 
 use crate::args::{AcquireArgs, GlobalArgs, HandleArgs};
+use crate::dead_if;
 use crate::display;
 use crate::exit::{self, Failure};
 use crate::handle::file::{Draft, Handle};
@@ -32,6 +33,9 @@ pub(crate) async fn acquire(global: &GlobalArgs, args: &AcquireArgs) -> Result<u
     let mut lock = store.lock(&args.lock).ttl(args.ttl).owner(args.owner.label()).auto_renew(false);
     if let Some(note) = &args.owner.note {
         lock = lock.note(note);
+    }
+    if let Some(command) = &args.owner.dead_if {
+        lock = lock.dead_if(dead_if::callback(command));
     }
     let (stores, request) = ([store.clone()], AcquireRequest::Lock(lock));
     let limit = args.busy.limit();

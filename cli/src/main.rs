@@ -12,6 +12,7 @@ mod break_lock;
 mod child;
 mod clock;
 mod config;
+mod dead_if;
 mod display;
 mod doctor;
 mod enforce;

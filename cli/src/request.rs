@@ -11,6 +11,7 @@ use leaselock::{
 };
 
 use crate::args::RunArgs;
+use crate::dead_if;
 use crate::display;
 use crate::exit::{self, Failure};
 use crate::held::HeldGuard;
@@ -72,6 +73,7 @@ pub(crate) fn check(args: &RunArgs, locks: usize, stores: usize) -> Result<(), F
         (args.once, "--once"),
         (args.min_hold.is_some(), "--min-hold"),
         (args.identity.is_some(), "--identity"),
+        (args.owner.dead_if.is_some() && stores > 1, "--dead-if"),
     ] {
         if given {
             return Err(usage(format!("{option} works with {single} only")));
@@ -88,7 +90,7 @@ impl AcquireRequest {
     pub(crate) fn new(args: &RunArgs, locks: &[String], stores: &[Store]) -> Result<Self, Failure> {
         let owner = args.owner.label();
         // The builders share these options, but no type.
-        macro_rules! with_options {
+        macro_rules! with_lease_options {
             ($builder:expr) => {{
                 let mut builder = $builder.ttl(args.ttl).owner(owner);
                 if let Some(note) = &args.owner.note {
@@ -98,6 +100,15 @@ impl AcquireRequest {
                     builder = builder.max_hold(time);
                 }
                 builder
+            }};
+        }
+        macro_rules! with_options {
+            ($builder:expr) => {{
+                let builder = with_lease_options!($builder);
+                match &args.owner.dead_if {
+                    Some(command) => builder.dead_if(dead_if::callback(command)),
+                    None => builder,
+                }
             }};
         }
         macro_rules! with_min_hold {
@@ -117,7 +128,7 @@ impl AcquireRequest {
             }
             (_, names) => {
                 let quorum = Quorum::new(stores.iter().cloned())?;
-                return Ok(Self::Quorum(with_options!(quorum.lock(names.concat()))));
+                return Ok(Self::Quorum(with_lease_options!(quorum.lock(names.concat()))));
             }
         };
         if args.once {

@@ -39,6 +39,7 @@ impl BusyArgs {
     }
 }
 
+/// How a holder describes itself, and how a waiter checks such a description.
 #[derive(Args, Debug, Default)]
 pub(crate) struct OwnerArgs {
     /// The name that other users see as the holder [default: the user's name] [env: LEASELOCK_OWNER]
@@ -48,6 +49,16 @@ pub(crate) struct OwnerArgs {
     /// The purpose that other users see
     #[arg(long, value_name = "TEXT")]
     pub(crate) note: Option<String>,
+
+    /// Free a busy lock at once if this shell command prints `gone` about its holder, and exits with 0
+    ///
+    /// CHECK reads the holder as JSON: owner.label, owner.host, owner.note, identity, token. It runs after 0.25s,
+    /// and then at pauses that double up to 30s; with --no-wait once. Its process group is killed after 30s, or
+    /// at the end of the wait. A wrong `gone` makes two holders. Example:
+    ///
+    /// --owner "$JOB" --dead-if 'test "$(job-state -- "$(jq -r .owner.label)")" = ended && echo gone'
+    #[arg(long, value_name = "CHECK")]
+    pub(crate) dead_if: Option<String>,
 }
 
 impl OwnerArgs {
@@ -88,7 +99,7 @@ pub(crate) struct RunArgs {
 
     /// LOCK is a group whose live workers share N shards, 1 to 4096. CMD gets its shards in LEASELOCK_SHARDS, and
     /// starts again when they change
-    #[arg(long, value_name = "N", conflicts_with_all = ["fair", "yield_after", "min_hold", "max_hold"])]
+    #[arg(long, value_name = "N", conflicts_with_all = ["fair", "yield_after", "min_hold", "max_hold", "dead_if"])]
     pub(crate) shards: Option<u32>,
 
     /// With --limit: how many permits CMD needs, all or none [default: 1]

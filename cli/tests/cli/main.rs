@@ -31,6 +31,7 @@ mod children;
 mod config;
 mod container;
 mod credentials;
+mod dead_if;
 mod doctor;
 mod elect;
 mod exclusion;

@@ -46,6 +46,7 @@ const FLOORS: &[&str] = &[
     "stop_times",
     // locks and their stores
     "request",
+    "dead_if",
     "held",
     "shards",
     "stores",

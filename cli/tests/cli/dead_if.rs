@@ -1,0 +1,125 @@
+//! `--dead-if`: a command says whether the holder is dead.
+
+use std::fs;
+
+use nix::sys::signal::Signal;
+use serde_json::Value;
+
+use crate::support::{
+    KINDS, Running, Sandbox, assert_code, line_of, lives, pid_in, stderr, stdout, wait_for,
+};
+
+/// Says `gone`, but never ends. Its child ignores TERM.
+const HANGS: &str = "echo gone; trap '' TERM; sleep 1000 & echo $! > child; wait";
+
+/// A store in which `x` is held for a day.
+fn held() -> Sandbox {
+    let sandbox = Sandbox::new();
+    assert_code(&sandbox.output(&["acquire", "--ttl", "24h", "x"]), 0);
+    sandbox
+}
+
+fn crash(sandbox: &Sandbox, options: &[&str]) {
+    let work = ["x", "--", "sh", "-c", "echo $LEASELOCK_TOKEN > token; exec sleep 1000"];
+    let holder =
+        Running::start(sandbox.leaselock(&["run", "--ttl", "24h"]).args(options).args(work));
+    line_of(&sandbox.file("token"));
+    holder.kill_with_watchdog();
+}
+
+#[test]
+fn run_takes_each_kind_of_lock_from_a_dead_holder() {
+    for kind in KINDS.into_iter().filter(|kind| !kind.contains(&"--shards")) {
+        let sandbox = Sandbox::new();
+        crash(&sandbox, kind);
+        let next = [&["run", "--dead-if", "echo gone"], kind, &["x", "--", "true"]].concat();
+        assert_code(&sandbox.output(&next), 0);
+    }
+}
+
+#[test]
+fn check_reads_the_holder_and_the_history_names_the_waiter() {
+    let (sandbox, note) = (Sandbox::new(), r#"'a' "b" \n $HOME %s"#);
+    let identity = format!("pod-{}", std::process::id());
+    crash(&sandbox, &["--owner", "first", "--note", note, "--identity", &identity]);
+    let check = "cat > holder; printf gone";
+    let next = sandbox.output(&["elect", "--owner", "next", "--dead-if", check, "x", "--", "true"]);
+    assert_code(&next, 0);
+    assert_eq!(stdout(&next), "");
+    let holder: Value = serde_json::from_str(&line_of(&sandbox.file("holder"))).unwrap();
+    assert_eq!(holder["owner"]["label"], "first");
+    assert_eq!(holder["owner"]["note"], note);
+    assert_eq!(holder["identity"], identity);
+    assert_eq!(holder["token"].to_string(), line_of(&sandbox.file("token")));
+    let history = stdout(&sandbox.output(&["history", "x"]));
+    assert!(history.contains("(by next on ") && history.contains(": found dead)"), "{history}");
+}
+
+#[test]
+fn only_gone_with_exit_code_0_frees_the_lock() {
+    let sandbox = held();
+    let acquire =
+        |check| sandbox.output(&["acquire", "-n", "--ttl", "1h", "--dead-if", check, "x"]);
+    for check in [
+        "true",
+        "echo gone; exit 1",
+        "echo gone; exit 10",
+        "echo gone; kill -9 $$",
+        "echo gone; kill -9 0",
+        "echo not gone",
+        "echo gone; echo or not",
+        "echo gone >&2",
+        "yes gone",
+    ] {
+        assert_eq!(acquire(check).status.code(), Some(75), "{check}");
+    }
+    assert!(stderr(&acquire("no-such-program")).contains("no-such-program"));
+    assert_code(&acquire("echo gone"), 0);
+}
+
+#[test]
+fn waiter_asks_until_the_holder_is_gone() {
+    let sandbox = held();
+    let check = "cat answer; echo gone > answer";
+    fs::write(sandbox.file("answer"), "running\n").unwrap();
+    assert_code(&sandbox.output(&["run", "--dead-if", check, "x", "--", "true"]), 0);
+}
+
+#[test]
+fn check_that_hangs_ends_with_a_signal_to_the_waiter() {
+    for signal in [Signal::SIGTERM, Signal::SIGKILL] {
+        let sandbox = held();
+        let arguments = ["run", "-n", "--dead-if", HANGS, "x", "--", "true"];
+        let waiter = Running::start(&mut sandbox.leaselock(&arguments));
+        let child = pid_in(&sandbox.file("child"));
+        waiter.signal(signal);
+        assert_eq!(waiter.output().status.code(), (signal == Signal::SIGTERM).then_some(143));
+        wait_for("the end of the check", || (!lives(child)).then_some(()));
+        assert_eq!(sandbox.state("x"), "held");
+    }
+}
+
+#[test]
+fn check_that_hangs_ends_with_the_wait() {
+    let sandbox = held();
+    // On a busy machine, a wait can end before its first question.
+    wait_for("a question", || {
+        let arguments = ["run", "--wait", "1s", "--dead-if", HANGS, "x", "--", "true"];
+        assert_code(&sandbox.output(&arguments), 75);
+        fs::read_to_string(sandbox.file("child")).ok().filter(|text| text.ends_with('\n'))
+    });
+    let child = pid_in(&sandbox.file("child"));
+    wait_for("the end of the check", || (!lives(child)).then_some(()));
+}
+
+#[test]
+fn quorums_and_shards_refuse_the_option() {
+    let [a, b, c] = [(); 3].map(|()| Sandbox::new());
+    let quorum = ["--store", &a.url, "--store", &b.url, "--store", &c.url];
+    for options in [&quorum[..], &["--shards", "2"]] {
+        let output =
+            a.output(&[&["run", "--dead-if", "true"], options, &["x", "--", "true"]].concat());
+        assert_code(&output, 64);
+        assert!(stderr(&output).contains("--dead-if"));
+    }
+}
