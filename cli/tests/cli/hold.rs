@@ -284,3 +284,11 @@ fn outage_is_reported_until_the_lease_recovers() {
     drop(outage);
     hold.expect("recovered");
 }
+
+#[test]
+fn dead_if_frees_the_lock_of_a_crashed_program() {
+    let sandbox = Sandbox::new();
+    drop(Hold::held(&sandbox, &[]));
+    assert_busy(&sandbox, &[]);
+    Hold::held(&sandbox, &["--dead-if", "echo gone"]);
+}
