@@ -1,4 +1,4 @@
-"""Runs recipes of docs/DATA.md in the real tools, on an S3 emulator: recipes.py DOCS RECIPE…
+"""Runs recipes of docs/DATA.md, and the one for Airflow, in the real tools on an S3 emulator: recipes.py DOCS RECIPE…
 
 Replaces only the names of their bucket and directory. DOCS is the folder docs. With --packages, it prints the packages
 that these recipes need.
@@ -20,9 +20,9 @@ from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
 
 DOCS = Path(sys.argv[1])
-PAGE = (DOCS / "DATA.md").read_text()
+PAGE = (DOCS / "DATA.md").read_text() + (DOCS / "RUNNERS.md").read_text()
 BEGINNING = re.search(r"^## Tables\n.*?```python\n(.*?)```", PAGE, re.S | re.M)[1]
-RECIPES = dict(re.findall(r"^### (\w+)\n\n```python\n(.*?)```", PAGE, re.S | re.M))
+RECIPES = dict(re.findall(r"^### (\w+)\n\n```\w+\n(.*?)```", PAGE, re.S | re.M))
 
 WRITERS, ROUNDS = 3, 2
 ALL = [*range(WRITERS * ROUNDS)]
@@ -41,7 +41,7 @@ def work(code, writer):
     """Runs a recipe in a process of its own, as a job does."""
     for number in range(writer, len(ALL), WRITERS):
         orders = frame(number, COMMON) if "polars" in code else None
-        exec(compile(code, "recipe", "exec"), {"orders": orders, "day": number, "visits": 1})
+        exec(compile(code, "recipe", "exec"), {"orders": orders, "day": number})
 
 
 def refused(late):
@@ -53,6 +53,28 @@ def refused(late):
     except CommitFailedError:
         return
     raise AssertionError("Delta no longer refuses late writes")
+
+
+def zarr_loses_appends_of_old_handles(share):
+    """Three jobs append in turns, as under a lock. Each has opened the array before."""
+    import zarr
+
+    path = f"{share}/early.zarr"
+    zarr.create_array(path, shape=0, chunks=24, dtype="int64")
+    for old in [zarr.open_array(path) for _ in range(3)] * 8:
+        old.append([1])
+    assert zarr.open_array(path).shape == (8,), "an old handle of Zarr is safe by now"
+
+
+def ducklake_doubles_a_key_without_a_lock(catalog):
+    """Two jobs read before either writes."""
+    import ducklake
+
+    tables = [ducklake.connect(catalog).table("orders") for _ in range(2)]
+    new = [frame(7).join(table.read_polars(), on="id", how="anti") for table in tables]
+    for table, rows in zip(tables, new):
+        table.write_polars(rows)
+    assert len(tables[1].read_polars().filter(id=7)) == 2, "DuckLake needs no lock by now"
 
 
 @contextlib.contextmanager
@@ -69,6 +91,16 @@ def written(lake, share, title):
         refused(lambda: frame(7).write_delta(old, mode="overwrite"))
         refused(merge.when_not_matched_insert_all().execute)
         found, expected = polars.read_delta(f"{lake}/orders")["id"], [*ALL, COMMON]
+    elif title == "DuckLake":
+        import ducklake
+
+        catalog = f"sqlite:///{share}/catalog"
+        with ducklake.create(catalog, data_path=f"{lake}/ducklake/") as created:
+            orders = created.create_table("orders", {"id": ducklake.Int64(), "day": ducklake.Varchar()})
+            orders.set_metadata(data_inlining_row_limit=0)  # Few rows would stay in the catalog.
+        yield
+        found, expected = ducklake.connect(catalog).table("orders").read_polars()["id"], [*ALL, COMMON]
+        ducklake_doubles_a_key_without_a_lock(catalog)
     elif title == "Iceberg":
         from pyiceberg.catalog import load_catalog
 
@@ -88,12 +120,10 @@ def written(lake, share, title):
     elif title == "Zarr":
         import zarr
 
-        zarr.create_array(f"{lake}/visits.zarr", shape=len(ALL), chunks=len(ALL), dtype="int64", fill_value=0)
+        zarr.create_array(f"{lake}/visits.zarr", shape=0, chunks=len(ALL), dtype="int64", fill_value=-1)
         yield
-        found, expected = zarr.open_array(f"{lake}/visits.zarr")[:], [1] * len(ALL)
-        for old in [zarr.open_array(f"{lake}/visits.zarr") for _ in range(2)]:
-            old.append([1])
-        assert zarr.open_array(f"{lake}/visits.zarr").shape == (len(ALL) + 1,), "an old handle of Zarr is safe by now"
+        found, expected = zarr.open_array(f"{lake}/visits.zarr")[:], ALL
+        zarr_loses_appends_of_old_handles(share)
     elif title == "Icechunk":
         import icechunk
         import zarr
@@ -141,20 +171,15 @@ def table(title, code, lake, share, writers):
             job.result()
 
 
-def scheduler(title, code, lake, share, _writers):
+def airflow(title, code, lake, share, _writers):
     file = Path(share, "dags", "recipe.py")
     file.parent.mkdir()
     file.write_text(code)
-    if title == "Airflow":
-        subprocess.run([Path(sys.executable).with_name("airflow"), "db", "migrate"], check=True, capture_output=True)
-        assert runpy.run_path(str(file))["nightly"].test().state == "success", title
-        airflow_commands(lake, file)
-    elif title == "Dagster":
-        from dagster import materialize
-
-        assert materialize([runpy.run_path(str(file))["orders"]]).success, title
-    else:
-        runpy.run_path(str(file))["nightly"]()
+    file.with_name("shop.py").write_text("def load_orders(): pass")
+    sys.path.append(str(file.parent))
+    subprocess.run([Path(sys.executable).with_name("airflow"), "db", "migrate"], check=True, capture_output=True)
+    assert runpy.run_path(str(file))["nightly"].test().state == "success", title
+    airflow_commands(lake, file)
 
     import leaselock
 
@@ -192,10 +217,6 @@ def main(titles):
             AIRFLOW__CORE__DEFAULT_TASK_RETRY_DELAY="1",
             AIRFLOW__LOGGING__LOGGING_LEVEL="WARNING",
             DO_NOT_TRACK="1",
-            DAGSTER_DISABLE_TELEMETRY="1",
-            PREFECT_HOME=share,
-            PREFECT_SERVER_ANALYTICS_ENABLED="false",
-            PREFECT_SERVER_EPHEMERAL_STARTUP_TIMEOUT_SECONDS="300",
             PYICEBERG_CATALOG__DEFAULT__TYPE="sql",
             PYICEBERG_CATALOG__DEFAULT__URI=f"sqlite:///{share}/catalog",
             PYICEBERG_CATALOG__DEFAULT__WAREHOUSE=f"s3://{bucket}/warehouse",
@@ -203,7 +224,7 @@ def main(titles):
         )
         with ProcessPoolExecutor(WRITERS, multiprocessing.get_context("spawn")) as writers:
             for title in titles:
-                run = scheduler if title in ("Airflow", "Dagster", "Prefect") else table
+                run = airflow if title == "Airflow" else table
                 code = (BEGINNING if run is table else "") + RECIPES[title]
                 code = code.replace("s3://lake", f"s3://{bucket}").replace("/mnt/share", share)
                 code = code.replace('bucket="lake"', f'bucket="{bucket}"')
