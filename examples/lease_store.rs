@@ -1,59 +1,68 @@
-//! Locks on a store of your own: implement the four functions of `ConditionalStore`. Two processes take turns
-//! with a lock here. They need no runtime.
+//! A state file that several writers save. One writer freezes between its last check and its save, and another
+//! takes over. The store refuses the late save. No thread or timer of the library runs.
 
-use std::collections::BTreeMap;
-use std::error::Error;
+#![allow(clippy::disallowed_methods, reason = "the program has its own timers")]
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::{executor::block_on, lock::Mutex};
-use leaselock::clock::{Clock, SystemClock};
-use leaselock::{ConditionalStore, LeaseStore, StoredObject};
+use leaselock::fencing::Claimed;
+use leaselock::{Attempt, ErrorKind, LeaseGrant, LeaseRequest, LeaseStore, Result};
+use object_store::memory::InMemory;
+use tokio::time::sleep;
 
-type Reply<T> = Result<T, Box<dyn Error + Send + Sync>>;
+const STATE: &str = "state.txt";
 
-/// All objects by key, and the number of writes so far. That number is the version of the object.
-#[derive(Default)]
-pub(crate) struct Table(Mutex<(BTreeMap<String, StoredObject>, u64)>);
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<()> {
+    let bucket = Arc::new(InMemory::new());
+    let [ada, ben, eve] = [(); 3].map(|()| LeaseStore::new(bucket.clone(), "production"));
 
-impl ConditionalStore for Table {
-    async fn read(&self, key: &str) -> Reply<Option<StoredObject>> {
-        Ok(self.0.lock().await.0.get(key).cloned())
-    }
+    let lease = lock(&ada, "network").await?;
+    let mut state = lease.fence(&ada.objects()).claim(STATE).await?;
+    println!("token {} freezes before its save", lease.token());
 
-    // In SQL: UPDATE objects SET … WHERE key = :key AND version = :expected
-    async fn write(&self, key: &str, expected: Option<&str>, body: Bytes) -> Reply<Option<String>> {
-        let (objects, writes) = &mut *self.0.lock().await;
-        if objects.get(key).map(|object| &*object.version) != expected {
-            return Ok(None);
+    tokio::try_join!(apply(&ben, "database"), apply(&eve, "server"))?;
+
+    let late = append(&mut state, "network").await.expect_err("a later holder has claimed it");
+    assert!(matches!(late.kind(), ErrorKind::Fenced { .. }));
+    println!("the late save fails: {late}");
+
+    let saved = ada.objects().read(STATE).await?.expect("was saved");
+    print!("the state is:\n{}", String::from_utf8_lossy(saved.bytes()));
+    assert_eq!(saved.bytes().len(), "database\nserver\n".len());
+    Ok(())
+}
+
+/// Creates a resource under the lock, and adds it to the state.
+async fn apply(leases: &LeaseStore, resource: &str) -> Result<()> {
+    let lease = lock(leases, resource).await?;
+    let work = async {
+        // The claim reads the state, and locks out all earlier holders.
+        let mut state = lease.fence(&leases.objects()).claim(STATE).await?;
+        sleep(Duration::from_secs(4)).await; // longer than the TTL
+        append(&mut state, resource).await
+    };
+    let saved = tokio::select! {
+        biased;
+        lost = leases.keep(&lease, sleep) => lost,
+        saved = work => saved,
+    };
+    leases.release(&lease).await?;
+    saved.inspect(|()| println!("token {} has saved the {resource}", lease.token()))
+}
+
+async fn lock(leases: &LeaseStore, resource: &str) -> Result<LeaseGrant> {
+    let request = LeaseRequest::lock("state").ttl(Duration::from_secs(3)).note(resource);
+    loop {
+        match leases.acquire(&request).await? {
+            Attempt::Acquired(lease) => return Ok(lease),
+            Attempt::Held(_) => sleep(Duration::from_millis(200)).await,
         }
-        *writes += 1;
-        let (version, last_modified) = (writes.to_string(), SystemClock.now().wall.into());
-        objects.insert(key.to_owned(), StoredObject { body, version, last_modified });
-        Ok(Some(writes.to_string()))
-    }
-
-    async fn delete(&self, key: &str) -> Reply<()> {
-        self.0.lock().await.0.remove(key);
-        Ok(())
-    }
-
-    async fn list(&self, prefix: &str) -> Reply<Vec<String>> {
-        let objects = &self.0.lock().await.0;
-        Ok(objects.keys().filter(|key| key.starts_with(prefix)).cloned().collect())
     }
 }
 
-pub(crate) fn main() -> leaselock::Result<()> {
-    let (objects, ttl) = (Table::default().into_object_store(), Duration::from_secs(30));
-    let process = || LeaseStore::new(Arc::clone(&objects), "locks", || SystemClock.now());
-    let (first, second) = (process()?, process()?);
-    for (holder, other) in [(&first, &second), (&second, &first)] {
-        let lease = block_on(holder.acquire("compactor", ttl))?.acquired().expect("it is free");
-        assert!(block_on(other.acquire("compactor", ttl))?.acquired().is_none());
-        println!("compacts with token {}", lease.token());
-        block_on(holder.release(&lease))?;
-    }
-    Ok(())
+async fn append(state: &mut Claimed, line: &str) -> Result<()> {
+    let old = state.bytes().cloned().unwrap_or_default();
+    state.put([&old, line.as_bytes(), b"\n"].concat()).await
 }

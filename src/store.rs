@@ -107,14 +107,14 @@ impl Store {
     /// Objects on the same store, for [`LockGuard::fence`](crate::LockGuard::fence) and optimistic updates.
     /// Their paths start where the names of locks start: at the [`prefix`](Self::prefix).
     pub fn objects(&self) -> Objects {
-        Objects::new(Arc::clone(&self.client), Arc::clone(&self.client.store))
+        Objects::new(Some(Arc::clone(&self.client)), Arc::clone(&self.client.store))
     }
 
     /// Objects on another store, of any kind. Keep and reuse the result: the library checks the store once
     /// for each result.
     pub fn objects_on(&self, objects: Arc<dyn ObjectStore>) -> Objects {
         let store = open::with_object_store(&self.client.store, objects);
-        Objects::new(Arc::clone(&self.client), Arc::new(store))
+        Objects::new(Some(Arc::clone(&self.client)), Arc::new(store))
     }
 
     /// The read-write lock called `name`: several readers hold it together, or one writer alone.

@@ -84,7 +84,7 @@ fn code_and_hint(kind: ErrorKind) -> (u8, Option<&'static str>) {
         ErrorKind::InvalidUrl => {
             (USAGE, Some("`leaselock config` shows the store, its options and their sources"))
         }
-        ErrorKind::TokenMismatch | ErrorKind::NotHeld => {
+        ErrorKind::TokenMismatch { .. } | ErrorKind::NotHeld => {
             (REFUSED, Some("`leaselock show [--once] LOCK` shows the current holder"))
         }
         ErrorKind::WrongKind => {

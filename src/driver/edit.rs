@@ -12,7 +12,7 @@ use crate::machine::{Edit, Known};
 use crate::record::Record;
 use crate::runtime::clock::{ClockReading, WallTime};
 use crate::types::error::Result;
-use crate::types::holder::Nonce;
+use crate::types::holder::{HolderId, Nonce};
 
 pub(super) type Decide = Box<dyn FnMut(&Known, ClockReading) -> Result<Option<Record>> + Send>;
 
@@ -89,5 +89,29 @@ impl RecordHandle {
             Ok(known.has_version(version.as_ref()).then(|| record.clone()))
         };
         Ok(self.edit(Edit { reads_first: false, ..edit }, decide).await?.sent.is_some())
+    }
+}
+
+/// Reads and writes of one record: through its machine, or in the futures of a `LeaseStore`.
+pub(crate) trait RecordAccess: Sized {
+    /// The record of a session on the same store.
+    fn of_session(&self, id: HolderId) -> Result<Self>;
+    /// As [`RecordHandle::read`].
+    async fn load(&self) -> Result<Known>;
+    /// As [`RecordHandle::replace`].
+    async fn save(&self, judged: &Known, record: &Record) -> Result<bool>;
+}
+
+impl RecordAccess for RecordHandle {
+    fn of_session(&self, id: HolderId) -> Result<Self> {
+        self.client.session_record(id)
+    }
+
+    async fn load(&self) -> Result<Known> {
+        self.read(Edit::UNHURRIED).await
+    }
+
+    async fn save(&self, judged: &Known, record: &Record) -> Result<bool> {
+        self.replace(judged, record.clone(), Edit::UNHURRIED).await
     }
 }

@@ -8,7 +8,7 @@
 mod call;
 pub(crate) mod client;
 pub(crate) mod dead_if;
-mod edit;
+pub(crate) mod edit;
 pub(crate) mod host;
 mod notices;
 mod requests;

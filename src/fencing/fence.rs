@@ -9,10 +9,10 @@ use crate::fencing::{fenced, refused};
 use crate::lease::guard::{LockGuard, lost};
 use crate::lease::state::{LeaseState, LeaseWatch, LossReason};
 use crate::protocol::fencing::{Claim, claim, is_empty, next};
-use crate::record::{FenceMetadata, MAX_WRITE_IDS, WriteId};
+use crate::record::{MAX_WRITE_IDS, WriteId};
 use crate::storage::CasOutcome;
-use crate::storage::objects::{FencedObject, NewObject};
-use crate::types::error::{Error, ErrorKind, Result};
+use crate::storage::objects::FencedObject;
+use crate::types::error::{ErrorKind, Result};
 use crate::types::token::FencingToken;
 
 /// Writes objects with a guard's fencing token: see [`LockGuard::fence`]. Cheap to clone.
@@ -23,7 +23,8 @@ use crate::types::token::FencingToken;
 pub struct Fence {
     objects: Objects,
     token: FencingToken,
-    lease: LeaseWatch,
+    /// Only a guard has one.
+    lease: Option<LeaseWatch>,
     attributes: Attributes,
 }
 
@@ -31,12 +32,12 @@ impl LockGuard {
     /// Writes objects with this guard's token, so that the store refuses late writes of earlier holders: see
     /// [`fencing`](crate::fencing).
     pub fn fence(&self, objects: &Objects) -> Fence {
-        Fence::new(objects.clone(), self.token(), self.watch())
+        Fence::new(objects.clone(), self.token(), Some(self.watch()))
     }
 }
 
 impl Fence {
-    pub(crate) fn new(objects: Objects, token: FencingToken, lease: LeaseWatch) -> Self {
+    pub(crate) fn new(objects: Objects, token: FencingToken, lease: Option<LeaseWatch>) -> Self {
         Self { objects, token, lease, attributes: Attributes::new() }
     }
 
@@ -69,9 +70,9 @@ impl Fence {
     /// # Cancel safety
     /// The content stays the same. The object may have been claimed.
     pub async fn claim(&self, path: impl Into<Path>) -> Result<Claimed> {
-        let path = self.objects.checked(path.into())?;
-        if !self.lease.is_held() {
-            let reason = self.lease.states().find_map(LeaseState::loss);
+        let path = path.into();
+        if let Some(lease) = self.lease.as_ref().filter(|lease| !lease.is_held()) {
+            let reason = lease.states().find_map(LeaseState::loss);
             return Err(lost(&reason.unwrap_or(LossReason::Expired)));
         }
         let mut call = FencedCall::begin(&self.objects, &path).await?;
@@ -80,14 +81,14 @@ impl Fence {
             let stamp = found.as_ref().and_then(|object| object.stamp.as_ref());
             let stamp = match claim(stamp, found.is_some(), self.token(), call.new_write_id()) {
                 Claim::Fenced(by) => return Err(fenced(&path, self.token(), by)),
-                Claim::AlreadyClaimed => return Ok(self.claimed(path, found.ok_or_else(internal)?)),
+                Claim::AlreadyClaimed => return Ok(self.claimed(path, found.expect("has a stamp"))),
                 Claim::Write(stamp) => stamp,
             };
             let (version, content, attributes) = match found {
                 Some(object) => (Some(object.version), object.content, object.attributes),
                 None => (None, Bytes::new(), self.attributes.clone()),
             };
-            let new = self.new_object(content.clone(), attributes.clone(), stamp.clone());
+            let new = call.object(content.clone(), attributes.clone(), stamp.clone());
             match call.swap(version.as_ref(), new).await? {
                 CasOutcome::Applied { version } => {
                     let stored = FencedObject { content, attributes, stamp: Some(stamp), version };
@@ -128,22 +129,9 @@ impl Fence {
         self.objects.create(path.into(), content, attributes, self.token()).await
     }
 
-    fn new_object(
-        &self,
-        content: Bytes,
-        attributes: Attributes,
-        stamp: FenceMetadata,
-    ) -> NewObject {
-        NewObject { content, attributes, stamp, pad: !self.objects.etags_are_unique }
-    }
-
     fn claimed(&self, path: Path, stored: FencedObject) -> Claimed {
         Claimed { fence: self.clone(), path, stored, unresolved: Vec::new() }
     }
-}
-
-fn internal() -> Error {
-    Error::new(ErrorKind::Internal, "an object was found that does not exist")
 }
 
 /// An object with a holder's token on it: see [`Fence::claim`].
@@ -202,20 +190,23 @@ impl Claimed {
     /// Dropping the future does not stop a write that has begun.
     pub async fn put(&mut self, bytes: impl Into<Bytes>) -> Result<()> {
         let (path, token, content) = (self.path.clone(), self.token(), bytes.into());
-        let objects = self.fence.objects.clone();
-        let mut call = FencedCall::begin(&objects, &path).await?;
+        let mut call = FencedCall::begin(&self.fence.objects, &path).await?;
         loop {
             let write_id = call.new_write_id();
             let stamp = next(self.stored.stamp.as_ref(), token, write_id);
             let attributes = self.stored.attributes.clone();
-            let new = self.fence.new_object(content.clone(), attributes, stamp.clone());
+            let new = call.object(content.clone(), attributes, stamp.clone());
             // If this future is dropped, the next call recognises the write.
             self.unresolved.insert(0, write_id);
             self.unresolved.truncate(MAX_WRITE_IDS);
-            let present = match call.write(Some(&self.stored), new).await {
-                Ok(WriteResult::Written(version)) => {
-                    self.stored.content = content;
-                    self.stored.stamp = Some(stamp);
+            let written = call.write(Some(&self.stored), new).await;
+            if !written.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unconfirmed) {
+                self.unresolved.remove(0);
+            }
+            let is_own = |write_id| self.unresolved.contains(&write_id);
+            match written? {
+                WriteResult::Written(version) => {
+                    (self.stored.content, self.stored.stamp) = (content, Some(stamp));
                     // Without a version, another write has replaced this one: the next write will fail.
                     if let Some(version) = version {
                         self.stored.version = version;
@@ -223,23 +214,11 @@ impl Claimed {
                     self.unresolved.clear();
                     return Ok(());
                 }
-                Ok(WriteResult::Refused(present)) => present,
-                Err(error) if error.kind() == ErrorKind::Unconfirmed => return Err(error),
-                Err(error) => {
-                    self.unresolved.remove(0);
-                    return Err(error);
+                // An earlier write of this claim was in the way: write over it.
+                WriteResult::Refused(Some(own)) if own.mark().is_some_and(is_own) => {
+                    (self.stored.stamp, self.stored.version) = (own.stamp, own.version);
                 }
-            };
-            self.unresolved.remove(0);
-            match present {
-                Some(own)
-                    if own.mark().is_some_and(|write_id| self.unresolved.contains(&write_id)) =>
-                {
-                    // An earlier write of this claim was in the way: write over it.
-                    self.stored.stamp = own.stamp;
-                    self.stored.version = own.version;
-                }
-                other => return Err(refused(&path, token, other.as_ref())),
+                WriteResult::Refused(other) => return Err(refused(&path, token, other.as_ref())),
             }
             call.pause().await?;
         }

@@ -10,7 +10,7 @@ use object_store::path::Path;
 use crate::fencing::{conflict, fenced};
 use crate::lease::context::Context;
 use crate::protocol::fencing::{FencedWrite, fenced_by, is_empty, next, outcome};
-use crate::record::{WriteId, key};
+use crate::record::{FenceMetadata, WriteId, key};
 use crate::runtime::backoff::Backoff;
 use crate::storage::objects::{ConflictingObject, FencedObject, NewObject};
 use crate::storage::{CasOutcome, RecordStore, RetryPolicy, Version};
@@ -40,14 +40,15 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 /// [`etags_are_unique`](Self::etags_are_unique).
 #[derive(Clone, Debug)]
 pub struct Objects {
-    client: Arc<Context>,
+    /// Runs the requests. A `LeaseStore` has no tasks.
+    client: Option<Arc<Context>>,
     store: Arc<RecordStore>,
     timeout: Duration,
-    pub(super) etags_are_unique: bool,
+    etags_are_unique: bool,
 }
 
 impl Objects {
-    pub(crate) fn new(client: Arc<Context>, store: Arc<RecordStore>) -> Self {
+    pub(crate) fn new(client: Option<Arc<Context>>, store: Arc<RecordStore>) -> Self {
         Self { client, store, timeout: DEFAULT_TIMEOUT, etags_are_unique: false }
     }
 
@@ -78,8 +79,8 @@ impl Objects {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn read(&self, path: impl Into<Path>) -> Result<Option<Object>> {
-        let found = self.fetch(path.into(), self.retry_policy()).await?;
-        Ok(found.filter(|object| !is_empty(object.stamp.as_ref())).map(Object::of))
+        let found = FencedCall::new(self, &path.into()).read().await?;
+        Ok(found.filter(|object| !is_empty(object.stamp.as_ref())).map(Object))
     }
 
     /// Changes an object without a lock. `change` gets the old content, or `None` without an object, and
@@ -115,7 +116,6 @@ impl Objects {
         attributes: &Attributes,
         mut change: impl FnMut(Option<&Bytes>) -> Option<Bytes>,
     ) -> Result<Option<Bytes>> {
-        let path = self.checked(path)?;
         let mut call = FencedCall::begin(self, &path).await?;
         let mut found = call.read().await?;
         loop {
@@ -125,12 +125,9 @@ impl Objects {
             }
             let old = found.as_ref().filter(|_| !is_empty(base)).map(|object| &object.content);
             let Some(content) = change(old) else { return Ok(None) };
-            let new = NewObject {
-                content: content.clone(),
-                attributes: found.as_ref().map_or(attributes, |object| &object.attributes).clone(),
-                stamp: next(base, token, call.new_write_id()),
-                pad: !self.etags_are_unique,
-            };
+            let attributes = found.as_ref().map_or(attributes, |object| &object.attributes).clone();
+            let stamp = next(base, token, call.new_write_id());
+            let new = call.object(content.clone(), attributes, stamp);
             match call.write(found.as_ref(), new).await? {
                 WriteResult::Written(_) => return Ok(Some(content)),
                 WriteResult::Refused(present) => found = present,
@@ -161,7 +158,6 @@ impl Objects {
         attributes: Attributes,
         token: FencingToken,
     ) -> Result<()> {
-        let path = self.checked(path)?;
         let call = FencedCall::begin(self, &path).await?;
         let stamp = next(None, token, call.new_write_id());
         // The object never changes, so its ETag need not be unique.
@@ -173,68 +169,40 @@ impl Objects {
         }
     }
 
-    async fn fetch(&self, path: Path, retry: RetryPolicy) -> Result<Option<FencedObject>> {
-        let (store, path) = (Arc::clone(&self.store), self.place(&path));
-        self.client.call(async move { store.read_object(&path, retry).await }).await
-    }
-
-    /// The path from the root of the store.
-    fn place(&self, path: &Path) -> Path {
-        self.store.prefix().parts().chain(path.parts()).collect()
-    }
-
-    fn retry_policy(&self) -> RetryPolicy {
-        RetryPolicy {
-            request: self.timeout / 2,
-            until: self.store.clock().now().boot.plus(self.timeout),
-            attempts: u32::MAX,
+    async fn run<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Result<T> {
+        match &self.client {
+            Some(client) => client.call(work).await,
+            None => work.await,
         }
-    }
-
-    /// # Errors
-    /// [`InvalidName`](ErrorKind::InvalidName): the path belongs to the library.
-    pub(super) fn checked(&self, path: Path) -> Result<Path> {
-        if key::is_reserved(self.store.prefix(), &self.place(&path)) {
-            let message = format!("{path} belongs to leaselock: a lock's record, or scratch");
-            return Err(Error::new(ErrorKind::InvalidName, message));
-        }
-        Ok(path)
     }
 }
 
 /// An object as it was read.
 #[derive(Clone, Debug)]
-pub struct Object {
-    content: Bytes,
-    attributes: Attributes,
-    token: Option<FencingToken>,
-}
+pub struct Object(FencedObject);
 
 impl Object {
-    fn of(stored: FencedObject) -> Self {
-        let token =
-            stored.stamp.map(|stamp| stamp.token).filter(|token| *token > FencingToken::ZERO);
-        Self { content: stored.content, attributes: stored.attributes, token }
-    }
-
     /// The content.
     pub fn bytes(&self) -> &Bytes {
-        &self.content
+        &self.0.content
     }
 
     /// The content, without a copy.
     pub fn into_bytes(self) -> Bytes {
-        self.content
+        self.0.content
     }
 
     /// The attributes and metadata, without the library's.
     pub fn attributes(&self) -> &Attributes {
-        &self.attributes
+        &self.0.attributes
     }
 
     /// The token of the last holder that claimed the object.
     pub fn token(&self) -> Option<FencingToken> {
-        self.token
+        self.0.stamp.as_ref().map(|stamp| stamp.token).filter(|token| *token > FencingToken::ZERO)
     }
 }
 
@@ -246,27 +214,52 @@ pub(super) enum WriteResult {
     Refused(Option<FencedObject>),
 }
 
-/// One call. Its requests are tasks of the library, and complete even if the caller drops the future.
+/// One call. In tasks of the library, its requests complete even if the caller drops the future.
 #[derive(Debug)]
 pub(super) struct FencedCall<'a> {
     objects: &'a Objects,
     path: &'a Path,
+    /// The path from the root of the store.
+    key: Path,
     retry: RetryPolicy,
     backoff: Backoff,
 }
 
 impl<'a> FencedCall<'a> {
-    /// Begins, and checks the store unless that was done before.
+    fn new(objects: &'a Objects, path: &'a Path) -> Self {
+        let Objects { client, store, timeout, .. } = objects;
+        let key = store.prefix().parts().chain(path.parts()).collect();
+        let until = store.clock().now().boot.plus(*timeout);
+        let attempts = if client.is_some() { u32::MAX } else { 1 };
+        let retry = RetryPolicy { request: *timeout / 2, until, attempts };
+        Self { objects, path, key, retry, backoff: store.backoff() }
+    }
+
+    /// Begins a call that writes, and checks the store unless that was done before.
     ///
     /// # Errors
-    /// The store is unfit, or does not answer.
+    /// The path belongs to the library. The store is unfit, or does not answer.
     pub(super) async fn begin(objects: &'a Objects, path: &'a Path) -> Result<Self> {
-        let store = Arc::clone(&objects.store);
-        if !store.is_known_fit_for_objects() {
-            objects.client.call(async move { store.ensure_fit_for_objects().await }).await?;
+        let (call, store) = (Self::new(objects, path), Arc::clone(&objects.store));
+        if key::is_reserved(store.prefix(), &call.key) {
+            let message = format!("{path} belongs to leaselock: a lock's record, or scratch");
+            return Err(Error::new(ErrorKind::InvalidName, message));
         }
-        let backoff = objects.store.backoff();
-        Ok(Self { objects, path, retry: objects.retry_policy(), backoff })
+        if store.is_known_fit_for_objects() {
+            return Ok(call);
+        }
+        objects.run(async move { store.ensure_fit_for_objects().await }).await?;
+        // The timeout begins after the check.
+        Ok(Self::new(objects, path))
+    }
+
+    pub(super) fn object(
+        &self,
+        content: Bytes,
+        attributes: Attributes,
+        stamp: FenceMetadata,
+    ) -> NewObject {
+        NewObject { content, attributes, stamp, pad: !self.objects.etags_are_unique }
     }
 
     pub(super) fn new_write_id(&self) -> WriteId {
@@ -274,7 +267,8 @@ impl<'a> FencedCall<'a> {
     }
 
     pub(super) async fn read(&self) -> Result<Option<FencedObject>> {
-        self.objects.fetch(self.path.clone(), self.retry).await
+        let (store, key, retry) = (Arc::clone(&self.objects.store), self.key.clone(), self.retry);
+        self.objects.run(async move { store.read_object(&key, retry).await }).await
     }
 
     pub(super) async fn swap(
@@ -282,10 +276,10 @@ impl<'a> FencedCall<'a> {
         expected: Option<&Version>,
         new: NewObject,
     ) -> Result<CasOutcome<ConflictingObject>> {
-        let (store, path) = (Arc::clone(&self.objects.store), self.objects.place(self.path));
+        let (store, path) = (Arc::clone(&self.objects.store), self.key.clone());
         let (expected, retry) = (expected.cloned(), self.retry);
         let work = async move { store.swap_object(&path, expected.as_ref(), &new, retry).await };
-        self.objects.client.call(work).await
+        self.objects.run(work).await
     }
 
     /// Writes `new` over `old`, and finds out whether it was applied.
@@ -322,15 +316,15 @@ impl<'a> FencedCall<'a> {
     /// # Errors
     /// [`Conflict`](ErrorKind::Conflict): the timeout would pass.
     pub(super) async fn pause(&mut self) -> Result<()> {
-        let clock = Arc::clone(self.objects.store.clock());
-        let resume = clock.now().boot.plus(self.backoff.next());
+        let store = Arc::clone(&self.objects.store);
+        let resume = store.clock().now().boot.plus(self.backoff.next());
         if resume >= self.retry.until {
             return Err(conflict(format!("other writers kept changing {}", self.path)));
         }
         let sleep = async move {
-            clock.sleep_until(resume).await;
+            store.pause_until(resume).await;
             Ok(())
         };
-        self.objects.client.call(sleep).await
+        self.objects.run(sleep).await
     }
 }

@@ -1,26 +1,24 @@
 //! Force-release: an operator ends the lease of another process, or forgets the result of finished work.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use object_store::path::Path;
 
-use crate::driver::client::Client;
+use crate::driver::edit::RecordAccess;
 use crate::driver::session_handle::unreadable_session;
-use crate::driver::{ask_time, token_start};
+use crate::driver::{AcquireRequest, ask_time, token_start};
 use crate::inspect::lock_info::HolderInfo;
 use crate::lease::options::UNHURRIED;
-use crate::machine::{Edit, Known, MAX_CONFLICTS, too_many_conflicts, unreadable};
+use crate::machine::{Known, MAX_CONFLICTS, too_many_conflicts, unreadable};
 use crate::primitives::lock::Lock;
 use crate::primitives::once::Once;
 use crate::protocol::expiry::{LeaseVerdict, Sessions, judge};
 use crate::protocol::lock::{Gone, break_lease, reason_gone};
 use crate::protocol::session;
 use crate::record::key;
-use crate::record::{BreakMark, Kind, Lease, Record, Remains};
-use crate::storage::check_counter;
+use crate::record::{BreakMark, Kind, Lease, Record};
+use crate::storage::{RecordStore, check_counter};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::{HolderId, Owner};
 use crate::types::token::FencingToken;
@@ -41,6 +39,7 @@ pub struct Break {
     reason: Option<String>,
     by: Option<String>,
     now: bool,
+    only_unreadable: bool,
 }
 
 /// The result of a [`Break`].
@@ -69,7 +68,13 @@ impl Break {
     /// Breaks every holder. Also replaces a damaged record: the lock's own, or that of a session of a
     /// holder or waiter.
     pub fn force() -> Self {
-        Self { expected: None, reason: None, by: None, now: false }
+        Self { expected: None, reason: None, by: None, now: false, only_unreadable: false }
+    }
+
+    /// Replaces a damaged record, or another program's lock file. Make sure that its writer has stopped.
+    /// A valid record stays, and is not [`repaired`](BreakOutcome::repaired). One that may be a newer version's is an error.
+    pub fn unreadable() -> Self {
+        Self { only_unreadable: true, ..Self::force() }
     }
 
     /// Frees the lock at once, for a holder that is dead. A living one works beside the next holder until its
@@ -103,13 +108,13 @@ impl Lock {
     /// # Errors
     /// - [`NotHeld`](ErrorKind::NotHeld): there is no holder.
     /// - [`TokenMismatch`](ErrorKind::TokenMismatch): another holder has the lock.
-    /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord): the record is damaged, and the order is not
-    ///   [`force`](Break::force). Or its token is above [`FencingToken::LAST`], and has no successor.
+    /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord): the record is damaged, and the order does not
+    ///   replace it. Or its token is above [`FencingToken::LAST`], and has no successor.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop a break that has begun.
     pub async fn break_lease(&self, order: Break) -> Result<BreakOutcome> {
-        run(&self.target.client, Kind::Lock, self.name(), order, !self.options.no_store_clock).await
+        run(&self.target, order, !self.options.no_store_clock).await
     }
 }
 
@@ -127,37 +132,26 @@ impl Once {
     /// # Cancel safety
     /// Dropping the future does not stop a break that has begun.
     pub async fn forget(&self, order: Break) -> Result<BreakOutcome> {
-        run(&self.target.client, Kind::Once, self.key(), order, true).await
+        run(&self.target, order, true).await
     }
 }
 
-async fn run(
-    client: &Arc<Client>,
-    kind: Kind,
-    name: &str,
-    order: Break,
-    store_clock: bool,
-) -> Result<BreakOutcome> {
-    let texts = [&order.reason, &order.by];
-    if texts.into_iter().flatten().any(|text| text.len() > Break::MAX_TEXT) {
-        let message = format!("the reason or name has more than {} bytes", Break::MAX_TEXT);
-        return Err(Error::new(ErrorKind::InvalidOptions, message));
-    }
-    let key = key::key_of(kind, client.store.prefix(), name)?;
-    let (ours, name) = (Arc::clone(client), name.to_owned());
-    client
-        .call(async move {
-            Breaker { client: &ours, name: &name, order, store_clock }.execute(kind, &key).await
-        })
-        .await
+async fn run(target: &AcquireRequest, order: Break, store_clock: bool) -> Result<BreakOutcome> {
+    let (handle, AcquireRequest { client, kind, name, .. }) = (target.record()?, target.clone());
+    let work = async move {
+        let (store, name) = (&client.store, &name);
+        Breaker { store, handle, name, order, store_clock }.execute(kind).await
+    };
+    target.client.call(work).await
 }
 
 /// One break under way.
-struct Breaker<'a> {
-    client: &'a Arc<Client>,
-    name: &'a str,
-    order: Break,
-    store_clock: bool,
+pub(crate) struct Breaker<'a, R> {
+    pub(crate) store: &'a RecordStore,
+    pub(crate) handle: R,
+    pub(crate) name: &'a str,
+    pub(crate) order: Break,
+    pub(crate) store_clock: bool,
 }
 
 /// A session after a break.
@@ -168,31 +162,38 @@ enum SessionFate {
     Repaired,
 }
 
-impl Breaker<'_> {
-    async fn execute(&self, kind: Kind, key: &Path) -> Result<BreakOutcome> {
-        let (store, name, order) = (&self.client.store, self.name, &self.order);
+impl<R: RecordAccess> Breaker<'_, R> {
+    pub(crate) async fn execute(&self, kind: Kind) -> Result<BreakOutcome> {
+        let Self { store, handle, name, order, .. } = self;
+        if order.reason.iter().chain(&order.by).any(|text| text.len() > Break::MAX_TEXT) {
+            let message = format!("the reason or name has more than {} bytes", Break::MAX_TEXT);
+            return Err(Error::new(ErrorKind::InvalidOptions, message));
+        }
         store.ensure_rewritable().await?;
-        let by = order
-            .by
-            .clone()
-            .or_else(|| Some(Owner::of_this_process(String::new(), None).to_string()));
+        let this_process = || Some(Owner::of_this_process(String::new(), None).to_string());
+        let by = order.by.clone().or_else(this_process);
         let mark = |holder: &HolderInfo| BreakMark {
             id: holder.id,
             by: by.clone(),
             reason: order.reason.clone(),
         };
         let (mut meant, mut repaired) = (Vec::<HolderInfo>::new(), false);
-        let handle = self.client.record(kind, name)?;
         for _ in 0..MAX_CONFLICTS {
-            let known = handle.read(Edit::UNHURRIED).await?;
+            let known = handle.load().await?;
             let (token, record) = match (known.record.as_deref(), known.damage.as_deref()) {
                 (None, None) => return Err(not_held(name, "it has no record")),
+                (Some(&Record { token, .. }), _) if order.only_unreadable => {
+                    return Ok(BreakOutcome {
+                        token,
+                        holder: None,
+                        pending: None,
+                        repaired: false,
+                    });
+                }
                 (Some(record), _) => {
                     // A holder may have obeyed an earlier attempt. Its successor is not meant.
-                    if !meant
-                        .iter()
-                        .any(|holder| matches!(reason_gone(record, holder.id), Gone::Broken { .. }))
-                    {
+                    let is_broken = |id| matches!(reason_gone(record, id), Gone::Broken { .. });
+                    if !meant.iter().any(|holder| is_broken(holder.id)) {
                         check_expected(name, record, order.expected)?;
                         meant = known.info(name).holders;
                         meant.retain(|holder| {
@@ -211,28 +212,25 @@ impl Breaker<'_> {
                     let now = store.clock().now().wall;
                     (record.token, break_lease(record, &marks, at_once, store.nonce(), now))
                 }
-                (_, Some((error, _))) if order.expected.is_some() => {
-                    return Err(unreadable(name, error.clone()));
-                }
-                (_, Some((_, remains))) => {
-                    let start = token_start(store, known.store_now, UNHURRIED)
-                        .await?
-                        .max(known.token_floor());
-                    let start = self.end_remains(key, remains, start).await?;
+                (_, Some((error, remains))) => {
+                    if order.expected.is_some() || (order.only_unreadable && error.may_be_newer) {
+                        return Err(unreadable(name, error.clone()));
+                    }
+                    let issued =
+                        known.token_floor().max(remains.token.unwrap_or(FencingToken::ZERO));
+                    let start = token_start(store, known.store_now, UNHURRIED).await?.max(issued);
+                    check_counter(&key::key_of(kind, store.prefix(), name)?, start)?;
+                    try_join_all(remains.sessions.iter().map(|id| self.tell(*id, None))).await?;
                     repaired = true;
                     (start, Record::free_of(kind, start, store.nonce()))
                 }
             };
-            if handle.replace(&known, record.clone(), Edit::UNHURRIED).await? {
+            if handle.save(&known, &record).await? {
                 tracing::warn!(lock = %name, by, reason = ?order.reason, "broke a lease");
                 let pending =
                     meant.iter().filter_map(|holder| Some(record.lease(holder.id)?.ttl)).max();
-                return Ok(BreakOutcome {
-                    token,
-                    holder: meant.into_iter().next(),
-                    pending,
-                    repaired,
-                });
+                let holder = meant.into_iter().next();
+                return Ok(BreakOutcome { token, holder, pending, repaired });
             }
         }
         Err(too_many_conflicts(name))
@@ -243,26 +241,12 @@ impl Breaker<'_> {
         if !self.store_clock {
             return false;
         }
-        let (store, sessions) = (&self.client.store, Sessions::NONE);
+        let (store, sessions) = (self.store, Sessions::NONE);
         ask_time(store, &mut known, UNHURRIED).await;
         let evidence = known.evidence(store.clock().now(), Some(store.time_margin()), &sessions);
         known.record.iter().flat_map(|record| &record.holders).all(|lease| {
             lease.own_ttl().is_some() && matches!(judge(lease, &evidence), LeaseVerdict::Expired(_))
         })
-    }
-
-    /// Ends the sessions that a damaged record still shows. Returns the token of the new record: at least
-    /// `start`.
-    async fn end_remains(
-        &self,
-        key: &Path,
-        remains: &Remains,
-        start: FencingToken,
-    ) -> Result<FencingToken> {
-        let start = remains.token.map_or(start, |issued| issued.max(start));
-        check_counter(key, start)?;
-        try_join_all(remains.sessions.iter().map(|session| self.tell(*session, None))).await?;
-        Ok(start)
     }
 
     /// Writes the marks into the sessions of their holders. By force, also checks the sessions of waiters.
@@ -287,11 +271,11 @@ impl Breaker<'_> {
     /// Writes `marks` into a session. Ends it if they are unknown, or if it has expired. By force, replaces a
     /// damaged record.
     async fn tell(&self, session: HolderId, marks: Option<&[BreakMark]>) -> Result<SessionFate> {
-        let (store, name) = (&self.client.store, session.to_string());
+        let (store, name) = (self.store, session.to_string());
         let key = key::key_of(Kind::Session, store.prefix(), &name)?;
-        let handle = self.client.session_record(session)?;
+        let handle = self.handle.of_session(session)?;
         for _ in 0..MAX_CONFLICTS {
-            let known = handle.read(Edit::UNHURRIED).await?;
+            let known = handle.load().await?;
             let (nonce, now) = (store.nonce(), store.clock().now());
             let (fate, record) = match (known.record.as_deref(), known.damage.as_deref()) {
                 (Some(record), _) if !record.holders.is_empty() => match marks {
@@ -311,7 +295,7 @@ impl Breaker<'_> {
                 ),
             };
             let Some(record) = record else { return Ok(fate) };
-            if handle.replace(&known, record.clone(), Edit::UNHURRIED).await? {
+            if handle.save(&known, &record).await? {
                 return Ok(fate);
             }
         }
@@ -323,13 +307,13 @@ impl Breaker<'_> {
 fn check_expected(name: &str, record: &Record, expected: Option<FencingToken>) -> Result<()> {
     let holders = record.holders.iter().map(|lease| lease.token);
     let present: Vec<_> = holders.chain(record.done.as_ref().map(|done| done.token)).collect();
-    if present.is_empty() {
+    let Some(&found) = present.first() else {
         let why = match record.kind == Kind::Latch {
             true => format!("it is {}, which nobody holds", record.kind.described()),
             false => "nobody holds it".to_owned(),
         };
         return Err(not_held(name, &why));
-    }
+    };
     let Some(expected) = expected.filter(|expected| !present.contains(expected)) else {
         return Ok(());
     };
@@ -338,7 +322,7 @@ fn check_expected(name: &str, record: &Record, expected: Option<FencingToken>) -
         "{name:?} is held with token {}, not {expected}: check the holder before you break the lease",
         present.join(", ")
     );
-    Err(Error::new(ErrorKind::TokenMismatch, message))
+    Err(Error::new(ErrorKind::TokenMismatch { found }, message))
 }
 
 fn not_held(name: &str, why: &str) -> Error {

@@ -134,12 +134,8 @@ impl Lock {
                 HolderDecision::Gone(gone) => Err(ended(gone)),
             }
         });
-        let Some((record, decided)) = written.await?.written() else {
-            return Err(Error::new(ErrorKind::Internal, "a renewal was not written"));
-        };
-        let Some(lease) = record.lease(holder) else {
-            return Err(Error::new(ErrorKind::Internal, "a renewal has no lease"));
-        };
+        let (record, decided) = written.await?.written().expect("the caller has waited");
+        let lease = record.lease(holder).expect("a renewal keeps its entry");
         metrics::renewed();
         let terms = terms_of(&self.options, lease)?;
         client.ensure_open()?;
@@ -206,7 +202,7 @@ fn terms_of(options: &LockOptions, lease: &Lease) -> Result<LeaseConfig> {
     LockOptions { ttl: Some(lease.ttl), ..options.clone() }.check()
 }
 
-fn ended(gone: Gone) -> Error {
+pub(crate) fn ended(gone: Gone) -> Error {
     match gone {
         Gone::Released => Error::new(ErrorKind::Lost, "the lease has been released"),
         gone => lost(&gone.into()),

@@ -247,7 +247,7 @@ impl MultiLockGuard {
     /// Writes objects with the token of one lock: see [`LockGuard::fence`]. After the loss of any lock it
     /// claims no more objects. `None` if the lock is not among them.
     pub fn fence(&self, name: &str, objects: &Objects) -> Option<Fence> {
-        Some(Fence::new(objects.clone(), self.token(name)?, self.watch()))
+        Some(Fence::new(objects.clone(), self.token(name)?, Some(self.watch())))
     }
 
     /// Runs `work` while all locks are held. A loss drops the work at once.

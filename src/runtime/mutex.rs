@@ -3,7 +3,7 @@
 use std::sync::{MutexGuard, PoisonError};
 
 /// Like [`std::sync::Mutex`], but usable after a panic: a panic leaves no value of this library half changed.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Mutex<T>(std::sync::Mutex<T>);
 
 impl<T> Mutex<T> {

@@ -8,8 +8,7 @@ use std::io;
 
 use leaselock_directory::DirectoryError;
 
-use crate::storage::failure::chain;
-use crate::types::error::{Error, ErrorKind, with_causes};
+use crate::types::error::{Error, ErrorKind, chain, with_causes};
 
 /// No connection to the store was made. The connector knows more about the reason than `object_store`.
 #[derive(Debug, thiserror::Error)]

@@ -1,6 +1,7 @@
 //! A small trait for stores that `object_store` does not support, and its adapter to [`ObjectStore`].
 
 use std::any::type_name;
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -11,7 +12,7 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{
-    Attributes, CopyOptions, Error, GetOptions, GetResult, GetResultPayload, ListResult,
+    Attribute, CopyOptions, Error, GetOptions, GetResult, GetResultPayload, ListResult,
     MultipartUpload, ObjectMeta, ObjectStore, PutMode, PutMultipartOptions, PutOptions, PutPayload,
     PutResult, Result,
 };
@@ -23,6 +24,8 @@ use crate::storage::failure::BoxError;
 pub struct StoredObject {
     /// The whole content.
     pub body: Bytes,
+    /// The metadata of the same write. Only fences need it: they refuse a store that does not keep it.
+    pub metadata: HashMap<String, String>,
     /// The write that made the content, for example an ETag. Each write has another version.
     pub version: String,
     /// The time of that write by the store's clock, never by the writer's. [`UNIX_EPOCH`] if the store does
@@ -33,11 +36,10 @@ pub struct StoredObject {
 /// A store of your own: OpenDAL, another version of `object_store`, a key-value store.
 ///
 /// [`into_object_store`](Self::into_object_store) makes it a store for [`LeaseStore`](crate::LeaseStore) and
-/// for [`Store::from_object_store`](crate::Store::from_object_store). Fenced objects need metadata, which this
-/// trait does not have.
+/// for [`Store::from_object_store`](crate::Store::from_object_store).
 ///
 /// Keys have no leading slash. An error means that the outcome is unknown: the library reads the object back.
-/// The example `lease_store` implements the trait.
+/// The example `conditional_store` implements the trait.
 pub trait ConditionalStore: Send + Sync + 'static {
     /// Reads an object as its last write left it. Returns `None` if there is no object.
     fn read(
@@ -47,11 +49,13 @@ pub trait ConditionalStore: Send + Sync + 'static {
 
     /// Writes an object if it still has the `expected` version, or does not exist if that is `None`. The
     /// check and the write must be atomic. Returns the new version, or `None` if the condition does not hold.
+    /// On S3, that is status 412, but also 404 after a deletion and 409 in a race.
     fn write(
         &self,
         key: &str,
         expected: Option<&str>,
         body: Bytes,
+        metadata: HashMap<String, String>,
     ) -> impl Future<Output = Result<Option<String>, BoxError>> + Send;
 
     /// Deletes an object. An absent object is no error.
@@ -109,7 +113,12 @@ impl<S: ConditionalStore> ObjectStore for Adapter<S> {
             PutMode::Update(version) => Some(version.e_tag.unwrap_or_default()),
             PutMode::Overwrite => return unsupported("an unconditional write"),
         };
-        let written = self.0.write(location.as_ref(), expected.as_deref(), payload.into()).await;
+        let metadata = options.attributes.iter().filter_map(|(attribute, value)| match attribute {
+            Attribute::Metadata(name) => Some((name.to_string(), value.to_string())),
+            _ => None,
+        });
+        let (body, metadata) = (payload.into(), metadata.collect());
+        let written = self.0.write(location.as_ref(), expected.as_deref(), body, metadata).await;
         let e_tag = written.map_err(failed)?.ok_or_else(|| {
             let source = "the object has another version".into();
             Error::Precondition { path: location.to_string(), source }
@@ -122,16 +131,17 @@ impl<S: ConditionalStore> ObjectStore for Adapter<S> {
             return unsupported("a read of a range");
         }
         let found = self.0.read(location.as_ref()).await.map_err(failed)?;
-        let StoredObject { body, version, last_modified } = found.ok_or_else(|| {
+        let StoredObject { body, metadata, version, last_modified } = found.ok_or_else(|| {
             Error::NotFound { path: location.to_string(), source: "there is no object".into() }
         })?;
         let meta = meta(location.clone(), body.len(), Some(version), last_modified);
         options.check_preconditions(&meta)?;
+        let attribute = |(name, value): (String, _)| (Attribute::Metadata(name.into()), value);
         Ok(GetResult {
             range: 0..meta.size,
             meta,
             payload: GetResultPayload::Stream(stream::iter([Ok(body)]).boxed()),
-            attributes: Attributes::default(),
+            attributes: metadata.into_iter().map(attribute).collect(),
             extensions: Default::default(),
         })
     }

@@ -87,7 +87,7 @@ impl Subject<Error> for CheckedStore<'_> {
     }
 
     async fn sleep(&self, time: Duration) {
-        self.store.clock.sleep_until(self.store.clock.now().boot.plus(time)).await;
+        self.store.pause_until(self.store.clock.now().boot.plus(time)).await;
     }
 
     fn random(&self) -> u64 {

@@ -12,7 +12,7 @@ use crate::storage::response::Exchange;
 use crate::types::error::ErrorKind::{
     InvalidName, InvalidUrl, PermissionDenied, StoreAbsent, Unavailable, UnfitStore,
 };
-use crate::types::error::{Error, ErrorKind, with_causes};
+use crate::types::error::{Error, ErrorKind, Summary, chain, with_causes};
 
 pub(super) const NOT_THE_STORE: &str =
     "the response is not from the store, but from something like a login page or a proxy";
@@ -193,7 +193,10 @@ impl Failure {
             return Error::new(kind, format!("{message}{at}")).caused_by(cause);
         };
         let (message, hint) = (format!("{known}{at}"), known.hint().unwrap_or_default());
-        let cause = known.source().map_or(cause, |detail| with_causes(detail).into());
+        let cause = match known.source().map(with_causes) {
+            Some(text) => Summary { text, whole: cause }.into(),
+            None => cause,
+        };
         Error::new(kind, message).with_hint(hint).caused_by(cause)
     }
 
@@ -211,11 +214,4 @@ impl Failure {
 
 fn mentions(error: &(dyn StdError + 'static), words: &[&str]) -> bool {
     chain(error).map(ToString::to_string).any(|text| words.iter().any(|word| text.contains(word)))
-}
-
-/// An error and everything behind it.
-pub(super) fn chain<'a>(
-    error: &'a (dyn StdError + 'static),
-) -> impl Iterator<Item = &'a (dyn StdError + 'static)> {
-    std::iter::successors(Some(error), |&error| error.source())
 }

@@ -33,7 +33,7 @@ pub(super) struct Fitness {
     is_checked: bool,
     /// Known from a note of any age, or from a check of conditions.
     dialect: Mutex<Option<Dialect>>,
-    keeps_metadata: AtomicBool,
+    pub(super) keeps_metadata: AtomicBool,
     has_read_note: AtomicBool,
     checking: tokio::sync::Mutex<()>,
 }

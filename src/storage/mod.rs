@@ -150,6 +150,8 @@ pub(crate) struct RecordStore {
     backend: Backend,
     /// Whether nothing between this process and the store can send a request twice.
     is_direct: bool,
+    /// False if no sleep of the clock ever ends.
+    has_timers: bool,
     prefix: Path,
     clock: Arc<dyn Clock>,
     rng: Arc<dyn Randomness>,
@@ -282,7 +284,7 @@ impl RecordStore {
         let latest = sent.plus(policy.until.since(sent) / 4);
         let paced = self.paces.lock().get(*key).map(|pace| pace.next().min(latest));
         if let Some(resume) = paced.filter(|resume| *resume > sent) {
-            self.clock.sleep_until(resume).await;
+            self.pause_until(resume).await;
             sent = self.clock.now().boot;
         }
         // `PutMode::Update` with the expected version, or else `PutMode::Create`.
@@ -312,6 +314,13 @@ impl RecordStore {
             Some((read.version.as_ref()?, is_own))
         });
         outcome.await
+    }
+
+    /// Pauses between two requests, if there are timers.
+    pub(crate) async fn pause_until(&self, resume: BootTime) {
+        if self.has_timers {
+            self.clock.sleep_until(resume).await;
+        }
     }
 
     pub(crate) fn prefix(&self) -> &Path {

@@ -150,6 +150,18 @@ pub(crate) fn with_object_store(store: &RecordStore, objects: Arc<dyn ObjectStor
     assemble((objects, Backend::Custom), Path::default(), options)
 }
 
+/// A store whose clock cannot sleep. The check of conditions needs timers, so only metadata is checked.
+pub(crate) fn without_timers(
+    objects: Arc<dyn ObjectStore>,
+    prefix: Path,
+    clock: Arc<dyn Clock>,
+) -> RecordStore {
+    let options = OpenOptions { clock, check: false, ..OpenOptions::default() };
+    let mut store = assemble((objects, Backend::Custom), prefix, options);
+    (store.has_timers, store.fitness.keeps_metadata) = (false, false.into());
+    store
+}
+
 fn directory(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
     let create = match options.store_options.remove("create").as_deref() {
         None | Some("false") => false,
@@ -192,6 +204,7 @@ fn assemble((objects, backend): OpenedStore, prefix: Path, options: OpenOptions)
         objects,
         backend,
         is_direct,
+        has_timers: true,
         prefix,
         clock,
         rng,

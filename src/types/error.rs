@@ -30,7 +30,7 @@ pub enum ErrorKind {
     /// The store does not honour conditional writes, so a lock on it could have several holders.
     UnfitStore,
     /// The lock's record is damaged, too large, or from a newer version. The lock counts as held, and the
-    /// record stays unchanged. [`Break::force`](crate::Break::force) replaces it.
+    /// record stays unchanged. A [`Break`](crate::Break::unreadable) can replace it.
     UnreadableRecord,
     /// The name belongs to another primitive, for example if a lock was opened as a semaphore. Nothing was
     /// changed.
@@ -59,7 +59,10 @@ pub enum ErrorKind {
     /// The write may have landed. Without a later write, it may still land.
     Unconfirmed,
     /// The holder has another fencing token than the break expected.
-    TokenMismatch,
+    TokenMismatch {
+        /// The token of the oldest holder.
+        found: FencingToken,
+    },
     /// There is no holder to break.
     NotHeld,
     /// The store handle was shut down.
@@ -87,15 +90,14 @@ impl Error {
 
     /// The remedy, if the library knows the cause: a full disk, a wrong clock, a missing option.
     pub fn hint(&self) -> Option<&str> {
-        let mut next: Option<&(dyn StdError + 'static)> = Some(self);
-        while let Some(error) = next {
-            if let Some(hint) = error.downcast_ref::<Self>().and_then(|error| error.hint.as_deref())
-            {
-                return Some(hint);
-            }
-            next = error.source();
-        }
-        None
+        chain(self).find_map(|error| error.downcast_ref::<Self>()?.hint.as_deref())
+    }
+
+    /// The first cause of type `E`, such as the error of your store's client.
+    pub fn find<E: StdError + 'static>(&self) -> Option<&E> {
+        let summarised = chain(self).filter_map(|error| error.downcast_ref::<Summary>());
+        let hidden = summarised.flat_map(|summary| chain(&*summary.whole));
+        chain(self).chain(hidden).find_map(|error| error.downcast_ref())
     }
 
     // For the model checker.
@@ -126,17 +128,30 @@ impl fmt::Display for Error {
     }
 }
 
+/// A short text in place of a long cause, which only [`Error::find`] shows.
+#[derive(Debug, thiserror::Error)]
+#[error("{text}")]
+pub(crate) struct Summary {
+    pub(crate) text: String,
+    pub(crate) whole: Box<dyn StdError + Send + Sync>,
+}
+
+/// An error and everything behind it.
+pub(crate) fn chain<'a>(
+    error: &'a (dyn StdError + 'static),
+) -> impl Iterator<Item = &'a (dyn StdError + 'static)> {
+    std::iter::successors(Some(error), |&error| error.source())
+}
+
 /// The message of an error and its causes.
 pub(crate) fn with_causes(error: &dyn StdError) -> String {
     let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
+    for error in error.source().into_iter().flat_map(chain) {
         // Many errors repeat the message of their cause.
         let said = error.to_string();
         if !text.contains(&said) {
             text = format!("{text}: {said}");
         }
-        cause = error.source();
     }
     text
 }

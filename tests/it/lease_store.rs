@@ -1,5 +1,7 @@
 //! Leases as plain data: the same locks as everybody's, with the caller's clock and runtime.
 
+use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,18 +10,19 @@ use futures::executor::block_on;
 use leaselock::clock::Clock;
 use leaselock::protocol::expiry::contender_wait;
 use leaselock::{
-    Attempt, ConditionalStore, ErrorKind, LeaseGrant, LeaseStore, LockState, Store, TaskRuntime,
+    Attempt, Break, ConditionalStore, ErrorKind, LeaseGrant, LeaseRequest, LeaseStore, LockState,
+    LossReason, Payload, ReleaseOutcome, Store, StoredObject, TaskRuntime,
 };
 use leaselock_test_support::clock::{ManualClock, eventually_async};
 use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
-use object_store::ObjectStore;
+use object_store::{ObjectStore, ObjectStoreExt};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
 #[allow(dead_code, reason = "a program")]
-#[path = "../../examples/lease_store.rs"]
+#[path = "../../examples/conditional_store.rs"]
 mod example;
 
 const TTL: Duration = Duration::from_secs(30);
@@ -29,33 +32,39 @@ on_every_store!(
     leases_and_locks_exclude_each_other,
     crashed_lock_is_replaced_by_a_lease,
     abandoned_lease_is_replaced_by_a_lock,
+    fence_refuses_a_late_save,
+    readers_share_a_lock_that_a_writer_holds_alone,
 );
 
 /// One process, which has its own clock.
 fn process(objects: Arc<dyn ObjectStore>, prefix: &str, clock: &ManualClock) -> LeaseStore {
     let clock = clock.clone();
-    LeaseStore::new(objects, prefix, move || clock.now()).expect("opens")
+    LeaseStore::with_clock(objects, prefix, move || clock.now())
 }
 
 fn on(test_store: &TestStore, clock: &ManualClock) -> LeaseStore {
     process(test_store.object_store(), test_store.path("").as_ref(), clock)
 }
 
+fn request() -> LeaseRequest {
+    LeaseRequest::lock("x").ttl(TTL).owner("engine")
+}
+
 async fn try_acquire(leases: &LeaseStore) -> Option<LeaseGrant> {
-    leases.acquire("x", TTL).await.expect("is answered").acquired()
+    leases.acquire(&request()).await.expect("is answered").acquired()
 }
 
 async fn leases_and_locks_exclude_each_other(test_store: TestStore) {
-    let leases = on(&test_store, &ManualClock::new()).owner("engine");
+    let leases = on(&test_store, &ManualClock::new());
     let store = test_store.open().await;
     let lock = store.lock("x").ttl(TTL);
 
-    let mut lease = try_acquire(&leases).await.expect("is free");
+    let lease = try_acquire(&leases).await.expect("is free");
     let Attempt::Held(info) = lock.try_acquire().await.expect("is answered") else {
         panic!("two holders")
     };
     assert_eq!((info.holders[0].token, &*info.holders[0].owner.label), (lease.token(), "engine"));
-    leases.renew(&mut lease).await.expect("renews");
+    leases.renew(&lease).await.expect("renews");
     assert_eq!(lock.inspect().await.expect("reads").holders[0].renewals, 1);
     leases.release(&lease).await.expect("releases");
 
@@ -64,7 +73,7 @@ async fn leases_and_locks_exclude_each_other(test_store: TestStore) {
     assert!(try_acquire(&leases).await.is_none());
     let info = leases.current("x").await.expect("reads");
     assert_eq!((info.state, info.holders[0].token), (LockState::Held, guard.token()));
-    assert_eq!(leases.renew(&mut lease).await.expect_err("is lost").kind(), ErrorKind::Lost);
+    assert_eq!(leases.renew(&lease).await.expect_err("is lost").kind(), ErrorKind::Lost);
     let token = guard.token();
     guard.release().await.expect("releases");
     assert!(try_acquire(&leases).await.expect("is free").token() > token);
@@ -132,9 +141,9 @@ fn each_call_recognises_its_write_without_the_stores_answer() {
         let store = CountingStore::in_memory().ignoring(".leaselock");
         let leases = process(store.as_store(), "", &ManualClock::new());
         store.fail_next_puts(1, kind);
-        let mut lease = block_on(try_acquire(&leases)).expect("is free");
+        let lease = block_on(try_acquire(&leases)).expect("is free");
         store.fail_next_puts(1, kind);
-        block_on(leases.renew(&mut lease)).expect("renews");
+        block_on(leases.renew(&lease)).expect("renews");
         store.fail_next_puts(1, kind);
         block_on(leases.release(&lease)).expect("releases");
         assert_eq!(store.counts().writes(), 3, "one write each");
@@ -147,9 +156,9 @@ fn lease_counts_from_before_its_write() {
     let leases = process(store.as_store(), "", &clock);
     let (late, slow) = (Duration::from_secs(5), clock.clone());
     store.on_put(move |_, _, _| slow.advance(late));
-    let mut lease = block_on(try_acquire(&leases)).expect("is free");
+    let lease = block_on(try_acquire(&leases)).expect("is free");
     assert_eq!(lease.remaining(clock.now()), TTL * 9 / 10 - late);
-    block_on(leases.renew(&mut lease)).expect("renews");
+    block_on(leases.renew(&lease)).expect("renews");
     assert_eq!(lease.remaining(clock.now()), TTL * 9 / 10 - late);
 }
 
@@ -168,26 +177,26 @@ fn next_call_resolves_an_unconfirmed_write() {
         };
 
         fail();
-        unconfirmed(block_on(leases.acquire("x", TTL)).map(drop));
+        unconfirmed(block_on(leases.acquire(&request())).map(drop));
         clock.advance(TTL);
-        let mut lease = block_on(try_acquire(&leases)).expect("its own");
+        let lease = block_on(try_acquire(&leases)).expect("its own");
         store.fail_gets(false);
         assert_eq!(lease.remaining(clock.now()), TTL * 9 / 10);
 
         clock.advance(TTL / 3);
         for _ in 0..2 {
             fail();
-            unconfirmed(block_on(leases.renew(&mut lease)));
+            unconfirmed(block_on(leases.renew(&lease)));
             assert_eq!(lease.remaining(clock.now()), TTL * 9 / 10 - TTL / 3);
         }
         // The lease survives a restart of the process.
         let json = serde_json::to_string(&lease).expect("is data");
-        let mut lease: LeaseGrant = serde_json::from_str(&json).expect("is data");
-        block_on(leases.renew(&mut lease)).expect("is no clone");
+        let lease: LeaseGrant = serde_json::from_str(&json).expect("is data");
+        block_on(leases.renew(&lease)).expect("is no clone");
         store.fail_gets(false);
 
         fail();
-        unconfirmed(block_on(leases.release(&lease)));
+        unconfirmed(block_on(leases.release(&lease)).map(drop));
         block_on(leases.release(&lease)).expect("releases");
     }
 }
@@ -197,7 +206,7 @@ async fn late_write_of_a_dropped_call_belongs_to_the_next_call() {
     let store = CountingStore::in_memory().ignoring(".leaselock");
     let leases = process(store.as_store(), "", &ManualClock::new());
     store.hold_puts();
-    assert!(leases.acquire("x", TTL).now_or_never().is_none(), "the write is held");
+    assert!(leases.acquire(&request()).now_or_never().is_none(), "the write is held");
     store.release_puts();
     assert!(store.land_abandoned().await.remove(0).is_ok());
     let lease = try_acquire(&leases).await.expect("its own");
@@ -209,11 +218,11 @@ async fn late_write_of_a_dropped_call_belongs_to_the_next_call() {
 #[test]
 fn copy_of_a_lease_is_lost_at_its_next_renewal() {
     let leases = process(CountingStore::in_memory().as_store(), "", &ManualClock::new());
-    let mut lease = block_on(try_acquire(&leases)).expect("is free");
-    let mut copy = lease.clone();
-    block_on(leases.renew(&mut lease)).expect("renews");
-    assert_eq!(block_on(leases.renew(&mut copy)).unwrap_err().kind(), ErrorKind::Lost);
-    block_on(leases.renew(&mut lease)).expect("renews");
+    let lease = block_on(try_acquire(&leases)).expect("is free");
+    let copy = serde_json::to_value(&lease).and_then(serde_json::from_value).expect("is data");
+    block_on(leases.renew(&lease)).expect("renews");
+    assert_eq!(block_on(leases.renew(&copy)).unwrap_err().kind(), ErrorKind::Lost);
+    block_on(leases.renew(&lease)).expect("renews");
 }
 
 #[tokio::test]
@@ -268,9 +277,9 @@ proptest! {
                 slow.advance(Duration::from_millis(pause / 4));
                 gets.fail_gets(silent);
             });
-            match (step, held.as_mut()) {
+            match (step, held.as_ref()) {
                 (Step::Acquire, None) => {
-                    if let Ok(Attempt::Acquired(lease)) = block_on(process.acquire("x", TTL)) {
+                    if let Ok(Attempt::Acquired(lease)) = block_on(process.acquire(&request())) {
                         prop_assert!(Some(lease.token()) > highest, "tokens rise");
                         highest = Some(lease.token());
                         *held = Some(lease);
@@ -299,11 +308,325 @@ proptest! {
 fn throttled_store_makes_no_call_wait_for_a_timer() {
     let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
     let leases = process(objects.as_store(), "", &clock);
-    let mut lease = block_on(try_acquire(&leases)).expect("is free");
+    let lease = block_on(try_acquire(&leases)).expect("is free");
     objects.limit_writes(&clock, Duration::from_secs(1));
     let renewals = (0..200).map(|_| {
         clock.advance(TICK * 50);
-        leases.renew(&mut lease).now_or_never().expect("does not wait")
+        leases.renew(&lease).now_or_never().expect("does not wait")
     });
     assert!((5..20).contains(&renewals.flatten().count()));
+}
+
+/// A store in memory, and one process on it.
+fn world() -> (CountingStore, ManualClock, LeaseStore) {
+    let (store, clock) = (CountingStore::in_memory().ignoring(".leaselock"), ManualClock::new());
+    let leases = process(store.as_store(), "", &clock);
+    (store, clock, leases)
+}
+
+/// The result of a call that needs no runtime, thread or timer.
+#[track_caller]
+fn at_once<T>(call: impl Future<Output = T> + Send) -> T {
+    call.now_or_never().expect("does not wait")
+}
+
+#[track_caller]
+fn error_of<T: std::fmt::Debug>(
+    call: impl Future<Output = leaselock::Result<T>> + Send,
+) -> ErrorKind {
+    at_once(call).expect_err("fails").kind()
+}
+
+async fn fence_refuses_a_late_save(test_store: TestStore) {
+    late_save(test_store.object_store(), test_store.path("").as_ref()).await;
+}
+
+#[test]
+fn fence_works_on_a_conditional_store_without_a_runtime() {
+    at_once(late_save(example::Table::default().into_object_store(), "locks"));
+}
+
+async fn late_save(objects: Arc<dyn ObjectStore>, prefix: &str) {
+    let clock = ManualClock::new();
+    let [first, second] = [(); 2].map(|()| process(objects.clone(), prefix, &clock));
+    let frozen = try_acquire(&first).await.expect("is free");
+    let fence = frozen.fence(&first.objects());
+    let mut late = fence.claim("state").await.expect("claims");
+    late.put("first").await.expect("saves");
+    first.confirm(&frozen).await.expect("is on record");
+
+    assert!(try_acquire(&second).await.is_none());
+    clock.advance(contender_wait(TTL));
+    let next = try_acquire(&second).await.expect("has expired");
+    let mut state = next.fence(&second.objects()).claim("state").await.expect("claims");
+    assert_eq!(state.bytes().expect("exists"), "first");
+    let fenced = ErrorKind::Fenced { by_token: next.token() };
+    assert_eq!(late.put("late").await.expect_err("is late").kind(), fenced);
+    assert_eq!(fence.claim("state").await.expect_err("is late").kind(), fenced);
+    state.put("second").await.expect("saves");
+
+    assert_eq!(first.confirm(&frozen).await.expect_err("is lost").kind(), ErrorKind::Lost);
+    let lost = ReleaseOutcome::AlreadyLost(LossReason::TakenOver { by: Some(next.token()) });
+    assert_eq!(first.release(&frozen).await.expect("is answered"), lost);
+    assert_eq!(second.release(&next).await.expect("releases"), ReleaseOutcome::Released);
+}
+
+#[test]
+fn fence_waits_for_no_timer_after_failures_throttling_or_its_own_write() {
+    let (store, clock, leases) = world();
+    let fence = at_once(try_acquire(&leases)).expect("is free").fence(&leases.objects());
+    let mut state = at_once(fence.claim("state")).expect("claims");
+    store.fail_gets(true);
+    store.fail_next_puts(1, FailKind::AfterGeneric);
+    assert_eq!(error_of(state.put("one")), ErrorKind::Unconfirmed);
+    store.fail_gets(false);
+    at_once(state.put("two")).expect("replaces its own write");
+    store.limit_writes(&clock, Duration::from_secs(1));
+    let saves = (0..200).map(|_| {
+        clock.advance(TICK * 50);
+        at_once(state.put("three"))
+    });
+    assert!((5..20).contains(&saves.flatten().count()));
+}
+
+/// A store that keeps no metadata. With a text, its writes fail.
+#[derive(Default)]
+struct Faulty(example::Table, Option<&'static str>);
+
+#[derive(Debug, PartialEq, thiserror::Error)]
+#[error("{0}")]
+struct ClientError(&'static str);
+
+type Reply<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+impl ConditionalStore for Faulty {
+    async fn read(&self, key: &str) -> Reply<Option<StoredObject>> {
+        self.0.read(key).await
+    }
+
+    async fn write(
+        &self,
+        key: &str,
+        expected: Option<&str>,
+        body: bytes::Bytes,
+        _: HashMap<String, String>,
+    ) -> Reply<Option<String>> {
+        match self.1 {
+            Some(text) => Err(ClientError(text).into()),
+            None => self.0.write(key, expected, body, HashMap::new()).await,
+        }
+    }
+
+    async fn delete(&self, key: &str) -> Reply<()> {
+        self.0.delete(key).await
+    }
+
+    async fn list(&self, prefix: &str) -> Reply<Vec<String>> {
+        self.0.list(prefix).await
+    }
+}
+
+#[test]
+fn fence_refuses_a_store_without_metadata() {
+    let leases = LeaseStore::new(Faulty::default().into_object_store(), "");
+    let lease = at_once(try_acquire(&leases)).expect("locks need none");
+    assert_eq!(error_of(lease.fence(&leases.objects()).claim("state")), ErrorKind::UnfitStore);
+}
+
+#[test]
+fn error_of_the_stores_client_is_found_by_its_type() {
+    for text in ["no route", "<Code>ExpiredToken</Code><Message>It has expired.</Message>"] {
+        let leases =
+            LeaseStore::new(Faulty(Default::default(), Some(text)).into_object_store(), "");
+        let of_check = at_once(leases.objects().put_new("state", "")).expect_err("fails");
+        for error in [at_once(leases.acquire(&request())).expect_err("fails"), of_check] {
+            assert_eq!(error.find(), Some(&ClientError(text)), "{error:?}");
+            assert!(error.find::<std::fmt::Error>().is_none());
+            assert!(!format!("{error:#}").contains("<Code>"), "{error:?}");
+        }
+    }
+}
+
+async fn readers_share_a_lock_that_a_writer_holds_alone(test_store: TestStore) {
+    let clock = ManualClock::new();
+    let leases = on(&test_store, &clock);
+    let (backup, prune) = (LeaseRequest::read("x"), LeaseRequest::write("x"));
+    let acquire = async |request| leases.acquire(request).await.expect("is answered").acquired();
+    let crashed = acquire(&backup).await.expect("is free");
+    let live = acquire(&backup).await.expect("is shared");
+    let rwlock = test_store.open().await.rwlock("x");
+    rwlock.read().await.expect("is shared").release().await.expect("releases");
+    assert!(rwlock.try_write().await.expect("is answered").acquired().is_none());
+    for _ in 0..4 {
+        clock.advance(TTL / 3);
+        leases.renew(&live).await.expect("renews");
+        assert!(acquire(&prune).await.is_none());
+    }
+    leases.release(&live).await.expect("releases");
+    assert!(acquire(&prune).await.expect("the other has expired").token() > live.token());
+    assert_eq!(leases.renew(&crashed).await.expect_err("is lost").kind(), ErrorKind::Lost);
+    assert!(acquire(&backup).await.is_none());
+    assert!(rwlock.try_read().await.expect("is answered").acquired().is_none());
+    assert_eq!(
+        leases.acquire(&request()).await.expect_err("is no lock").kind(),
+        ErrorKind::WrongKind
+    );
+}
+
+#[test]
+fn only_a_request_with_equal_terms_continues_a_dropped_call() {
+    let (store, _, leases) = world();
+    let read = LeaseRequest::read("x");
+    store.hold_put_answers();
+    assert!(leases.acquire(&read).now_or_never().is_none(), "the answer is held");
+    store.release_puts();
+    let acquire = |request| at_once(leases.acquire(&request)).expect("is answered").acquired();
+    assert!(acquire(LeaseRequest::write("x")).is_none(), "the entry is a reader's");
+    let longer = acquire(read.clone().ttl(TTL * 2)).expect("is shared");
+    assert!(acquire(read).expect("its own").token() < longer.token());
+}
+
+#[test]
+fn lease_has_its_own_label_note_and_payload() {
+    let (_, clock, leases) = world();
+    let payload = Payload::from_serialize(&[1, 2]).expect("is small");
+    let request = request().owner("ada").note("apply").payload(payload.clone());
+    let lease =
+        at_once(leases.acquire(&request)).expect("is answered").acquired().expect("is free");
+    let info = at_once(leases.current("x")).expect("reads");
+    let holder = &info.holders[0];
+    assert_eq!((&*holder.owner.label, holder.owner.note.as_deref()), ("ada", Some("apply")));
+    assert_eq!((holder.id, info.payload.clone()), (lease.holder(), Some(payload)));
+    assert_eq!(lease.deadline(), std::time::SystemTime::from(clock.now().wall) + TTL * 9 / 10);
+}
+
+#[test]
+fn new_process_takes_over_at_its_first_call() {
+    let (store, clock) = (CountingStore::in_memory(), ManualClock::new());
+    store.stamp_by(&clock);
+    let run = || at_once(try_acquire(&process(store.as_store(), "", &clock)));
+    assert!(run().is_some() && run().is_none());
+    clock.advance(TTL * 2);
+    assert!(run().is_some());
+}
+
+#[test]
+fn broken_lease_blocks_others_until_its_holder_has_stopped() {
+    let (store, clock, leases) = world();
+    let operator = process(store.as_store(), "", &clock);
+    let lease = at_once(try_acquire(&leases)).expect("is free");
+    let order = Break::expecting(lease.token());
+    at_once(operator.break_lease("x", order.clone())).expect("breaks");
+    assert!(at_once(try_acquire(&operator)).is_none());
+    assert_eq!(error_of(leases.confirm(&lease)), ErrorKind::Lost);
+    assert!(lease.remaining(clock.now()).is_zero());
+    let outcome = at_once(leases.release(&lease)).expect("is answered");
+    assert!(matches!(outcome, ReleaseOutcome::AlreadyLost(LossReason::Broken { .. })));
+
+    let found = at_once(try_acquire(&leases)).expect("is free").token();
+    assert_eq!(error_of(operator.break_lease("x", order)), ErrorKind::TokenMismatch { found });
+    at_once(operator.break_lease("x", Break::expecting(found).now())).expect("breaks");
+    assert!(at_once(try_acquire(&operator)).is_some());
+}
+
+#[test]
+fn repair_replaces_a_foreign_record_but_never_a_valid_one() {
+    let (store, _, leases) = world();
+    let plant = |text: String| at_once(store.put(&"x.lock".into(), text.into())).expect("writes");
+    let repair = || leases.break_lease("x", Break::unreadable());
+    let mut newer: serde_json::Value =
+        serde_json::from_str(include_str!("golden/held.json")).expect("is JSON");
+    newer["format"] = 99.into();
+    plant(newer.to_string());
+    assert_eq!(error_of(repair()), ErrorKind::UnreadableRecord);
+
+    plant(r#"{"id": "7", "operation": "apply"}"#.to_owned());
+    assert_eq!(error_of(leases.acquire(&request())), ErrorKind::UnreadableRecord);
+    store.hold_puts();
+    let mut slow = pin!(repair());
+    assert!((&mut slow).now_or_never().is_none(), "its write is held");
+    store.release_puts();
+    assert!(at_once(repair()).expect("repairs").repaired);
+    let lease = at_once(try_acquire(&leases)).expect("is free");
+    assert!(!at_once(slow).expect("is answered").repaired);
+    at_once(leases.confirm(&lease)).expect("is untouched");
+}
+
+#[test]
+fn calls_on_a_shared_lease_overtake_a_slow_renewal() {
+    for hold in [CountingStore::hold_puts, CountingStore::hold_put_answers] {
+        let (store, clock, leases) = world();
+        let lease = at_once(try_acquire(&leases)).expect("is free");
+        let slow_renewal = || {
+            hold(&store);
+            let mut renewal = leases.renew(&lease).boxed();
+            assert!((&mut renewal).now_or_never().is_none());
+            store.release_puts();
+            renewal
+        };
+        let slow = slow_renewal();
+        clock.advance(TTL / 3);
+        at_once(leases.confirm(&lease)).expect("is no clone");
+        at_once(leases.renew(&lease)).expect("is no clone");
+        at_once(slow).expect("is no clone");
+        assert_eq!(lease.remaining(clock.now()), TTL * 9 / 10);
+
+        let slow = slow_renewal();
+        assert_eq!(at_once(leases.release(&lease)).expect("releases"), ReleaseOutcome::Released);
+        assert_eq!(error_of(slow), ErrorKind::Lost);
+        assert!(lease.remaining(clock.now()).is_zero());
+        assert!(at_once(try_acquire(&leases)).is_some());
+    }
+}
+
+/// Keeps a lease for up to 100 s, and calls `at` each second. Returns the second of the end, and the result.
+fn kept(
+    at: impl Fn(u32, &CountingStore, &LeaseStore, &LeaseGrant),
+) -> Option<(u32, leaselock::Result<()>)> {
+    let (store, clock, leases) = world();
+    let lease = at_once(try_acquire(&leases)).expect("is free");
+    let mut keep =
+        leases.keep(&lease, |time| clock.sleep_until(clock.now().boot.plus(time))).boxed();
+    (0..100).find_map(|second| {
+        at(second, &store, &leases, &lease);
+        let end = (&mut keep).now_or_never();
+        clock.advance(Duration::from_secs(1));
+        Some(second).zip(end)
+    })
+}
+
+#[test]
+fn keep_renews_through_failures_and_requests_that_hang() {
+    let end = kept(|second, store, _, _| match second {
+        35 => assert_eq!(store.counts().writes(), 4, "one renewal in 10 s"),
+        36 | 55 => store.fail_gets(second == 36),
+        60 => store.hold_puts(),
+        80 => {
+            assert_eq!(store.abandoned(), 2, "each times out after 5 s");
+            store.release_puts();
+        }
+        _ => {}
+    });
+    assert!(end.is_none(), "{end:?}");
+}
+
+#[test]
+fn keep_ends_at_the_deadline_a_break_or_the_release() {
+    let (second, end) = kept(|_, store, _, _| store.hold_puts()).expect("ends");
+    assert_eq!((second, end.expect_err("is lost").kind()), (27, ErrorKind::Lost));
+
+    let (second, end) = kept(|_, store, _, _| store.fail_gets(true)).expect("ends");
+    assert!(second == 27 && end.expect_err("is lost").find::<object_store::Error>().is_some());
+
+    let order = || Break::force().reason("stuck");
+    let (second, end) =
+        kept(|_, _, leases, _| drop(at_once(leases.break_lease("x", order())))).expect("ends");
+    assert!(second == 10 && end.expect_err("is lost").to_string().contains("stuck"));
+
+    let end = kept(|second, _, leases, lease| {
+        if second == 3 {
+            at_once(leases.release(lease)).expect("releases");
+        }
+    });
+    assert!(matches!(end, Some((3, Ok(())))), "{end:?}");
 }

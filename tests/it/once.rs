@@ -335,7 +335,7 @@ async fn forget_ends_a_run_or_removes_a_result(test_store: TestStore) {
     let token = second.guard().token();
     second.finish(&2).await.expect("records");
     let wrong = operator.forget(Break::expecting(first)).await.expect_err("has another token");
-    assert_eq!(wrong.kind(), ErrorKind::TokenMismatch);
+    assert!(matches!(wrong.kind(), ErrorKind::TokenMismatch { .. }));
     assert_eq!(state(&once).await, LockState::Done);
     let forgotten = operator.forget(Break::expecting(token)).await.expect("forgets it");
     assert_eq!((forgotten.token, forgotten.holder.is_none()), (token, true));

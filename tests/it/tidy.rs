@@ -263,7 +263,7 @@ fn only_storage_writes() {
 
 #[test]
 fn only_machines_and_lease_stores_write_records() {
-    let allowed = ["src/driver/requests.rs", "src/lease_store.rs", "src/storage/", "src/fencing/"];
+    let allowed = ["src/driver/requests.rs", "src/lease_store/", "src/storage/", "src/fencing/"];
     assert_eq!(offenders("src", &[".swap("], &allowed), [""; 0]);
     let impure = ["async", "tokio", "RecordStore", "runtime::clock", "SystemRandomness", "Mutex"];
     assert_eq!(offenders("src/machine", &impure, &["simulated_queue"]), [""; 0]);

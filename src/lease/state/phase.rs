@@ -7,7 +7,7 @@ use crate::protocol::lock::Gone;
 use crate::types::token::FencingToken;
 
 /// Why a lease was lost.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub enum LossReason {
     /// The process was paused, or did not renew the lease.

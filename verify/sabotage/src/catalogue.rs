@@ -307,7 +307,7 @@ pub(crate) const ALL: &[Sabotage] = &[
             "src/fencing/fence.rs",
             "                Claim::Write(stamp) => stamp,",
             "                Claim::Write(_) if found.is_some() => {
-                    return Ok(self.claimed(path, found.ok_or_else(internal)?));
+                    return Ok(self.claimed(path, found.unwrap()));
                 }
                 Claim::Write(stamp) => stamp,",
         )],

@@ -116,7 +116,7 @@ impl Referee {
             ErrorKind::ShutDown => shut_down,
             ErrorKind::Unconfirmed => what == "a recording" || what == "the table",
             ErrorKind::Fenced { .. } | ErrorKind::Conflict => what == "the table",
-            ErrorKind::TokenMismatch => what == "a break",
+            ErrorKind::TokenMismatch { .. } => what == "a break",
             ErrorKind::NotHeld => what == "a break" || what == "a resize",
             ErrorKind::LimitMismatch { .. } => what == "an acquisition" || what == "a resize",
             _ => false,

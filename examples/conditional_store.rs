@@ -1,0 +1,66 @@
+//! Locks on a store of your own: implement the four functions of `ConditionalStore`. Two processes take turns
+//! with a lock here. They need no runtime.
+
+use std::collections::{BTreeMap, HashMap};
+use std::error::Error;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::{executor::block_on, lock::Mutex};
+use leaselock::clock::{Clock, SystemClock};
+use leaselock::{ConditionalStore, LeaseRequest, LeaseStore, StoredObject};
+
+type Reply<T> = Result<T, Box<dyn Error + Send + Sync>>;
+
+/// All objects by key, and the number of writes so far. That number is the version of the object.
+#[derive(Default)]
+pub(crate) struct Table(Mutex<(BTreeMap<String, StoredObject>, u64)>);
+
+impl ConditionalStore for Table {
+    async fn read(&self, key: &str) -> Reply<Option<StoredObject>> {
+        Ok(self.0.lock().await.0.get(key).cloned())
+    }
+
+    // In SQL: UPDATE objects SET … WHERE key = :key AND version = :expected
+    async fn write(
+        &self,
+        key: &str,
+        expected: Option<&str>,
+        body: Bytes,
+        metadata: HashMap<String, String>,
+    ) -> Reply<Option<String>> {
+        let (objects, writes) = &mut *self.0.lock().await;
+        if objects.get(key).map(|object| &*object.version) != expected {
+            return Ok(None);
+        }
+        *writes += 1;
+        let (version, last_modified) = (writes.to_string(), SystemClock.now().wall.into());
+        objects.insert(key.to_owned(), StoredObject { body, metadata, version, last_modified });
+        Ok(Some(writes.to_string()))
+    }
+
+    async fn delete(&self, key: &str) -> Reply<()> {
+        self.0.lock().await.0.remove(key);
+        Ok(())
+    }
+
+    async fn list(&self, prefix: &str) -> Reply<Vec<String>> {
+        let objects = &self.0.lock().await.0;
+        Ok(objects.keys().filter(|key| key.starts_with(prefix)).cloned().collect())
+    }
+}
+
+pub(crate) fn main() -> leaselock::Result<()> {
+    let (objects, request) =
+        (Table::default().into_object_store(), LeaseRequest::lock("compactor"));
+    let process = || LeaseStore::new(Arc::clone(&objects), "locks");
+    let (first, second) = (process(), process());
+    for (holder, other) in [(&first, &second), (&second, &first)] {
+        let lease = block_on(holder.acquire(&request))?.acquired().expect("it is free");
+        assert!(block_on(other.acquire(&request))?.acquired().is_none());
+        block_on(lease.fence(&holder.objects()).put_fenced("manifest", "compacted"))?;
+        println!("compacts with token {}", lease.token());
+        block_on(holder.release(&lease))?;
+    }
+    Ok(())
+}

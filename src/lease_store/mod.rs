@@ -1,0 +1,403 @@
+//! Leases as plain data, for storage engines that have a loop, a clock and a runtime of their own.
+//!
+//! A machine needs a timer, and tasks that outlive a call. So these calls apply `protocol` themselves.
+//!
+//! **Invariants.** An identity is in one call at a time, and in one lease at most. Two calls with the same
+//! identity would both hold the lock. A lease that was lost or released never holds again.
+
+pub(crate) mod grant;
+
+use std::collections::{BTreeMap, HashMap};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use object_store::ObjectStore;
+use object_store::path::Path;
+
+use crate::driver::client::IDLE_RECORDS;
+use crate::driver::edit::RecordAccess;
+use crate::driver::{Attempt, ask_time, token_start};
+use crate::fencing::Objects;
+use crate::inspect::list;
+use crate::inspect::lock_info::LockInfo;
+use crate::lease::guard::{ReleaseOutcome, lost};
+use crate::lease::options::UNHURRIED;
+use crate::lease::state::LossReason;
+use crate::lease_store::grant::{LeaseGrant, LeaseRequest};
+use crate::machine::{Known, wrong_kind};
+use crate::primitives::break_lease::{Break, BreakOutcome, Breaker};
+use crate::protocol::expiry::{LeaseVerdict, SessionStatus, Sessions};
+use crate::protocol::lock::{self, Acquire, AcquireDecision, HolderDecision, OwnEntry, Renewal};
+use crate::protocol::queue::Share;
+use crate::protocol::session;
+use crate::record::{Kind, Mode, Record, key};
+use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL, Clock, ClockReading, SystemClock};
+use crate::runtime::mutex::Mutex;
+use crate::storage::{CasOutcome, RecordStore, RetryPolicy, open};
+use crate::types::error::{Error, ErrorKind, Result};
+use crate::types::holder::HolderId;
+
+/// Leases without guards, threads, timers or a runtime. The example `lease_store` saves a state file with them.
+///
+/// The records are those of [`Lock`](crate::Lock) and [`RwLock`](crate::RwLock), so leases and guards exclude each
+/// other. A call reads the record and writes it once. It repeats that only if another write comes in between.
+///
+/// No call has a timeout: use your runtime's. You may drop any future.
+///
+/// ```
+/// # use leaselock::{Attempt, LeaseRequest, LeaseStore};
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> leaselock::Result<()> {
+/// # let (bucket, compact) = (std::sync::Arc::new(object_store::memory::InMemory::new()), async || ());
+/// let leases = LeaseStore::new(bucket, "locks");
+/// if let Attempt::Acquired(lease) = leases.acquire(&LeaseRequest::lock("compactor")).await? {
+///     tokio::select! {
+///         biased; // after a pause, the loss comes first
+///         lost = leases.keep(&lease, tokio::time::sleep) => lost?,
+///         () = compact() => {}
+///     }
+///     leases.release(&lease).await?;
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug)]
+pub struct LeaseStore {
+    records: Arc<RecordStore>,
+    known: Mutex<HashMap<Path, Known>>,
+    /// The identities of acquisitions whose write may still land. The next call with equal terms continues one.
+    in_doubt: Mutex<HashMap<EntryTerms, HolderId>>,
+}
+
+/// The parts of an entry that no renewal changes: its record, mode and TTL.
+type EntryTerms = (Path, Mode, Duration);
+
+impl LeaseStore {
+    /// Leases below `prefix`, which is empty or a path such as `team/locks`.
+    ///
+    /// The store must honour conditional writes. This type does not check that, but
+    /// [`Store::diagnose`](crate::Store::diagnose) does.
+    pub fn new(objects: Arc<dyn ObjectStore>, prefix: impl Into<Path>) -> Self {
+        Self::with_clock(objects, prefix, || SystemClock.now())
+    }
+
+    /// As [`new`](Self::new), with the clocks of a test or a simulation.
+    pub fn with_clock(
+        objects: Arc<dyn ObjectStore>,
+        prefix: impl Into<Path>,
+        now: impl Fn() -> ClockReading + Send + Sync + 'static,
+    ) -> Self {
+        let records = open::without_timers(objects, prefix.into(), Arc::new(CallersClock(now)));
+        Self { records: Arc::new(records), known: Mutex::default(), in_doubt: Mutex::default() }
+    }
+
+    /// Reads the clocks, for [`LeaseGrant::remaining`].
+    pub fn now(&self) -> ClockReading {
+        self.records.clock().now()
+    }
+
+    /// The objects below the prefix, for [`LeaseGrant::fence`]. Their requests run in your future, without
+    /// timeouts or retries after failures. The first write checks that the store keeps metadata.
+    pub fn objects(&self) -> Objects {
+        Objects::new(None, Arc::clone(&self.records))
+    }
+
+    /// Acquires a lock if it is free, or if its lease has expired. While it is held, call again every few seconds.
+    ///
+    /// Even a new process takes over at its first call, if the store's clock shows that the lease has expired.
+    /// Otherwise this `LeaseStore` takes over once it has seen no renewal for 1.02 × TTL + 50 ms. The first
+    /// acquisition of a new name needs more requests, for the store's time.
+    ///
+    /// # Errors
+    /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the write may have landed, or may still land. Repeat the
+    ///   request: the next call recognises the write. If you do not, the lock is free after its TTL.
+    /// - Other kinds: as for [`Lock::acquire`](crate::Lock::acquire).
+    ///
+    /// # Cancel safety
+    /// Dropping the future is like `Unconfirmed`.
+    pub async fn acquire(&self, request: &LeaseRequest) -> Result<Attempt<LeaseGrant>> {
+        let (store, name, config) = (&self.records, &request.name, request.options.check()?);
+        let record = self.record(Kind::Lock, name)?;
+        let kind = if request.mode.is_some() { Kind::RwLock } else { Kind::Lock };
+        let mode = request.mode.unwrap_or(Mode::Exclusive);
+        let terms = (record.key.clone(), mode, config.ttl);
+        let id = self.in_doubt.lock().remove(&terms);
+        let (mut call, mut sessions) = (CallIdentity { leases: self, terms, id }, BTreeMap::new());
+        loop {
+            let mut seen = record.load().await?;
+            ask_time(store, &mut seen, UNHURRIED).await;
+            let (found, mut above) = (seen.readable(name)?, seen.token_floor());
+            if let Some(found) = found {
+                // Its write has landed, and its lease has ended since.
+                call.id.take_if(|id| found.tenure(*id).is_some() || found.break_of(*id).is_some());
+            } else {
+                above = above.max(token_start(store, None, UNHURRIED).await?);
+            }
+            let intent = Acquire {
+                kind,
+                want: Share { mode, ..Share::ALONE },
+                id: *call.id.get_or_insert_with(|| HolderId::from_random(store.rng().bits())),
+                ttl: config.ttl,
+                owner: config.owner.clone(),
+                identity: None,
+                payload: config.payload.clone(),
+                nonce: store.nonce(),
+                above,
+                reserve: 0,
+                // A break then waits for the holder (hazard H47).
+                renews_in: Some(config.ttl / 3),
+            };
+            let (now, statuses) = (self.now(), sessions.clone().into_iter().collect());
+            let evidence = seen.evidence(now, Some(store.time_margin()), &statuses);
+            let next = match (lock::acquire(found, &evidence, &intent), found) {
+                (AcquireDecision::Write { record, .. }, _) => *record,
+                (AcquireDecision::AlreadyHeld, Some(own)) => lock::claim(own, &intent, now.wall),
+                (AcquireDecision::CheckSession(id) | AcquireDecision::EndSession(id), _) => {
+                    sessions.insert(id, self.check_session(name, id).await?);
+                    continue;
+                }
+                (AcquireDecision::WrongKind(other), _) => {
+                    return Err(wrong_kind(name, kind, other));
+                }
+                _ => {
+                    call.id = None;
+                    return Ok(Attempt::Held(seen.info(name)));
+                }
+            };
+            if record.save(&seen, &next).await? {
+                call.id = None;
+                let entry = next.lease(intent.id).expect("an acquisition writes its entry");
+                return Ok(Attempt::Acquired(LeaseGrant::new(name.clone(), entry, now)));
+            }
+        }
+    }
+
+    /// Renews a lease until it ends. `sleep` is your runtime's, such as `tokio::time::sleep`. A renewal times out
+    /// after a sixth of the TTL, and is retried. Returns `Ok` within a second after a release has begun.
+    ///
+    /// # Errors
+    /// [`Lost`](ErrorKind::Lost), also if no renewal succeeds in time. Stop the work then.
+    ///
+    /// # Cancel safety
+    /// Cancel safe. The renewals stop.
+    pub async fn keep<S: Future>(
+        &self,
+        lease: &LeaseGrant,
+        sleep: impl Fn(Duration) -> S,
+    ) -> Result<()> {
+        let (left, mut failure) = (|| lease.remaining(self.now()), None);
+        let deadline = async {
+            while !left().is_zero() {
+                sleep(left().min(CLOCK_CHECK_INTERVAL)).await;
+            }
+        };
+        let renewals = async {
+            while !left().is_zero() {
+                sleep(lease.renew_in(self.now()).max(lease.ttl / 30)).await;
+                tokio::select! {
+                    biased;
+                    renewed = self.renew(lease) => failure = renewed.err(),
+                    _ = sleep(lease.ttl / 6) => {}
+                }
+            }
+        };
+        tokio::select! { biased; () = deadline => {}, () = renewals => {} }
+        let state = lease.state.lock();
+        match (&state.loss, failure) {
+            _ if state.is_released => Ok(()),
+            (Some(reason), _) => Err(lost(reason)),
+            (None, Some(cause)) => Err(lost(&LossReason::Expired).caused_by(cause)),
+            (None, None) => Err(lost(&LossReason::Expired)),
+        }
+    }
+
+    /// Renews a lease once, from the time before this write on. It also works after the lease has expired, unless
+    /// another process has taken over.
+    ///
+    /// # Errors
+    /// - [`Lost`](ErrorKind::Lost): another process has taken over, or the lease was broken or released.
+    /// - [`Unconfirmed`](ErrorKind::Unconfirmed) and other kinds: the lease is as it was. Call again, until
+    ///   [`remaining`](LeaseGrant::remaining) is zero.
+    ///
+    /// # Cancel safety
+    /// Dropping the future is like `Unconfirmed`.
+    pub async fn renew(&self, lease: &LeaseGrant) -> Result<()> {
+        lease.check()?;
+        let with = Renewal { next_in: Some(lease.ttl / 3), ..Renewal::default() };
+        let renew = |found: &Record, own| {
+            Some(lock::renew(found, own, with, self.records.nonce(), self.now().wall))
+        };
+        self.rewrite(lease, renew).await.and_then(|()| lease.check())
+    }
+
+    /// Proves with one read that the lease is on record: see [`LockGuard::confirm`](crate::LockGuard::confirm).
+    ///
+    /// # Errors
+    /// [`Lost`](ErrorKind::Lost) if it is not. After any other error, it is unknown.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn confirm(&self, lease: &LeaseGrant) -> Result<()> {
+        self.rewrite(lease, |_, _| None).await.and_then(|()| lease.check())
+    }
+
+    /// Releases a lease, which is invalid at once. After a [break](Break), this lets the next holder in.
+    ///
+    /// # Errors
+    /// The store failed, or did not confirm the write. If you do not call again, the lock is free after its TTL.
+    ///
+    /// # Cancel safety
+    /// Dropping the future is like an error.
+    pub async fn release(&self, lease: &LeaseGrant) -> Result<ReleaseOutcome> {
+        lease.state.lock().is_released = true;
+        let release = |found: &Record, own| {
+            Some(lock::release(found, own, None, self.records.nonce(), self.now().wall))
+        };
+        self.rewrite(lease, release).await?;
+        let loss = lease.state.lock().loss.clone();
+        Ok(loss.map_or(ReleaseOutcome::Released, ReleaseOutcome::AlreadyLost))
+    }
+
+    /// Force-releases the lock `name`.
+    ///
+    /// # Errors
+    /// As [`Lock::break_lease`](crate::Lock::break_lease). [`Unconfirmed`](ErrorKind::Unconfirmed): call again.
+    ///
+    /// # Cancel safety
+    /// Dropping the future is like `Unconfirmed`.
+    pub async fn break_lease(&self, name: &str, order: Break) -> Result<BreakOutcome> {
+        let (store, handle) = (&self.records, self.record(Kind::Lock, name)?);
+        Breaker { store, handle, name, order, store_clock: true }.execute(Kind::Lock).await
+    }
+
+    /// Reads the record of the lock `name`: its holders, waiters and history.
+    ///
+    /// # Errors
+    /// The name is invalid, or the store failed. A damaged record is no error: see [`LockInfo::problem`].
+    ///
+    /// # Cancel safety
+    /// The future only reads.
+    pub async fn current(&self, name: &str) -> Result<LockInfo> {
+        let key = key::key(self.records.prefix(), name)?;
+        list::read(Arc::clone(&self.records), Ok((name.to_owned(), key))).await
+    }
+
+    fn record(&self, kind: Kind, name: &str) -> Result<PlainRecord<'_>> {
+        Ok(PlainRecord { leases: self, key: key::key_of(kind, self.records.prefix(), name)? })
+    }
+
+    /// The status of a session that holds `lock` or waits for it. Ends the session if it has expired.
+    async fn check_session(&self, lock: &str, id: HolderId) -> Result<SessionStatus> {
+        let (store, record) = (&self.records, self.record(Kind::Session, &id.to_string())?);
+        loop {
+            let mut seen = record.load().await?;
+            ask_time(store, &mut seen, UNHURRIED).await;
+            let (found, now, margin) = (seen.readable(lock)?, self.now(), store.time_margin());
+            let status = session::status(found, &seen.evidence(now, Some(margin), &Sessions::NONE));
+            let (SessionStatus::Open(LeaseVerdict::Expired(_)), Some(found)) = (status, found)
+            else {
+                return Ok(status);
+            };
+            if record.save(&seen, &session::end(found, store.nonce(), now.wall)).await? {
+                return Ok(SessionStatus::Ended);
+            }
+        }
+    }
+
+    /// Reads the record of a lease, and writes what `decide` makes of it. The lease learns of a renewal or its end.
+    async fn rewrite(
+        &self,
+        lease: &LeaseGrant,
+        decide: impl Fn(&Record, OwnEntry) -> Option<HolderDecision>,
+    ) -> Result<()> {
+        let record = self.record(Kind::Lock, lease.name())?;
+        loop {
+            let confirmed = lease.state.lock().confirmed;
+            let (seen, now) = (record.load().await?, self.now());
+            let Some(found) = seen.readable(lease.name())? else {
+                lease.state.lock().loss.get_or_insert(LossReason::RecordDeleted);
+                return Ok(());
+            };
+            let Some(HolderDecision::Write(next)) = decide(found, lease.find(found, confirmed))
+            else {
+                return Ok(());
+            };
+            let renewals = OwnEntry::on_record(&next, lease.holder()).renewals;
+            lease.attempt(renewals);
+            if record.save(&seen, &next).await? {
+                lease.acknowledge(renewals, now);
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// A record whose requests run in the caller's future.
+struct PlainRecord<'a> {
+    leases: &'a LeaseStore,
+    key: Path,
+}
+
+impl RecordAccess for PlainRecord<'_> {
+    fn of_session(&self, id: HolderId) -> Result<Self> {
+        self.leases.record(Kind::Session, &id.to_string())
+    }
+
+    async fn load(&self) -> Result<Known> {
+        let read = self.leases.records.read(&self.key, UNHURRIED).await?;
+        let mut all = self.leases.known.lock();
+        let known = all.remove(&self.key).unwrap_or_default().after_read(read);
+        if all.len() >= IDLE_RECORDS {
+            all.clear();
+        }
+        all.insert(self.key.clone(), known.clone());
+        Ok(known)
+    }
+
+    async fn save(&self, judged: &Known, record: &Record) -> Result<bool> {
+        let Self { leases, key } = self;
+        let policy = RetryPolicy { request: UNHURRIED, until: leases.now().boot, attempts: 1 };
+        match leases.records.swap(key, judged.version.as_ref(), record, policy).await? {
+            CasOutcome::Applied { .. } => Ok(true),
+            CasOutcome::Conflict(_) => Ok(false),
+            CasOutcome::Unknown(error) => {
+                let message = format!("the store did not confirm a write of {key}: call again");
+                Err(Error::new(ErrorKind::Unconfirmed, message).caused_by(error))
+            }
+        }
+    }
+}
+
+/// The identity of a call. If the call ends with one, its write may still land.
+struct CallIdentity<'a> {
+    leases: &'a LeaseStore,
+    terms: EntryTerms,
+    id: Option<HolderId>,
+}
+
+impl Drop for CallIdentity<'_> {
+    fn drop(&mut self) {
+        self.leases.in_doubt.lock().extend(self.id.map(|id| (self.terms.clone(), id)));
+    }
+}
+
+/// The caller's clock. Nothing here sleeps, so the timeouts inside the library never end.
+struct CallersClock<F>(F);
+
+impl<F> fmt::Debug for CallersClock<F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("CallersClock")
+    }
+}
+
+impl<F: Fn() -> ClockReading + Send + Sync + 'static> Clock for CallersClock<F> {
+    fn now(&self) -> ClockReading {
+        (self.0)()
+    }
+
+    fn sleep_until(&self, _: BootTime) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::pending())
+    }
+}
