@@ -18,7 +18,6 @@ use crate::machine::{Call, Known, Number, Role, Wait, other_limit, wrong_kind};
 use crate::protocol::queue::Share;
 use crate::record::{Done, Kind, Lease};
 use crate::runtime::clock::{BootTime, Clock, ClockReading};
-use crate::runtime::metrics;
 use crate::types::error::{Error, ErrorKind, Result, shut_down};
 use crate::types::holder::HolderId;
 
@@ -63,7 +62,7 @@ impl AcquireRequest {
         let terms = self.terms(options)?;
         let id = || HolderId::from_random(self.client.store.rng().bits());
         if self.kind != Kind::Session {
-            metrics::attempt();
+            metrics::counter!("leaselock_acquire_attempts_total").increment(1);
         }
         let call = || self.call(id(), Arc::clone(&terms), Role::Alone, wait);
         let outcome = match &self.dead_if {
@@ -71,7 +70,7 @@ impl AcquireRequest {
             Some(dead_if) => Box::pin(dead_if.beside(call, self, &terms.owner, wait)).await?,
         };
         if matches!(outcome, AcquireOutcome::Outside(..)) {
-            metrics::busy();
+            metrics::counter!("leaselock_busy_total").increment(1);
         }
         Ok(outcome)
     }

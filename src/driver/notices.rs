@@ -12,7 +12,6 @@ use crate::lease::guard::{Command, LeaseWriter, LockGuard, Order, ReleaseOutcome
 use crate::lease::state::LeaseState;
 use crate::machine::{NewLease, Notice, Number, Reply};
 use crate::record::Kind;
-use crate::runtime::metrics;
 use crate::types::error::Result;
 
 /// The receiver of a [`Reply`].
@@ -61,7 +60,8 @@ impl Locked<'_> {
             Notice::TicketUsed(id) => attached.tickets.retain(|(of, _)| of != id),
             Notice::TookOver(rule) => {
                 tracing::info!(%lock, rule = rule.as_str(), "took over an expired lease");
-                metrics::takeover(rule.as_str());
+                metrics::counter!("leaselock_takeovers_total", "rule" => rule.as_str())
+                    .increment(1);
             }
             Notice::Outage(error) => {
                 tracing::warn!(%error, "the store does not respond: trying again")
@@ -133,12 +133,13 @@ impl Locked<'_> {
         attached.guards.push((number, Arc::clone(&state)));
         unless_it_panics(|| {
             if call.kind != Kind::Session {
-                metrics::acquired(self.now.since(call.since));
+                metrics::counter!("leaselock_acquired_total").increment(1);
+                metrics::histogram!("leaselock_wait_seconds").record(self.now.since(call.since));
             }
             if entry == call.id {
                 tracing::info!(lock = %state.name, %token, holder = %call.id, "acquired");
             } else {
-                metrics::handed_off();
+                metrics::counter!("leaselock_local_handovers_total").increment(1);
             }
         });
         let writer = Arc::new_cyclic(|writer: &Weak<RecordWriter>| RecordWriter {

@@ -35,14 +35,13 @@ pub use crate::fencing::objects::{Object, Objects};
 use object_store::path::Path;
 
 use crate::protocol::fencing::fenced_by;
-use crate::runtime::metrics;
 use crate::storage::objects::FencedObject;
 use crate::types::error::{Error, ErrorKind};
 use crate::types::token::FencingToken;
 
 /// The object has a larger token than `ours`.
 fn fenced(path: &Path, ours: FencingToken, by_token: FencingToken) -> Error {
-    metrics::fenced();
+    metrics::counter!("leaselock_fenced_total").increment(1);
     let message = format!("{path} was claimed by token {by_token}; {ours} is too old");
     Error::new(ErrorKind::Fenced { by_token }, message)
 }

@@ -23,7 +23,6 @@ use crate::lease::state::watched::Watched;
 use crate::protocol::expiry::{holder_validity, remaining};
 use crate::record::SharedTenure;
 use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL, Clock, ClockReading, WallTime};
-use crate::runtime::metrics;
 use crate::types::error::{Error, ErrorKind, with_causes};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
@@ -240,7 +239,7 @@ moved |= self.note_overdue(facts, now);
             facts.phase = phase;
             if changed && facts.phase == LeasePhase::AtRisk {
                 tracing::warn!(lock = %self.name, "the lease is at risk: no renewal was acknowledged");
-                metrics::at_risk();
+                metrics::counter!("leaselock_at_risk_total").increment(1);
             }
             changed || moved
         });
@@ -315,7 +314,7 @@ moved |= self.note_overdue(facts, now);
                 breaks: facts.breaks.take(),
                 ..LeaseFacts::new(sent, facts.heartbeat)
             };
-            metrics::renewed();
+            metrics::counter!("leaselock_renewals_total").increment(1);
             true
         })
     }
@@ -385,8 +384,8 @@ moved |= self.note_overdue(facts, now);
     fn lose(&self, facts: &mut LeaseFacts, reason: LossReason, now: ClockReading) {
         facts.phase = LeasePhase::Lost(reason.clone());
         tracing::warn!(lock = %self.name, token = %self.token, %reason, "the lease is lost");
-        metrics::lost(reason.word());
-        metrics::held(now.since(self.acquired));
+        metrics::counter!("leaselock_lost_total", "reason" => reason.word()).increment(1);
+        metrics::histogram!("leaselock_hold_seconds").record(now.since(self.acquired));
     }
 
     /// Ends the lease for its guard, before the release is written.
@@ -397,7 +396,7 @@ moved |= self.note_overdue(facts, now);
                 return self.lose(facts, facts.reason_of_expiry(), now);
             }
             facts.phase = LeasePhase::Released;
-            metrics::held(now.since(self.acquired));
+            metrics::histogram!("leaselock_hold_seconds").record(now.since(self.acquired));
         });
         self.loss().map_or(Ok(()), Err)
     }

@@ -16,7 +16,6 @@ use crate::primitives::lock::Lock;
 use crate::protocol::expiry::remaining;
 use crate::protocol::lock::{Gone, HolderDecision, OwnEntry, Renewal, reason_gone, release, renew};
 use crate::record::{Lease, Record};
-use crate::runtime::metrics;
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
@@ -136,7 +135,7 @@ impl Lock {
         });
         let (record, decided) = written.await?.written().expect("the caller has waited");
         let lease = record.lease(holder).expect("a renewal keeps its entry");
-        metrics::renewed();
+        metrics::counter!("leaselock_renewals_total").increment(1);
         let terms = terms_of(&self.options, lease)?;
         client.ensure_open()?;
         if remaining(terms.ttl, decided, client.store.clock().now()).is_zero() {

@@ -14,7 +14,6 @@ use object_store::{
 
 use crate::runtime::backoff::{Backoff, RETRYING};
 use crate::runtime::clock::timeout;
-use crate::runtime::metrics;
 use crate::storage::failure::{Failure, NOT_THE_STORE, WithoutETag};
 use crate::storage::response::{Exchange, ObservedResponse, SharedExchange};
 use crate::storage::{Backend, RecordStore, StoreNow, Version};
@@ -172,7 +171,9 @@ impl RecordStore {
             Ok(Err(error)) => Err(Failure::of(error, exchange, self.is_direct)),
             Err(timed_out) => Err(Failure::unanswered(timed_out.into(), exchange)),
         };
-        metrics::request(kind, result.as_ref().map_or_else(Failure::metric_label, |_| "ok"));
+        let outcome = result.as_ref().map_or_else(Failure::metric_label, |_| "ok");
+        metrics::counter!("leaselock_store_requests_total", "kind" => kind, "outcome" => outcome)
+            .increment(1);
         let mut times = if is_read { self.reads.lock() } else { self.writes.lock() };
         match &result {
             Err(failure) if failure.timed_out() => times.timed_out(limit),

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use crate::runtime::backoff::Backoff;
-use crate::runtime::metrics;
 use crate::storage::failure::Failure;
 use crate::storage::{
     CasOutcome, ConditionalWrite, RecordStore, RetryPolicy, USUAL_REQUEST, Version,
@@ -43,8 +42,11 @@ impl<'a> Retries<'a> {
         recognise: impl Fn(&T) -> Option<(&Version, bool)>,
     ) -> Result<CasOutcome<T>> {
         let key = write.key;
+        let resolved = |how: &'static str| {
+            metrics::counter!("leaselock_ambiguous_writes_total", "resolved" => how).increment(1);
+        };
         let unknown = |error| {
-            metrics::ambiguity_resolved("unknown");
+            resolved("unknown");
             Ok(CasOutcome::Unknown(error))
         };
         let mut may_be_applied = false;
@@ -60,14 +62,14 @@ impl<'a> Retries<'a> {
                 };
                 match (recognise(&found), write.expected) {
                     (Some((version, true)), _) => {
-                        metrics::ambiguity_resolved("won");
+                        resolved("won");
                         return Ok(CasOutcome::Applied { version: version.clone() });
                     }
                     (None, None) => {}
                     (Some((version, _)), Some(expected)) if version.is(expected) => {}
                     _ => {
                         if matches!(failure, Failure::Unclear(_)) {
-                            metrics::ambiguity_resolved("lost");
+                            resolved("lost");
                         }
                         self.store.overtaken(key);
                         return Ok(CasOutcome::Conflict(found));

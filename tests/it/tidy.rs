@@ -94,7 +94,7 @@ fn before_tests(text: &str) -> &str {
 }
 
 /// The sources below `folder`, without comments and unit tests.
-fn sources(folder: &str) -> Vec<(PathBuf, String)> {
+pub(crate) fn sources(folder: &str) -> Vec<(PathBuf, String)> {
     let code = |text: String| {
         let lines = before_tests(&text).lines().filter(|line| !line.trim_start().starts_with("//"));
         lines.collect::<Vec<_>>().join("\n")
