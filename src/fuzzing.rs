@@ -3,7 +3,7 @@
 
 use object_store::path::Path;
 
-use crate::record::key;
+use crate::record::{Kind, key};
 use crate::runtime::clock::WallTime;
 use crate::types::error::Result;
 
@@ -17,7 +17,7 @@ pub fn key_of_name(prefix: &Path, name: &str) -> Result<Path> {
 
 /// The name of the lock whose record has this key.
 pub fn name_of_key(prefix: &Path, key: &Path) -> Option<String> {
-    key::lock_name(prefix, key)
+    key::record_name(Kind::Lock, prefix, key)
 }
 
 /// The store's time in a response with these headers.

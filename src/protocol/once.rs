@@ -116,11 +116,7 @@ mod tests {
     #[test]
     fn only_the_holder_on_record_records_a_result() {
         let running = run_by(None, 1);
-        let AcquireDecision::Write { record: taken, .. } =
-            decide(Some(&running), 2, contender_wait(TTL), None)
-        else {
-            panic!("expired")
-        };
+        let taken = acquired(decide(Some(&running), 2, contender_wait(TTL), None));
         let by =
             |record: &Record, number| finish(record, own(number), &left(None), nonce(8), wall(9));
         let taken_over = Gone::TakenOver(Some(taken.token));
@@ -137,11 +133,7 @@ mod tests {
         let record = done_by(1, Some(HOUR));
         let finished = HolderDecision::Gone(Gone::Finished);
         assert_eq!(finish(&record, own(1), &left(None), nonce(8), wall(9)), finished);
-        let AcquireDecision::Write { record: again, .. } =
-            decide(Some(&record), 2, Duration::ZERO, aged(HOUR + MARGIN))
-        else {
-            panic!("past")
-        };
+        let again = acquired(decide(Some(&record), 2, Duration::ZERO, aged(HOUR + MARGIN)));
         assert_eq!(finish(&again, own(1), &left(None), nonce(8), wall(9)), finished);
     }
 

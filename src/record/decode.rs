@@ -25,55 +25,73 @@ type Decoded<T> = Result<T, RecordError>;
 /// The longest free text in bytes: the reason of a break, or its author.
 const MAX_TEXT: usize = 1024;
 
-pub(super) fn record(expected: Kind, bytes: &[u8]) -> Decoded<Record> {
-    if bytes.len() > expected.max_bytes() {
-        return Err(RecordError::oversized(bytes.len(), expected.max_bytes()));
+impl Record {
+    /// Decodes a lock's record.
+    ///
+    /// # Errors
+    /// The first fault, with its path in the document.
+    pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
+        Self::decode_of(Kind::Lock, bytes)
     }
-    let document = serde_json::from_slice(bytes)
-        .map_err(|error| RecordError::new("", format!("not JSON: {error}")))?;
-    let mut fields = Fields::new(String::new(), document)?;
 
-    // The format comes first: this version cannot judge the other fields of a newer record.
-    let format = fields.integer("format", 1..=u64::MAX, "1 or more")?;
-    if format > FORMAT {
-        let fault =
-            format!("format {format} is newer than {FORMAT}, the newest this version understands");
-        return Err(RecordError { may_be_newer: true, ..fields.error("format", fault) });
+    /// Decodes a record of this kind, or of one that [shares its keys](Kind::shares_keys_with).
+    ///
+    /// # Errors
+    /// The first fault, with its path in the document. Any other kind is a fault.
+    pub fn decode_of(expected: Kind, bytes: &[u8]) -> Result<Self, RecordError> {
+        if bytes.len() > expected.max_bytes() {
+            return Err(RecordError::oversized(bytes.len(), expected.max_bytes()));
+        }
+        let document = serde_json::from_slice(bytes)
+            .map_err(|error| RecordError::new("", format!("not JSON: {error}")))?;
+        let mut fields = Fields::new(String::new(), document)?;
+
+        // The format comes first: this version cannot judge the other fields of a newer record.
+        let format = fields.integer("format", 1..=u64::MAX, "1 or more")?;
+        if format > FORMAT {
+            let fault = format!(
+                "format {format} is newer than {FORMAT}, the newest this version understands"
+            );
+            return Err(RecordError { may_be_newer: true, ..fields.error("format", fault) });
+        }
+        let kind = kind(&mut fields, expected)?;
+        let token = fields.token("token")?;
+        let nonce = fields.parsed::<Nonce>("nonce", "32 hexadecimal digits")?;
+        let limit = match kind {
+            Kind::Semaphore => fields.count("limit", MAX_PERMITS, "1 to 65536")?,
+            Kind::Latch => fields.count("limit", MAX_MEMBERS, "1 to 1024")?,
+            _ => fields.count("limit", 1, "1")?,
+        };
+        let holders = holders(&mut fields, kind, token)?;
+        let done = match kind {
+            Kind::Once => {
+                fields.optional("done", |fields, key| done(fields.object(key)?, token))?
+            }
+            _ => None,
+        };
+        if done.is_some() && !holders.is_empty() {
+            let fault = unexpected("nothing while the work runs", "a result");
+            return Err(fields.error("done", fault));
+        }
+        let marks =
+            |fields: &mut Fields, key: &str| fields.list(key, usize::MAX, "a list", break_mark);
+        let ticket = |entry| ticket(entry, kind);
+        Ok(Record {
+            kind,
+            token,
+            nonce,
+            holders,
+            limit,
+            payload: fields.optional("payload", Fields::required)?.map(Payload),
+            done,
+            arrived: if kind == Kind::Latch { arrivals(&mut fields, limit)? } else { Vec::new() },
+            waiters: fields.list("waiters", MAX_WAITERS, "at most 64 waiters", ticket)?,
+            wanted_since: fields.optional("wanted_since", Fields::time)?,
+            breaks: fields.optional("breaks", marks)?.unwrap_or_default(),
+            history: fields.list("history", MAX_HISTORY, "at most 16 tenures", tenure)?,
+            unknown: fields.rest,
+        })
     }
-    let kind = kind(&mut fields, expected)?;
-    let token = fields.token("token")?;
-    let nonce = fields.parsed::<Nonce>("nonce", "32 hexadecimal digits")?;
-    let limit = match kind {
-        Kind::Semaphore => fields.count("limit", MAX_PERMITS, "1 to 65536")?,
-        Kind::Latch => fields.count("limit", MAX_MEMBERS, "1 to 1024")?,
-        _ => fields.count("limit", 1, "1")?,
-    };
-    let holders = holders(&mut fields, kind, token)?;
-    let done = match kind {
-        Kind::Once => fields.optional("done", |fields, key| done(fields.object(key)?, token))?,
-        _ => None,
-    };
-    if done.is_some() && !holders.is_empty() {
-        let fault = unexpected("nothing while the work runs", "a result");
-        return Err(fields.error("done", fault));
-    }
-    let marks = |fields: &mut Fields, key: &str| fields.list(key, usize::MAX, "a list", break_mark);
-    let ticket = |entry| ticket(entry, kind);
-    Ok(Record {
-        kind,
-        token,
-        nonce,
-        holders,
-        limit,
-        payload: fields.optional("payload", Fields::required)?.map(Payload),
-        done,
-        arrived: if kind == Kind::Latch { arrivals(&mut fields, limit)? } else { Vec::new() },
-        waiters: fields.list("waiters", MAX_WAITERS, "at most 64 waiters", ticket)?,
-        wanted_since: fields.optional("wanted_since", Fields::time)?,
-        breaks: fields.optional("breaks", marks)?.unwrap_or_default(),
-        history: fields.list("history", MAX_HISTORY, "at most 16 tenures", tenure)?,
-        unknown: fields.rest,
-    })
 }
 
 fn kind(fields: &mut Fields, expected: Kind) -> Decoded<Kind> {

@@ -18,24 +18,32 @@ use crate::types::token::FencingToken;
 const TYPICAL_BYTES: usize = 768;
 const TYPICAL_TENURE_BYTES: usize = 256;
 
-pub(super) fn record(record: &Record) -> Result<Vec<u8>, RecordError> {
-    // Only the token can leave its range by a change: all other values were checked when they were read or set.
-    if record.token > FencingToken::LAST {
-        return Err(RecordError::new("token", out_of_range(record.token, TOKENS)));
-    }
-    let limit = record.kind.max_bytes();
-    let mut body = Vec::with_capacity(TYPICAL_BYTES + TYPICAL_TENURE_BYTES * record.history.len());
-    for dropped in 0..=record.history.len() {
-        body.clear();
-        serde_json::to_writer(&mut body, &Document(record, &record.history[dropped..]))
-            .map_err(|cause| RecordError::new("", format!("not JSON: {cause}")))?;
-        if body.len() <= limit {
-            // The bytes stay in memory while the lock is held, and some stores keep them as well.
-            body.shrink_to_fit();
-            return Ok(body);
+impl Record {
+    /// Encodes the record as JSON. Drops the oldest tenures if the record is too large for its kind.
+    ///
+    /// # Errors
+    /// The record is too large even without history, or a counter is out of its range. No process could read
+    /// it.
+    pub fn encode(&self) -> Result<Vec<u8>, RecordError> {
+        // Only the token can leave its range by a change: all other values were checked when they were read or set.
+        if self.token > FencingToken::LAST {
+            return Err(RecordError::new("token", out_of_range(self.token, TOKENS)));
         }
+        let limit = self.kind.max_bytes();
+        let mut body =
+            Vec::with_capacity(TYPICAL_BYTES + TYPICAL_TENURE_BYTES * self.history.len());
+        for dropped in 0..=self.history.len() {
+            body.clear();
+            serde_json::to_writer(&mut body, &Document(self, &self.history[dropped..]))
+                .map_err(|cause| RecordError::new("", format!("not JSON: {cause}")))?;
+            if body.len() <= limit {
+                // The bytes stay in memory while the lock is held, and some stores keep them as well.
+                body.shrink_to_fit();
+                return Ok(body);
+            }
+        }
+        Err(RecordError::oversized(body.len(), limit))
     }
-    Err(RecordError::oversized(body.len(), limit))
 }
 
 /// A record with the part of its history that fits.

@@ -67,12 +67,7 @@ const fn suffix(kind: Kind) -> &'static str {
     }
 }
 
-/// The name of the lock whose record has this key. `None` if the key belongs to no lock.
-pub(crate) fn lock_name(prefix: &Path, key: &Path) -> Option<String> {
-    record_name(Kind::Lock, prefix, key)
-}
-
-/// The same for the keys of any kind.
+/// The name of the record of this kind at `key`. `None` if the key belongs to no such record.
 pub(crate) fn record_name(kind: Kind, prefix: &Path, key: &Path) -> Option<String> {
     let below: Path = key.prefix_match(prefix)?.collect();
     let file = percent_decode_str(below.as_ref()).decode_utf8_lossy();
@@ -84,7 +79,7 @@ pub(crate) fn record_name(kind: Kind, prefix: &Path, key: &Path) -> Option<Strin
 /// Whether this key is one of the library's own.
 pub(crate) fn is_reserved(prefix: &Path, key: &Path) -> bool {
     let scratch = || key.prefix_match(prefix)?.next().map(|part| part.as_ref() == SCRATCH);
-    lock_name(prefix, key).or_else(|| record_name(Kind::Once, prefix, key)).is_some()
+    [Kind::Lock, Kind::Once].into_iter().any(|kind| record_name(kind, prefix, key).is_some())
         || scratch().unwrap_or(false)
 }
 
@@ -157,12 +152,10 @@ fn shorten(name: &str) -> String {
 mod tests {
     use super::*;
 
-    fn lock_key(name: &str) -> Path {
-        key(&Path::from("team/locks"), name).unwrap()
-    }
-
     #[test]
     fn names_become_keys_under_the_prefix_and_back() {
+        let prefix = Path::from("team/locks");
+        let lock_key = |name| key(&prefix, name).unwrap();
         assert_eq!(lock_key("payments/42").as_ref(), "team/locks/payments/42.lock");
         let names = [
             "a",
@@ -177,10 +170,7 @@ mod tests {
             "q?*[]{}|<>^`\"",
         ];
         for name in names {
-            assert_eq!(
-                lock_name(&Path::from("team/locks"), &lock_key(name)).as_deref(),
-                Some(name)
-            );
+            assert_eq!(record_name(Kind::Lock, &prefix, &lock_key(name)).as_deref(), Some(name));
         }
         assert_eq!(key(&Path::default(), "x").unwrap().as_ref(), "x.lock");
     }
@@ -222,7 +212,7 @@ mod tests {
             let once = key_of(Kind::Once, &prefix, name).unwrap();
             assert_eq!(kind_of(&once), Kind::Once);
             assert_eq!(kind_of(&key(&prefix, name).unwrap()), Kind::Lock);
-            assert_eq!(lock_name(&prefix, &once), None, "{once}");
+            assert_eq!(record_name(Kind::Lock, &prefix, &once), None, "{once}");
             for other in names {
                 assert_ne!(once, key(&prefix, other).unwrap());
             }
@@ -234,20 +224,25 @@ mod tests {
         let prefix = Path::parse("a%20b/50%25").unwrap();
         let key = key(&prefix, "x").unwrap();
         assert_eq!(key.as_ref(), "a%20b/50%25/x.lock");
-        assert_eq!(lock_name(&prefix, &key).as_deref(), Some("x"));
+        assert_eq!(record_name(Kind::Lock, &prefix, &key).as_deref(), Some("x"));
     }
 
     #[test]
     fn key_that_only_decodes_to_a_name_is_no_lock() {
-        assert!(lock_name(&Path::default(), &Path::parse("a.lock").unwrap()).is_some());
-        assert_eq!(lock_name(&Path::default(), &Path::parse("%61.lock").unwrap()), None);
+        assert!(
+            record_name(Kind::Lock, &Path::default(), &Path::parse("a.lock").unwrap()).is_some()
+        );
+        assert_eq!(
+            record_name(Kind::Lock, &Path::default(), &Path::parse("%61.lock").unwrap()),
+            None
+        );
     }
 
     #[test]
     fn other_keys_have_no_lock_name() {
         let prefix = Path::from("p");
         for key in ["p/a.txt", "p/.leaselock/probe.lock", "q/a.lock", "p/.lock", "p"] {
-            assert_eq!(lock_name(&prefix, &Path::from(key)), None, "{key}");
+            assert_eq!(record_name(Kind::Lock, &prefix, &Path::from(key)), None, "{key}");
         }
     }
 }

@@ -254,31 +254,6 @@ impl Record {
         }
     }
 
-    /// Decodes a lock's record.
-    ///
-    /// # Errors
-    /// The first fault, with its path in the document.
-    pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
-        Self::decode_of(Kind::Lock, bytes)
-    }
-
-    /// Decodes a record of this kind, or of one that [shares its keys](Kind::shares_keys_with).
-    ///
-    /// # Errors
-    /// The first fault, with its path in the document. Any other kind is a fault.
-    pub fn decode_of(kind: Kind, bytes: &[u8]) -> Result<Self, RecordError> {
-        decode::record(kind, bytes)
-    }
-
-    /// Encodes the record as JSON. Drops the oldest tenures if the record is too large for its kind.
-    ///
-    /// # Errors
-    /// The record is too large even without history, or a counter is out of its range. No process could read
-    /// it.
-    pub fn encode(&self) -> Result<Vec<u8>, RecordError> {
-        encode::record(self)
-    }
-
     /// The entry of this acquisition, if it is on record.
     pub fn lease(&self, id: HolderId) -> Option<&Lease> {
         self.holders.iter().find(|lease| lease.id == id)

@@ -22,9 +22,11 @@ pub(crate) struct SessionWatcher {
     distrusts_clock: bool,
 }
 
-/// An open session.
+/// A member whose session is open.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MemberCheck {
+    pub(crate) id: HolderId,
+    pub(crate) session: HolderId,
     /// When to check it again.
     pub(crate) again: BootTime,
     /// Whether a renewal is missing. The session then expires at `again`, unless its owner renews it.
@@ -50,24 +52,17 @@ impl SessionWatcher {
             store_clock: true,
             limit: USUAL_REQUEST,
         };
-        let alive = checkup.run(&record, true).await?;
-        Ok(alive
-            .map(|alive| self.judge_renewals(&client.store, session, &record.known(), alive.until)))
+        let Some(alive) = checkup.run(&record, true).await? else { return Ok(None) };
+        let open = MemberCheck { id: holder.id, session, again: alive.until, is_silent: false };
+        Ok(Some(self.judge(&client.store, &record.known(), open)))
     }
 
     /// Every second renewal is read, right after it should have landed. If the store's time is unknown, this machine's
     /// wall clock takes its place: only the time of reads depends on it.
-    fn judge_renewals(
-        &mut self,
-        store: &RecordStore,
-        session: HolderId,
-        seen: &Known,
-        end: BootTime,
-    ) -> MemberCheck {
+    fn judge(&mut self, store: &RecordStore, seen: &Known, open: MemberCheck) -> MemberCheck {
+        let MemberCheck { session, again: end, .. } = open;
         let (now, margin) = (store.clock().now(), store.time_margin());
-        let Some(lease) = seen.holder() else {
-            return MemberCheck { again: end, is_silent: false };
-        };
+        let Some(lease) = seen.holder() else { return open };
         let interval = lease.renews_in().unwrap_or(lease.ttl / 3);
         // The renewal takes a moment, and so do the stamps of a store with whole seconds.
         let late = interval + lease.ttl / 30 + margin / 3;
@@ -97,6 +92,6 @@ impl SessionWatcher {
             // Only the first sight of a renewal counts then.
             (false, false) => now.boot.plus(interval),
         };
-        MemberCheck { again, is_silent }
+        MemberCheck { again, is_silent, ..open }
     }
 }

@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::driver::AcquireRequest;
 use crate::driver::client::Client;
 use crate::driver::session_handle::{SessionHandle, open_session};
-use crate::lease::guard::{LockGuard, ReleaseOutcome, lost};
+use crate::lease::guard::{Command, LockGuard, ReleaseOutcome, lost};
 use crate::lease::options::{LeaseConfig, until_renewal};
 use crate::lease::state::{LeaseState, LossReason};
 use crate::machine::{Edit, Wait};
@@ -36,14 +36,6 @@ struct HeldShard {
     revoked: watch::Sender<bool>,
 }
 
-/// The member that this one watches.
-#[derive(Clone, Copy)]
-struct WatchedMember {
-    id: HolderId,
-    session: HolderId,
-    check: MemberCheck,
-}
-
 /// The task of one worker. Only it writes the assignment for this worker.
 pub(super) struct WorkerTask {
     client: Arc<Client>,
@@ -63,7 +55,7 @@ pub(super) struct WorkerTask {
     held: BTreeMap<u32, HeldShard>,
     /// Shards whose guards have ended, and who waits for that to be on record.
     finished: BTreeMap<u32, Option<oneshot::Sender<Result<ReleaseOutcome>>>>,
-    watched: Option<WatchedMember>,
+    watched: Option<MemberCheck>,
     commands: mpsc::WeakUnboundedSender<WorkerCommand>,
     shards: mpsc::UnboundedSender<Shard>,
     changes: watch::Sender<()>,
@@ -130,7 +122,7 @@ impl WorkerTask {
         let mut renewals = self.session.state.watch();
         let (mut leaving, mut batch, mut unconfirmed) = (None, Vec::new(), Vec::new());
         while renewals.status().phase.is_live() {
-            let check = self.watched.map_or(self.next_read, |watched| watched.check.again);
+            let check = self.watched.map_or(self.next_read, |watched| watched.again);
             tokio::select! {
                 biased;
                 _ = closing.wait_for(|closing| *closing) => break,
@@ -145,7 +137,7 @@ impl WorkerTask {
             }
             for command in batch.drain(..) {
                 match command {
-                    WorkerCommand::Finish { shard, guard, done } => {
+                    WorkerCommand::OfGuard(shard, guard, Command::Exit(_, done)) => {
                         if self.has(shard, guard) {
                             self.held.remove(&shard);
                             self.finished.insert(shard, done);
@@ -154,7 +146,7 @@ impl WorkerTask {
                             let _ = done.send(Ok(ReleaseOutcome::AlreadyLost(reason)));
                         }
                     }
-                    WorkerCommand::Confirm { shard, guard, done } => {
+                    WorkerCommand::OfGuard(shard, guard, Command::Order(_, done)) => {
                         unconfirmed.push((shard, guard, done));
                     }
                     WorkerCommand::Leave { done } => {
@@ -188,11 +180,11 @@ impl WorkerTask {
         while self.session.state.is_broken() && !self.held.is_empty() {
             let rest = self.session.state.last_write().since(clock.now().boot);
             match timeout(&*clock, rest, commands.recv()).await {
-                Ok(Some(WorkerCommand::Finish { guard, .. })) => {
+                Ok(Some(WorkerCommand::OfGuard(_, guard, Command::Exit(..)))) => {
                     self.held.retain(|_, shard| shard.state.id != guard)
                 }
                 Ok(Some(WorkerCommand::Leave { done })) => left = left.or(done),
-                Ok(Some(WorkerCommand::Confirm { .. })) => {}
+                Ok(Some(WorkerCommand::OfGuard(..))) => {}
                 Ok(None) | Err(_) => break,
             }
         }
@@ -220,8 +212,8 @@ impl WorkerTask {
         let news = self.session.state.wanted_since();
         let is_notified = news.is_some() && std::mem::replace(&mut self.notified, news) != news;
         let is_due = self.client.store.clock().now().boot >= self.next_read;
-        let is_new = |watched: WatchedMember| {
-            self.assignment.silent.contains(&watched.id) != watched.check.is_silent
+        let is_new = |watched: MemberCheck| {
+            self.assignment.silent.contains(&watched.id) != watched.is_silent
         };
         let has_news = !dead.is_empty() || self.watched.is_some_and(is_new);
         if !is_due && !is_notified && !has_news && self.finished.is_empty() {
@@ -263,15 +255,14 @@ impl WorkerTask {
         for lease in after.iter().skip(1).chain(before) {
             let Some(session) = lease.session else { continue };
             let now = self.client.store.clock().now().boot;
-            let is_early =
-                |known: &WatchedMember| known.session == session && now < known.check.again;
+            let is_early = |known: &MemberCheck| known.session == session && now < known.again;
             if known.as_ref().is_some_and(is_early) {
                 self.watched = known;
                 break;
             }
             match self.watcher.check(&self.client, self.membership.name(), session, lease).await? {
                 Some(check) => {
-                    self.watched = Some(WatchedMember { id: lease.id, session, check });
+                    self.watched = Some(check);
                     break;
                 }
                 None => dead.push(lease.id),
@@ -310,7 +301,7 @@ impl WorkerTask {
         let (name, count, member) = (self.membership.name().to_owned(), self.count, self.member());
         let target = AcquireRequest::alone(Arc::clone(&self.client), Kind::Semaphore, name.clone());
         let finished = self.finished.keys().copied().collect();
-        let watched = self.watched.map(|watched| (watched.id, watched.check.is_silent));
+        let watched = self.watched.map(|watched| (watched.id, watched.is_silent));
         let decide = move |found: Option<&Record>, nonce, now| {
             let own = OwnPart { member, finished: &finished, leaves, watched };
             let record = match found {

@@ -5,26 +5,15 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::lease::context::Registration;
-use crate::lease::guard::{Command, LeaseWriter, Order, ReleaseOutcome};
+use crate::lease::guard::{Command, LeaseWriter, Order};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
 
 pub(super) enum WorkerCommand {
-    /// The guard of this shard has ended.
-    Finish {
-        shard: u32,
-        guard: HolderId,
-        done: Option<oneshot::Sender<Result<ReleaseOutcome>>>,
-    },
-    /// Reads whether this worker still has the shard.
-    Confirm {
-        shard: u32,
-        guard: HolderId,
-        done: oneshot::Sender<Result<()>>,
-    },
-    Leave {
-        done: Option<oneshot::Sender<Result<()>>>,
-    },
+    /// The guard with this id has ended, or asks whether it still has this shard.
+    OfGuard(u32, HolderId, Command),
+    /// The worker leaves, and answers when that is on record.
+    Leave { done: Option<oneshot::Sender<Result<()>>> },
 }
 
 /// Writes for the guard of one shard: its worker does.
@@ -38,13 +27,9 @@ pub(super) struct ShardWriter {
 
 impl LeaseWriter for ShardWriter {
     fn submit(self: Arc<Self>, command: Command, _here: bool) {
-        let (shard, guard) = (self.shard, self.guard);
         match command {
-            Command::Exit(_, done) => {
-                let _ = self.commands.send(WorkerCommand::Finish { shard, guard, done });
-            }
-            Command::Order(Order::Confirm, done) => {
-                let _ = self.commands.send(WorkerCommand::Confirm { shard, guard, done });
+            Command::Exit(..) | Command::Order(Order::Confirm, _) => {
+                let _ = self.commands.send(WorkerCommand::OfGuard(self.shard, self.guard, command));
             }
             Command::Order(_, done) => {
                 let message = "a shard is renewed with its worker, and has no payload of its own";
