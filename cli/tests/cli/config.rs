@@ -300,9 +300,11 @@ fn conflicting_option_wins_over_a_configured_wait() {
 fn on_lost_can_be_configured() {
     let home = Home::new();
     let script =
-        "trap 'touch termed; exit' TERM; rm -r ../locks/etl.lock#; while :; do sleep 0.02; done";
+        "trap ': >termed; exit' TERM; rm -r ../locks/etl.lock#; while :; do sleep 0.02; done";
     for (on_lost, is_asked) in [("kill", false), ("term", true)] {
-        home.write(&format!("store = {:?}\nttl = '1s'\non-lost = {on_lost:?}", home.store()));
+        // The grace is the time that a busy machine has for the trap.
+        let times = "ttl = '9s'\nkill-grace = '3s'";
+        home.write(&format!("store = {:?}\n{times}\non-lost = {on_lost:?}", home.store()));
         assert_code(&home.output(&["run", "etl", "--", "sh", "-c", script]), 120);
         assert_eq!(home.project().join("termed").exists(), is_asked, "{on_lost}");
     }
