@@ -13,6 +13,7 @@ use crate::driver::client::TicketRights;
 use crate::driver::host::Bell;
 use crate::driver::session_handle::{SessionCheckup, open_shared};
 use crate::driver::{Locked, RecordHandle, SlotState};
+use crate::lease::options::UNHURRIED;
 use crate::machine::{Answer, Fact, Known, Question, Step, Write, WriteOutcome};
 use crate::protocol::queue::ListedTickets;
 use crate::record::Ticket;
@@ -106,6 +107,21 @@ impl RecordHandle {
             }
             Step::CreateTicket(..) => return None,
         })
+    }
+
+    /// Updates a caller's own copy of the record. It bypasses the machine, where calls and a shutdown would wait for it.
+    pub(crate) async fn poll(&self, known: &mut Known, limit: Duration) -> Result<()> {
+        let version = known.version.as_ref().filter(|_| known.damage.is_none());
+        match self.client.store.poll(&self.slot.key, version, version.is_some(), limit).await? {
+            Polled::Unchanged { now } => known.store_now = now,
+            Polled::Changed(read) => *known = Known::default().after_read(*read),
+        }
+        Ok(())
+    }
+
+    /// Reads the record for a caller that does not retry. It waits longer for a slow store than the machine does.
+    pub(crate) async fn read_once(&self) -> Result<Known> {
+        Ok(Known::default().after_read(self.client.store.read(&self.slot.key, UNHURRIED).await?))
     }
 
     async fn send_read(&self, unless: Option<&Version>, existed: bool, limit: Duration) -> Answer {

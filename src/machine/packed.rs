@@ -29,11 +29,6 @@ impl Local {
         if has_requests || has_work || !held.orders.is_empty() || held.renews_in.is_some() {
             return None;
         }
-        // A worker of shards polls its group's record, conditionally.
-        let is_group = |it: &Record| it.kind == Kind::Semaphore && it.payload.is_some();
-        if self.known.record.as_deref().is_some_and(is_group) {
-            return None;
-        }
         let record = self.known.record.as_ref().and_then(|record| {
             let body = record.encode().ok().filter(|body| body.len() <= MAX_KEPT)?;
             Some((record.kind, body[..].into(), self.known.version.clone()?))

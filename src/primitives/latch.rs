@@ -9,12 +9,10 @@ use crate::driver::RecordHandle;
 use crate::driver::client::Client;
 use crate::lease::options::UNHURRIED;
 use crate::machine::{Edit, Known, Wait, wrong_kind};
-use crate::primitives::methods::read_once;
 use crate::primitives::outage::StoreOutage;
 use crate::protocol::latch::{arrive, is_open};
 use crate::record::{Arrival, Kind, MAX_MEMBERS, to_pretty_json};
 use crate::runtime::backoff::{Backoff, POLLING};
-use crate::runtime::clock::timeout;
 use crate::storage::USUAL_REQUEST;
 use crate::types::error::{Error, ErrorKind, Result};
 
@@ -157,11 +155,8 @@ impl Latch {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn inspect(&self) -> Result<LatchInfo> {
-        self.record()?;
-        let latch = self.clone();
-        let read = async move {
-            latch.info(&read_once(&latch.client.store, Kind::Latch, &latch.name).await?)
-        };
+        let (latch, record) = (self.clone(), self.record()?);
+        let read = async move { latch.info(&record.read_once().await?) };
         self.client.call_cancellable(Box::pin(read)).await
     }
 
@@ -212,14 +207,11 @@ impl Latch {
     async fn poll(self, record: RecordHandle, wait: Wait) -> Result<LatchWaitResult> {
         let clock = self.client.store.clock();
         let mut pauses = Backoff::new(POLLING, Arc::clone(self.client.store.rng()));
-        let (mut outage, mut arrived) = (StoreOutage::default(), 0);
+        let (mut outage, mut known, mut arrived) = (StoreOutage::default(), Known::default(), 0);
         loop {
             let sent = clock.now().boot;
             let limit = wait.cut(sent.plus(UNHURRIED)).since(sent).max(USUAL_REQUEST);
-            // The read may wait behind the arrival of another task.
-            let read = timeout(&**clock, limit, record.read(Edit::UNHURRIED)).await;
-            let late = |late| Error::new(ErrorKind::Unavailable, format!("the store gave {late}"));
-            let polled = read.map_err(late).and_then(|read| self.matching(&read?));
+            let polled = record.poll(&mut known, limit).await.and_then(|()| self.matching(&known));
             let now = clock.now().boot;
             match polled {
                 Ok(info) if info.is_open => return Ok(LatchWaitResult::Open(info)),

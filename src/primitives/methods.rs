@@ -2,10 +2,7 @@
 
 use crate::driver::AcquireRequest;
 use crate::inspect::lock_info::LockInfo;
-use crate::lease::options::UNHURRIED;
-use crate::machine::Known;
-use crate::record::{Kind, key};
-use crate::storage::RecordStore;
+use crate::record::key;
 use crate::types::error::Result;
 
 /// Builder methods that set one field of `self.options` each.
@@ -130,10 +127,4 @@ pub(crate) use {common_setters, setters};
 pub(super) async fn inspect(target: &AcquireRequest) -> Result<LockInfo> {
     let key = key::key_of(target.kind, target.client.store.prefix(), &target.name)?;
     target.client.inspect(target.name.clone(), key).await
-}
-
-/// Reads a record for a caller that does not retry. It waits longer for a slow store than the machine does.
-pub(super) async fn read_once(store: &RecordStore, kind: Kind, name: &str) -> Result<Known> {
-    let key = key::key_of(kind, store.prefix(), name)?;
-    Ok(Known::default().after_read(store.read(&key, UNHURRIED).await?))
 }

@@ -542,3 +542,18 @@ async fn invalid_names_and_options_are_refused_by_every_call() {
         assert_eq!(state(&bad).await, LockState::Absent);
     }
 }
+
+#[tokio::test]
+async fn observers_do_not_delay_a_candidate_of_their_process() {
+    let world = World::new();
+    let election = world.election().await;
+    world.objects.answer_after(&world.clock, SECOND / 2);
+    for _ in 0..100 {
+        tokio::spawn(election.observe().count());
+    }
+    world.pass(SECOND * 10).await;
+    let campaign = tokio::spawn(async move { election.campaign().await });
+    world.pass(SECOND * 5).await;
+    let _leadership =
+        campaign.now_or_never().expect("has ended").expect("no panic").expect("leads");
+}

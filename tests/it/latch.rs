@@ -435,3 +435,22 @@ async fn invalid_members_and_counts_are_refused_without_a_request() {
     let longest = "m".repeat(128);
     store.latch("x", 1024).arrive(longest.as_str()).await.expect("just fits");
 }
+
+#[tokio::test]
+async fn poll_that_hangs_delays_no_arrival_and_no_shutdown() {
+    let (world, clock) = (World::new(), ManualClock::new());
+    let store = world.process(&clock).await;
+    let latch = store.latch("x", 3);
+    latch.arrive("a").await.expect("arrives");
+    world.0.answer_after(&clock, LONG);
+    let waiting = latch.clone();
+    tokio::spawn(async move { waiting.wait().await });
+    run_ready_tasks().await;
+    world.0.answer_after(&clock, Duration::ZERO);
+    let rest = tokio::spawn(async move {
+        latch.arrive("b").await.expect("arrives");
+        store.shutdown().await;
+    });
+    clock.pass(SECOND / 4).await;
+    rest.now_or_never().expect("has ended").expect("no panic");
+}

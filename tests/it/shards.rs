@@ -237,3 +237,15 @@ async fn group_settles_soon_after_a_death_and_costs_two_requests_each() {
         assert!(settled + part <= 5.5, "{settled} intervals");
     }
 }
+
+#[tokio::test]
+async fn worker_with_many_shards_polls_conditionally() {
+    let group = Group::new(1000);
+    let own = group.start(0).await;
+    group.settles(1).await;
+    group.clock.pass(TTL * 2).await;
+    own.reset();
+    group.clock.pass(TTL * 3).await;
+    let counts = own.counts();
+    assert!(counts.gets == 0 && counts.not_modified > 0, "{counts:?}");
+}

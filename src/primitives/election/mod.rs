@@ -13,7 +13,7 @@ use crate::lease::options::LockOptions;
 use crate::machine::Wait;
 #[cfg(doc)]
 use crate::primitives::lock::Lock;
-use crate::primitives::methods::{common_setters, read_once, record_methods, setters};
+use crate::primitives::methods::{common_setters, record_methods, setters};
 use crate::record::{Kind, Payload};
 use crate::types::error::{ErrorKind, Result};
 
@@ -133,10 +133,7 @@ impl Election {
     /// Cancel safe.
     pub async fn leader(&self) -> Result<Option<Leader>> {
         let target = self.target.clone();
-        let read = async move {
-            let known = read_once(&target.client.store, target.kind, &target.name).await;
-            Leader::of(&target, known).await
-        };
+        let read = async move { Leader::of(&target, &target.record()?.read_once().await?).await };
         self.target.client.call(read).await
     }
 

@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use crate::driver::AcquireRequest;
 use crate::inspect::lock_info::{LockInfo, LockState};
 use crate::lease::options::UNHURRIED;
-use crate::machine::{Edit, Known, Wait};
+use crate::machine::{Known, Wait};
 use crate::primitives::outage::StoreOutage;
 use crate::record::Payload;
 use crate::runtime::backoff::{Backoff, POLLING};
@@ -33,9 +33,9 @@ pub struct Leader {
 }
 
 impl Leader {
-    /// The leader that a `read` of the election's record shows.
-    pub(super) async fn of(target: &AcquireRequest, read: Result<Known>) -> Result<Option<Self>> {
-        let (store, known) = (&target.client.store, read?);
+    /// The leader that the election's record shows.
+    pub(super) async fn of(target: &AcquireRequest, known: &Known) -> Result<Option<Self>> {
+        let store = &target.client.store;
         let Some(record) = known.readable(&target.name)? else { return Ok(None) };
         let now = store.time_for_free(known.store_now, UNHURRIED).await;
         let info = LockInfo::judged(&target.name, record, known.last_modified, now, store);
@@ -62,9 +62,12 @@ pub(super) async fn send_changes(
     };
     let clock = target.client.store.clock();
     let mut pauses = Backoff::new(POLLING, Arc::clone(target.client.store.rng()));
-    let (mut outage, mut last_sent) = (StoreOutage::default(), None);
+    let (mut outage, mut known, mut last_sent) = (StoreOutage::default(), Known::default(), None);
     loop {
-        let leader = Leader::of(&target, record.read(Edit::UNHURRIED).await).await;
+        let leader = match record.poll(&mut known, UNHURRIED).await {
+            Ok(()) => Leader::of(&target, &known).await,
+            Err(error) => Err(error),
+        };
         let seen = Some(leader.as_ref().cloned().map_err(Error::kind));
         let is_passing = |error| outage.allows_retry(error, clock.now().boot, Wait::Forever);
         if !leader.as_ref().is_err_and(is_passing) {

@@ -17,7 +17,7 @@ use crate::driver::session_handle::SessionHandle;
 use crate::lease::guard::{LockGuard, Order, ReleaseOutcome};
 use crate::lease::options::LockOptions;
 use crate::lease::state::LeaseWatch;
-use crate::primitives::methods::{common_setters, read_once};
+use crate::primitives::methods::common_setters;
 use crate::primitives::shards::worker::WorkerTask;
 use crate::primitives::shards::writer::WorkerCommand;
 use crate::protocol::shards::{Assignment, MAX_SHARDS};
@@ -114,17 +114,17 @@ impl Shards {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn members(&self) -> Result<Vec<Member>> {
-        let (store, name) = (Arc::clone(&self.client.store), self.name.clone());
+        let (client, name) = (Arc::clone(&self.client), self.name.clone());
         let work = async move {
-            let group = read_once(&store, Kind::Semaphore, &name).await?;
+            let group = client.record(Kind::Semaphore, &name)?.read_once().await?;
             let Some(record) = group.readable(&name)? else { return Ok(Vec::new()) };
             let assignment = Assignment::on_record(record).unwrap_or_default();
             let members = record.holders.iter().filter_map(|lease| Some((lease, lease.session?)));
             let members = members.map(|(lease, session)| {
-                let (store, name) = (&store, session.to_string());
+                let (client, name) = (&client, session.to_string());
                 let shards = assignment.of(lease.id).into_keys().collect();
                 async move {
-                    let session = read_once(store, Kind::Session, &name).await?;
+                    let session = client.session_record(session)?.read_once().await?;
                     let open = session.readable(&name)?.filter(|record| !record.holders.is_empty());
                     Ok::<_, Error>(open.map(|record| Member {
                         id: lease.id,
