@@ -34,7 +34,7 @@ pub(crate) struct AcquireRequest {
 }
 
 /// A call that waits. If it is dropped, the machine undoes it (hazards H2, H16).
-struct PendingCall {
+pub(crate) struct PendingCall {
     record: RecordHandle,
     /// `None` after the answer.
     number: Option<Number>,
@@ -60,14 +60,12 @@ impl AcquireRequest {
         wait: Wait,
     ) -> Result<AcquireOutcome> {
         let terms = self.terms(options)?;
-        let id = || HolderId::from_random(self.client.store.rng().bits());
         if self.kind != Kind::Session {
             metrics::counter!("leaselock_acquire_attempts_total").increment(1);
         }
-        let call = || self.call(id(), Arc::clone(&terms), Role::Alone, wait);
         let outcome = match &self.dead_if {
-            None => call().await?,
-            Some(dead_if) => Box::pin(dead_if.beside(call, self, &terms.owner, wait)).await?,
+            None => self.new_call(terms, wait)?.reply().await?,
+            Some(dead_if) => Box::pin(dead_if.beside(self, terms, wait)).await?,
         };
         if matches!(outcome, AcquireOutcome::Outside(..)) {
             metrics::counter!("leaselock_busy_total").increment(1);
@@ -75,14 +73,18 @@ impl AcquireRequest {
         Ok(outcome)
     }
 
-    /// Gives a call to the machine of the record, and waits for its reply.
-    pub(crate) async fn call(
+    pub(super) fn new_call(&self, terms: Arc<LeaseConfig>, wait: Wait) -> Result<PendingCall> {
+        self.call(HolderId::from_random(self.client.store.rng().bits()), terms, Role::Alone, wait)
+    }
+
+    /// Gives a call to the machine of the record.
+    pub(crate) fn call(
         &self,
         id: HolderId,
         terms: Arc<LeaseConfig>,
         role: Role,
         wait: Wait,
-    ) -> Result<AcquireOutcome> {
+    ) -> Result<PendingCall> {
         let share = Share { session: self.session.as_ref().map(|session| session.id), ..self.want };
         self.submit(|locked| {
             self.session.iter().for_each(|session| locked.process.attached.keep(session));
@@ -92,7 +94,6 @@ impl AcquireRequest {
                 wait == Wait::Forever && locked.local.is_behind_another_call(number);
             number
         })
-        .await
     }
 
     /// The guard of a detached lease, which an edit has renewed after `sent`.
@@ -112,13 +113,13 @@ impl AcquireRequest {
             since: sent,
             wait: Wait::No,
         };
-        match self.submit(|locked| locked.local.resume(call, lease, sent)).await? {
+        match self.submit(|locked| locked.local.resume(call, lease, sent))?.reply().await? {
             AcquireOutcome::Acquired(guard) => Ok(guard),
             _ => Err(Error::new(ErrorKind::Internal, "a resumed lease has no guard")),
         }
     }
 
-    async fn submit(&self, add: impl FnOnce(&mut Locked<'_>) -> Number) -> Result<AcquireOutcome> {
+    fn submit(&self, add: impl FnOnce(&mut Locked<'_>) -> Number) -> Result<PendingCall> {
         let (record, (send, answer)) = (self.record()?, oneshot::channel());
         let number = record.update(true, |locked| {
             // A shutdown that begins after this check finds the call.
@@ -127,12 +128,7 @@ impl AcquireRequest {
             locked.process.attached.callers.insert(number, Caller::Call(send));
             Some(number)
         });
-        let mut pending = PendingCall { record, number: number.flatten(), answer };
-        let answer = (&mut pending.answer).await;
-        pending.number = None;
-        // A shutdown may have released the lock meanwhile.
-        self.client.ensure_open()?;
-        answer.unwrap_or_else(|_| Err(ended_early()))
+        Ok(PendingCall { record, number: number.flatten(), answer })
     }
 
     /// # Errors
@@ -166,6 +162,16 @@ impl AcquireRequest {
 
     pub(crate) fn other_limit(&self, stored: u32) -> Error {
         other_limit(&self.name, self.want.limit, stored)
+    }
+}
+
+impl PendingCall {
+    pub(crate) async fn reply(&mut self) -> Result<AcquireOutcome> {
+        let answer = (&mut self.answer).await;
+        self.number = None;
+        // A shutdown may have released the lock meanwhile.
+        self.record.client.ensure_open()?;
+        answer.unwrap_or_else(|_| Err(ended_early()))
     }
 }
 

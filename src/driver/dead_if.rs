@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 
 use crate::driver::{AcquireOutcome, AcquireRequest};
 use crate::inspect::lock_info::HolderInfo;
-use crate::machine::{Edit, Known, Wait};
+use crate::machine::{Edit, Known, LeaseConfig, Wait};
 use crate::protocol::lock::{break_lease, may_be_declared_dead};
 use crate::protocol::session;
 use crate::record::BreakMark;
@@ -29,21 +29,21 @@ pub(crate) struct DeadIf(pub Arc<dyn Fn(HolderInfo) -> BoxFuture<'static, bool> 
 
 impl DeadIf {
     /// Asks while the call waits. A call that does not wait is repeated after one round of questions.
-    pub(super) async fn beside<F: Future<Output = Result<AcquireOutcome>>>(
+    pub(super) async fn beside(
         &self,
-        call: impl Fn() -> F,
         target: &AcquireRequest,
-        waiter: &Owner,
+        terms: Arc<LeaseConfig>,
         wait: Wait,
     ) -> Result<AcquireOutcome> {
+        let (mut call, waiter) = (target.new_call(Arc::clone(&terms), wait)?, &terms.owner);
         let outcome = tokio::select! {
             biased;
-            outcome = call() => outcome?,
+            outcome = call.reply() => outcome?,
             never = self.keep_asking(target, waiter), if wait != Wait::No => match never {},
         };
         let (AcquireOutcome::Outside(..), Wait::No) = (&outcome, wait) else { return Ok(outcome) };
         self.ask(target, waiter).await?;
-        call().await
+        target.new_call(terms, wait)?.reply().await
     }
 
     async fn keep_asking(&self, target: &AcquireRequest, waiter: &Owner) -> Infallible {

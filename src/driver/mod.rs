@@ -3,7 +3,7 @@
 //!
 //! A record has no task. The thread that brings news takes the next step, so a hand-off needs no other thread.
 //!
-//! **Invariant.** Nothing is sent, spawned or released while a record is locked.
+//! **Invariant.** No request is sent, no task runs and no guard is dropped while a record is locked.
 
 mod call;
 pub(crate) mod client;

@@ -27,7 +27,7 @@ pub struct LockOptions {
     pub max_hold: Option<Duration>,
     pub min_hold: Option<Duration>,
     pub heartbeat_every: Option<Duration>,
-    pub owner: String,
+    pub owner: Option<String>,
     pub note: Option<String>,
     pub identity: Option<String>,
     pub payload: Option<Payload>,
@@ -119,7 +119,7 @@ impl LockOptions {
         if let Some(progress) = self.heartbeat_every {
             within("the heartbeat interval", progress, MILLISECOND, Duration::MAX)?;
         }
-        at_most("the owner's label", &self.owner, Owner::MAX_LABEL)?;
+        at_most("the owner's label", self.owner.as_deref().unwrap_or_default(), Owner::MAX_LABEL)?;
         at_most("the note", self.note.as_deref().unwrap_or_default(), Owner::MAX_NOTE)?;
         at_most("the identity", self.identity.as_deref().unwrap_or_default(), Identity::MAX_NAME)?;
         if self.identity.as_deref() == Some("") {
@@ -140,7 +140,10 @@ impl LockOptions {
             max_hold: self.max_hold,
             min_hold: self.min_hold.filter(|min| !min.is_zero()),
             heartbeat_every: self.heartbeat_every,
-            owner: Owner::of_this_process(self.owner.clone(), self.note.clone()),
+            owner: Owner::of_this_process(
+                self.owner.clone().unwrap_or_default(),
+                self.note.clone(),
+            ),
             identity: self.identity.clone().map(identity_of_this_process),
             payload: self.payload.clone(),
             store_clock: !self.no_store_clock,
@@ -354,7 +357,7 @@ mod tests {
 
     #[test]
     fn labels_and_notes_are_bounded() {
-        message(LockOptions { owner: "x".repeat(129), ..LockOptions::default() });
+        message(LockOptions { owner: Some("x".repeat(129)), ..LockOptions::default() });
         message(LockOptions { note: Some("x".repeat(1025)), ..LockOptions::default() });
     }
 }

@@ -48,7 +48,7 @@ pub(crate) struct LeaseState {
     members: Option<Box<Members>>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Debug, Default)]
 struct LeaseFacts {
     phase: LeasePhase,
     renewals: u64,
@@ -74,23 +74,6 @@ impl LeaseFacts {
     fn reason_of_expiry(&self) -> LossReason {
         self.failure.as_deref().cloned().unwrap_or(LossReason::Expired)
     }
-
-    fn new(sent: ClockReading, now: ClockReading) -> Self {
-        let phase = LeasePhase::Held;
-        let (first_ttl, wanted_since, failure) = (None, None, None);
-        Self {
-            phase,
-            renewals: 0,
-            sent,
-            heartbeat: now,
-            hold_delay: Duration::ZERO,
-            late: None,
-            breaks: None,
-            first_ttl,
-            wanted_since,
-            failure,
-        }
-    }
 }
 
 impl LeaseState {
@@ -102,7 +85,7 @@ impl LeaseState {
         terms: &Arc<LeaseConfig>,
         clock: Arc<dyn Clock>,
     ) -> Self {
-        let facts = Watched::new(LeaseFacts::new(now, now));
+        let facts = Watched::new(LeaseFacts { sent: now, heartbeat: now, ..LeaseFacts::default() });
         Self {
             name: name.into(),
             id,
@@ -127,10 +110,8 @@ impl LeaseState {
         renewals: u64,
         previous: Option<SharedTenure>,
     ) -> Self {
-        self.facts.modify(|facts| {
-            (facts.sent, facts.renewals) = (sent, renewals);
-            false
-        });
+        self.facts.lock().sent = sent;
+        self.facts.lock().renewals = renewals;
         // A grant or a hand-off may come long after the last write.
         if self.session.is_none() && entry == self.id {
             self.acquired = sent;
@@ -147,10 +128,7 @@ impl LeaseState {
 
     /// The same, held under a session, at first for `first_ttl`.
     pub(crate) fn under_session(self, session: Arc<Self>, first_ttl: Option<Duration>) -> Self {
-        self.facts.modify(|facts| {
-            facts.first_ttl = first_ttl;
-            false
-        });
+        self.facts.lock().first_ttl = first_ttl;
         Self { session: Some(session), ..self }
     }
 
@@ -158,28 +136,18 @@ impl LeaseState {
         self.session.as_ref().is_some_and(|own| Arc::ptr_eq(own, session))
     }
 
-    /// A lease made of others, which is held while at least `members.0` of `members.1` are. It checks its
-    /// members before each answer, so it never claims more than they do.
-    pub(crate) fn composite(
-        name: String,
-        id: HolderId,
-        token: FencingToken,
-        terms: &LeaseConfig,
-        clock: Arc<dyn Clock>,
-        members: (usize, Vec<Arc<Self>>),
-    ) -> Self {
-        let now = clock.now();
-        let members = Some(Box::new(Members::new(members.0, members.1)));
-        let composite =
-            Self { members, ..Self::new(name, id, token, now, &terms.clone().into(), clock) };
-        composite.apply_clock();
-        composite
+    /// The same as a composite lease, which is held while `needed` of its members are. It checks them before each
+    /// answer, so it never claims more than they do.
+    pub(crate) fn with_members(mut self, needed: usize, members: Vec<Arc<Self>>) -> Self {
+        self.members = Some(Box::new(Members::new(needed, members)));
+        self.apply_clock();
+        self
     }
 
     /// Adds a member to a composite lease.
     pub(crate) fn add_member(&self, member: Arc<Self>) {
         if let Some(members) = &self.members {
-            let limit = self.facts.borrow().late.as_ref().map(|late| late.limit);
+            let limit = self.facts.lock().late.as_ref().map(|late| late.limit);
             if let Some(limit) = limit {
                 member.allow_late_renewals(limit);
             }
@@ -190,13 +158,13 @@ impl LeaseState {
 
     pub(crate) fn is_held(&self) -> bool {
         self.apply_clock();
-        let facts = self.facts.borrow();
+        let facts = self.facts.lock();
         facts.phase.is_live() && !self.is_overdue_by(&facts)
     }
 
     /// Whether time changes its phase, other than through its session.
     pub(crate) fn changes_by_time(&self) -> bool {
-        let facts = self.facts.borrow();
+        let facts = self.facts.lock();
         let limit = self.terms.max_hold.or(self.terms.heartbeat_every).or(facts.first_ttl);
         facts.phase.is_live() && (self.session.is_none() || limit.is_some())
     }
@@ -204,7 +172,7 @@ impl LeaseState {
     /// The time to the end of the lease without another renewal; zero after its end.
     pub(crate) fn remaining(&self) -> Duration {
         self.apply_clock();
-        let facts = self.facts.borrow();
+        let facts = self.facts.lock();
         if facts.phase.is_live() {
             self.time_left(&facts, self.clock.now())
         } else {
@@ -215,11 +183,8 @@ impl LeaseState {
     /// Updates the phase by the clocks.
     pub(crate) fn apply_clock(&self) {
         let now = self.clock.now();
-        self.facts.modify(|facts| {
-            if !facts.phase.is_live() {
-                return false;
-            }
-            let mut moved = false;
+        self.facts.modify(|facts| { if !facts.phase.is_live() { return false; }
+let mut moved = false;
             match self.members.as_ref().map(|members| members.status(now)) {
                 None => {}
                 Some(MembersStatus::Held(sent)) => moved = self.follow(facts, sent, now),
@@ -229,7 +194,7 @@ impl LeaseState {
                     return true;
                 }
             }
-moved |= self.note_overdue(facts, now);
+            moved |= self.note_overdue(facts, now);
             if let Some(reason) = self.ended_by_time(facts, now) {
                 self.lose(facts, reason, now);
                 return true;
@@ -271,10 +236,10 @@ moved |= self.note_overdue(facts, now);
     fn ended_by_time(&self, facts: &LeaseFacts, now: ClockReading) -> Option<LossReason> {
         if let Some(session) = &self.session {
             session.apply_clock();
-            if let Some((reason, _)) = self.break_in(&session.facts.borrow()) {
+            if let Some((reason, _)) = self.break_in(&session.facts.lock()) {
                 return Some(reason.clone());
             }
-            match &session.facts.borrow().phase {
+            match &session.facts.lock().phase {
                 LeasePhase::Lost(reason) => return Some(reason.clone()),
                 LeasePhase::Released => return Some(LossReason::SessionClosed),
                 LeasePhase::Held | LeasePhase::AtRisk => {}
@@ -306,14 +271,9 @@ moved |= self.note_overdue(facts, now);
             if !facts.phase.is_live() {
                 return false;
             }
-            *facts = LeaseFacts {
-                late: facts.late.take(),
-                hold_delay: facts.hold_delay,
-                renewals: facts.renewals + 1,
-                wanted_since: facts.wanted_since,
-                breaks: facts.breaks.take(),
-                ..LeaseFacts::new(sent, facts.heartbeat)
-            };
+            (facts.phase, facts.sent) = (LeasePhase::Held, sent);
+            (facts.first_ttl, facts.failure) = (None, None);
+            facts.renewals += 1;
             metrics::counter!("leaselock_renewals_total").increment(1);
             true
         })
@@ -326,7 +286,7 @@ moved |= self.note_overdue(facts, now);
 
     /// Since when another process has waited, by its wall clock.
     pub(crate) fn wanted_since(&self) -> Option<SystemTime> {
-        let own = self.facts.borrow().wanted_since.map(Into::into);
+        let own = self.facts.lock().wanted_since.map(Into::into);
         let members = || self.members.as_ref()?.wanted_since();
         own.or_else(members).or_else(|| self.session.as_ref()?.wanted_since())
     }
@@ -340,19 +300,13 @@ moved |= self.note_overdue(facts, now);
             }
             _ => LossReason::Unreachable { cause },
         };
-        self.facts.modify(|facts| {
-            facts.failure = Some(Box::new(reason));
-            false
-        });
+        self.facts.lock().failure = Some(Box::new(reason));
     }
 
     pub(crate) fn heartbeat(&self) {
         self.apply_clock();
         let now = self.clock.now();
-        self.facts.modify(|facts| {
-            facts.heartbeat = now;
-            false
-        });
+        self.facts.lock().heartbeat = now;
     }
 
     /// Lets the maximum hold begin `delay` after the acquisition. `Duration::MAX` suspends it.
@@ -402,7 +356,7 @@ moved |= self.note_overdue(facts, now);
     }
 
     pub(crate) fn loss(&self) -> Option<LossReason> {
-        match &self.facts.borrow().phase {
+        match &self.facts.lock().phase {
             LeasePhase::Lost(reason) => Some(reason.clone()),
             _ => None,
         }
@@ -410,14 +364,14 @@ moved |= self.note_overdue(facts, now);
 
     /// Whether the lease is held as of the last check of the clocks.
     pub(crate) fn is_live(&self) -> bool {
-        self.facts.borrow().phase.is_live()
+        self.facts.lock().phase.is_live()
     }
 
     /// The next time at which the phase changes by time, unless a clock is set before. The time left counts
     /// by the clock that has moved further: after a freeze of the monotonic clock, its own deadline is too
     /// late (hazard H7).
     pub(crate) fn next_event(&self) -> BootTime {
-        let (facts, now) = (self.facts.borrow(), self.clock.now());
+        let (facts, now) = (self.facts.lock(), self.clock.now());
         let is_overdue = self.is_overdue_by(&facts);
         let mut left = if is_overdue { CLOCK_CHECK_INTERVAL } else { self.time_left(&facts, now) };
         if facts.phase == LeasePhase::Held {
@@ -432,13 +386,13 @@ moved |= self.note_overdue(facts, now);
 
     /// When the lease on record ends for its holder. No write of this acquisition begins later.
     pub(crate) fn last_write(&self) -> BootTime {
-        self.sent(&self.facts.borrow()).boot.plus(holder_validity(self.ttl))
+        self.sent(&self.facts.lock()).boot.plus(holder_validity(self.ttl))
     }
 
     fn sent(&self, facts: &LeaseFacts) -> ClockReading {
         match &self.session {
             Some(session) => {
-                let facts = session.facts.borrow();
+                let facts = session.facts.lock();
                 self.break_in(&facts).map_or_else(|| session.sent(&facts), |(_, sent)| *sent)
             }
             None => facts.sent,
@@ -451,7 +405,7 @@ moved |= self.note_overdue(facts, now);
 
     pub(crate) fn status(&self) -> LeaseStatus {
         let wanted_since = self.wanted_since();
-        let facts = self.facts.borrow();
+        let facts = self.facts.lock();
         let boot = self.limits(&facts).map(|(from, limit)| from.boot.plus(limit)).min();
         let wall = self.limits(&facts).map(|(from, limit)| from.wall.plus(limit)).min();
         let renewal = |facts: &LeaseFacts| {
@@ -464,7 +418,7 @@ moved |= self.note_overdue(facts, now);
             (facts.renewals, trouble)
         };
         let (renewals, trouble) = match &self.session {
-            Some(session) => renewal(&session.facts.borrow()),
+            Some(session) => renewal(&session.facts.lock()),
             None => renewal(&facts),
         };
         let is_renewable = boot == Some(self.sent(&facts).boot.plus(holder_validity(self.ttl)));

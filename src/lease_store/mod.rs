@@ -154,7 +154,7 @@ impl LeaseStore {
             let next = match (lock::acquire(found, &evidence, &intent), found) {
                 (AcquireDecision::Write { record, .. }, _) => *record,
                 (AcquireDecision::AlreadyHeld, Some(own)) => lock::claim(own, &intent, now.wall),
-                (AcquireDecision::CheckSession(id) | AcquireDecision::EndSession(id), _) => {
+                (AcquireDecision::CheckSession(id), _) => {
                     sessions.insert(id, self.check_session(name, id).await?);
                     continue;
                 }

@@ -244,9 +244,7 @@ impl Local {
                 })
             }
             AcquireDecision::AlreadyHeld => self.claim(index, draft, moment),
-            AcquireDecision::CheckSession(session) | AcquireDecision::EndSession(session) => {
-                self.judge_session(index, session, moment)
-            }
+            AcquireDecision::CheckSession(session) => self.judge_session(index, session, moment),
             AcquireDecision::WrongKind(found) => end(Err(wrong_kind(&self.name, call.kind, found))),
             AcquireDecision::LimitMismatch(stored) => {
                 end(Err(other_limit(&self.name, call.share.limit, stored)))

@@ -33,7 +33,7 @@ macro_rules! common_setters {
     } };
     (owner) => { $crate::primitives::methods::setters! {
         /// A label for the record, at most 128 bytes. It shows others who holds the lease or waits for it.
-        owner(label: impl Into<String>) { owner: label.into() }
+        owner(label: impl Into<String>) { owner: Some(label.into()) }
     } };
     (note) => { $crate::primitives::methods::setters! {
         /// Free text for the record, at most 1,024 bytes.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::expiry::{Evidence, Rule, is_past};
-use crate::protocol::queue::{self, Admission, SessionCheck, Share, grant_waiters};
+use crate::protocol::queue::{self, Admission, Share, grant_waiters};
 use crate::record::{
     BreakMark, Ended, Kind, Lease, MAX_TTL, MAX_WAITERS, MIN_TTL, Mode, Payload, Record, Ticket,
 };
@@ -69,10 +69,8 @@ pub enum AcquireDecision {
     /// The lock is held, and this record has a ticket of the contender. Write it over the version that was
     /// read.
     Queue(Box<Record>),
-    /// The decision depends on this session. Read its record first.
+    /// The decision depends on this session. Read its record first, and end it there if it has expired.
     CheckSession(HolderId),
-    /// The decision depends on this session, which has expired. End it first, by a write of its own record.
-    EndSession(HolderId),
     /// The name belongs to another primitive.
     WrongKind(Kind),
     /// The semaphore has another limit.
@@ -113,8 +111,7 @@ pub fn acquire(
             AcquireDecision::Write { record: Box::new(record), takeover }
         }
         Admission::Closed { record, until } => enqueue_or_wait(record, until, now, intent),
-        Admission::Unclear(SessionCheck::Read(session)) => AcquireDecision::CheckSession(session),
-        Admission::Unclear(SessionCheck::End(session)) => AcquireDecision::EndSession(session),
+        Admission::Unclear(session) => AcquireDecision::CheckSession(session),
     }
 }
 

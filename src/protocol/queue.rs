@@ -52,15 +52,7 @@ pub(super) enum Admission<'a> {
     /// has no entries that have certainly ended.
     Closed { record: Cow<'a, Record>, until: BootTime },
     /// The answer depends on a session.
-    Unclear(SessionCheck),
-}
-
-/// The next step for a session, before any decision.
-pub(super) enum SessionCheck {
-    /// Read its record.
-    Read(HolderId),
-    /// End it: it has expired.
-    End(HolderId),
+    Unclear(HolderId),
 }
 
 /// Decides whether the acquisition `id` may enter.
@@ -119,16 +111,13 @@ pub(super) fn admit<'a>(
     Admission::Closed { record, until }
 }
 
-/// The time until which a session lives unless it is renewed. `None` if it has ended.
-fn alive_until(
-    session: HolderId,
-    evidence: &Evidence<'_>,
-) -> Result<Option<BootTime>, SessionCheck> {
+/// The time until which a session lives unless it is renewed. `None` if it has ended. An error needs a check.
+fn alive_until(session: HolderId, evidence: &Evidence<'_>) -> Result<Option<BootTime>, HolderId> {
     match evidence.sessions.status(session) {
-        None => Err(SessionCheck::Read(session)),
+        None => Err(session),
         Some(SessionStatus::Ended) => Ok(None),
         Some(SessionStatus::Open(LeaseVerdict::AliveUntil(end))) => Ok(Some(end)),
-        Some(SessionStatus::Open(LeaseVerdict::Expired(_))) => Err(SessionCheck::End(session)),
+        Some(SessionStatus::Open(LeaseVerdict::Expired(_))) => Err(session),
     }
 }
 
@@ -419,7 +408,7 @@ mod tests {
         let alive = SessionStatus::Open(LeaseVerdict::AliveUntil(SOON));
         assert_eq!(ask(&[(2, alive)]), AcquireDecision::HeldUntil(SOON));
         let run_out = SessionStatus::Open(LeaseVerdict::Expired(Rule::Observation));
-        assert_eq!(ask(&[(2, run_out)]), AcquireDecision::EndSession(session(2)));
+        assert_eq!(ask(&[(2, run_out)]), AcquireDecision::CheckSession(session(2)));
         let ended = |of| (of, SessionStatus::Ended);
         assert_eq!(ask(&[ended(2)]), AcquireDecision::CheckSession(session(1)));
         assert_eq!(ask(&[ended(2), ended(1)]), AcquireDecision::CheckSession(session(0)));

@@ -6,8 +6,8 @@ use futures::future::{FutureExt, join_all, select_all};
 use tokio::sync::oneshot;
 
 use crate::driver::Attempt;
-use crate::driver::client::Client;
 use crate::inspect::lock_info::LockInfo;
+use crate::lease::context::ended_early;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::{LeaseConfig, LockOptions};
 use crate::machine::Wait;
@@ -35,13 +35,14 @@ pub(super) async fn contend(
     limit: Wait,
 ) -> Result<Attempt> {
     let terms = options.check()?;
-    let member =
-        |client: &Arc<Client>| Ok((Arc::clone(client), key::key(client.store.prefix(), name)?));
+    for member in quorum.members.iter() {
+        key::key(member.store.prefix(), name)?;
+    }
     let context = QuorumContext {
         name: name.to_owned(),
-        members: quorum.members.iter().map(member).collect::<Result<_>>()?,
+        members: Arc::clone(&quorum.members),
         // The composite limits the hold, not its members.
-        terms: LeaseConfig { max_hold: None, ..terms.clone() },
+        terms: LeaseConfig { max_hold: None, ..terms.clone() }.into(),
         needed: quorum.majority(),
     };
     let rng = quorum.members[0].store.rng();
@@ -66,9 +67,7 @@ pub(super) async fn contend(
         // A guard that nobody receives releases itself.
         let _ = send.send(attempt);
     });
-    answer.await.unwrap_or_else(|_| {
-        Err(Error::new(ErrorKind::Internal, "the task that acquires the lock has ended"))
-    })
+    answer.await.unwrap_or_else(|_| Err(ended_early()))
 }
 
 struct QuorumAcquire {
@@ -165,7 +164,7 @@ impl QuorumAcquire {
 
     /// Sleeps, but not beyond the next shutdown of a store.
     async fn sleep_until(&self, resume: BootTime) {
-        let open = self.context.members.iter().map(|(client, _)| client.closing());
+        let open = self.context.members.iter().map(|client| client.closing());
         let open = open.filter(|closing| !*closing.borrow()).map(|mut closing| {
             async move { drop(closing.wait_for(|closing| *closing).await) }.boxed()
         });

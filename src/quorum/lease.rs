@@ -48,11 +48,11 @@ pub(super) fn guard_of(mut round: Round, terms: &LeaseConfig) -> Result<LockGuar
     let (name, token, clock) = (context.name.clone(), states[0].token, Arc::clone(context.clock()));
     debug_assert!(states.iter().all(|member| member.token == token), "one round, one token");
     tracing::info!(lock = %name, %token, "acquired by a majority");
-    let members = (context.needed, states);
-    let state = Arc::new(LeaseState::composite(name, round.id, token, terms, clock, members));
+    let state = LeaseState::new(name, round.id, token, clock.now(), &terms.clone().into(), clock);
+    let state = Arc::new(state.with_members(context.needed, states));
     let (sender, commands) = mpsc::unbounded_channel();
     let task = CompositeTask { state: Arc::clone(&state), round, commands };
-    context.members[0].0.spawn_untracked(task.run());
+    context.members[0].spawn_untracked(task.run());
     Ok(LockGuard::new(state, Arc::new(CompositeWriter(sender))))
 }
 
@@ -129,7 +129,7 @@ impl CompositeTask {
     fn next_repair(&self) -> BootTime {
         let context = &self.round.context;
         let every = context.terms.renew_every.unwrap_or(context.terms.ttl / 3);
-        context.clock().now().boot.plus(until_renewal(every, &**context.members[0].0.store.rng()))
+        context.clock().now().boot.plus(until_renewal(every, &**context.members[0].store.rng()))
     }
 
     fn note(&mut self, number: usize, mut report: MemberReport) {

@@ -10,9 +10,9 @@
 
 use std::sync::Arc;
 
-use object_store::path::Path;
 use tokio::sync::{mpsc, watch};
 
+use crate::driver::AcquireRequest;
 use crate::driver::client::Client;
 use crate::inspect::lock_info::LockInfo;
 use crate::lease::guard::LockGuard;
@@ -29,17 +29,16 @@ use crate::types::token::FencingToken;
 #[derive(Debug)]
 pub(super) struct QuorumContext {
     pub(super) name: String,
-    /// The stores, and the lock's key on each.
-    pub(super) members: Vec<(Arc<Client>, Path)>,
+    pub(super) members: Arc<[Arc<Client>]>,
     /// For each member.
-    pub(super) terms: LeaseConfig,
+    pub(super) terms: Arc<LeaseConfig>,
     pub(super) needed: usize,
 }
 
 impl QuorumContext {
     /// The clock for everything that involves no single store.
     pub(super) fn clock(&self) -> &Arc<dyn Clock> {
-        self.members[0].0.store.clock()
+        self.members[0].store.clock()
     }
 }
 
@@ -88,11 +87,11 @@ impl Round {
     /// Starts to read every member.
     pub(super) fn begin(context: Arc<QuorumContext>) -> Self {
         let (sender, received) = mpsc::unbounded_channel();
-        let id = HolderId::from_random(context.members[0].0.store.rng().bits());
+        let id = HolderId::from_random(context.members[0].store.rng().bits());
         let reports = context.members.iter().map(|_| None).collect();
         let (proposal, caller) = (watch::Sender::new(None), watch::Sender::new(()));
         let round = Self { context, id, reports, proposal, received, sender, caller };
-        for (number, (client, _)) in round.context.members.iter().enumerate() {
+        for (number, client) in round.context.members.iter().enumerate() {
             let (vote, sender) = (round.vote(number), round.sender.clone());
             let report = move |report| drop(sender.send((number, report)));
             client.spawn_inline(vote.run(round.proposal.subscribe(), report));
@@ -102,10 +101,16 @@ impl Round {
 
     /// A vote under a new identity of this acquisition.
     fn vote(&self, number: usize) -> MemberVote {
-        let (client, _) = &self.context.members[number];
+        let client = &self.context.members[number];
         let id = self.id.alias(client.store.rng().bits());
-        let (name, terms) = (&self.context.name, self.context.terms.clone());
-        MemberVote::new(client, name, terms, id, self.caller.subscribe())
+        let request =
+            AcquireRequest::alone(Arc::clone(client), Kind::Lock, self.context.name.clone());
+        MemberVote {
+            request,
+            terms: Arc::clone(&self.context.terms),
+            id,
+            round: self.caller.subscribe(),
+        }
     }
 
     /// Starts to acquire the missing members with the acquisition's token.
@@ -118,7 +123,7 @@ impl Round {
                 Some(_) => self.reports[number] = None,
             }
             let (vote, sender) = (self.vote(number), self.sender.clone());
-            self.context.members[number].0.spawn(async move {
+            self.context.members[number].spawn(async move {
                 let _ = sender.send((number, vote.join(token).await));
             });
         }
@@ -170,12 +175,12 @@ impl Round {
     }
 
     fn unchecked(&self) -> Vec<bool> {
-        self.context.members.iter().map(|(client, _)| !client.store.is_known_fit()).collect()
+        self.context.members.iter().map(|client| !client.store.is_known_fit()).collect()
     }
 
     /// Whether a silent member that was `unchecked` is being checked, or has passed since.
     fn awaits_check(&self, unchecked: &[bool]) -> bool {
-        self.context.members.iter().enumerate().any(|(number, (client, _))| {
+        self.context.members.iter().enumerate().any(|(number, client)| {
             let has_begun = client.store.is_being_checked() || client.store.is_known_fit();
             has_begun && unchecked[number] && self.reports[number].is_none()
         })
@@ -185,7 +190,7 @@ impl Round {
     fn propose(&self) {
         let reported = self.reports.iter().flatten().filter_map(MemberReport::floor);
         let members = self.context.members.iter();
-        let known = members.filter_map(|(client, _)| {
+        let known = members.filter_map(|client| {
             client.record(Kind::Lock, &self.context.name).ok()?.known().highest
         });
         self.proposal.send_replace(reported.chain(known).max());

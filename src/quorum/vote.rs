@@ -9,12 +9,10 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use crate::driver::client::Client;
 use crate::driver::{AcquireOutcome, AcquireRequest, Attempt};
 use crate::lease::options::LeaseConfig;
 use crate::machine::{Role, Wait};
 use crate::quorum::round::MemberReport;
-use crate::record::Kind;
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
@@ -25,26 +23,15 @@ const SECOND: u64 = 1_000_000;
 /// A contender at one member.
 #[derive(Debug)]
 pub(super) struct MemberVote {
-    request: AcquireRequest,
-    terms: Arc<LeaseConfig>,
-    id: HolderId,
+    pub(super) request: AcquireRequest,
+    pub(super) terms: Arc<LeaseConfig>,
+    /// New, and of the same acquisition as the ids at other members.
+    pub(super) id: HolderId,
     /// Closed when the round has ended.
-    round: watch::Receiver<()>,
+    pub(super) round: watch::Receiver<()>,
 }
 
 impl MemberVote {
-    /// `id` is new, and belongs to the same acquisition as the ids at other members.
-    pub(super) fn new(
-        client: &Arc<Client>,
-        name: &str,
-        terms: LeaseConfig,
-        id: HolderId,
-        round: watch::Receiver<()>,
-    ) -> Self {
-        let request = AcquireRequest::alone(Arc::clone(client), Kind::Lock, name.into());
-        Self { request, terms: terms.into(), id, round }
-    }
-
     /// Reports the member's state. If it is free, waits for the proposal, and reports the vote for it.
     pub(super) async fn run(
         mut self,
@@ -78,10 +65,13 @@ impl MemberVote {
     }
 
     async fn call(&mut self, role: Role) -> Result<AcquireOutcome> {
+        let call = async {
+            self.request.call(self.id, Arc::clone(&self.terms), role, Wait::No)?.reply().await
+        };
         tokio::select! {
             biased;
             _ = self.round.changed() => Err(Error::new(ErrorKind::Internal, "the round has ended")),
-            outcome = self.request.call(self.id, Arc::clone(&self.terms), role, Wait::No) => outcome,
+            outcome = call => outcome,
         }
     }
 

@@ -325,7 +325,8 @@ fn each_test_that_the_usual_run_leaves_out_exists() {
         .filter(|name| name.contains('_'))
         .collect();
     assert!(names.len() > 10, "only {names:?} were found");
-    let sources = ["src", "tests", "cli", "crates"].map(|folder| files(folder, &[".rs"])).concat();
+    let sources =
+        ["src", "tests", "cli", "crates", "verify"].map(|folder| files(folder, &[".rs"])).concat();
     let exists = |name: &str| {
         let is_test = |line: &str| line.contains("fn ") && line.contains(name);
         sources.iter().any(|(_, text)| text.lines().any(is_test))

@@ -50,20 +50,16 @@ impl LeaseState {
 
     /// Whether work may rely on the entry. A broken one keeps others out until its holder has stopped.
     pub(crate) fn is_in_use(&self) -> bool {
-        let stopped = self.facts.borrow().breaks.as_ref().is_some_and(|breaks| breaks.stopped);
+        let stopped = self.facts.lock().breaks.as_ref().is_some_and(|breaks| breaks.stopped);
         self.is_live() || (self.is_broken() && !stopped)
     }
 
     /// Notes that the holder has stopped. Returns whether the caller has to release a broken entry: once (hazard H47).
     pub(crate) fn stop_broken(&self) -> bool {
-        let mut is_first = false;
-        if self.is_broken() {
-            self.facts.modify(|facts| {
-                is_first =
-                    !std::mem::replace(&mut facts.breaks.get_or_insert_default().stopped, true);
-                false
-            });
-        }
-        is_first
+        self.is_broken()
+            && !std::mem::replace(
+                &mut self.facts.lock().breaks.get_or_insert_default().stopped,
+                true,
+            )
     }
 }

@@ -75,7 +75,7 @@ impl LeaseState {
 
     /// Whether the lease waits for a late renewal.
     pub(crate) fn is_overdue(&self) -> bool {
-        self.is_overdue_by(&self.facts.borrow())
+        self.is_overdue_by(&self.facts.lock())
     }
 
     pub(super) fn is_overdue_by(&self, facts: &LeaseFacts) -> bool {

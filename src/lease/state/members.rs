@@ -76,7 +76,7 @@ impl Members {
         readings.clear();
         states.retain(|state| {
             state.apply_clock();
-            let facts = state.facts.borrow();
+            let facts = state.facts.lock();
             if facts.phase.is_live() {
                 readings.push((now.since(facts.sent), facts.sent));
                 return true;
@@ -156,9 +156,8 @@ mod tests {
             Arc::new(LeaseState::new("x", id, token, sent, &terms.clone().into(), clock))
         };
         let members: Vec<_> = sent.iter().map(member).collect();
-        let of = (needed, members.clone());
-        let composite =
-            LeaseState::composite("x".into(), id, token, &terms, Arc::clone(&shared), of);
+        let composite = LeaseState::new("x", id, token, clock.now(), &terms.into(), shared)
+            .with_members(needed, members.clone());
         World { clock, members, composite }
     }
 

@@ -117,10 +117,11 @@ impl From<Gone> for LossReason {
 }
 
 /// The phase of a lease.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LeasePhase {
     /// Held.
+    #[default]
     Held,
     /// Held, but without an acknowledged renewal for half of the TTL.
     AtRisk,

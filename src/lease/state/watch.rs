@@ -119,7 +119,7 @@ impl LeaseState {
                 // Counted before the check, so that no change in between is missed.
                 let mut seen = state.seen();
                 state.apply_clock();
-                if let Some(found) = wanted(&state.facts.borrow().phase) {
+                if let Some(found) = wanted(&state.facts.lock().phase) {
                     return found;
                 }
                 state.changed(&mut seen).await;

@@ -1,47 +1,39 @@
 //! A value with notice of its changes. Like `tokio::sync::watch`, in a sixth of its memory: there may be
 //! thousands of leases, and few of them have watchers.
 
-use std::fmt;
-use std::ops::Deref;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::pin::pin;
 use std::sync::MutexGuard;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::Notify;
 
 use crate::runtime::mutex::Mutex;
 
+#[derive(Debug)]
 pub(super) struct Watched<T> {
-    inner: Mutex<Versioned<T>>,
+    value: Mutex<T>,
+    changes: AtomicU64,
     changed: Notify,
 }
 
-struct Versioned<T> {
-    value: T,
-    changes: u64,
-}
-
-/// The locked value.
-pub(super) struct Borrowed<'a, T>(MutexGuard<'a, Versioned<T>>);
-
 impl<T> Watched<T> {
     pub(super) fn new(value: T) -> Self {
-        Self { inner: Mutex::new(Versioned { value, changes: 0 }), changed: Notify::new() }
+        Self { value: Mutex::new(value), changes: AtomicU64::new(0), changed: Notify::new() }
     }
 
-    pub(super) fn borrow(&self) -> Borrowed<'_, T> {
-        Borrowed(self.inner.lock())
+    /// A change through the result notifies no watcher.
+    pub(super) fn lock(&self) -> MutexGuard<'_, T> {
+        self.value.lock()
     }
 
     /// Changes the value. If `change` returns true, or panics after a possible change, watchers are notified.
     /// Returns what `change` returns.
     pub(super) fn modify(&self, change: impl FnOnce(&mut T) -> bool) -> bool {
-        let mut inner = self.inner.lock();
-        let changed = catch_unwind(AssertUnwindSafe(|| change(&mut inner.value)));
-        let notify = *changed.as_ref().unwrap_or(&true);
-        inner.changes += u64::from(notify);
-        drop(inner);
-        if notify {
+        let mut value = self.lock();
+        let changed = catch_unwind(AssertUnwindSafe(|| change(&mut value)));
+        if *changed.as_ref().unwrap_or(&true) {
+            self.changes.fetch_add(1, Ordering::SeqCst);
+            drop(value);
             self.changed.notify_waiters();
         }
         changed.unwrap_or_else(|panic| resume_unwind(panic))
@@ -49,7 +41,7 @@ impl<T> Watched<T> {
 
     /// The number of changes so far, for [`changed_since`](Self::changed_since).
     pub(super) fn changes(&self) -> u64 {
-        self.inner.lock().changes
+        self.changes.load(Ordering::SeqCst)
     }
 
     /// Waits until the number of changes differs from `seen`.
@@ -58,28 +50,13 @@ impl<T> Watched<T> {
     /// Cancel safe: it has no effect.
     pub(super) async fn changed_since(&self, seen: u64) {
         loop {
-            let mut changed = pin!(self.changed.notified());
-            // Subscribed before the check, so that no change in between is missed.
-            changed.as_mut().enable();
+            // `notify_waiters` reaches it from its creation on, so no change after the check is missed.
+            let changed = self.changed.notified();
             if self.changes() != seen {
                 return;
             }
             changed.await;
         }
-    }
-}
-
-impl<T> Deref for Borrowed<'_, T> {
-    type Target = T;
-
-    fn deref(&self) -> &T {
-        &self.0.value
-    }
-}
-
-impl<T: fmt::Debug> fmt::Debug for Watched<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.borrow().fmt(f)
     }
 }
 
@@ -99,6 +76,6 @@ mod tests {
         };
         assert!(catch_unwind(AssertUnwindSafe(change)).is_err());
         watched.changed_since(seen).await;
-        assert_eq!(*watched.borrow(), 1);
+        assert_eq!(*watched.lock(), 1);
     }
 }

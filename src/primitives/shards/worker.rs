@@ -68,7 +68,7 @@ impl WorkerTask {
         let config = options.check()?.into();
         let session = open_session(&client, &options, Wait::Forever).await?;
         let permits = Semaphore::new(client.clone(), name, MAX_PERMITS, Some(session.clone()));
-        let membership = permits.owner(options.owner).acquire().await?;
+        let membership = permits.owner(options.owner.unwrap_or_default()).acquire().await?;
         let (commands, received) = mpsc::unbounded_channel();
         let (sender, shards) = mpsc::unbounded_channel();
         let (changes, changed) = watch::channel(());

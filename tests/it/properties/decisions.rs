@@ -82,7 +82,6 @@ proptest! {
             other @ (AcquireDecision::Done
             | AcquireDecision::Queue(_)
             | AcquireDecision::CheckSession(_)
-            | AcquireDecision::EndSession(_)
             | AcquireDecision::WrongKind(_)
             | AcquireDecision::LimitMismatch(_)) => prop_assert!(false, "{:?}", other),
             AcquireDecision::HeldUntil(end) => {
