@@ -411,6 +411,7 @@ impl Local {
             WriteOutcome::Conflict(_) => self.lost_race(write, moment),
             WriteOutcome::Failed(error) if self.waiting.retries.splits(write, error) => {}
             WriteOutcome::Unknown(error) | WriteOutcome::Failed(error) => {
+                self.wanted.iter_mut().for_each(|wanted| wanted.place.note_failed_write());
                 self.calls_failed(
                     error,
                     |wanted| write.intent_of(wanted.call.id).is_some(),

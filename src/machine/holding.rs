@@ -199,6 +199,8 @@ impl Local {
             WriteOutcome::Unknown(error) | WriteOutcome::Failed(error) => Some(error.clone()),
         };
         if failure.is_some() {
+            // The refused writes of others may have used up a limit of the store.
+            self.contention.note(moment.now.boot);
             self.retries.fail(moment);
         }
         for place in (0..self.held.len()).rev() {

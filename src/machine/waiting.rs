@@ -217,7 +217,9 @@ impl Local {
                 }
             }
         }
-        if write.intents.iter().any(|(_, intent)| *intent == Intent::Queue) {
+        // Without a random pause, a call could see a free lock at each read, and lose each race.
+        let is_beaten = self.wanted.iter().any(|it| it.place.may_queue && it.place.queues);
+        if is_beaten || write.intents.iter().any(|(_, intent)| *intent == Intent::Queue) {
             let retries = &mut self.waiting.retries;
             retries.conflicts += 1;
             if let Some(pauses) = retries.conflicts.checked_sub(2) {
@@ -338,7 +340,7 @@ impl Waiting {
 }
 
 impl Contention {
-    fn note(&mut self, now: BootTime) {
+    pub(super) fn note(&mut self, now: BootTime) {
         self.until = now.plus(CONTENDED);
     }
 
@@ -363,6 +365,12 @@ impl Place {
     /// Whether the call writes its ticket into the record itself.
     pub(super) fn writes_ticket(&self) -> bool {
         self.queues && self.in_vain.is_none_or(|in_vain| in_vain >= MAX_IN_VAIN)
+    }
+
+    /// Relies on a ticket object again. The store may limit the writes of the record, and the holder needs them.
+    pub(super) fn note_failed_write(&mut self) {
+        self.lost_races += 1;
+        self.in_vain = self.in_vain.and(Some(0));
     }
 
     /// Notes the present holder. Returns whether it has followed another one during the wait.

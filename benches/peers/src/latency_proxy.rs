@@ -32,7 +32,7 @@ pub struct WriteLimit {
     pub per_second: f64,
     /// The answer to a write beyond the limit: 503 from S3, 429 from Google.
     pub status: StatusCode,
-    /// Whether a write counts although the store refuses it, as it does if a condition fails.
+    /// Whether a write counts although the store refuses it, for its condition or for this limit.
     pub counts_refused: bool,
 }
 
@@ -51,6 +51,8 @@ struct State {
     requests: Requests,
     /// When each object has its full allowance again.
     refilled: HashMap<String, Nanos>,
+    /// When each object got its writes of the last second.
+    recent: HashMap<String, Vec<Nanos>>,
 }
 
 /// Runs until killed. Half of `delay` passes before the store acts, and half after that.
@@ -101,8 +103,12 @@ impl Proxy {
         clock::sleep_until(clock::after(self.delay / 2)).await;
         let (method, object) = (request.method().clone(), request.uri().path().to_owned());
         let limit = self.limit.filter(|_| [Method::PUT, Method::DELETE].contains(&method));
+        let admits = |limit: WriteLimit| match limit.counts_refused {
+            true => self.state().count(&object, clock::now()) as f64 <= limit.per_second,
+            false => self.state().admit(&object, limit.interval()),
+        };
         let answer = match limit {
-            Some(limit) if !self.state().admit(&object, limit.interval()) => {
+            Some(limit) if !admits(limit) => {
                 let answer = Response::builder().status(limit.status);
                 answer.body(Either::Right(SLOW_DOWN.into()))?
             }
@@ -144,6 +150,14 @@ impl State {
             *refilled = now.max(*refilled) + interval;
         }
         is_admitted
+    }
+
+    /// Adds a write, and returns the number of those in the last second.
+    fn count(&mut self, object: &str, now: Nanos) -> usize {
+        let recent = self.recent.entry(object.to_owned()).or_default();
+        recent.retain(|at| at + 1_000_000_000 > now);
+        recent.push(now);
+        recent.len()
     }
 
     fn refund(&mut self, object: &str, interval: Nanos) {

@@ -6,6 +6,7 @@
 mod copies;
 mod dates;
 mod newcomers;
+mod queues;
 mod share;
 mod store;
 mod waiters;
@@ -54,5 +55,8 @@ worlds! {
     waiters::one_wrong_wall_clock_does_not_slow_the_queue,
     waiters::call_that_was_given_up_does_not_announce_itself,
     waiters::long_wait_costs_one_write,
+    queues::queue_keeps_moving_with_few_polls,
+    queues::waiter_does_not_lose_each_race,
+    queues::eight_machines_keep_their_rate_under_a_write_limit,
     share::cached_view_of_a_share_is_no_damage,
 }

@@ -46,6 +46,8 @@ pub(crate) enum Fate {
 
 /// Decides on a request of a process.
 type Network = Box<dyn FnMut(usize, Verb, Object) -> Fate + Send>;
+/// Whether the store admits a write of a record at this time.
+pub(crate) type WriteLimit = Box<dyn FnMut(Duration) -> bool + Send>;
 /// The time of a change, and the object after it.
 type Version = (Duration, Option<(ObjectMeta, Bytes)>);
 
@@ -53,6 +55,10 @@ type Version = (Duration, Option<(ObjectMeta, Bytes)>);
 pub(crate) struct Server {
     /// The error of its clock, in seconds.
     pub(crate) ahead: i64,
+    /// Replaces [`ROUND_TRIP`].
+    pub(crate) round_trip: Option<Duration>,
+    pub(crate) admits: Option<WriteLimit>,
+    pub(crate) requests: u32,
     pub(crate) age_of_listings: Duration,
     /// How often a listing showed a deleted object.
     pub(crate) listed_after_deletion: usize,
@@ -84,6 +90,10 @@ impl Server {
     }
 }
 
+fn slow_down() -> Error {
+    Error::Generic { store: "World", source: "503 Service Unavailable: SlowDown".into() }
+}
+
 fn object_at(key: &Path) -> Object {
     match key.as_ref() {
         key if key.starts_with(".leaselock/queue") => Object::Ticket,
@@ -107,8 +117,10 @@ impl Connection {
         key: &Path,
         serve: impl Fn(&mut Server, &Path, Duration) -> Result<T> + Clone + Send + 'static,
     ) -> Result<T> {
+        let round_trip = self.world.state().server.round_trip.unwrap_or(ROUND_TRIP);
         let fate = {
             let state = &mut *self.world.state();
+            state.server.requests += 1;
             match &mut state.server.network {
                 _ if state.dead.contains(&self.process) => Fate::Lost,
                 Some(network) => network(self.process, verb, object_at(key)),
@@ -118,7 +130,7 @@ impl Connection {
         let arrive = move |late: Duration| {
             let (world, key, serve) = (self.world.clone(), key.clone(), serve.clone());
             tokio::spawn(async move {
-                world.pass(ROUND_TRIP / 2 + late).await;
+                world.pass(round_trip / 2 + late).await;
                 let state = &mut *world.state();
                 serve(&mut state.server, &key, state.now)
             })
@@ -136,13 +148,12 @@ impl Connection {
                 std::future::pending().await
             }
             Fate::Throttled => {
-                self.world.pass(ROUND_TRIP).await;
-                let source = "503 Service Unavailable: SlowDown".into();
-                return Err(Error::Generic { store: "World", source });
+                self.world.pass(round_trip).await;
+                return Err(slow_down());
             }
         };
         let answer = served.await.expect("no panic");
-        self.world.pass(ROUND_TRIP / 2).await;
+        self.world.pass(round_trip / 2).await;
         answer
     }
 }
@@ -163,6 +174,10 @@ impl ObjectStore for Connection {
     ) -> Result<PutResult> {
         let (process, body) = (self.process, Bytes::from(body));
         self.send(Verb::Put, key, move |server, key, now| {
+            let limit = server.admits.as_mut().filter(|_| object_at(key) == Object::Record);
+            if limit.is_some_and(|admits| !admits(now)) {
+                return Err(slow_down());
+            }
             match (&options.mode, server.current(key)) {
                 (PutMode::Create, None) => {
                     server.created_again += usize::from(server.objects.contains_key(key));

@@ -1,0 +1,101 @@
+//! The rate of a lock that several machines always want, and its requests.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use crate::store::WriteLimit;
+use crate::world::{World, ms, run, seconds};
+use crate::{Verdict, promise};
+
+/// The number of turns that count.
+const TURNS: u32 = 100;
+
+#[derive(Debug)]
+struct Figures {
+    turn: Duration,
+    requests_each: f64,
+    longest_wait: Duration,
+}
+
+/// Starts all machines at once. The figures begin once the world `has_settled`.
+async fn contend(world: &World, holds: &[Duration], has_settled: fn(&World) -> bool) -> Figures {
+    for (user, hold) in holds.iter().enumerate() {
+        world.busy(user, world.process().await.lock("x"), *hold, None);
+    }
+    while !has_settled(world) {
+        world.pass(ms(50)).await;
+    }
+    let (begun, mut turns) = (world.now(), 0);
+    let before = world.state().server.requests;
+    while turns < TURNS {
+        turns += world.turns_in(ms(50)).await.len() as u32;
+    }
+    let state = world.state();
+    let waits = (0..holds.len()).filter_map(|user| {
+        let own = state.turns.iter().filter(|turn| turn.user == user && turn.at > begun);
+        let times: Vec<_> =
+            [begun].into_iter().chain(own.map(|turn| turn.at)).chain([state.now]).collect();
+        times.windows(2).map(|two| two[1] - two[0]).max()
+    });
+    Figures {
+        turn: (state.now - begun) / turns,
+        requests_each: f64::from(state.server.requests - before) / f64::from(turns),
+        longest_wait: waits.max().expect("has machines"),
+    }
+}
+
+/// A waiter that notices its turn late makes the hold longer. Others plan by that, so they could poll ever later.
+pub(crate) fn queue_keeps_moving_with_few_polls() -> Verdict {
+    // The shortest and the longest hold in milliseconds, and the percentage of possible turns that must happen.
+    let equal = [(0, 0, 40), (5, 5, 70), (20, 20, 75), (100, 100, 70), (500, 500, 50)];
+    for (shortest, longest, least) in
+        equal.into_iter().chain([(0, 20, 70), (0, 200, 60), (0, 1000, 50)])
+    {
+        for machines in [2, 8, 16] {
+            let hold = |number| ms(shortest + (longest - shortest) * number / (machines - 1));
+            let holds: Vec<_> = (0..machines).map(hold).collect();
+            let possible = ms((shortest + longest) / 2 + 2);
+            let figures = run(async |world| {
+                world.state().server.round_trip = Some(ms(1));
+                contend(world, &holds, |world| world.state().turns.len() > 300).await
+            });
+            let is_fast = figures.turn * least <= possible * 100;
+            promise(is_fast && figures.requests_each <= 11.0, format!("{holds:?}: {figures:?}"))?;
+        }
+    }
+    Ok(())
+}
+
+/// Requests of equal length could show a free lock at each read.
+pub(crate) fn waiter_does_not_lose_each_race() -> Verdict {
+    let figures = run(async |world| {
+        world.state().server.round_trip = Some(ms(1));
+        contend(world, &[Duration::ZERO; 2], |world| world.now() > ms(200)).await
+    });
+    promise(figures.longest_wait < ms(100), format!("{figures:?}"))
+}
+
+/// The store takes 15 writes a second. Each write counts: one whose condition fails, and one that gets 503.
+pub(crate) fn eight_machines_keep_their_rate_under_a_write_limit() -> Verdict {
+    for seed in 0..4 {
+        let figures = run(async |world| {
+            world.state().seed = seed;
+            world.state().server.round_trip = Some(ms(60));
+            world.state().server.admits = Some(window(15, seconds(1)));
+            contend(world, &[ms(1); 8], |world| world.now() >= seconds(5)).await
+        });
+        // A baton needs a write and half a poll for each turn: 90 ms.
+        let is_fast = figures.turn * 85 <= ms(90) * 100 && figures.longest_wait <= seconds(2);
+        promise(is_fast && figures.requests_each <= 8.0, format!("seed {seed}: {figures:?}"))?;
+    }
+    Ok(())
+}
+
+fn window(most: usize, length: Duration) -> WriteLimit {
+    let mut recent = VecDeque::new();
+    Box::new(move |now| {
+        recent.retain(|at| now - *at < length);
+        recent.push_back(now);
+        recent.len() <= most
+    })
+}
