@@ -116,7 +116,7 @@ fn holders_exclude_each_other_despite_faults() {
     let folder = folder();
     let start = |number: usize| {
         let hold = ["0", "300", "2000"][number % 3];
-        let owner = if number % 7 == 0 { "other" } else { "" };
+        let owner = if number.is_multiple_of(7) { "other" } else { "" };
         let variables = [(SECONDS, "20"), (TTL, "2000"), (HOLD, hold), (OWNER, owner)];
         Contender::start(folder.path(), number % 2, &variables)
     };

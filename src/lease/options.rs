@@ -169,7 +169,7 @@ pub(crate) fn check_retention(time: Duration) -> Result<()> {
 }
 
 fn whole_milliseconds(what: &str, time: Duration) -> Result<()> {
-    if time.subsec_nanos() % 1_000_000 == 0 {
+    if time.subsec_nanos().is_multiple_of(1_000_000) {
         return Ok(());
     }
     invalid(format!("{what} {time:?} is finer than a millisecond"))

@@ -188,7 +188,9 @@ impl Local {
             }
             WriteOutcome::Conflict(_) => {
                 self.retries.conflicts += 1;
-                (self.retries.conflicts % MAX_CONFLICTS == 0)
+                self.retries
+                    .conflicts
+                    .is_multiple_of(MAX_CONFLICTS)
                     .then(|| too_many_conflicts(&self.name))
             }
             WriteOutcome::Failed(error)

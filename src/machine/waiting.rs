@@ -144,7 +144,9 @@ impl Local {
         let is_next = record.waiters.first().is_some_and(|ticket| ticket.id == call.id);
         if is_next && call.kind == Kind::Lock && place.listed.is_none() {
             place.listed = Some(Box::default());
-            if record.waiters.len() <= LONG_QUEUE || moment.process.rng().bits() % RARELY == 0 {
+            if record.waiters.len() <= LONG_QUEUE
+                || moment.process.rng().bits().is_multiple_of(RARELY)
+            {
                 self.list_tickets(index, &record);
             }
         }

@@ -540,7 +540,7 @@ struct InterruptedClock(AtomicU32);
 impl Clock for InterruptedClock {
     fn now(&self) -> ClockReading {
         let boot = SystemClock.now().boot;
-        if self.0.fetch_add(1, Ordering::Relaxed) % 2 == 0 {
+        if self.0.fetch_add(1, Ordering::Relaxed).is_multiple_of(2) {
             std::thread::sleep(Duration::from_millis(2));
         }
         ClockReading { boot, wall: SystemClock.now().wall }

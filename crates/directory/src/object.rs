@@ -280,10 +280,10 @@ impl<'a> DirectoryObject<'a> {
         File::create_new(staged.path.join(Reference::Now(tag).name()))?;
         sync(&staged.path)?;
         pause_point();
-        if let Err(error) = fs::rename(&staged.path, &self.path) {
-            if found(self.find(Reference::Now(tag)))?.is_none() {
-                return self.clear_leftovers(error);
-            }
+        if let Err(error) = fs::rename(&staged.path, &self.path)
+            && found(self.find(Reference::Now(tag)))?.is_none()
+        {
+            return self.clear_leftovers(error);
         }
         // The process that created a directory above may have died before it was durable.
         for above in parent.ancestors() {

@@ -96,11 +96,12 @@ impl Locked<'_> {
             self.with(|local, moment| local.set_behind(call, is_behind, moment));
         }
         if let Position::First { lock, has_loaded, has_held, .. } = &mut host.position {
-            if self.local.may_load() && !std::mem::replace(has_loaded, true) {
-                if let Some(saved) = lock.take() {
-                    self.with(|local, moment| local.load(saved, &host.terms, true, moment));
-                    self.deliver();
-                }
+            if self.local.may_load()
+                && !std::mem::replace(has_loaded, true)
+                && let Some(saved) = lock.take()
+            {
+                self.with(|local, moment| local.load(saved, &host.terms, true, moment));
+                self.deliver();
             }
             *has_held = self.local.has_lease_for(&host.terms);
         }
