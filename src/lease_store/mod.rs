@@ -158,6 +158,10 @@ impl LeaseStore {
                     sessions.insert(id, self.check_session(name, id).await?);
                     continue;
                 }
+                (AcquireDecision::Advance(next), _) => {
+                    record.save(&seen, &next).await?;
+                    continue;
+                }
                 (AcquireDecision::WrongKind(other), _) => {
                     return Err(wrong_kind(name, kind, other));
                 }

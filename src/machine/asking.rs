@@ -56,8 +56,9 @@ impl Local {
                     self.calls_failed(&error, |_| false, moment);
                 }
                 Some(index) => {
-                    let place = &mut self.wanted[index].place;
-                    (place.queues, place.may_queue) = (false, false);
+                    // It tries again later: without a ticket, a busy queue would never let it in.
+                    let Wanted { call, place, .. } = &mut self.wanted[index];
+                    (place.queues, place.queues_from) = (false, moment.after(call.terms.ttl / 2));
                 }
                 None => {}
             },

@@ -128,6 +128,7 @@ impl Local {
             } else if lacks_session && wanted.call.share.session.is_some() {
                 self.end_call(index, Err(lost(&LossReason::SessionClosed)), moment);
             } else if lacks_session
+                || wanted.place.has_old_object()
                 || entry.is_some_and(|(record, ..)| record.break_of(id).is_some())
             {
                 let Wanted { number, mut call, .. } = self.withdraw(index, moment);
@@ -259,6 +260,15 @@ impl Local {
             AcquireDecision::Queue(record) => self
                 .prepare(index, moment)
                 .or_else(|| self.create_ticket_object(index, draft, moment))
+                .unwrap_or_else(|| {
+                    // Behind a guard of this process, the call may get its turn without any wait.
+                    if !self.held.is_empty() {
+                        self.list_if_next(index, &record, moment);
+                    }
+                    self.add(index, draft, record, Intent::Queue, moment)
+                }),
+            AcquireDecision::Advance(record) => self
+                .prepare(index, moment)
                 .unwrap_or_else(|| self.add(index, draft, record, Intent::Queue, moment)),
             // A limited wait ends with a read.
             AcquireDecision::HeldUntil(_) if is_over && !call.wait.is_over(self.known.received) => {

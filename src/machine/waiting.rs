@@ -9,8 +9,8 @@ use crate::machine::entering::{Progress, Wanted};
 use crate::machine::intent::Intent;
 use crate::machine::polling::{Forecast, PollSchedule};
 use crate::machine::{
-    Alive, Begun, Call, DRAFT, Draft, Local, Moment, Notice, Number, Question, Setbacks, Step,
-    Wait, Writing,
+    Alive, Begun, Call, DRAFT, Draft, Local, Moment, NEVER, Notice, Number, Question, Setbacks,
+    Step, Wait, Writing,
 };
 use crate::protocol::lock::announce_wait;
 use crate::protocol::queue::{ListedTickets, SeenTurns};
@@ -62,9 +62,9 @@ pub(super) struct Contention {
 /// The place of one call among the waiters.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Place {
-    /// Whether it wants a ticket, and whether it may begin to want one.
+    /// Whether it wants a ticket, and from when on it may begin to want one.
     pub(super) queues: bool,
-    pub(super) may_queue: bool,
+    pub(super) queues_from: BootTime,
     /// While its ticket object is not on record: how much it has waited in vain.
     in_vain: Option<u32>,
     pub(super) had_object: bool,
@@ -119,7 +119,7 @@ impl Local {
         // Only a write right after a poll has a chance on a busy record.
         let has_waited = |since| self.known.received.since(since) >= call.terms.ttl / 2;
         let is_patient = !has_waited(call.since.boot);
-        if place.may_queue && !place.queues {
+        if now >= place.queues_from && !place.queues {
             if races && is_overtaken {
                 self.contention.note(now);
             }
@@ -141,16 +141,22 @@ impl Local {
                 moment.after(call.terms.request_timeout),
             );
         }
+        self.list_if_next(index, &record, moment);
+        Progress::Closed(until)
+    }
+
+    /// The first in the queue lists the ticket objects that its release will add.
+    pub(super) fn list_if_next(&mut self, index: usize, record: &Record, moment: &Moment<'_>) {
+        let Wanted { call, place, .. } = &mut self.wanted[index];
         let is_next = record.waiters.first().is_some_and(|ticket| ticket.id == call.id);
         if is_next && call.kind == Kind::Lock && place.listed.is_none() {
             place.listed = Some(Box::default());
             if record.waiters.len() <= LONG_QUEUE
                 || moment.process.rng().bits().is_multiple_of(RARELY)
             {
-                self.list_tickets(index, &record);
+                self.list_tickets(index, record);
             }
         }
-        Progress::Closed(until)
     }
 
     /// The next poll, if it is due. The call at `index` is the first one that waits.
@@ -213,14 +219,18 @@ impl Local {
             *failing = None;
             if write.intent_of(call.id).is_some() {
                 (place.lost_races, place.listed) = (place.lost_races + 1, None);
-                if place.lost_races > 1 && place.may_queue && call.terms.queues_early {
+                place.in_vain = place.in_vain.map(|in_vain| in_vain + 1);
+                if place.lost_races > 1
+                    && moment.now.boot >= place.queues_from
+                    && call.terms.queues_early
+                {
                     place.queues = true;
                     self.contention.note(moment.now.boot);
                 }
             }
         }
         // Without a random pause, a call could see a free lock at each read, and lose each race.
-        let is_beaten = self.wanted.iter().any(|it| it.place.may_queue && it.place.queues);
+        let is_beaten = self.wanted.iter().any(|it| it.call.is_plain() && it.place.queues);
         if is_beaten || write.intents.iter().any(|(_, intent)| *intent == Intent::Queue) {
             let retries = &mut self.waiting.retries;
             retries.conflicts += 1;
@@ -357,11 +367,17 @@ impl Contention {
 impl Place {
     pub(super) fn new(call: &Call) -> Self {
         let may_queue = call.is_plain() && call.wait != Wait::No;
-        Self { queues: call.share.queue, may_queue, ..Self::default() }
+        let queues_from = if may_queue { BootTime::default() } else { NEVER };
+        Self { queues: call.share.queue, queues_from, ..Self::default() }
     }
 
     pub(super) fn has_object(&self) -> bool {
         self.in_vain.is_some()
+    }
+
+    /// Whether its own writes fail too. The call then begins anew: its object may be lost, or count as a late copy.
+    pub(super) fn has_old_object(&self) -> bool {
+        self.in_vain >= Some(MAX_IN_VAIN * 2)
     }
 
     /// Whether the call writes its ticket into the record itself.

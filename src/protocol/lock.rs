@@ -69,6 +69,8 @@ pub enum AcquireDecision {
     /// The lock is held, and this record has a ticket of the contender. Write it over the version that was
     /// read.
     Queue(Box<Record>),
+    /// The holder has ended, and this record grants the lock to an earlier waiter. Write it likewise.
+    Advance(Box<Record>),
     /// The decision depends on this session. Read its record first, and end it there if it has expired.
     CheckSession(HolderId),
     /// The name belongs to another primitive.
@@ -111,6 +113,10 @@ pub fn acquire(
             AcquireDecision::Write { record: Box::new(record), takeover }
         }
         Admission::Closed { record, until } => enqueue_or_wait(record, until, now, intent),
+        Admission::Advanced(mut record) => {
+            record.nonce = intent.nonce;
+            AcquireDecision::Advance(Box::new(record))
+        }
         Admission::Unclear(session) => AcquireDecision::CheckSession(session),
     }
 }

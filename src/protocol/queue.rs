@@ -51,6 +51,8 @@ pub(super) enum Admission<'a> {
     /// Another process holds the lock or waits for it. Without a renewal, that ends at `until`. The record
     /// has no entries that have certainly ended.
     Closed { record: Cow<'a, Record>, until: BootTime },
+    /// The holder has ended, and no earlier waiter may be there to notice. The record grants the lock to the first one.
+    Advanced(Record),
     /// The answer depends on a session.
     Unclear(HolderId),
 }
@@ -64,16 +66,23 @@ pub(super) fn admit<'a>(
 ) -> Admission<'a> {
     let mut record = Cow::Borrowed(found);
     let own = record.waiters.iter().position(|ticket| ticket.id == id);
+    let is_old = |lease| matches!(judge(lease, evidence), LeaseVerdict::Expired(_));
+    let mut is_behind = false;
     // From the nearest waiter on: if it lives, the contender waits, whatever the state of those before it. So
     // each waiter watches one session, not the whole queue.
     for index in (0..own.unwrap_or(record.waiters.len())).rev() {
-        match alive_until(record.waiters[index].session, evidence) {
+        let Ticket { session, earliest_token, .. } = record.waiters[index];
+        match alive_until(session, evidence) {
+            // A ticket from an object may have outlived its call, and then watches nobody (hazard H46).
+            Ok(Some(_)) if earliest_token.is_some() && found.holders.iter().all(is_old) => {
+                is_behind = true
+            }
             Ok(Some(until)) => return Admission::Closed { record, until },
             Ok(None) => drop(record.to_mut().waiters.remove(index)),
             Err(unclear) => return Admission::Unclear(unclear),
         }
     }
-    if record.has_room(want.mode, want.permits) {
+    if !is_behind && record.has_room(want.mode, want.permits) {
         return Admission::Open { record: record.into_owned(), takeover: None };
     }
     let (mut takeover, mut until, mut gone) = (None, None, Vec::new());
@@ -103,7 +112,13 @@ pub(super) fn admit<'a>(
             .to_mut()
             .retire(|lease| ended(lease.id).then(|| end_reason(lease)), evidence.now.wall);
     }
-    if record.has_room(want.mode, want.permits) {
+    if is_behind && record.holders.is_empty() {
+        grant_waiters(record.to_mut(), evidence.now.wall);
+        if !record.holders.is_empty() {
+            return Admission::Advanced(record.into_owned());
+        }
+    }
+    if !is_behind && record.has_room(want.mode, want.permits) {
         return Admission::Open { record: record.into_owned(), takeover };
     }
     // Another holder is alive, or the contender wants more permits than there are.
@@ -414,6 +429,29 @@ mod tests {
         assert_eq!(ask(&[ended(2), ended(1)]), AcquireDecision::CheckSession(session(0)));
         let record = acquired(ask(&[ended(2), ended(1), ended(0)]));
         assert_eq!((holders(&record), waiters(&record)), (ids([3]), ids([])));
+    }
+
+    #[test]
+    fn later_waiter_ends_the_holder_if_the_first_ticket_may_have_no_call() {
+        let all = [0, 1, 2].map(alone);
+        let mut record = asked(Kind::Lock, 1, &all);
+        let alive = SessionStatus::Open(LeaseVerdict::AliveUntil(SOON));
+        let decide = |record: &Record, holder, watched| {
+            let sessions = &[(session(0), holder), (session(1), alive)].into_iter().collect();
+            let intent = Acquire { want: all[2].1, ..intent(Kind::Lock, 2, 0) };
+            decide_after(Some(record), watched, |record, evidence| {
+                acquire(record, &Evidence { sessions, ..evidence.clone() }, &intent)
+            })
+        };
+        let waits = AcquireDecision::HeldUntil(SOON);
+        assert_eq!(decide(&record, SessionStatus::Ended, TTL * 2), waits);
+        record.waiters[0].earliest_token = Some(record.token);
+        assert_eq!(decide(&record, SessionStatus::Ended, TTL), waits);
+        assert_eq!(decide(&record, alive, TTL * 2), waits);
+        let AcquireDecision::Advance(next) = decide(&record, SessionStatus::Ended, TTL * 2) else {
+            panic!("the queue stands still")
+        };
+        assert_eq!((holders(&next), waiters(&next)), (ids([1]), ids([2])));
     }
 
     #[test]

@@ -419,7 +419,8 @@ async fn processes_that_may_not_delete_create_no_ticket_objects() {
     let stop = contention.start(None);
     contention.pass(Duration::from_secs(3)).await;
     // The process in front may get every turn, because the others cannot announce themselves.
-    assert!(contention.acquired.lock().expect("no panic").iter().sum::<u64>() >= 20);
+    let turns = contention.acquired.lock().expect("no panic").clone();
+    assert!(turns.iter().sum::<u64>() >= 20, "{turns:?}");
     assert_eq!(contention.ticket_objects().await, []);
     stop.store(true, Ordering::Relaxed);
     contention.pass(Duration::from_secs(3)).await;

@@ -80,7 +80,7 @@ proptest! {
         match knowledge.with_evidence(&found, |evidence| acquire(Some(&found), evidence, &intent)) {
             AcquireDecision::AlreadyHeld => prop_assert!(found.lease(intent.id).is_some()),
             other @ (AcquireDecision::Done
-            | AcquireDecision::Queue(_)
+            | AcquireDecision::Queue(_) | AcquireDecision::Advance(_)
             | AcquireDecision::CheckSession(_)
             | AcquireDecision::WrongKind(_)
             | AcquireDecision::LimitMismatch(_)) => prop_assert!(false, "{:?}", other),

@@ -256,7 +256,9 @@ fn results_of_acquire(found: &Record) -> Vec<(&'static str, Record)> {
                 written.push(("take over", *record));
             }
             AcquireDecision::Write { record, .. } => written.push(("acquire", *record)),
-            AcquireDecision::Queue(record) => written.push(("queue", *record)),
+            AcquireDecision::Queue(record) | AcquireDecision::Advance(record) => {
+                written.push(("queue", *record))
+            }
             _ => {}
         }
     }

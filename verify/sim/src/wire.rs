@@ -117,6 +117,9 @@ impl World {
         let plan = Arc::clone(&self.plan);
         let machine = &mut self.machines[process];
         let writes = matches!(operation, Operation::Put { .. });
+        if operation.key().contains(".leaselock/check-") {
+            machine.checking_at = self.now;
+        }
         let mut nth = 0;
         if operation.is_of_interest() {
             let count = if writes { &mut machine.writes } else { &mut machine.reads };

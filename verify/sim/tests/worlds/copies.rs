@@ -50,6 +50,15 @@ pub(crate) fn old_listings_bring_no_ticket_back() -> Verdict {
 
 /// The ticket had no turn, so no history shows it. Its process never reads the record again.
 pub(crate) fn ticket_of_a_call_that_gave_up_expires_while_its_session_lives() -> Verdict {
+    abandoned_tickets(1)
+}
+
+/// The second one is first in the queue, but no call of it watches the holder.
+pub(crate) fn abandoned_tickets_in_a_row_expire() -> Verdict {
+    abandoned_tickets(2)
+}
+
+fn abandoned_tickets(count: u32) -> Verdict {
     run(async |world| {
         let (leaver, other) = (world.process().await, world.process().await);
         let keeps_session = leaver.lock("y").fair().acquire().await.expect("acquires");
@@ -59,13 +68,15 @@ pub(crate) fn ticket_of_a_call_that_gave_up_expires_while_its_session_lives() ->
             (0, Verb::Put, Object::Ticket) => Fate::Doubled(seconds(60)),
             _ => Fate::Plain,
         });
-        let attempt = leaver.lock("x").fair().acquire_timeout(seconds(1)).await;
-        assert!(attempt.expect("is answered").acquired().is_none());
+        for _ in 0..count {
+            let attempt = leaver.lock("x").fair().acquire_timeout(seconds(1)).await;
+            assert!(attempt.expect("is answered").acquired().is_none());
+        }
         world.hold(1, held, seconds(1)).await;
         world.pass(seconds(60)).await;
-        assert_eq!(world.state().server.created_again, 1);
+        assert_eq!(world.state().server.created_again, count as usize);
         busy_processes(world, 3).await;
-        world.pass(seconds(38)).await;
+        world.pass(seconds(38) * count).await;
         keeps_moving(world, 2).await?;
         assert!(keeps_session.is_held());
         assert!(

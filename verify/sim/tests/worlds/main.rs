@@ -32,6 +32,7 @@ worlds! {
     copies::late_copy_of_a_ticket_object_delays_nobody,
     copies::old_listings_bring_no_ticket_back,
     copies::ticket_of_a_call_that_gave_up_expires_while_its_session_lives,
+    copies::abandoned_tickets_in_a_row_expire,
     copies::default_options_survive_faults_of_every_request,
     dates::date_ahead_of_the_stamps_ends_no_lease,
     dates::date_ahead_of_the_stamps_ends_no_result,
@@ -57,6 +58,8 @@ worlds! {
     waiters::long_wait_costs_one_write,
     queues::queue_keeps_moving_with_few_polls,
     queues::waiter_does_not_lose_each_race,
+    queues::waiter_gets_in_between_fair_tasks_of_one_process,
+    queues::waiter_whose_session_failed_to_open_queues_later,
     queues::eight_machines_keep_their_rate_under_a_write_limit,
     share::cached_view_of_a_share_is_no_damage,
 }

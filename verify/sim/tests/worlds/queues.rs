@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::store::WriteLimit;
+use crate::store::{Fate, Object, Verb, WriteLimit};
 use crate::world::{World, ms, run, seconds};
 use crate::{Verdict, promise};
 
@@ -73,6 +73,45 @@ pub(crate) fn waiter_does_not_lose_each_race() -> Verdict {
         contend(world, &[Duration::ZERO; 2], |world| world.now() > ms(200)).await
     });
     promise(figures.longest_wait < ms(100), format!("{figures:?}"))
+}
+
+/// The tasks of one process write without a pause, so no other write lands. A first ticket object may be lost.
+pub(crate) fn waiter_gets_in_between_fair_tasks_of_one_process() -> Verdict {
+    [0, 1].into_iter().try_for_each(|mut lost| {
+        run(async |world| {
+            let lock = world.process().await.lock("x").fair();
+            for _ in 0..2 {
+                world.busy(0, lock.clone(), ms(20), None);
+            }
+            assert!(world.turns_in(seconds(3)).await.len() > 10);
+            world.network(move |_, verb, object| match (verb, object) {
+                (Verb::Put, Object::Ticket) if std::mem::take(&mut lost) > 0 => Fate::Lost,
+                _ => Fate::Plain,
+            });
+            world.busy(1, world.process().await.lock("x"), ms(20), None);
+            promise(
+                world.turns_in(seconds(20)).await.contains(&1),
+                format!("no turn, {lost} objects lost"),
+            )
+        })
+    })
+}
+
+pub(crate) fn waiter_whose_session_failed_to_open_queues_later() -> Verdict {
+    run(async |world| {
+        for user in 0..3 {
+            world.busy(user, world.process().await.lock("x").fair(), seconds(1), None);
+        }
+        world.pass(seconds(3)).await;
+        world.network(|process, verb, object| match (process, verb, object) {
+            (3, Verb::Put, Object::Session) => Fate::Throttled,
+            _ => Fate::Plain,
+        });
+        world.busy(3, world.process().await.lock("x"), ms(20), None);
+        assert!(!world.turns_in(seconds(20)).await.contains(&3));
+        world.network(|_, _, _| Fate::Plain);
+        promise(world.turns_in(seconds(30)).await.contains(&3), "no turn".to_owned())
+    })
 }
 
 /// The store takes 15 writes a second. Each write counts: one whose condition fails, and one that gets 503.
