@@ -3,7 +3,7 @@
 //! A machine needs a timer, and tasks that outlive a call. So these calls apply `protocol` themselves.
 //!
 //! **Invariants.** An identity is in one call at a time, and in one lease at most. Two calls with the same
-//! identity would both hold the lock. A lease that was lost or released never holds again.
+//! identity would both hold the lock. A lease that was taken over, broken or released never holds again.
 
 pub(crate) mod grant;
 

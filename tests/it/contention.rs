@@ -58,8 +58,8 @@ impl Contention {
             counter.fetch_add(u64::from(path.as_ref() == "x.lock"), Ordering::Relaxed);
         });
         let mut stores = Vec::new();
-        for _ in 0..processes {
-            stores.push(clock.process(objects.as_store()).open().await.expect("opens"));
+        for seed in 0..processes as u64 {
+            stores.push(clock.process(objects.as_store()).seed(seed).open().await.expect("opens"));
         }
         let acquired = Arc::new(Mutex::new(vec![0; processes]));
         let (hold, longest_wait) = (Duration::ZERO, Arc::default());
@@ -417,8 +417,8 @@ async fn processes_that_may_not_delete_create_no_ticket_objects() {
     let contention = Contention::new().await;
     contention.objects.deny_deletes();
     let stop = contention.start(None);
-    contention.pass(Duration::from_secs(3)).await;
-    // The process in front may get every turn, because the others cannot announce themselves.
+    contention.pass(Duration::from_secs(6)).await;
+    // The others have to write their tickets into the record, which costs turns.
     let turns = contention.acquired.lock().expect("no panic").clone();
     assert!(turns.iter().sum::<u64>() >= 20, "{turns:?}");
     assert_eq!(contention.ticket_objects().await, []);

@@ -103,10 +103,10 @@ impl PollSchedule {
         let is_far = forecast.round_trip >= shortest;
         if let Some(ahead) = forecast.ahead.filter(|ahead| *ahead > 0) {
             // This waiter may be next after most of that time, and can then plan better.
-            let expected = if is_far { quick } else { median }.saturating_mul(ahead);
+            let expected = median.saturating_mul(ahead);
             let next_after = match is_far {
                 // The holder was seen half a round trip late, on average.
-                true => expected.saturating_sub(forecast.round_trip / 2),
+                true => quick.saturating_mul(ahead).saturating_sub(forecast.round_trip / 2),
                 false => expected / 10 * 7,
             };
             self.release_times.push(since.plus(next_after.max(shortest)));
