@@ -208,11 +208,11 @@ pub(crate) const ALL: &[Sabotage] = &[
             "            if !facts.phase.is_live() {
                 return false;
             }
-            *facts = LeaseFacts {",
+            (facts.phase, facts.sent) =",
             "            if matches!(facts.phase, LeasePhase::Released) {
                 return false;
             }
-            *facts = LeaseFacts {",
+            (facts.phase, facts.sent) =",
         )],
     ),
     library(
