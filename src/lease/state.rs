@@ -183,8 +183,11 @@ impl LeaseState {
     /// Updates the phase by the clocks.
     pub(crate) fn apply_clock(&self) {
         let now = self.clock.now();
-        self.facts.modify(|facts| { if !facts.phase.is_live() { return false; }
-let mut moved = false;
+        self.facts.modify(|facts| {
+            if !facts.phase.is_live() {
+                return false;
+            }
+            let mut moved = false;
             match self.members.as_ref().map(|members| members.status(now)) {
                 None => {}
                 Some(MembersStatus::Held(sent)) => moved = self.follow(facts, sent, now),

@@ -421,12 +421,12 @@ impl Local {
             WriteOutcome::Conflict(_) => self.lost_race(write, moment),
             WriteOutcome::Failed(error) if self.waiting.retries.splits(write, error) => {}
             WriteOutcome::Unknown(error) | WriteOutcome::Failed(error) => {
-                self.wanted.iter_mut().for_each(|wanted| wanted.place.note_failed_write());
-                self.calls_failed(
-                    error,
-                    |wanted| write.intent_of(wanted.call.id).is_some(),
-                    moment,
-                );
+                let sent = |wanted: &Wanted| write.intent_of(wanted.call.id).is_some();
+                self.wanted
+                    .iter_mut()
+                    .filter(|it| sent(it))
+                    .for_each(|it| it.place.note_failed_write());
+                self.calls_failed(error, sent, moment);
             }
         }
     }

@@ -219,7 +219,6 @@ impl Local {
             *failing = None;
             if write.intent_of(call.id).is_some() {
                 (place.lost_races, place.listed) = (place.lost_races + 1, None);
-                place.in_vain = place.in_vain.map(|in_vain| in_vain + 1);
                 if place.lost_races > 1
                     && moment.now.boot >= place.queues_from
                     && call.terms.queues_early
@@ -271,7 +270,7 @@ impl Local {
         );
         ticket.earliest_token = Some(record.token.next());
         sent.get_or_insert(now);
-        (place.in_vain, place.had_object) = (Some(0), true);
+        (place.in_vain, place.had_object, place.lost_races) = (Some(0), true, 0);
         self.waiting.turns.note(record);
         self.chores.push(Step::CreateTicket(ticket.into(), terms.request_timeout));
         Some(Progress::Again)
@@ -377,7 +376,7 @@ impl Place {
 
     /// Whether its own writes fail too. The call then begins anew: its object may be lost, or count as a late copy.
     pub(super) fn has_old_object(&self) -> bool {
-        self.in_vain >= Some(MAX_IN_VAIN * 2)
+        self.has_object() && self.lost_races >= MAX_IN_VAIN
     }
 
     /// Whether the call writes its ticket into the record itself.
@@ -387,8 +386,9 @@ impl Place {
 
     /// Relies on a ticket object again. The store may limit the writes of the record, and the holder needs them.
     pub(super) fn note_failed_write(&mut self) {
-        self.lost_races += 1;
-        self.in_vain = self.in_vain.and(Some(0));
+        if self.has_object() {
+            (self.in_vain, self.lost_races) = (Some(0), self.lost_races + 1);
+        }
     }
 
     /// Notes the present holder. Returns whether it has followed another one during the wait.

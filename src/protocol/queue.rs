@@ -66,23 +66,21 @@ pub(super) fn admit<'a>(
 ) -> Admission<'a> {
     let mut record = Cow::Borrowed(found);
     let own = record.waiters.iter().position(|ticket| ticket.id == id);
-    let is_old = |lease| matches!(judge(lease, evidence), LeaseVerdict::Expired(_));
-    let mut is_behind = false;
     // From the nearest waiter on: if it lives, the contender waits, whatever the state of those before it. So
     // each waiter watches one session, not the whole queue.
     for index in (0..own.unwrap_or(record.waiters.len())).rev() {
         let Ticket { session, earliest_token, .. } = record.waiters[index];
         match alive_until(session, evidence) {
             // A ticket from an object may have outlived its call, and then watches nobody (hazard H46).
-            Ok(Some(_)) if earliest_token.is_some() && found.holders.iter().all(is_old) => {
-                is_behind = true
+            Ok(Some(until)) if earliest_token.is_some() => {
+                return advance(record, until, evidence).unwrap_or_else(Admission::Unclear);
             }
             Ok(Some(until)) => return Admission::Closed { record, until },
             Ok(None) => drop(record.to_mut().waiters.remove(index)),
             Err(unclear) => return Admission::Unclear(unclear),
         }
     }
-    if !is_behind && record.has_room(want.mode, want.permits) {
+    if record.has_room(want.mode, want.permits) {
         return Admission::Open { record: record.into_owned(), takeover: None };
     }
     let (mut takeover, mut until, mut gone) = (None, None, Vec::new());
@@ -112,18 +110,36 @@ pub(super) fn admit<'a>(
             .to_mut()
             .retire(|lease| ended(lease.id).then(|| end_reason(lease)), evidence.now.wall);
     }
-    if is_behind && record.holders.is_empty() {
-        grant_waiters(record.to_mut(), evidence.now.wall);
-        if !record.holders.is_empty() {
-            return Admission::Advanced(record.into_owned());
-        }
-    }
-    if !is_behind && record.has_room(want.mode, want.permits) {
+    if record.has_room(want.mode, want.permits) {
         return Admission::Open { record: record.into_owned(), takeover };
     }
     // Another holder is alive, or the contender wants more permits than there are.
     let until = until.unwrap_or(BootTime::new(Duration::MAX));
     Admission::Closed { record, until }
+}
+
+/// Grants a lock to its first waiter if the holder has ended. Only a holder that is a whole lease old is checked.
+fn advance<'a>(
+    record: Cow<'a, Record>,
+    until: BootTime,
+    evidence: &Evidence<'_>,
+) -> Result<Admission<'a>, HolderId> {
+    let has_ended = match &record.holders[..] {
+        [lease] if matches!(judge(lease, evidence), LeaseVerdict::Expired(_)) => {
+            match lease.session.filter(|_| lease.own_ttl().is_none()) {
+                Some(session) => alive_until(session, evidence)?.is_none(),
+                None => true,
+            }
+        }
+        _ => false,
+    };
+    if !has_ended {
+        return Ok(Admission::Closed { record, until });
+    }
+    let mut record = record.into_owned();
+    record.retire(|lease| Some(end_reason(lease)), evidence.now.wall);
+    grant_waiters(&mut record, evidence.now.wall);
+    Ok(Admission::Advanced(record))
 }
 
 /// The time until which a session lives unless it is renewed. `None` if it has ended. An error needs a check.
