@@ -63,7 +63,9 @@ impl Local {
                 None => {}
             },
             (Err(_), _) if asker == 0 => self.retries.fail(moment),
-            (Err(error), Question::Fitness) => self.calls_failed(&error, |_| true, moment),
+            (Err(error), Question::Fitness) => {
+                self.calls_failed(&error, |wanted| wanted.number <= begun.after, moment)
+            }
             (Err(error), _) => self.calls_failed(&error, |wanted| wanted.number == asker, moment),
         }
     }
