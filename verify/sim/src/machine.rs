@@ -26,8 +26,8 @@ pub(crate) struct Machine {
     pub(crate) incarnation: u32,
     /// Until this time the process may miss deadlines, because of a slow or faulty network.
     pub(crate) late_until: Time,
-    /// Its last request for the check of the store, whose time comes on top of all limits.
-    pub(crate) checking_at: Time,
+    /// Until then it may wait for the check of the store. That time comes on top of all limits.
+    pub(crate) checks_until: Time,
     /// How long that lasts after such a request. The process may wait for its answer for a sixth of its TTL.
     pub(crate) recovery: Duration,
     /// The last pause, clock change or freeze.
@@ -220,7 +220,7 @@ impl Machine {
             state: State::Dead,
             incarnation: 0,
             late_until: Duration::ZERO,
-            checking_at: Duration::ZERO,
+            checks_until: Duration::ZERO,
             recovery: plan
                 .on_slowest_clock(process.ttl / 6 + Duration::from_secs(2))
                 .max(Duration::from_secs(8)),

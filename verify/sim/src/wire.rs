@@ -118,7 +118,8 @@ impl World {
         let machine = &mut self.machines[process];
         let writes = matches!(operation, Operation::Put { .. });
         if operation.key().contains(".leaselock/check-") {
-            machine.checking_at = self.now;
+            // The check waits for a lost request for 30 s, by a clock that may be slow.
+            machine.checks_until = self.now + Duration::from_secs(35);
         }
         let mut nth = 0;
         if operation.is_of_interest() {

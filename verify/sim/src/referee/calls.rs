@@ -234,7 +234,7 @@ impl Referee {
                 && call.began < died
                 && call.incarnation == machine.incarnation
                 && machine.state == State::Running
-                && machine.late_until.max(machine.checking_at) <= died
+                && machine.late_until.max(machine.checks_until) <= died
                 && machine.disturbed_at.is_none_or(|at| at <= died)
         });
         let Some(waiter) = waiter else { return };
