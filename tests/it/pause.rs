@@ -109,3 +109,20 @@ async fn each_pause_has_the_whole_limit_of_its_own_guard() {
     }
     assert!(guard.is_held());
 }
+
+/// The worker polls its group before the session is renewed.
+#[tokio::test]
+async fn shard_continues_after_a_sleep() {
+    let (world, _guard) = holding(false).await;
+    let mut worker = world.holder.shards("group", 1).join().await.expect("joins");
+    let shard = worker.next().await.expect("gets the shard");
+    shard.allow_pause(MINUTE);
+    world.cut_off(true);
+    world.clock.advance(MINUTE * 600);
+    let pass = |time| world.clock.sleep_until(world.clock.now().boot.plus(time));
+    world.clock.passing(pass(MINUTE / 6)).await;
+    assert!(!shard.is_held());
+    world.cut_off(false);
+    world.clock.passing(pass(MINUTE)).await;
+    world.clock.passing(shard.confirm()).await.expect("is still a member");
+}

@@ -69,6 +69,7 @@ impl WorkerTask {
         let session = open_session(&client, &options, Wait::Forever).await?;
         let permits = Semaphore::new(client.clone(), name, MAX_PERMITS, Some(session.clone()));
         let membership = permits.owner(options.owner.unwrap_or_default()).acquire().await?;
+        membership.state().pause_with_session();
         let (commands, received) = mpsc::unbounded_channel();
         let (sender, shards) = mpsc::unbounded_channel();
         let (changes, changed) = watch::channel(());
