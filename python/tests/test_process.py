@@ -362,7 +362,7 @@ def test_log_messages_reach_python(tmp_path):
         guard = store.lock("x").acquire()
         store.lock("x").break_lease(force=True, reason="a test")
         end = time.monotonic() + float(sys.argv[2])
-        while not any("broke" in line for line in said) and time.monotonic() < end:
+        while not any("broke a lease" in line for line in said) and time.monotonic() < end:
             time.sleep(0.01)
         print("\\n".join(said))
     """
