@@ -30,7 +30,8 @@ macro_rules! options {
             fn set(&mut self, name: &str, value: &Bound<'_, PyAny>) -> PyResult<()> {
                 match name {
                     $($(stringify!($name) => self.$name = value.extract()?,)+)+
-                    "dead_if" => {} // It stays in `given`.
+                    "dead_if" if value.is_callable() || value.is_none() => {} // It stays in `given`.
+                    "dead_if" => return Err(PyTypeError::new_err("expected a function")),
                     _ => return Err(PyTypeError::new_err(format!("unknown option {name:?}"))),
                 }
                 Ok(())

@@ -76,6 +76,11 @@ def test_coroutine_works_without_a_loop(held):
     assert held.lock("x", dead_if=lambda _: asyncio.sleep(0, True)).try_acquire().release()
 
 
+def test_text_is_no_function(store):
+    with pytest.raises(TypeError, match="function"):
+        store.lock("x", dead_if="echo gone")
+
+
 def test_quorum_refuses_the_option(store):
     with pytest.raises(TypeError, match="dead_if"):
         leaselock.Quorum([store]).lock("x", dead_if=is_dead)
