@@ -79,6 +79,12 @@ pub(crate) fn lines(info: &LockInfo, once: bool) -> Vec<String> {
 
 fn holder_lines(holder: &HolderInfo, kind: Kind) -> Vec<String> {
     let mut lines = vec![field("holder", &display::owner(&holder.owner))];
+    if holder.owner.pid.is_none() {
+        lines.push(field(
+            "  process",
+            "unknown: any process of this host may have it by a hand-off",
+        ));
+    }
     if let Some(note) = &holder.owner.note {
         lines.push(field("  note", &display::printable(note)));
     }

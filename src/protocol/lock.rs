@@ -434,12 +434,11 @@ pub fn break_lease(
     record
 }
 
-/// Whether the death of the owner on record may end an entry (hazard H54). Reserved tokens show that another process
-/// may have the entry now. A cut label or host could name another job. A minimum hold is meant to outlast its holder.
+/// Whether the death of the owner on record may end an entry (hazard H54). A cut label or host could name another
+/// job. A minimum hold is meant to outlast its holder.
 pub(crate) fn may_be_declared_dead(found: &Record, lease: &Lease) -> bool {
-    let has_reserved = found.kind == Kind::Lock && found.token > lease.token;
     let is_cut = lease.owner.label.ends_with(Owner::CUT) || lease.owner.host.ends_with(Owner::CUT);
-    !has_reserved && !is_cut && lease.released_at.is_none()
+    !found.may_have_handed_off(lease) && !is_cut && lease.released_at.is_none()
 }
 
 /// The record after a witness has seen the end of a holder and of all its work (hazard H42). The same write grants

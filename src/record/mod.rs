@@ -284,6 +284,11 @@ impl Record {
         }
     }
 
+    /// Whether tokens are reserved for this entry. Another task or process of its host may then have it (hazard H54).
+    pub(crate) fn may_have_handed_off(&self, lease: &Lease) -> bool {
+        self.kind == Kind::Lock && self.token > lease.token
+    }
+
     /// Whether the holders cannot know that a process waits for them.
     pub(crate) fn lacks_announcement(&self) -> bool {
         !self.holders.is_empty() && self.waited_for_since().is_none()

@@ -83,6 +83,19 @@ async fn handoff_keeps_the_order_raises_tokens_and_needs_no_request() {
     assert!(acquire(&world.process().await).await.token() > last);
 }
 
+/// An operator would find that process dead, and free the lock of a living one.
+#[tokio::test]
+async fn lease_that_may_be_handed_off_names_no_process() {
+    let world = World::new();
+    let store = world.process().await;
+    let pid = async || lock(&store).inspect().await.expect("reads").holders[0].owner.pid;
+    let (first, second) = (acquire(&store).await, waiter(&store).await);
+    assert_eq!(pid().await, Some(std::process::id()));
+    release(first).await;
+    let _second = second.await.expect("no panic");
+    assert_eq!(pid().await, None);
+}
+
 #[tokio::test]
 async fn handoff_keeps_the_deadline() {
     let world = World::new();
