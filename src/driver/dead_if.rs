@@ -39,18 +39,21 @@ impl DeadIf {
         let outcome = tokio::select! {
             biased;
             outcome = call.reply() => outcome?,
-            never = self.keep_asking(target, waiter), if wait != Wait::No => match never {},
+            never = self.keep_asking(target, waiter, wait), if wait != Wait::No => match never {},
         };
         let (AcquireOutcome::Outside(..), Wait::No) = (&outcome, wait) else { return Ok(outcome) };
         self.ask(target, waiter).await?;
         target.new_call(terms, wait)?.reply().await
     }
 
-    async fn keep_asking(&self, target: &AcquireRequest, waiter: &Owner) -> Infallible {
-        let (clock, mut pause) = (target.client.store.clock(), PAUSE.0);
+    async fn keep_asking(&self, target: &AcquireRequest, waiter: &Owner, wait: Wait) -> Infallible {
+        let clock = target.client.store.clock();
+        let now = clock.now().boot;
+        // A short wait has its first question halfway.
+        let mut pause = wait.cut(now.plus(PAUSE.0 * 2)).since(now) / 2;
         loop {
             clock.sleep_until(clock.now().boot.plus(pause)).await;
-            pause = PAUSE.1.min(pause * 2);
+            pause = (pause * 2).clamp(PAUSE.0, PAUSE.1);
             if let Err(error) = self.ask(target, waiter).await {
                 tracing::warn!(lock = target.name, %error, "cannot end the lease of a dead holder");
             }
@@ -62,9 +65,9 @@ impl DeadIf {
         let (known, clock) = (target.record()?.known(), &**target.client.store.clock());
         let Some(record) = &known.record else { return Ok(()) };
         for (lease, holder) in record.holders.iter().zip(known.info(&target.name).holders) {
-            if may_be_declared_dead(record, lease)
-                && timeout(clock, ANSWER_TIMEOUT, self.0(holder.clone())).await == Ok(true)
-            {
+            if !may_be_declared_dead(record, lease) {
+                tracing::info!(lock = target.name, "no question is asked: this lease only expires");
+            } else if timeout(clock, ANSWER_TIMEOUT, self.0(holder.clone())).await == Ok(true) {
                 tracing::warn!(lock = target.name, holder = %holder.owner, "the holder is dead");
                 force_release(target, holder, waiter).await?;
             }

@@ -88,7 +88,7 @@ async fn hold(world: &World, kind: &str, owner: &str, limit: Duration) -> Option
 #[tokio::test]
 async fn only_a_dead_holder_loses_its_lock_and_the_history_names_the_waiter() {
     for kind in ["plain", "fair", "writer", "permit", "several", "leader", "once"] {
-        for limit in [Duration::ZERO, SECOND * 3] {
+        for limit in [Duration::ZERO, SECOND / 5, SECOND * 3] {
             let world = World::new();
             let _dead = hold(&world, kind, "dead", limit).await.expect(kind);
             let _next = hold(&world, kind, "next", limit).await.expect(kind);

@@ -54,9 +54,10 @@ pub(crate) struct OwnerArgs {
     ///
     /// CHECK reads the holder as JSON: owner.label, owner.host, owner.note, identity, token. It runs after 0.25s,
     /// and then at pauses that double up to 30s; with --no-wait once. Its process group is killed after 30s, or
-    /// at the end of the wait. A wrong `gone` makes two holders. Example:
+    /// at the end of the wait. A wrong `gone` makes two holders. Pass the option to the holders too: a lease that
+    /// others may have handed off only expires. Example:
     ///
-    /// --owner "$JOB" --dead-if 'test "$(job-state -- "$(jq -r .owner.label)")" = ended && echo gone'
+    /// --owner "$JOB" --dead-if './job-has-ended && echo gone'
     #[arg(long, value_name = "CHECK")]
     pub(crate) dead_if: Option<String>,
 }

@@ -113,6 +113,13 @@ fn check_that_hangs_ends_with_the_wait() {
 }
 
 #[test]
+fn example_of_the_help_is_one_line() {
+    let help = stdout(&Sandbox::new().output(&["run", "--help"]));
+    let example = r#"--owner "$JOB" --dead-if './job-has-ended && echo gone'"#;
+    assert!(help.lines().any(|line| line.trim() == example), "{help}");
+}
+
+#[test]
 fn quorums_and_shards_refuse_the_option() {
     let [a, b, c] = [(); 3].map(|()| Sandbox::new());
     let quorum = ["--store", &a.url, "--store", &b.url, "--store", &c.url];
