@@ -15,7 +15,7 @@ use crate::clock::{self, Moment};
 use crate::display;
 use crate::process::stat::{self, Stat};
 use crate::process::{self, ChildStatus};
-use crate::signals::{self, ONE_REQUEST};
+use crate::signals::{self, JOB_CONTROL, ONE_REQUEST};
 use crate::stop_times::{StopPolicy, StopTimes};
 use crate::terminal::Terminal;
 use crate::tree::Tree;
@@ -124,6 +124,8 @@ impl Enforcer {
             // A terminal sends these to a whole job.
             SIGINT | SIGQUIT | SIGCONT => self.send(-self.cmd.as_raw(), signal),
             SIGHUP | SIGWINCH if self.at_terminal => self.send(-self.cmd.as_raw(), signal),
+            // It would stop CMD, which would keep the lock.
+            _ if JOB_CONTROL.contains(&signal) && !stat::handles(self.cmd.as_raw(), signal) => {}
             _ => self.send(self.cmd.as_raw(), signal),
         }
     }

@@ -2,11 +2,14 @@
 
 use std::future::poll_fn;
 use std::io;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures::FutureExt;
-use nix::libc::{SIGABRT, SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
+use nix::libc::{
+    SIGABRT, SIGALRM, SIGHUP, SIGINT, SIGIO, SIGQUIT, SIGTERM, SIGTSTP, SIGTTIN, SIGTTOU, SIGUSR1,
+    SIGUSR2, SIGWINCH, SIGXCPU,
+};
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::Pid;
 use tokio::signal::unix::{self, SignalKind, signal};
@@ -14,9 +17,13 @@ use tokio::signal::unix::{self, SignalKind, signal};
 use crate::clock::Moment;
 use crate::exit::{self, Failure};
 use crate::process::{self, ChildStatus};
+use crate::terminal::Terminal;
 
 /// They end the wait for a lock, and go to CMD while it runs. systemd sends ABRT to a service that hangs.
-const PASSED_ON: [i32; 8] = [SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2, SIGALRM, SIGABRT];
+const PASSED_ON: [i32; 10] =
+    [SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2, SIGALRM, SIGABRT, SIGXCPU, SIGIO];
+/// At a terminal they stop a job. Elsewhere they are orders to servers such as gunicorn and Sidekiq.
+pub(crate) const JOB_CONTROL: [i32; 3] = [SIGTSTP, SIGTTIN, SIGTTOU];
 
 /// The same on Linux. Container managers stop an init with PWR or RTMIN+3.
 fn passed_on_by_linux() -> impl Iterator<Item = i32> {
@@ -48,7 +55,8 @@ pub(crate) struct Signals {
     requests: Vec<(i32, unix::Signal)>,
     children: unix::Signal,
     continued: unix::Signal,
-    resized: unix::Signal,
+    /// They go to CMD too, but end no wait.
+    notices: Vec<(i32, unix::Signal)>,
     asked_to_end: bool,
     interrupted: bool,
     /// When the last request began.
@@ -58,11 +66,10 @@ pub(crate) struct Signals {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum SignalEvent {
-    /// WINCH, which ends no wait.
-    Resized,
     /// This process was stopped, and continues.
     Continued,
-    Request(i32),
+    /// A signal for CMD.
+    PassOn(i32),
 }
 
 impl Signals {
@@ -71,20 +78,13 @@ impl Signals {
         let listen = || -> io::Result<Self> {
             // The parent may have blocked signals. CMD always starts with an empty mask.
             SigSet::empty().thread_set_mask()?;
-            let mut requests = Vec::new();
-            for wanted in PASSED_ON.into_iter().chain(passed_on_by_linux()) {
-                // `nohup leaselock run …`: an ignored signal stays ignored, for CMD too.
-                if !process::is_ignored(wanted) {
-                    // Emulators and debuggers keep some real-time signals for themselves.
-                    let stream = signal(SignalKind::from_raw(wanted));
-                    requests.extend(stream.map(|stream| (wanted, stream)));
-                }
-            }
+            let has_terminal = Terminal::find().exists();
+            let orders = JOB_CONTROL.into_iter().filter(|_| !has_terminal);
             Ok(Self {
-                requests,
+                requests: streams(PASSED_ON.into_iter().chain(passed_on_by_linux())),
                 children: signal(SignalKind::child())?,
                 continued: signal(SignalKind::from_raw(Signal::SIGCONT as i32))?,
-                resized: signal(SignalKind::window_change())?,
+                notices: streams(orders.chain([SIGWINCH])),
                 asked_to_end: false,
                 interrupted: false,
                 last_request: None,
@@ -143,20 +143,20 @@ impl Signals {
 
     /// The next event while CMD runs. Cancel safe.
     pub(crate) async fn next(&mut self) -> SignalEvent {
-        let event = poll_fn(|context| {
-            if self.resized.poll_recv(context).is_ready() {
-                return Poll::Ready(SignalEvent::Resized);
+        poll_fn(|context| {
+            for (name, stream) in &mut self.notices {
+                if stream.poll_recv(context).is_ready() {
+                    return Poll::Ready(SignalEvent::PassOn(*name));
+                }
             }
             if self.continued.poll_recv(context).is_ready() {
                 return Poll::Ready(SignalEvent::Continued);
             }
-            self.poll_request(context).map(SignalEvent::Request)
-        })
-        .await;
-        if matches!(event, SignalEvent::Request(_)) {
+            let request = ready!(self.poll_request(context));
             self.last_request = Some(Moment::now());
-        }
-        event
+            Poll::Ready(SignalEvent::PassOn(request))
+        })
+        .await
     }
 
     fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<i32> {
@@ -174,4 +174,11 @@ impl Signals {
         }
         Poll::Pending
     }
+}
+
+fn streams(wanted: impl Iterator<Item = i32>) -> Vec<(i32, unix::Signal)> {
+    // `nohup leaselock run …`: an ignored signal stays ignored, for CMD too.
+    let wanted = wanted.filter(|number| !process::is_ignored(*number));
+    // Emulators and debuggers keep some real-time signals for themselves.
+    wanted.filter_map(|number| Some((number, signal(SignalKind::from_raw(number)).ok()?))).collect()
 }

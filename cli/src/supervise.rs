@@ -106,8 +106,7 @@ impl Supervisor<'_> {
                 },
                 event = self.signals.next() => match event {
                     SignalEvent::Continued => self.resume(),
-                    SignalEvent::Resized => self.pass_on(nix::libc::SIGWINCH),
-                    SignalEvent::Request(signal) => self.pass_on(signal),
+                    SignalEvent::PassOn(signal) => self.pass_on(signal),
                 },
                 status = self.watch.changed(), if !self.state.lease_ended => {
                     self.lease_changed(&status);

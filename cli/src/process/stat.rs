@@ -121,6 +121,14 @@ pub(crate) fn has_own_credentials(pid: i32) -> bool {
     ids(pid).is_some_and(|its| ids(getpid().as_raw()) == Some(its))
 }
 
+/// Whether a process catches this signal. False if that is not visible.
+pub(crate) fn handles(pid: i32, signal: i32) -> bool {
+    let status = read(&format!("/proc/{pid}/status")).unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigCgt:"));
+    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
+        .is_some_and(|mask| mask >> (signal - 1) & 1 == 1)
+}
+
 /// The children that any thread of a process has started or adopted, including zombies.
 pub(crate) fn children(parent: i32) -> Vec<i32> {
     static HAS_LISTS: OnceLock<bool> = OnceLock::new();

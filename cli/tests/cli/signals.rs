@@ -16,10 +16,7 @@ fn running(sandbox: &Sandbox, script: &str) -> Running {
     // count as typed.
     let mut command = Command::new("setsid");
     let direct = sandbox.leaselock(&["run", "--json", "a", "--", "sh", "-c", &script]);
-    command
-        .args(["env", "--default-signal=INT,QUIT,HUP"])
-        .arg(direct.get_program())
-        .args(direct.get_args());
+    command.args(["env", "--default-signal"]).arg(direct.get_program()).args(direct.get_args());
     command.env("LEASELOCK_STORE", &sandbox.url).current_dir(sandbox.files());
     let running = Running::start(&mut command);
     line_of(&sandbox.file("ready"));
@@ -138,6 +135,26 @@ fn signals_for_a_service_reach_cmd_alone() {
         line_of(&sandbox.file(&format!("got-{signal}")));
     }
     assert!(lives(pid_in(&sandbox.file("worker"))));
+}
+
+/// gunicorn, Puma and Sidekiq take them as orders. A CMD without a handler would stop, and keep the lock.
+#[test]
+fn signals_of_job_control_reach_only_a_handler_without_a_terminal() {
+    use Signal::{SIGIO, SIGTSTP, SIGTTIN, SIGTTOU, SIGUSR1, SIGXCPU};
+    for signal in [SIGTSTP, SIGTTIN, SIGTTOU, SIGXCPU, SIGIO] {
+        let sandbox = Sandbox::new();
+        let run = running(&sandbox, &format!("trap 'echo > got' {}", signal as i32));
+        run.signal(signal);
+        line_of(&sandbox.file("got"));
+    }
+    let sandbox = Sandbox::new();
+    let run = running(&sandbox, "trap 'echo > got' USR1; trap 'echo > resized' WINCH");
+    for signal in [SIGTSTP, SIGTTIN, SIGTTOU, Signal::SIGWINCH] {
+        run.signal(signal);
+    }
+    line_of(&sandbox.file("resized"));
+    run.signal(SIGUSR1);
+    line_of(&sandbox.file("got"));
 }
 
 #[test]
