@@ -5,15 +5,22 @@ use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::thread;
+use std::time::Duration;
 
 use leaselock::{FencingToken, LeasePhase, LeaseStatus};
 use nix::unistd::getpid;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::clock::Moment;
+use crate::display;
 use crate::held::Tokens;
 use crate::owned_file;
 use crate::stop_times::StopTimes;
+
+/// How long the deletion of the file may delay the release.
+const AT_EXIT: Duration = Duration::from_secs(2);
 
 /// A new directory for the file, so that nobody can put a file or a link in its place, even below a shared
 /// /tmp.
@@ -39,7 +46,7 @@ impl StatusDirectory {
         for directory in &self.candidates {
             // Errors mean that a path does not exist.
             let _ = fs::remove_file(file(directory));
-            let _ = fs::remove_file(draft(directory));
+            let _ = fs::remove_file(draft(&file(directory)));
             let _ = fs::remove_dir(directory);
         }
     }
@@ -49,8 +56,8 @@ fn file(directory: &Path) -> PathBuf {
     directory.join("status.json")
 }
 
-fn draft(directory: &Path) -> PathBuf {
-    directory.join("status.json.new")
+fn draft(file: &Path) -> PathBuf {
+    file.with_extension("json.new")
 }
 
 /// Dropping it deletes the file.
@@ -58,13 +65,14 @@ fn draft(directory: &Path) -> PathBuf {
 pub(crate) struct StatusFile {
     directory: StatusDirectory,
     path: PathBuf,
-    draft: PathBuf,
     name: String,
     tokens: Tokens,
+    /// To the thread for updates, and from it at its end. A short run needs none.
+    writer: Option<(Sender<Value>, Receiver<()>)>,
 }
 
 impl StatusFile {
-    /// `times` are those of [`write`](Self::write).
+    /// `times` say when CMD gets TERM and KILL without another renewal.
     pub(crate) fn create(
         directory: &StatusDirectory,
         name: &str,
@@ -78,11 +86,11 @@ impl StatusFile {
             let file = Self {
                 directory: directory.clone(),
                 path: file(path),
-                draft: draft(path),
                 name: name.to_owned(),
                 tokens: tokens.clone(),
+                writer: None,
             };
-            file.write(status, times)?;
+            write(&file.path, &file.text(status, times))?;
             Ok(file)
         };
         let mut errors = Vec::new();
@@ -99,8 +107,16 @@ impl StatusFile {
         &self.path
     }
 
-    /// `times` say when CMD gets TERM and KILL without another renewal.
-    pub(crate) fn write(&self, status: &LeaseStatus, times: StopTimes) -> io::Result<()> {
+    /// Returns at once: a file system that hangs must delay neither signals nor the release.
+    pub(crate) fn update(&mut self, status: &LeaseStatus, times: StopTimes) {
+        let text = self.text(status, times);
+        let (texts, _) =
+            self.writer.get_or_insert_with(|| start_writer(&self.directory, &self.path));
+        // After a failure, the file is gone.
+        let _ = texts.send(text);
+    }
+
+    fn text(&self, status: &LeaseStatus, times: StopTimes) -> Value {
         let mut text = json!({
             "name": self.name,
             "token": self.tokens.one().map(FencingToken::get),
@@ -117,14 +133,37 @@ impl StatusFile {
         if let Some(tokens) = self.tokens.to_json() {
             text["tokens"] = tokens;
         }
-        owned_file::replace(&self.path, &self.draft, text)
+        text
     }
 }
 
 impl Drop for StatusFile {
     fn drop(&mut self) {
-        self.directory.remove();
+        let Some((texts, ended)) = self.writer.take() else { return self.directory.remove() };
+        drop(texts);
+        let _ = ended.recv_timeout(AT_EXIT);
     }
+}
+
+/// The thread deletes the file after the last text, or after a failure: the file would be out of date.
+fn start_writer(directory: &StatusDirectory, path: &Path) -> (Sender<Value>, Receiver<()>) {
+    let ((sender, texts), (running, ended)) = (channel(), channel());
+    let fail = |error| display::say(&format!("cannot update the status file: {error}"));
+    let (own, path) = (directory.clone(), path.to_owned());
+    let work = move || {
+        texts.into_iter().try_for_each(|text| write(&path, &text)).unwrap_or_else(fail);
+        own.remove();
+        drop(running);
+    };
+    if let Err(error) = thread::Builder::new().spawn(work) {
+        fail(error);
+        directory.remove();
+    }
+    (sender, ended)
+}
+
+fn write(path: &Path, text: &Value) -> io::Result<()> {
+    owned_file::replace(path, &draft(path), text)
 }
 
 fn boot_seconds(moment: Moment) -> Option<f64> {

@@ -191,11 +191,8 @@ impl Supervisor<'_> {
     }
 
     fn write(&mut self, status: &LeaseStatus) {
-        let written = self.status_file.as_ref().map(|file| file.write(status, self.times));
-        if let Some(Err(error)) = written {
-            self.say(&format!("cannot update the status file: {error}"));
-            // Dropping it deletes the outdated file.
-            self.status_file = None;
+        if let Some(file) = &mut self.status_file {
+            file.update(status, self.times);
         }
     }
 

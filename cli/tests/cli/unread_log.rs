@@ -8,7 +8,7 @@ use nix::fcntl::{FcntlArg, fcntl};
 use nix::sys::signal::Signal;
 
 use crate::screen::{Terminal, hold};
-use crate::support::{Running, Sandbox, assert_code, line_of, under, wait_for};
+use crate::support::{Running, Sandbox, assert_code, finish, line_of, there_is, under, wait_for};
 use crate::terminal::at_terminal;
 
 /// Ends after two renewals.
@@ -58,4 +58,17 @@ fn tostop_does_not_stop_the_renewals() {
     ));
     terminal.wait_to_see("through a service");
     line_of(&sandbox.file("renewed"));
+}
+
+/// Each update of the status file by the main thread would hang, as on a share that does not answer.
+#[test]
+fn hanging_status_file_does_not_keep_the_lock() {
+    if !there_is("strace") {
+        return;
+    }
+    let sandbox = Sandbox::new();
+    let strace = ["strace", "-o", "calls", "-e", "inject=/^rename:delay_enter=100s:when=2+"];
+    let run = ["run", "--ttl", fitted_text(3), "a", "--", "sh", "-c", RENEWED];
+    assert_code(&finish(&mut under(&sandbox, &strace, &run)), 0);
+    assert_eq!(sandbox.state("a"), "free");
 }
