@@ -45,6 +45,8 @@ pub(crate) struct SupervisorState {
     cmd: Option<Pid>,
     /// The children of this process while the watchdog lived. They do not belong to CMD.
     strangers: Vec<i32>,
+    /// The holders that the watchdog knows.
+    reported: Vec<HolderId>,
     /// The lease has ended, and its status no longer changes.
     lease_ended: bool,
     at_risk: bool,
@@ -84,7 +86,7 @@ impl Supervisor<'_> {
             Failure::new(exit::INTERNAL, format!("cannot reach the watchdog: {error}"))
         })?;
         self.note_strangers();
-        self.watchdog.send(&Order::Holders(self.holders()));
+        self.report_holders();
         let gets_terminal = self.terminal.is_for_cmd();
         self.watchdog.send(&Order::Start { environment, gets_terminal, times: self.times });
         let outcome = loop {
@@ -119,6 +121,7 @@ impl Supervisor<'_> {
                 }
                 () = clock::sleep(SLICE) => {
                     self.note_strangers();
+                    self.report_holders();
                     // This process was not stopped: terminal signals do not stop an orphaned group.
                     self.resume();
                 }
@@ -134,6 +137,15 @@ impl Supervisor<'_> {
         if self.kept_until.reached(Moment::now()) { self.watch.holders() } else { Vec::new() }
     }
 
+    /// They change with the members of a quorum, and at the end of a minimum hold.
+    fn report_holders(&mut self) {
+        let holders = self.holders();
+        if holders != self.state.reported {
+            self.watchdog.send(&Order::Holders(holders.clone()));
+            self.state.reported = holders;
+        }
+    }
+
     fn pass_on(&self, signal: i32) {
         self.watchdog.send(&Order::Signal(signal));
     }
@@ -147,7 +159,7 @@ impl Supervisor<'_> {
             }
             self.watchdog.send(&Order::Times(self.times));
         }
-        self.watchdog.send(&Order::Holders(self.holders()));
+        self.report_holders();
         match &status.phase {
             LeasePhase::AtRisk if !self.state.at_risk => {
                 self.say(&format!("the lease is at risk: {}", trouble(status)));

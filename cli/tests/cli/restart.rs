@@ -148,6 +148,13 @@ fn crash_frees_neither_a_minimum_hold_nor_work_that_goes_on() {
     }
 }
 
+#[test]
+fn crash_frees_the_lock_after_its_minimum_hold() {
+    let sandbox = Sandbox::new();
+    crash(start(&sandbox, &["--min-hold", "1s"], &format!("sleep 4; {WORK}")));
+    assert_code(&finish(&mut run(&sandbox, &["-n"], "")), 0);
+}
+
 /// An identity counts on the whole machine, where the tests of another checkout may run.
 fn identity(test: &str) -> String {
     test.chars().chain(env!("CARGO_MANIFEST_DIR").chars().rev().take(30)).collect()
