@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 use crate::types::time::BootTime;
 use crate::types::token::FencingToken;
@@ -24,9 +24,7 @@ const RESERVATION: (u64, u64) = (64, 1 << 16);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct HandoffBatch {
     started: BootTime,
-    #[serde(deserialize_with = "token")]
     last_token: FencingToken,
-    #[serde(deserialize_with = "token")]
     reserved: FencingToken,
     handoffs: u64,
     /// How long a write to the store takes. The last read may have been slow, and long ago.
@@ -108,11 +106,6 @@ impl HandoffBatch {
         self.exhausted = self.reserved <= self.last_token;
         self.contested = contested;
     }
-}
-
-fn token<'de, D: Deserializer<'de>>(from: D) -> Result<FencingToken, D::Error> {
-    let value = u64::deserialize(from)?;
-    FencingToken::new(value).ok_or_else(|| serde::de::Error::custom("no token"))
 }
 
 #[cfg(test)]

@@ -152,15 +152,6 @@ fn alive_until(session: HolderId, evidence: &Evidence<'_>) -> Result<Option<Boot
     }
 }
 
-/// Adds `ticket` to the end of the queue. Returns false if the queue is full.
-fn enqueue(record: &mut Record, ticket: Ticket) -> bool {
-    let room = record.waiters.len() < MAX_WAITERS;
-    if room {
-        record.waiters.push(ticket);
-    }
-    room
-}
-
 /// Holders that usually release earlier than this need no renewal of a first lease.
 const BRIEF: Duration = Duration::from_millis(500);
 
@@ -190,8 +181,8 @@ impl ListedTickets {
         for ticket in &self.tickets {
             let id = ticket.id;
             let known = record.lease(id).is_some() || record.ticket(id).is_some();
-            if !known && record.tenure(id).is_none() && !enqueue(&mut record, ticket.clone()) {
-                break;
+            if !known && record.tenure(id).is_none() && record.waiters.len() < MAX_WAITERS {
+                record.waiters.push(ticket.clone());
             }
         }
         record
@@ -355,14 +346,9 @@ mod tests {
     }
 
     #[test]
-    fn waiter_of_an_older_version_is_admitted_without_a_first_lease() {
-        for (first_lease, first_ttl) in [(true, Some(Duration::from_secs(3))), (false, None)] {
-            let mut held = asked(Kind::Lock, 1, &[alone(0), alone(1), alone(2)]);
-            held = released(&held, 0);
-            held.waiters[0].first_lease = first_lease;
-            let held = Record::decode(&held.encode().unwrap()).unwrap();
-            assert_eq!(released(&held, 1).holders[0].first_ttl, first_ttl);
-        }
+    fn waiter_behind_brief_holders_gets_a_first_lease() {
+        let held = released(&asked(Kind::Lock, 1, &[alone(0), alone(1), alone(2)]), 0);
+        assert_eq!(released(&held, 1).holders[0].first_ttl, Some(Duration::from_secs(3)));
     }
 
     #[test]

@@ -152,7 +152,6 @@ fn ticket(mut fields: Fields, kind: Kind) -> Decoded<Ticket> {
     let id = fields.id("id")?;
     let (mode, permits) = share(&mut fields, kind)?;
     let (owner, owner_unknown) = owner(&mut fields)?;
-    let first_lease = fields.lenient("first_lease", |value| value.as_bool().filter(|known| *known));
     Ok(Ticket {
         id,
         session: fields.id("session")?,
@@ -161,7 +160,6 @@ fn ticket(mut fields: Fields, kind: Kind) -> Decoded<Ticket> {
         ttl: fields.ttl("ttl_ms")?,
         since: fields.time("since")?,
         owner,
-        first_lease: first_lease.is_some(),
         earliest_token: fields.optional("earliest_token", Fields::token)?,
         unknown: fields.rest,
         owner_unknown,

@@ -104,7 +104,6 @@ impl Serialize for Ticket {
         map.serialize_entry("ttl_ms", &self.ttl.as_millis())?;
         map.serialize_entry("since", &Rfc3339::of(self.since))?;
         map.serialize_entry("owner", &OwnerEntry(&self.owner, &self.owner_unknown))?;
-        optional(&mut map, "first_lease", self.first_lease.then_some(true))?;
         optional(&mut map, "earliest_token", self.earliest_token)?;
         end(map, &self.unknown)
     }

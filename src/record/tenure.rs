@@ -84,7 +84,7 @@ pub struct PastHolder {
     /// The time of the end, by the clock of the process that wrote it.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub to: SystemTime,
-    /// How the hold ended: `released`, `expired`, `broken` or `finished`.
+    /// How the hold ended: `released`, `expired`, `broken`, `finished` or `abandoned`.
     pub ended: String,
     /// The name of the operator who released the lock by force.
     pub by: Option<String>,

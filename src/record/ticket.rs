@@ -31,8 +31,6 @@ pub struct Ticket {
     pub since: WallTime,
     /// The waiter's description.
     pub owner: Owner,
-    /// Whether the waiter renews a first lease in time. Older versions do not know first leases.
-    pub first_lease: bool,
     /// Only for the ticket of an object: the smallest token that its turn can have.
     pub earliest_token: Option<FencingToken>,
     pub(super) unknown: UnknownFields,
@@ -59,7 +57,6 @@ impl Ticket {
             ttl,
             since: at,
             owner: Owner { note: None, ..owner },
-            first_lease: true,
             earliest_token: None,
             unknown,
             owner_unknown,
@@ -68,7 +65,7 @@ impl Ticket {
 
     /// The lease that replaces the ticket at `at`. If holds are usually `brief`, it begins with a first lease.
     pub(crate) fn admitted(self, token: FencingToken, at: WallTime, brief: bool) -> Lease {
-        let first_ttl = self.first_ttl(at).filter(|_| brief && self.first_lease);
+        let first_ttl = self.first_ttl(at).filter(|_| brief);
         // An object may outlive its acquisition, so its session alone must not keep the entry (hazard H46).
         let first_ttl = first_ttl.or(self.earliest_token.map(|_| self.ttl));
         let own = Lease::acquired(self.id, token, first_ttl.unwrap_or(self.ttl), at, self.owner);

@@ -236,7 +236,6 @@ async fn processes_without_ticket_objects_take_turns_with_others() {
     let hold = Duration::from_millis(20);
     let mut contention = Contention { hold, ..Contention::new().await };
     for store in contention.stores.iter_mut().take(PROCESSES / 2) {
-        // Older versions also write their tickets into the record only.
         let objects = CountingStore::new(contention.objects.as_store());
         objects.deny_deletes();
         objects.deny_lists();
