@@ -266,7 +266,7 @@ fn only_machines_and_lease_stores_write_records() {
     let allowed = ["src/driver/requests.rs", "src/lease_store/", "src/storage/", "src/fencing/"];
     assert_eq!(offenders("src", &[".swap("], &allowed), [""; 0]);
     let impure = ["async", "tokio", "RecordStore", "runtime::clock", "SystemRandomness", "Mutex"];
-    assert_eq!(offenders("src/machine", &impure, &["simulated_queue"]), [""; 0]);
+    assert_eq!(offenders("src/machine", &impure, &[]), [""; 0]);
 }
 
 #[test]
