@@ -54,7 +54,8 @@ impl LeaseRequest {
 
 /// A lease, as data that serde can store. Tasks share it by reference or in an `Arc`: no call waits for another.
 ///
-/// Store it after each renewal, and restore it once. Of two copies, one is lost at its next renewal. Until then,
+/// Store it after each renewal, and restore it once. Call [`confirm`](crate::LeaseStore::confirm) before you trust a
+/// restored lease: it may have been released since. Of two copies, one is lost at its next renewal. Until then,
 /// both hold the lock.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct LeaseGrant {

@@ -45,8 +45,8 @@ impl Lock {
 
     /// Serves waiters in order of arrival. A release hands the lock to the first waiter in the same write.
     ///
-    /// Use `fair` for all users of a lock, or for none: a waiter without a ticket enters only when the queue
-    /// is empty. A ticket costs one write. A waiter that died delays the others by about one TTL.
+    /// Use `fair` for all users of a lock, or for none: other waiters enter only when the queue is empty.
+    /// A waiter writes its place in the queue, which costs one write. A dead waiter delays others by about one TTL.
     ///
     /// The lock is held under a [session](crate::Session) that the process shares. The queue has no room for
     /// notes and payloads: a holder from the queue has no note on record, and its payload costs one more

@@ -47,8 +47,7 @@ macro_rules! common_setters {
         /// notices that at its next renewal, up to a third of the TTL later. A late write of the earlier process is
         /// also more likely: use [`LockGuard::fence`](crate::LockGuard::fence).
         ///
-        /// Such a lock cannot be in a queue or a session. On one machine, a restart needs no identity: see
-        /// [`host_handoff`](crate::StoreBuilder::host_handoff).
+        /// Such a lock cannot be in a queue or a session.
         identity(name: impl Into<String>) { identity: Some(name.into()) }
     } };
     (max_hold) => { $crate::primitives::methods::setters! {
