@@ -65,7 +65,9 @@ impl Local {
             // Its name is new, and is used once. So there is no record, and its tokens need not rise.
             self.known.seen_by = Number::MAX;
         }
-        if let Some(call) = self.line_up(number, call) {
+        if self.waits_in_line(&call) {
+            self.line_up(number, call);
+        } else {
             self.contend(number, call, moment);
         }
         number

@@ -22,7 +22,7 @@ use crate::machine::{
 };
 use crate::protocol::expiry::remaining;
 use crate::protocol::handoff::{HandoffBatch, HandoffDecision};
-use crate::record::{Lease, Record, SharedTenure};
+use crate::record::{Lease, Record};
 use crate::storage::Version;
 use crate::types::time::{BootTime, ClockReading};
 use crate::types::token::FencingToken;
@@ -72,27 +72,23 @@ pub struct SavedLease {
 }
 
 impl Local {
-    /// Puts a call into its line, or returns it if it has to contend.
-    pub(super) fn line_up(&mut self, number: Number, call: Call) -> Option<Call> {
+    /// Whether a call waits behind a guard or a call with its terms, and so does not contend.
+    pub(super) fn waits_in_line(&self, call: &Call) -> bool {
+        call.hands_off()
+            && call.wait != Wait::No
+            && (self.handoffs.line_of(&call.terms).is_some() || self.has_leader(&call.terms))
+    }
+
+    pub(super) fn line_up(&mut self, number: Number, call: Call) {
         let line = self.handoffs.line_of(&call.terms);
-        if !call.hands_off()
-            || call.wait == Wait::No
-            || !(line.is_some() || self.has_leader(&call.terms))
-        {
-            return Some(call);
-        }
         let lines = &mut self.handoffs.lines;
         let line = line.unwrap_or_else(|| {
-            lines.push(Line {
-                terms: Arc::clone(&call.terms),
-                calls: VecDeque::new(),
-                first_limit: NEVER,
-            });
+            let terms = Arc::clone(&call.terms);
+            lines.push(Line { terms, calls: VecDeque::new(), first_limit: NEVER });
             lines.len() - 1
         });
         lines[line].first_limit = call.wait.cut(lines[line].first_limit);
         lines[line].calls.push_back((number, call));
-        None
     }
 
     /// Whether the newest call has joined a line that was not empty.
@@ -342,25 +338,6 @@ impl Line {
 }
 
 impl Held {
-    pub(super) fn grant(
-        &self,
-        call: Call,
-        token: FencingToken,
-        previous: Option<SharedTenure>,
-    ) -> NewLease {
-        let Self { own, sent, session, first_ttl, .. } = *self;
-        NewLease {
-            call,
-            entry: own.id,
-            token,
-            sent,
-            renewals: own.renewals,
-            session,
-            first_ttl,
-            previous,
-        }
-    }
-
     /// Begins the hand-offs of an entry. The tokens between its own and the record's counter are its reservation.
     pub(super) fn begin_batch(
         &mut self,

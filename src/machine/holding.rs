@@ -8,17 +8,18 @@ use crate::lease::state::LossReason;
 use crate::machine::intent::Intent;
 use crate::machine::withdrawing::Withdrawal;
 use crate::machine::{
-    Begun, Draft, Exit, LeaseConfig, Local, MAX_CONFLICTS, Moment, Notice, Number, Order, Party,
-    Reply, Setbacks, Step, WriteOutcome, Writing, may_pass, too_many_conflicts,
+    Begun, Call, Draft, Exit, LeaseConfig, Local, MAX_CONFLICTS, Moment, NewLease, Notice, Number,
+    Order, Party, Reply, Setbacks, Step, WriteOutcome, Writing, may_pass, too_many_conflicts,
 };
 use crate::protocol::expiry::holder_validity;
 use crate::protocol::handoff::HandoffBatch;
 use crate::protocol::lock::{Gone, HolderDecision, OwnEntry, confirm};
 use crate::protocol::queue::ListedTickets;
-use crate::record::{BreakMark, Kind, Lease, Record};
+use crate::record::{BreakMark, Kind, Lease, Record, SharedTenure};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, ClockReading, WallTime};
+use crate::types::token::FencingToken;
 
 /// Attempts of an order. Automatic renewals and the last write go on until the lease ends.
 const ATTEMPTS: u32 = 3;
@@ -381,6 +382,18 @@ impl Held {
             leaving: None,
             broken: None,
         }
+    }
+
+    /// The lease for the guard of `call`.
+    pub(super) fn grant(
+        &self,
+        call: Call,
+        token: FencingToken,
+        previous: Option<SharedTenure>,
+    ) -> NewLease {
+        let Self { own: OwnEntry { id: entry, renewals, .. }, sent, session, first_ttl, .. } =
+            *self;
+        NewLease { call, entry, token, sent, renewals, session, first_ttl, previous }
     }
 
     /// What is left of the minimum hold.

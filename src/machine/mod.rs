@@ -9,17 +9,17 @@
 //! - A lease counts from before its write was sent. A lost lease is not renewed.
 //! - An id that may have left the record is not written again (hazard H2).
 
-mod asking;
-mod entering;
-mod handoff;
-mod holding;
-mod intent;
-mod known;
-mod messages;
-mod packed;
-mod polling;
-mod waiting;
-mod withdrawing;
+mod asking; // Questions beside the record, and failures of calls.
+mod entering; // `want`, `step_of_calls`, `settle_calls`: all of an uncontended call.
+mod handoff; // `hand_off`: calls with equal terms share one lease.
+mod holding; // `step_of_holders`, `settle_holders`: renewals, orders and releases.
+mod intent; // The draft of a write.
+mod known; // What the store has last said.
+mod messages; // Inputs and outputs.
+mod packed; // An idle machine in less memory.
+mod polling; // When to poll.
+mod waiting; // Polls and tickets, while others hold the lock.
+mod withdrawing; // The removal of what no call and no guard uses.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
