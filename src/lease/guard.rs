@@ -65,9 +65,10 @@ pub enum Order {
 }
 
 /// The last order of a guard.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 #[doc(hidden)]
 pub enum Exit {
+    #[default]
     Release,
     /// A release of a guard that no work has used.
     Abandon,

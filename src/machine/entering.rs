@@ -8,7 +8,7 @@ use crate::lease::state::LossReason;
 use crate::machine::holding::Held;
 use crate::machine::intent::Intent;
 use crate::machine::known::UNSTAMPED;
-use crate::machine::waiting::Place;
+use crate::machine::waiting::{Place, Waiting};
 use crate::machine::withdrawing::Withdrawal;
 use crate::machine::{
     Call, DRAFT, Draft, Local, Moment, Notice, Number, Party, Question, Reply, Role, Setbacks,
@@ -147,7 +147,7 @@ impl Local {
             }
         }
         if self.wanted.is_empty() {
-            self.waiting.end();
+            self.waiting = Waiting { asking: self.waiting.asking.take(), ..Waiting::default() };
         }
     }
 
@@ -172,7 +172,7 @@ impl Local {
         self.reply(number, Ok(Reply::Granted(grant)));
         self.held.reserve_exact(1);
         self.held.push(held);
-        self.waiting.restart_polls();
+        self.waiting.polls = None;
     }
 
     /// One write for all calls that can enter or queue, or else what the first of them needs to know.

@@ -51,7 +51,7 @@ pub(super) struct Held {
 }
 
 /// The last order of a guard.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Leaving {
     /// `None` after the reply.
     pub(super) number: Option<Number>,
@@ -76,15 +76,7 @@ impl Local {
     /// Adds the last order of a guard, which no longer trusts its lease. `None` if the lease has ended.
     pub fn exit(&mut self, guard: Number, exit: Exit) -> Option<Number> {
         let (number, held) = self.ordered_by(guard)?;
-        let (intent, until, failure) = (None, None, None);
-        held.leaving = Some(Box::new(Leaving {
-            number: Some(number),
-            exit,
-            intent,
-            until,
-            failure,
-            may_have_landed: false,
-        }));
+        held.leaving = Some(Box::new(Leaving { number: Some(number), exit, ..Leaving::default() }));
         Some(number)
     }
 

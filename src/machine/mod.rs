@@ -230,7 +230,7 @@ impl Local {
     pub fn has_last_writes(&self) -> bool {
         self.writing.is_some()
             || !self.edits.is_empty()
-            || self.withdrawals.iter().any(Withdrawal::is_pending)
+            || self.withdrawals.iter().any(|it| !it.is_absent)
             || self.held.iter().any(|held| held.leaving.is_some())
     }
 
@@ -382,11 +382,8 @@ impl Local {
             match moment.process.edit(number, &self.known, moment.now) {
                 Ok(Some(record)) => {
                     let (record, until) = (Some(record.into()), Some(moment.after(edit.total)));
-                    return self.write(
-                        Party::Edit,
-                        Draft { record, until, ..Draft::default() },
-                        moment,
-                    );
+                    let draft = Draft { record, until, ..Draft::default() };
+                    return self.write(Party::Edit, draft, moment);
                 }
                 unchanged => self.end_edit(unchanged.map(|_| None)),
             }
@@ -453,8 +450,6 @@ pub(crate) fn may_pass(error: &Error) -> bool {
 }
 
 pub(crate) fn too_many_conflicts(name: &str) -> Error {
-    Error::new(
-        ErrorKind::Unavailable,
-        format!("other processes kept changing the record of {name:?}"),
-    )
+    let message = format!("other processes kept changing the record of {name:?}");
+    Error::new(ErrorKind::Unavailable, message)
 }

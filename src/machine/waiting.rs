@@ -47,8 +47,8 @@ pub(super) struct Waiting {
     pub(super) verdicts: Vec<(HolderId, Option<Alive>)>,
     /// Whether the last decision stopped at a question.
     pub(super) is_undecided: bool,
-    polls: Option<Box<PollSchedule>>,
-    turns: SeenTurns,
+    pub(super) polls: Option<Box<PollSchedule>>,
+    pub(super) turns: SeenTurns,
 }
 
 /// Signs that other processes want the lock. They outlast a call.
@@ -134,12 +134,8 @@ impl Local {
         let may_announce = !is_patient && place.announced.is_none_or(has_waited);
         if may_announce && let Some(told) = announce_wait(&record, call.since.wall, DRAFT) {
             place.announced = Some(now);
-            draft.add(
-                told.into(),
-                call.id,
-                Intent::Announce,
-                moment.after(call.terms.request_timeout),
-            );
+            let write_until = moment.after(call.terms.request_timeout);
+            draft.add(told.into(), call.id, Intent::Announce, write_until);
         }
         self.list_if_next(index, &record, moment);
         Progress::Closed(until)
@@ -337,17 +333,6 @@ impl Local {
 
 pub(super) fn precedence(moment: &Moment<'_>) -> Duration {
     PRECEDENCE.0.max(moment.process.store().round_trip.saturating_mul(PRECEDENCE.1))
-}
-
-impl Waiting {
-    /// Forgets all but the question under way.
-    pub(super) fn end(&mut self) {
-        *self = Self { asking: self.asking.take(), ..Self::default() };
-    }
-
-    pub(super) fn restart_polls(&mut self) {
-        self.polls = None;
-    }
 }
 
 impl Contention {

@@ -34,7 +34,7 @@ pub(super) struct Withdrawal {
     /// Whether another process may add its ticket from a list of objects.
     may_be_listed: bool,
     /// Whether the store has shown a record without it.
-    is_absent: bool,
+    pub(super) is_absent: bool,
 }
 
 impl Withdrawal {
@@ -65,10 +65,6 @@ impl Withdrawal {
             may_be_listed: false,
             is_absent: false,
         }
-    }
-
-    pub(super) fn is_pending(&self) -> bool {
-        !self.is_absent
     }
 
     /// An entry that stays for its minimum hold ends by itself.
@@ -135,12 +131,8 @@ impl Local {
                 (None, _) => continue,
             };
             record.wanted_since.take_if(|since| Some(*since) == it.announced);
-            draft.add(
-                record.into(),
-                it.id,
-                Intent::Withdraw,
-                moment.after(it.terms.request_timeout),
-            );
+            let until = moment.after(it.terms.request_timeout);
+            draft.add(record.into(), it.id, Intent::Withdraw, until);
         }
         reads
     }

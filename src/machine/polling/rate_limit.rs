@@ -15,7 +15,7 @@ pub(super) struct ReadBudget {
     every: Duration,
     burst: u32,
     /// When all reads that were spent will have been earned.
-    earned: Option<BootTime>,
+    earned: BootTime,
     spent: Option<Usage>,
 }
 
@@ -31,14 +31,13 @@ impl ReadBudget {
     pub(super) fn new(first_minute: u32) -> Self {
         let burst = first_minute / 2;
         let every = MINUTE / (first_minute - burst);
-        Self { first_minute, every, burst, earned: None, spent: None }
+        Self { first_minute, every, burst, earned: BootTime::default(), spent: None }
     }
 
     /// When the next read is available: earned again, or borrowed.
     pub(super) fn available_at(&self) -> BootTime {
         let credit = self.every * (self.burst - 1);
-        let earned = self.earned.unwrap_or_default();
-        let earned = BootTime::new(earned.since_origin().saturating_sub(credit));
+        let earned = BootTime::new(self.earned.since_origin().saturating_sub(credit));
         self.borrowed_at().map_or(earned, |borrowed| borrowed.min(earned))
     }
 
@@ -59,14 +58,13 @@ impl ReadBudget {
 
     /// How many reads of the burst are available now.
     pub(super) fn left(&self, now: BootTime) -> u32 {
-        let owed = self.earned.unwrap_or_default().since(now).as_nanos();
+        let owed = self.earned.since(now).as_nanos();
         let owed = u32::try_from(owed.div_ceil(self.every.as_nanos())).unwrap_or(u32::MAX);
         self.burst.saturating_sub(owed)
     }
 
     pub(super) fn spend(&mut self, now: BootTime) {
-        let earned = self.earned.unwrap_or(now);
-        self.earned = Some(earned.max(now).plus(self.every));
+        self.earned = self.earned.max(now).plus(self.every);
         let spent = self.spent.get_or_insert(Usage { reads: 0, first: now, last: now });
         (spent.reads, spent.last) = (spent.reads.saturating_add(1), now);
     }
