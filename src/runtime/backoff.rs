@@ -63,21 +63,11 @@ impl Backoff {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::rng::SeededRandomness;
-
-    /// Always the largest allowed delay.
-    #[derive(Debug)]
-    struct Longest;
-
-    impl Randomness for Longest {
-        fn bits(&self) -> u128 {
-            u128::MAX
-        }
-    }
+    use crate::runtime::rng::{Always, SeededRandomness};
 
     #[test]
     fn bounds_double_up_to_the_cap_until_reset() {
-        let mut backoff = Backoff::new(POLLING, Arc::new(Longest));
+        let mut backoff = Backoff::new(POLLING, Arc::new(Always(u128::MAX)));
         let bounds: Vec<_> = (0..7).map(|_| backoff.next().as_millis()).collect();
         assert_eq!(bounds, [100, 200, 400, 800, 1600, 3000, 3000]);
         backoff.reset();

@@ -1,7 +1,6 @@
 //! The only place that reads clocks and sleeps.
 
 use std::fmt;
-use std::future::Future;
 use std::time::{Duration, SystemTime};
 
 use futures::future::BoxFuture;
@@ -39,10 +38,7 @@ impl SystemClock {
         // On macOS and iOS, CLOCK_MONOTONIC counts suspend.
         #[cfg(not(any(target_os = "linux", target_os = "android")))]
         let id = rustix::time::ClockId::Monotonic;
-        let now = rustix::time::clock_gettime(id);
-        let seconds = u64::try_from(now.tv_sec).unwrap_or(0);
-        let nanos = u32::try_from(now.tv_nsec).unwrap_or(0);
-        BootTime::new(Duration::new(seconds, nanos))
+        BootTime::new(Duration::try_from(rustix::time::clock_gettime(id)).unwrap_or_default())
     }
 }
 

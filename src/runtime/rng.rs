@@ -60,6 +60,18 @@ impl Randomness for SeededRandomness {
     }
 }
 
+/// Always the same bits: 0 gives the shortest pause, and `u128::MAX` the longest.
+#[cfg(test)]
+#[derive(Debug)]
+pub(crate) struct Always(pub(crate) u128);
+
+#[cfg(test)]
+impl Randomness for Always {
+    fn bits(&self) -> u128 {
+        self.0
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

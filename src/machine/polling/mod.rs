@@ -189,7 +189,7 @@ fn likely_release_times(hold_times: &[Duration], gap: Duration) -> Vec<Duration>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::rng::SeededRandomness;
+    use crate::runtime::rng::{Always, SeededRandomness};
 
     const START: BootTime = BootTime::new(Duration::from_secs(1000));
 
@@ -197,17 +197,7 @@ mod tests {
         Duration::from_millis(count)
     }
 
-    /// Always the longest or the shortest pause.
-    #[derive(Debug)]
-    struct Always(u128);
-
     const LONGEST: &Always = &Always(u128::MAX);
-
-    impl Randomness for Always {
-        fn bits(&self) -> u128 {
-            self.0
-        }
-    }
 
     fn schedule(policy: PollPolicy) -> PollSchedule {
         PollSchedule::new(policy.check().unwrap())
