@@ -165,12 +165,13 @@ impl Client {
         }
         let (send, report) = oneshot::channel();
         let context = Arc::clone(&self.context);
-        context.spawn_untracked(async move {
+        context.untracked.spawn(async move {
             let mut report = ShutdownReport::default();
             let released = async {
                 // Sessions come last, because locks are held under them, and do not count.
-                (report.released, report.unconfirmed) = self.release_all(false).await;
-                self.release_all(true).await;
+                (report.released, report.unconfirmed) =
+                    self.release_all(|kind, _| kind != Kind::Session).await;
+                self.release_all(|kind, _| kind == Kind::Session).await;
                 // Guards that were dropped before may still release their locks.
                 self.tasks_end().await;
             };

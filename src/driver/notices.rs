@@ -176,7 +176,7 @@ impl Locked<'_> {
                 Err(_) => {}
             }
         };
-        self.later(move || client.spawn_untracked(both));
+        self.later(move || client.untracked.spawn(both));
         first
     }
 }

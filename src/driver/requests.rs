@@ -44,9 +44,9 @@ impl RecordHandle {
             drop((task, running));
         };
         if here {
-            self.client.spawn_inline_untracked(work)
+            self.client.untracked.spawn_inline(work)
         } else {
-            self.client.spawn_untracked(work)
+            self.client.untracked.spawn(work)
         }
     }
 

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use futures::future::BoxFuture;
 use tokio::sync::{oneshot, watch};
 
 use crate::lease::guard::{Command, Exit, LeaseWriter, ReleaseOutcome};
@@ -22,7 +21,8 @@ pub(crate) struct Context {
     pub(crate) url: String,
     /// Distinguishes the store from others in this process, if its URL does.
     pub(crate) identity: Option<u64>,
-    tasks: Tasks,
+    /// Starts tasks that no shutdown waits for.
+    pub(crate) untracked: Tasks,
     /// Sorted, so that a simulation repeats a shutdown request by request.
     guards: Mutex<BTreeMap<(HolderId, usize), Registered>>,
     closing: watch::Sender<bool>,
@@ -49,7 +49,7 @@ impl Context {
             store: Arc::new(store),
             url,
             identity,
-            tasks,
+            untracked: tasks,
             guards: Mutex::default(),
             closing: watch::Sender::default(),
             running: watch::Sender::default(),
@@ -58,33 +58,23 @@ impl Context {
 
     /// Starts a task that a shutdown waits for.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn(self.counted(task));
-    }
-
-    /// Starts a task that no shutdown waits for.
-    pub(crate) fn spawn_untracked(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn(Box::pin(task));
+        self.untracked.spawn(self.counted(task));
     }
 
     /// Like [`spawn`](Self::spawn), but runs the task on this thread up to its first wait: for a caller that
     /// waits for the result.
     pub(crate) fn spawn_inline(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn_inline(self.counted(task));
+        self.untracked.spawn_inline(self.counted(task));
     }
 
-    /// [`spawn_inline`](Self::spawn_inline) for a task that no shutdown waits for.
-    pub(crate) fn spawn_inline_untracked(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn_inline(Box::pin(task));
-    }
-
-    fn counted(&self, task: impl Future<Output = ()> + Send + 'static) -> BoxFuture<'static, ()> {
+    fn counted<F: Future<Output = ()>>(&self, task: F) -> impl Future<Output = ()> + use<F> {
         let running = self.running.subscribe();
         // An unboxed task would take its memory twice: before and during the run.
         let task = Box::pin(task);
-        Box::pin(async move {
+        async move {
             task.await;
             drop(running);
-        })
+        }
     }
 
     /// Runs `work` in a task of the library and returns its result.
@@ -156,18 +146,11 @@ impl Context {
         Registration { context: Arc::downgrade(self), id }
     }
 
-    /// Releases everything that is held under this session.
-    pub(crate) async fn release_all_under(&self, session: &Arc<LeaseState>) {
-        self.release_where(|guard| guard.state.is_under(session)).await;
-    }
-
-    /// Releases all sessions, or everything else, at once. Returns the numbers of confirmed and of
-    /// unconfirmed releases.
-    pub(crate) async fn release_all(&self, sessions: bool) -> (usize, usize) {
-        self.release_where(|guard| (guard.kind == Kind::Session) == sessions).await
-    }
-
-    async fn release_where(&self, chosen: impl Fn(&Registered) -> bool) -> (usize, usize) {
+    /// Releases the `chosen` guards at once. Returns the numbers of confirmed and of unconfirmed releases.
+    pub(crate) async fn release_all(
+        &self,
+        chosen: impl Fn(Kind, &LeaseState) -> bool,
+    ) -> (usize, usize) {
         // The writers are upgraded first: a user's task may drop a guard, and with it the writer, as soon as
         // the release begins. The releases begin after the list is unlocked, because the last drop of a guard
         // locks it.
@@ -175,7 +158,7 @@ impl Context {
             .guards
             .lock()
             .values()
-            .filter(|guard| chosen(guard) && guard.state.is_in_use())
+            .filter(|guard| chosen(guard.kind, &guard.state) && guard.state.is_in_use())
             .map(|guard| (Arc::clone(&guard.state), guard.writer.upgrade()))
             .collect();
         let mut answers = Vec::new();

@@ -132,7 +132,7 @@ impl Session {
         let context = Arc::clone(&client);
         client
             .call(async move {
-                context.release_all_under(&open.state).await;
+                context.release_all(|_, state| state.is_under(&open.state)).await;
                 open.guard.exit(Exit::Release).await
             })
             .await

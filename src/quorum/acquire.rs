@@ -58,7 +58,7 @@ pub(super) async fn contend(
     };
     let (mut send, answer) = oneshot::channel();
     // The task writes nothing itself. One store's shutdown must not wait for another store.
-    quorum.members[0].spawn_inline_untracked(async move {
+    quorum.members[0].untracked.spawn_inline(async move {
         let attempt = tokio::select! {
             biased;
             () = send.closed() => return,

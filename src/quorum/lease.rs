@@ -52,7 +52,7 @@ pub(super) fn guard_of(mut round: Round, terms: &LeaseConfig) -> Result<LockGuar
     let state = Arc::new(state.with_members(context.needed, states));
     let (sender, commands) = mpsc::unbounded_channel();
     let task = CompositeTask { state: Arc::clone(&state), round, commands };
-    context.members[0].spawn_untracked(task.run());
+    context.members[0].untracked.spawn(task.run());
     Ok(LockGuard::new(state, Arc::new(CompositeWriter(sender))))
 }
 

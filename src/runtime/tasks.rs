@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::FutureExt;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
@@ -58,22 +58,23 @@ impl Tasks {
     }
 
     /// Starts a task that no caller can drop.
-    pub(crate) fn spawn(&self, task: BoxFuture<'static, ()>) {
-        drop(self.handle.spawn(task));
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        drop(self.handle.spawn(task.boxed()));
     }
 
     /// Starts a task whose caller waits for it. It runs on this thread up to its first wait, which saves a
     /// thread switch. Its timers and connections belong to its runtime.
-    pub(crate) fn spawn_inline(&self, mut task: BoxFuture<'static, ()>) {
+    pub(crate) fn spawn_inline(&self, task: impl Future<Output = ()> + Send + 'static) {
         // Timers of an ended runtime panic.
         if self.runtime_gone.as_ref().is_some_and(|gone| gone.is_closed()) {
             return;
         }
         let _inside = self.handle.enter();
+        let mut task = task.boxed();
         // The runtime polls the task again with its own waker.
         let begun = task.as_mut().poll(&mut Context::from_waker(Waker::noop()));
         if begun.is_pending() {
-            self.spawn(task);
+            drop(self.handle.spawn(task));
         }
     }
 }

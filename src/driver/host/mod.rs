@@ -158,7 +158,7 @@ impl Locked<'_> {
             {
                 thread::yield_now();
             }
-            client.spawn_inline_untracked(async move {
+            client.untracked.spawn_inline(async move {
                 let outcome = attend(&record, &terms, &left, saved.at.plus(linger)).await;
                 drop((to.map(|to| to.send(outcome)), running));
             });
