@@ -294,7 +294,10 @@ mod tests {
         Duration::from_secs(count)
     }
 
-    fn message(options: LockOptions) -> String {
+    /// The error for the defaults after this change.
+    fn refusal(change: impl FnOnce(&mut LockOptions)) -> String {
+        let mut options = LockOptions::default();
+        change(&mut options);
         let error = options.check().unwrap_err();
         assert_eq!(error.kind(), ErrorKind::InvalidOptions);
         error.to_string()
@@ -323,41 +326,31 @@ mod tests {
         for (ttl, bound) in
             [(Duration::from_millis(999), "at least 1s"), (seconds(86_401), "at most 86400s")]
         {
-            let text = message(LockOptions { ttl: Some(ttl), ..LockOptions::default() });
+            let text = refusal(|it| it.ttl = Some(ttl));
             assert!(text.contains(bound), "{text}");
         }
         let ttl = Some(Duration::from_micros(1_000_500));
-        assert!(message(LockOptions { ttl, ..LockOptions::default() }).contains("millisecond"));
+        assert!(refusal(|it| it.ttl = ttl).contains("millisecond"));
     }
 
     #[test]
     fn too_rare_renewal_is_refused_with_both_numbers() {
-        let options = LockOptions {
-            ttl: Some(seconds(10)),
-            renew_every: Some(seconds(8)),
-            ..LockOptions::default()
-        };
-        let text = message(options);
+        let text = refusal(|it| (it.ttl, it.renew_every) = (Some(seconds(10)), Some(seconds(8))));
         assert!(text.contains("8s") && text.contains("10s"), "{text}");
-        message(LockOptions { renew_every: Some(Duration::ZERO), ..LockOptions::default() });
+        refusal(|it| it.renew_every = Some(Duration::ZERO));
     }
 
     #[test]
     fn contradictory_holds_are_refused() {
-        let options = LockOptions {
-            max_hold: Some(seconds(5)),
-            min_hold: Some(seconds(6)),
-            ..LockOptions::default()
-        };
-        message(options);
-        message(LockOptions { min_hold: Some(seconds(90_000)), ..LockOptions::default() });
-        message(LockOptions { max_hold: Some(Duration::ZERO), ..LockOptions::default() });
-        message(LockOptions { heartbeat_every: Some(Duration::ZERO), ..LockOptions::default() });
+        refusal(|it| (it.max_hold, it.min_hold) = (Some(seconds(5)), Some(seconds(6))));
+        refusal(|it| it.min_hold = Some(seconds(90_000)));
+        refusal(|it| it.max_hold = Some(Duration::ZERO));
+        refusal(|it| it.heartbeat_every = Some(Duration::ZERO));
     }
 
     #[test]
     fn labels_and_notes_are_bounded() {
-        message(LockOptions { owner: Some("x".repeat(129)), ..LockOptions::default() });
-        message(LockOptions { note: Some("x".repeat(1025)), ..LockOptions::default() });
+        refusal(|it| it.owner = Some("x".repeat(129)));
+        refusal(|it| it.note = Some("x".repeat(1025)));
     }
 }

@@ -16,7 +16,7 @@ use std::time::{Duration, SystemTime};
 use crate::lease::options::LeaseConfig;
 use crate::lease::state::breaks::Breaks;
 use crate::lease::state::late::LateRenewals;
-use crate::lease::state::members::{Members, MembersStatus};
+use crate::lease::state::members::Members;
 pub use crate::lease::state::phase::{LeasePhase, LeaseStatus, LossReason};
 pub use crate::lease::state::watch::LeaseWatch;
 use crate::lease::state::watched::Watched;
@@ -188,10 +188,10 @@ impl LeaseState {
                 return false;
             }
             let mut moved = false;
-            match self.members.as_ref().map(|members| members.status(now)) {
+            match self.members.as_ref().map(|members| members.check(now)) {
                 None => {}
-                Some(MembersStatus::Held(sent)) => moved = self.follow(facts, sent, now),
-                Some(MembersStatus::Ended(phase)) => {
+                Some(Ok(sent)) => moved = self.follow(facts, sent, now),
+                Some(Err(phase)) => {
                     tracing::warn!(lock = %self.name, ?phase, "too few members are held");
                     facts.phase = phase;
                     return true;

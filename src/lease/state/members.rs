@@ -32,15 +32,6 @@ struct LiveMembers {
     readings: Vec<(Duration, ClockReading)>,
 }
 
-/// The status of a composite lease.
-#[derive(Debug)]
-pub(super) enum MembersStatus {
-    /// Enough members are held. The lease counts from this reading.
-    Held(ClockReading),
-    /// Too few members are held. This is the phase of the member whose end made them too few.
-    Ended(LeasePhase),
-}
-
 impl Members {
     /// At least `needed` leases with the same TTL and the same clocks.
     pub(super) fn new(needed: usize, states: Vec<Arc<LeaseState>>) -> Self {
@@ -68,8 +59,11 @@ impl Members {
         all.max_by_key(|tenure| matches!(tenure.ended, Ended::Expired | Ended::Broken))
     }
 
-    /// Checks every member.
-    pub(super) fn status(&self, now: ClockReading) -> MembersStatus {
+    /// Checks every member, and returns the reading from which the lease counts.
+    ///
+    /// # Errors
+    /// Too few members are held. This is the phase of the member whose end made them too few.
+    pub(super) fn check(&self, now: ClockReading) -> Result<ClockReading, LeasePhase> {
         let LiveMembers { states, readings } = &mut *self.live.lock();
         let mut left = states.len();
         let mut decisive = None;
@@ -88,7 +82,7 @@ impl Members {
             false
         });
         if let Some(phase) = decisive {
-            return MembersStatus::Ended(phase);
+            return Err(phase);
         }
         readings.sort_unstable_by_key(|(age, _)| *age);
         let counted = readings[..self.needed].iter().map(|(_, sent)| *sent);
@@ -96,7 +90,7 @@ impl Members {
             boot: a.boot.min(b.boot),
             wall: a.wall.min(b.wall),
         };
-        MembersStatus::Held(counted.reduce(earlier).unwrap_or_default())
+        Ok(counted.reduce(earlier).unwrap_or_default())
     }
 }
 
@@ -109,11 +103,9 @@ mod tests {
     use crate::types::holder::HolderId;
     use crate::types::token::FencingToken;
 
-    const TTL: Duration = Duration::from_secs(30);
-
     /// A clock that a test sets. No test sleeps by it.
-    #[derive(Clone, Debug, Default)]
-    struct ManualClock(Arc<Mutex<ClockReading>>);
+    #[derive(Debug)]
+    struct ManualClock(Mutex<ClockReading>);
 
     impl ManualClock {
         fn set(&self, boot: u64, wall: i64) {
@@ -139,25 +131,21 @@ mod tests {
     }
 
     struct World {
-        clock: ManualClock,
+        clock: Arc<ManualClock>,
         members: Vec<Arc<LeaseState>>,
         composite: LeaseState,
     }
 
-    /// Members that were sent at these times, by both clocks.
+    /// Members with the default TTL of 30 s that were sent at these times, by both clocks.
     fn world(needed: usize, sent: &[(u64, i64)], now: (u64, i64)) -> World {
-        let clock = ManualClock::default();
-        clock.set(now.0, now.1);
-        let terms = LockOptions { ttl: Some(TTL), ..LockOptions::default() }.check().unwrap();
+        let clock = Arc::new(ManualClock(Mutex::new(moment(now.0, now.1))));
+        let terms = Arc::new(LockOptions::default().check().unwrap());
         let (id, token) = (HolderId::from_random(1), FencingToken::new(7).unwrap());
-        let shared: Arc<dyn Clock> = Arc::new(clock.clone());
-        let member = |(boot, wall): &(u64, i64)| {
-            let (sent, clock) = (moment(*boot, *wall), Arc::clone(&shared));
-            Arc::new(LeaseState::new("x", id, token, sent, &terms.clone().into(), clock))
+        let lease = |(boot, wall)| {
+            LeaseState::new("x", id, token, moment(boot, wall), &terms, clock.clone())
         };
-        let members: Vec<_> = sent.iter().map(member).collect();
-        let composite = LeaseState::new("x", id, token, clock.now(), &terms.into(), shared)
-            .with_members(needed, members.clone());
+        let members: Vec<_> = sent.iter().map(|sent| Arc::new(lease(*sent))).collect();
+        let composite = lease(now).with_members(needed, members.clone());
         World { clock, members, composite }
     }
 

@@ -83,14 +83,6 @@ impl LeaseState {
         SeenChanges { own: self.facts.changes(), session: session.unwrap_or_default() }
     }
 
-    /// Marks the present state as seen. The changes of the session are counted before the clocks are applied:
-    /// the state then includes them, and a later change is reported again.
-    fn note(&self, seen: &mut SeenChanges) {
-        let SeenChanges { session, .. } = self.seen();
-        self.apply_clock();
-        *seen = SeenChanges { own: self.facts.changes(), session };
-    }
-
     /// Waits for a change that was not seen. Never completes after the end of the lease was seen.
     async fn changed(&self, seen: &mut SeenChanges) {
         let Some(session) = &self.session else {
@@ -104,7 +96,11 @@ impl LeaseState {
             // A renewal or the end of the session changes this lease too.
             () = session.facts.changed_since(seen.session), if self.is_live() => {}
         }
-        self.note(seen);
+        // The changes of the session are counted before the clocks are applied. The state then includes
+        // them, and a later change is reported again.
+        let SeenChanges { session, .. } = self.seen();
+        self.apply_clock();
+        *seen = SeenChanges { own: self.facts.changes(), session };
     }
 
     /// Waits until `wanted` accepts a phase.
