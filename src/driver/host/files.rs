@@ -11,7 +11,7 @@
 //! folder's name contains the id of a lease on record, so a process that finds the folder wants the same lock
 //! of the same store.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -39,8 +39,8 @@ pub(crate) struct HostLine {
     record: Mutex<Option<Box<KnownRecord>>>,
     /// A forked child shares the locks of its parent, and must not touch them (hazard H22).
     process: u32,
-    /// Identifies the holder's file.
-    number: Option<u64>,
+    /// Identifies the holder's file, and so the line while it is open.
+    pub(super) number: Option<u64>,
 }
 
 /// A record in a holder's file, and its length there.
@@ -78,7 +78,7 @@ const ABANDONED: Duration = Duration::from_secs(60);
 impl HostLine {
     /// The line whose present lease has the id `holder`, if that lease is on this machine.
     pub(crate) fn find(lines: &HostLines, holder: HolderId) -> Option<Self> {
-        Self::open(&lines.folder(holder), File::options().read(true).write(true))
+        Self::open(&lines.folder(holder), false)
     }
 
     /// A new line for the lease `holder`, unless there is one. This process has its holder lock.
@@ -86,7 +86,7 @@ impl HostLine {
         let folder = lines.folder(holder);
         let new = folder.with_extension(std::process::id().to_string());
         std::fs::create_dir(&new).ok()?;
-        let line = Self::open(&new, File::options().read(true).write(true).create_new(true));
+        let line = Self::open(&new, true);
         let lock = line.and_then(|line| line.try_lock().ok().flatten());
         // Other processes find a line only once it is complete and locked.
         if lock.is_none() || std::fs::rename(&new, &folder).is_err() {
@@ -106,7 +106,7 @@ impl HostLine {
     /// Removes lines that killed processes have left.
     fn sweep(lines: &HostLines, now: SystemTime) {
         for folder in lines.folders() {
-            let Some(line) = Self::open(&folder, File::options().read(true).write(true)) else {
+            let Some(line) = Self::open(&folder, false) else {
                 continue;
             };
             let age = line.modified().and_then(|at| now.duration_since(at).ok());
@@ -119,7 +119,9 @@ impl HostLine {
         }
     }
 
-    fn open(folder: &Path, options: &OpenOptions) -> Option<Self> {
+    fn open(folder: &Path, is_new: bool) -> Option<Self> {
+        let mut options = File::options();
+        options.read(true).write(true).create_new(is_new);
         let open = |name| options.open(folder.join(name)).ok();
         Some(Self::new(open("next")?, open("holder")?))
     }
@@ -174,17 +176,6 @@ impl HostLine {
         let holder = self.is_own().then(|| Arc::clone(&self.holder));
         move || holder.and_then(|holder| folder::of(&holder)).into_iter().for_each(remove)
     }
-
-    /// Takes the place of a process that is next, and that was suspended.
-    #[cfg(test)]
-    pub(crate) fn become_next(&self) -> bool {
-        try_lock(&self.next)
-    }
-
-    /// Identifies the line while it is open.
-    pub(crate) fn number(&self) -> Option<u64> {
-        self.number
-    }
 }
 
 fn number(file: &File) -> Option<u64> {
@@ -198,7 +189,7 @@ impl HolderLock {
 
     /// Identifies the line while it is open.
     pub(crate) fn number(&self) -> Option<u64> {
-        self.files()?.number()
+        self.files()?.number
     }
 
     /// Whether another process of this machine waits for the holder lock.
@@ -351,7 +342,6 @@ mod tests {
     use super::*;
     use crate::machine::SavedLease;
     use crate::protocol::handoff::HandoffBatch;
-    use crate::record::Record;
     use crate::runtime::clock::ClockReading;
     use crate::types::holder::Nonce;
     use crate::types::token::FencingToken;
@@ -440,7 +430,7 @@ mod tests {
         let left = holder.offer().unwrap();
         assert!(left.lock().is_none(), "it is held");
         let suspended = HostLine::find(&lines, id(1)).unwrap();
-        assert!(suspended.become_next());
+        assert!(try_lock(&suspended.next));
         let line = holder.unlock().unwrap();
         assert!(line.try_lock().is_err());
         assert_eq!(tokens(left.lock().unwrap().take()), (5, Some(5)));

@@ -1,10 +1,10 @@
 //! Where the lines of this machine are: in a private folder of the user, on a local file system.
 
 use std::fmt::Debug;
-use std::fs::{DirBuilder, File};
+use std::fs::{DirBuilder, File, Metadata};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
@@ -30,39 +30,26 @@ pub(super) fn path() -> &'static Path {
 
 /// Whether [`path`] is private, and may be used.
 pub(super) fn is_usable() -> bool {
-    machine().is_some()
+    boot().is_some()
 }
 
 /// Whether no other user but root can rename what this user creates in the folder `parent`.
 fn is_safe(parent: &Path) -> bool {
     let user = rustix::process::geteuid().as_raw();
     std::fs::metadata(parent).is_ok_and(|folder| {
-        let mode = folder.permissions().mode();
+        let mode = folder.mode();
         [0, user].contains(&folder.uid()) && (mode & 0o022 == 0 || mode & 0o1000 != 0)
     })
 }
 
-/// The private folder, unless hand-off between processes is off or unsafe here.
-fn private() -> Option<PathBuf> {
-    if !cfg!(target_os = "linux") || !HostLines::are_enabled() {
-        return None;
-    }
-    let folder = path().to_owned();
-    if !is_safe(folder.parent()?) {
-        return None;
-    }
-    private_folder(folder)
-}
-
-/// The `folder`, if it is on a local file system and only this user can open it.
-fn private_folder(folder: PathBuf) -> Option<PathBuf> {
+/// Creates the `folder`. Returns whether it is on a local file system, and only this user can open it.
+fn create_private(folder: &Path) -> bool {
     let user = rustix::process::geteuid().as_raw();
     // It may exist. Others could have made it, or a link.
-    let _ = DirBuilder::new().mode(0o700).create(&folder);
-    let found = std::fs::symlink_metadata(&folder).ok()?;
+    let _ = DirBuilder::new().mode(0o700).create(folder);
     let is_private =
-        found.is_dir() && found.uid() == user && found.permissions().mode() & 0o077 == 0;
-    (is_private && is_local(&folder)).then_some(folder)
+        |found: Metadata| found.is_dir() && found.uid() == user && found.mode() & 0o077 == 0;
+    std::fs::symlink_metadata(folder).is_ok_and(is_private) && is_local(folder)
 }
 
 /// The present path of an open line. `None` if it was deleted: another line may have its name now.
@@ -72,20 +59,13 @@ pub(super) fn of(holder: &File) -> Option<PathBuf> {
     std::fs::read_link(link).ok()?.parent().map(Path::to_owned)
 }
 
-/// This boot of the machine.
-#[derive(Debug)]
-struct Machine {
-    /// The private folder.
-    folder: PathBuf,
-    boot: String,
-}
-
-/// `None` if hand-off between processes is off or unsafe here.
-fn machine() -> Option<&'static Machine> {
-    static MACHINE: OnceLock<Option<Machine>> = OnceLock::new();
-    let found = MACHINE.get_or_init(|| {
+/// The id of this boot of the machine. `None` if hand-off between processes is off or unsafe here.
+fn boot() -> Option<&'static String> {
+    static BOOT: OnceLock<Option<String>> = OnceLock::new();
+    let found = BOOT.get_or_init(|| {
         let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-        Some(Machine { folder: private()?, boot })
+        let is_on = cfg!(target_os = "linux") && HostLines::are_enabled();
+        (is_on && is_safe(path().parent()?) && create_private(path())).then_some(boot)
     });
     found.as_ref()
 }
@@ -108,10 +88,10 @@ impl HostLines {
     pub(crate) fn new(options: &impl Debug) -> Option<Self> {
         static CLOCK: OnceLock<Option<PathBuf>> = OnceLock::new();
         let clock = CLOCK.get_or_init(|| std::fs::read_link("/proc/self/ns/time").ok());
-        let Machine { folder, boot } = machine()?;
+        let boot = boot()?;
         let mut hasher = DefaultHasher::new();
         (format!("{options:?}"), env!("CARGO_PKG_VERSION"), FORMAT, boot, clock).hash(&mut hasher);
-        Some(Self { folder, terms: hasher.finish() })
+        Some(Self { folder: path(), terms: hasher.finish() })
     }
 
     /// Whether this machine may have a line. Costs one system call.

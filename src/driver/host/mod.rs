@@ -248,7 +248,7 @@ impl HostTurns {
             }
         }
         match (found, &self.position) {
-            (Some(line), _) if line.number() != own => self.position = join(handle, line, now),
+            (Some(line), _) if line.number != own => self.position = join(handle, line, now),
             (_, Position::First { lock, .. }) => lock.rename(&self.lines, newest),
             _ => {}
         }
@@ -268,7 +268,7 @@ fn join(record: &RecordHandle, line: HostLine, now: BootTime) -> Position {
         Err(line) => line,
     };
     let Ok(permit) = THREADS.try_acquire() else { return Position::Outside };
-    let (number, remove, record) = (line.number(), Box::new(line.remover()), record.clone());
+    let (number, remove, record) = (line.number, Box::new(line.remover()), record.clone());
     let wait = move || {
         let lock = line.lock();
         drop(permit);
