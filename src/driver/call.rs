@@ -18,7 +18,7 @@ use crate::machine::{Call, Known, Number, Role, Wait, other_limit, wrong_kind};
 use crate::protocol::queue::Share;
 use crate::record::{Done, Kind, Lease};
 use crate::runtime::clock::{BootTime, Clock, ClockReading};
-use crate::types::error::{Error, ErrorKind, Result, shut_down};
+use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
 
 /// What to acquire.
@@ -181,27 +181,6 @@ impl Drop for PendingCall {
         self.record.update(false, |locked| locked.cancel(number));
         self.answer.close();
         self.answer.try_recv().into_iter().for_each(AcquireOutcome::abandon);
-    }
-}
-
-impl RecordHandle {
-    /// Ends all calls, because the store is shut down.
-    pub(super) fn refuse_calls(&self) {
-        self.update(false, |locked| {
-            let callers = locked.process.attached.callers.iter();
-            let calls = callers.filter(|(_, caller)| matches!(caller, Caller::Call(_)));
-            let calls: Vec<_> = calls.map(|(number, _)| *number).collect();
-            calls.into_iter().for_each(|number| locked.cancel(number));
-        });
-    }
-}
-
-impl Locked<'_> {
-    fn cancel(&mut self, call: Number) {
-        if let Some(Caller::Call(to)) = self.process.attached.callers.remove(&call) {
-            self.with(|local, moment| local.cancel(call, moment));
-            self.send(to, Err(shut_down()));
-        }
     }
 }
 

@@ -161,7 +161,7 @@ impl Client {
             self.records.lock().slots.iter().flat_map(HashMap::values).cloned().collect();
         slots.sort_unstable_by_key(|slot| slot.number);
         for slot in slots {
-            RecordHandle { client: Arc::clone(&self), slot }.refuse_calls();
+            RecordHandle { client: Arc::clone(&self), slot }.update(false, |it| it.refuse_calls());
         }
         let (send, report) = oneshot::channel();
         let context = Arc::clone(&self.context);

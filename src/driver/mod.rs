@@ -35,7 +35,7 @@ use crate::lease::state::{LeaseState, LossReason};
 use crate::machine::{
     Demand, Known, Local, Moment, NEVER, Number, PackedLocal, Step, StoreFacts, Surroundings,
 };
-use crate::record::Record;
+use crate::record::{Record, Ticket};
 use crate::runtime::clock::{BootTime, ClockReading};
 use crate::runtime::mutex::Mutex;
 use crate::runtime::rng::Randomness;
@@ -90,7 +90,7 @@ struct Attached {
     alarm: Option<BootTime>,
 }
 
-/// A locked record.
+/// A locked record. [`notices`] has its methods for callers and guards, and [`host`] those for other processes.
 struct Locked<'a> {
     local: &'a mut Local,
     process: Process<'a>,
@@ -215,7 +215,7 @@ impl Locked<'_> {
             let (step, wake) = self.with(|local, moment| (local.next(moment), moment.wake));
             let is_done = step.is_none() && wake.is_none_or(|wake| wake > self.now.boot);
             match step {
-                Some(Step::CreateTicket(ticket, limit)) => self.create_ticket(*ticket, limit),
+                Some(Step::CreateTicket(ticket, limit)) => self.create_ticket(ticket, limit),
                 step => self.steps.extend(step),
             }
             self.deliver();
@@ -226,6 +226,12 @@ impl Locked<'_> {
         self.listen();
         self.set_alarm(wake);
         self.tidy();
+    }
+
+    fn create_ticket(&mut self, ticket: Box<Ticket>, limit: Duration) {
+        let ((kept, used), record) = (oneshot::channel(), self.process.record.clone());
+        self.process.attached.tickets.push((ticket.id, kept));
+        self.later(move || record.client.spawn(record.clone().offer_ticket(ticket, limit, used)));
     }
 
     /// Asks the timer for the next moment of the machine, or the next change of a guard by time.

@@ -12,7 +12,7 @@ use crate::lease::guard::{Command, LeaseWriter, LockGuard, Order, ReleaseOutcome
 use crate::lease::state::LeaseState;
 use crate::machine::{NewLease, Notice, Number, Reply};
 use crate::record::Kind;
-use crate::types::error::Result;
+use crate::types::error::{Result, shut_down};
 
 /// The receiver of a [`Reply`].
 pub(super) enum Caller {
@@ -75,7 +75,7 @@ impl Locked<'_> {
         let Some(caller) = self.process.attached.callers.remove(&number) else { return };
         match (caller, reply) {
             (Caller::Call(to), Ok(Reply::Granted(grant))) => {
-                let outcome = AcquireOutcome::Acquired(self.guard(number, grant));
+                let outcome = AcquireOutcome::Acquired(self.new_guard(number, grant));
                 self.later(move || to.send(Ok(outcome)).unwrap_or_else(AcquireOutcome::abandon));
             }
             (Caller::Call(to), Ok(Reply::Outside(known, until))) => {
@@ -94,6 +94,21 @@ impl Locked<'_> {
             (Caller::Edit(_, to), Err(error)) => self.send(to, Err(error)),
             (_, Ok(reply)) => debug_assert!(false, "no such caller waits for {reply:?}"),
         }
+    }
+
+    pub(super) fn cancel(&mut self, call: Number) {
+        if let Some(Caller::Call(to)) = self.process.attached.callers.remove(&call) {
+            self.with(|local, moment| local.cancel(call, moment));
+            self.send(to, Err(shut_down()));
+        }
+    }
+
+    /// Ends all calls, because the store is shut down.
+    pub(super) fn refuse_calls(&mut self) {
+        let callers = self.process.attached.callers.iter();
+        let calls = callers.filter(|(_, caller)| matches!(caller, Caller::Call(_)));
+        let calls: Vec<_> = calls.map(|(number, _)| *number).collect();
+        calls.into_iter().for_each(|number| self.cancel(number));
     }
 
     /// The caller may have stopped waiting.
@@ -119,7 +134,7 @@ impl Locked<'_> {
         }
     }
 
-    fn guard(&mut self, number: Number, grant: NewLease) -> LockGuard {
+    fn new_guard(&mut self, number: Number, grant: NewLease) -> LockGuard {
         let (record, attached) = (self.process.record, &mut *self.process.attached);
         let NewLease { call, entry, token, sent, renewals, session, first_ttl, previous } = grant;
         let (name, clock) =

@@ -1,7 +1,6 @@
 //! The requests for each [`Step`]. They run in tasks of the library, so no caller can drop a write (hazard H16).
 
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -12,7 +11,7 @@ use tracing::Instrument;
 use crate::driver::client::TicketRights;
 use crate::driver::host::Bell;
 use crate::driver::session_handle::{SessionCheckup, open_shared};
-use crate::driver::{Locked, RecordHandle, SlotState};
+use crate::driver::{RecordHandle, SlotState};
 use crate::lease::options::UNHURRIED;
 use crate::machine::{Answer, Fact, Known, Question, Step, Write, WriteOutcome};
 use crate::protocol::queue::ListedTickets;
@@ -203,6 +202,22 @@ impl RecordHandle {
         Some(ListedTickets { sent: now.boot, tickets })
     }
 
+    /// Keeps a ticket object until it is `used`. The machine learns of a failure.
+    pub(super) async fn offer_ticket(
+        self,
+        ticket: Box<Ticket>,
+        limit: Duration,
+        used: oneshot::Receiver<()>,
+    ) {
+        let Err(error) = self.keep_ticket(&ticket, limit, used).await else { return };
+        tracing::debug!(%error, "a ticket object was not created or deleted");
+        if error.kind() != ErrorKind::Unavailable {
+            *self.client.ticket_rights.lock() = TicketRights::Denied;
+        }
+        let answer = Answer::NoTicket(ticket.id);
+        self.update(false, |it| it.with(|local, moment| local.answer(answer, moment)));
+    }
+
     /// Creates a ticket object, and deletes it once it is `used` (hazard H33).
     async fn keep_ticket(
         &self,
@@ -228,25 +243,6 @@ impl RecordHandle {
             }
             store.clock().sleep_until(store.clock().now().boot.plus(backoff.next())).await;
         }
-    }
-}
-
-impl Locked<'_> {
-    pub(super) fn create_ticket(&mut self, ticket: Ticket, limit: Duration) {
-        let ((kept, used), record) = (oneshot::channel(), self.process.record.clone());
-        self.process.attached.tickets.push((ticket.id, kept));
-        let client = Arc::clone(&record.client);
-        let task = async move {
-            let Err(error) = record.keep_ticket(&ticket, limit, used).await else { return };
-            tracing::debug!(%error, "a ticket object was not created or deleted");
-            if error.kind() != ErrorKind::Unavailable {
-                *record.client.ticket_rights.lock() = TicketRights::Denied;
-            }
-            record.update(false, |it| {
-                it.with(|local, moment| local.answer(Answer::NoTicket(ticket.id), moment))
-            });
-        };
-        self.later(move || client.spawn(task));
     }
 }
 
