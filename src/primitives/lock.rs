@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::driver::client::Client;
 use crate::driver::session_handle::SessionHandle;
-use crate::driver::{AcquireRequest, Attempt, waiting_methods};
+use crate::driver::{AcquireRequest, Attempt};
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
 use crate::machine::Wait;
@@ -98,23 +98,45 @@ impl Lock {
         local_handoff(on: bool) { no_local_handoff: !on }
     }
 
-    waiting_methods! {
-        /// Acquires the lock. Waits while another owner holds it, and polls with conditional reads: see
-        /// [`PollPolicy`](crate::PollPolicy).
-        ///
-        /// # Errors
-        /// - [`InvalidOptions`](ErrorKind::InvalidOptions) or [`InvalidName`](ErrorKind::InvalidName):
-        ///   nothing was sent.
-        /// - [`UnfitStore`](ErrorKind::UnfitStore), [`PermissionDenied`](ErrorKind::PermissionDenied).
-        /// - [`Unavailable`](ErrorKind::Unavailable): the store has not answered for 30 s.
-        /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord), or [`WrongKind`](ErrorKind::WrongKind) if the
-        ///   name belongs to another primitive.
-        ///
-        /// # Cancel safety
-        /// Cancel safe. If the future is dropped during a write, the write is completed in the background and
-        /// the lock released. A future that was polled once, and is then neither polled nor dropped, may
-        /// receive the lock from another task of this process, and keeps it.
-        acquire, try_acquire, acquire_timeout() -> LockGuard, by contend
+    /// Acquires the lock. Waits while another owner holds it, and polls with conditional reads: see
+    /// [`PollPolicy`](crate::PollPolicy).
+    ///
+    /// # Errors
+    /// - [`InvalidOptions`](ErrorKind::InvalidOptions) or [`InvalidName`](ErrorKind::InvalidName):
+    ///   nothing was sent.
+    /// - [`UnfitStore`](ErrorKind::UnfitStore), [`PermissionDenied`](ErrorKind::PermissionDenied).
+    /// - [`Unavailable`](ErrorKind::Unavailable): the store has not answered for 30 s.
+    /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord), or [`WrongKind`](ErrorKind::WrongKind) if the
+    ///   name belongs to another primitive.
+    ///
+    /// # Cancel safety
+    /// Cancel safe. If the future is dropped during a write, the write is completed in the background and
+    /// the lock released. A future that was polled once, and is then neither polled nor dropped, may
+    /// receive the lock from another task of this process, and keeps it.
+    pub async fn acquire(&self) -> Result<LockGuard> {
+        self.target.attempt(&self.options, Wait::Forever).await?.certain()
+    }
+
+    /// As [`acquire`](Self::acquire), without waiting.
+    ///
+    /// # Errors
+    /// As [`acquire`](Self::acquire), but after four failures of the store.
+    ///
+    /// # Cancel safety
+    /// As [`acquire`](Self::acquire).
+    pub async fn try_acquire(&self) -> Result<Attempt> {
+        self.target.attempt(&self.options, Wait::No).await
+    }
+
+    /// As [`acquire`](Self::acquire), waiting for at most `limit`. A limit of zero does not wait; `None` waits forever.
+    ///
+    /// # Errors
+    /// As [`acquire`](Self::acquire), but a store that does not answer is retried until the limit.
+    ///
+    /// # Cancel safety
+    /// As [`acquire`](Self::acquire).
+    pub async fn acquire_timeout(&self, limit: impl Into<Option<Duration>>) -> Result<Attempt> {
+        self.target.attempt(&self.options, Wait::of(limit.into(), &**self.clock())).await
     }
 
     /// Acquires the lock, runs `work`, and releases the lock. A loss of the lease drops the work at once.
@@ -130,8 +152,4 @@ impl Lock {
     }
 
     record_methods!();
-
-    async fn contend(&self, limit: Wait) -> Result<Attempt> {
-        self.target.attempt(&self.options, limit).await
-    }
 }
