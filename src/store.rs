@@ -58,7 +58,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// A store for locks: a prefix in a bucket, or a directory. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Store {
-    client: Arc<Client>,
+    pub(crate) client: Arc<Client>,
 }
 
 /// Options for opening a [`Store`].
@@ -153,10 +153,6 @@ impl Store {
     /// checks both arguments.
     pub fn barrier(&self, name: impl Into<String>, parties: u32) -> Barrier {
         Barrier(self.latch(name, parties))
-    }
-
-    pub(crate) fn into_client(self) -> Arc<Client> {
-        self.client
     }
 
     /// The election called `name`. It is the lock with that name, and the lock's holder leads. The first use

@@ -25,9 +25,10 @@ const AHEAD: usize = 16;
 type Listed = Result<(String, Path)>;
 
 impl Context {
-    /// Reads the record of one lock.
-    pub(crate) async fn inspect(&self, name: String, key: Path) -> Result<LockInfo> {
-        self.call(read(Arc::clone(&self.store), Ok((name, key)))).await
+    /// Reads the record of this kind and name.
+    pub(crate) async fn inspect(&self, kind: Kind, name: &str) -> Result<LockInfo> {
+        let key = key::key_of(kind, self.store.prefix(), name)?;
+        self.call(read(Arc::clone(&self.store), Ok((name.to_owned(), key)))).await
     }
 
     /// All records at keys of this kind whose names start with `prefix`.

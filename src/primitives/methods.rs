@@ -1,10 +1,5 @@
 //! Methods that several primitives share, each written and described once.
 
-use crate::driver::AcquireRequest;
-use crate::inspect::lock_info::LockInfo;
-use crate::record::key;
-use crate::types::error::Result;
-
 /// Builder methods that set one field of `self.options` each.
 macro_rules! setters {
     ($($(#[$doc:meta])+ $name:ident($argument:ident: $kind:ty) { $field:ident: $value:expr })+) => {$(
@@ -110,7 +105,7 @@ macro_rules! record_methods {
         pub async fn inspect(
             &self,
         ) -> $crate::types::error::Result<$crate::inspect::lock_info::LockInfo> {
-            $crate::primitives::methods::inspect(&self.target).await
+            self.target.client.inspect(self.target.kind, self.name()).await
         }
 
         fn clock(&self) -> &std::sync::Arc<dyn $crate::runtime::clock::Clock> {
@@ -121,9 +116,3 @@ macro_rules! record_methods {
 
 pub(super) use record_methods;
 pub(crate) use {common_setters, setters};
-
-/// What the record of `target` says.
-pub(super) async fn inspect(target: &AcquireRequest) -> Result<LockInfo> {
-    let key = key::key_of(target.kind, target.client.store.prefix(), &target.name)?;
-    target.client.inspect(target.name.clone(), key).await
-}

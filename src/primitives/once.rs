@@ -15,7 +15,7 @@ use crate::inspect::lock_info::LockInfo;
 use crate::lease::guard::{LockGuard, ReleaseOutcome};
 use crate::lease::options::{LockOptions, check_retention};
 use crate::machine::Wait;
-use crate::primitives::methods::{common_setters, inspect, setters};
+use crate::primitives::methods::{common_setters, setters};
 use crate::protocol::once::Finish;
 use crate::record::{Kind, Payload};
 use crate::types::error::{Error, ErrorKind, Result};
@@ -219,7 +219,7 @@ impl Once {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn inspect(&self) -> Result<LockInfo> {
-        inspect(&self.target).await
+        self.target.client.inspect(Kind::Once, self.key()).await
     }
 
     async fn contend(&self, limit: Wait) -> Result<Start> {

@@ -9,13 +9,12 @@ use crate::driver::Attempt;
 use crate::inspect::lock_info::LockInfo;
 use crate::lease::context::ended_early;
 use crate::lease::guard::LockGuard;
-use crate::lease::options::{LeaseConfig, LockOptions};
+use crate::lease::options::LeaseConfig;
 use crate::machine::Wait;
 use crate::primitives::outage::StoreOutage;
 use crate::quorum::lease::guard_of;
 use crate::quorum::round::{QuorumContext, Round, RoundFailure};
-use crate::quorum::{Quorum, no_majority};
-use crate::record::key;
+use crate::quorum::{QuorumLock, no_majority};
 use crate::runtime::backoff::{Backoff, POLLING, RETRYING};
 use crate::runtime::clock::{BootTime, timeout};
 use crate::types::error::{Error, ErrorKind, Result};
@@ -24,50 +23,43 @@ use crate::types::token::FencingToken;
 /// Rounds of a call that does not wait, if others are faster and no holder is visible.
 const ROUNDS: u32 = 4;
 
-/// Contends for the lock on every member.
-///
-/// # Errors
-/// The name or the options are invalid, no majority answered, or none was won.
-pub(super) async fn contend(
-    quorum: &Quorum,
-    name: &str,
-    options: &LockOptions,
-    limit: Wait,
-) -> Result<Attempt> {
-    let terms = options.check()?;
-    for member in quorum.members.iter() {
-        key::key(member.store.prefix(), name)?;
-    }
-    let context = QuorumContext {
-        name: name.to_owned(),
-        members: Arc::clone(&quorum.members),
-        // The composite limits the hold, not its members.
-        terms: LeaseConfig { max_hold: None, ..terms.clone() }.into(),
-        needed: quorum.majority(),
-    };
-    let rng = quorum.members[0].store.rng();
-    let acquire = QuorumAcquire {
-        context: Arc::new(context),
-        terms,
-        limit,
-        polling: Backoff::new(POLLING, Arc::clone(rng)),
-        retrying: Backoff::new(RETRYING, Arc::clone(rng)),
-        last_holder: None,
-        outage: StoreOutage::default(),
-        overtaken: 0,
-    };
-    let (mut send, answer) = oneshot::channel();
-    // The task writes nothing itself. One store's shutdown must not wait for another store.
-    quorum.members[0].untracked.spawn_inline(async move {
-        let attempt = tokio::select! {
-            biased;
-            () = send.closed() => return,
-            attempt = acquire.run() => attempt,
+impl QuorumLock {
+    /// Contends for the lock on every member.
+    pub(super) async fn contend(&self, limit: Wait) -> Result<Attempt> {
+        let Self { quorum, name, options } = self;
+        let terms = options.check()?;
+        self.check_name()?;
+        let context = QuorumContext {
+            name: name.clone(),
+            members: Arc::clone(&quorum.members),
+            // The composite limits the hold, not its members.
+            terms: LeaseConfig { max_hold: None, ..terms.clone() }.into(),
+            needed: quorum.majority(),
         };
-        // A guard that nobody receives releases itself.
-        let _ = send.send(attempt);
-    });
-    answer.await.unwrap_or_else(|_| Err(ended_early()))
+        let rng = quorum.members[0].store.rng();
+        let acquire = QuorumAcquire {
+            context: Arc::new(context),
+            terms,
+            limit,
+            polling: Backoff::new(POLLING, Arc::clone(rng)),
+            retrying: Backoff::new(RETRYING, Arc::clone(rng)),
+            last_holder: None,
+            outage: StoreOutage::default(),
+            overtaken: 0,
+        };
+        let (mut send, answer) = oneshot::channel();
+        // The task writes nothing itself. One store's shutdown must not wait for another store.
+        quorum.members[0].untracked.spawn_inline(async move {
+            let attempt = tokio::select! {
+                biased;
+                () = send.closed() => return,
+                attempt = acquire.run() => attempt,
+            };
+            // A guard that nobody receives releases itself.
+            let _ = send.send(attempt);
+        });
+        answer.await.unwrap_or_else(|_| Err(ended_early()))
+    }
 }
 
 struct QuorumAcquire {

@@ -23,14 +23,12 @@ use std::sync::Arc;
 use futures::future::join_all;
 
 use crate::driver::client::Client;
-use crate::driver::{Attempt, waiting_methods};
+use crate::driver::waiting_methods;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
-use crate::machine::Wait;
 use crate::primitives::methods::{common_setters, setters};
 pub use crate::quorum::view::{QuorumInfo, QuorumMember};
-use crate::record::Payload;
-use crate::record::key;
+use crate::record::{Kind, Payload, key};
 use crate::runtime::clock::Clock;
 use crate::store::Store;
 use crate::types::error::{Error, ErrorKind, Result};
@@ -77,7 +75,7 @@ impl Quorum {
     /// [`InvalidOptions`](ErrorKind::InvalidOptions): an even number, which tolerates no more failures than
     /// one store less. Or a store is listed twice, as far as its URL shows.
     pub fn new(stores: impl IntoIterator<Item = Store>) -> Result<Self> {
-        let members: Vec<_> = stores.into_iter().map(Store::into_client).collect();
+        let members: Vec<_> = stores.into_iter().map(|store| store.client).collect();
         let count = members.len();
         if count % 2 == 0 {
             let message = format!(
@@ -170,12 +168,11 @@ impl QuorumLock {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn inspect(&self) -> Result<QuorumInfo> {
-        let mut reads = Vec::new();
-        for member in self.quorum.members.iter() {
-            let key = key::key(member.store.prefix(), &self.name)?;
-            let read = member.inspect(self.name.clone(), key);
-            reads.push(async { QuorumMember { url: member.url.clone(), answer: read.await } });
-        }
+        self.check_name()?;
+        let reads = self.quorum.members.iter().map(|member| async {
+            let answer = member.inspect(Kind::Lock, &self.name).await;
+            QuorumMember { url: member.url.clone(), answer }
+        });
         QuorumInfo::of(&self.name, join_all(reads).await, self.quorum.majority())
     }
 
@@ -183,8 +180,9 @@ impl QuorumLock {
         self.quorum.members[0].store.clock()
     }
 
-    async fn contend(&self, limit: Wait) -> Result<Attempt> {
-        acquire::contend(&self.quorum, &self.name, &self.options, limit).await
+    /// Refuses an invalid name before any store gets a request.
+    fn check_name(&self) -> Result<()> {
+        key::key(self.quorum.members[0].store.prefix(), &self.name).map(drop)
     }
 }
 
