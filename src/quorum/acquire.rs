@@ -79,13 +79,9 @@ struct QuorumAcquire {
 
 impl QuorumAcquire {
     async fn run(mut self) -> Result<Attempt> {
-        let limit = match self.limit {
-            Wait::Until(limit) => Some(limit),
-            Wait::No | Wait::Forever => None,
-        };
         loop {
             let mut round = Round::begin(Arc::clone(&self.context));
-            if round.run(limit).await {
+            if round.run(self.limit).await {
                 match guard_of(round, &self.terms) {
                     Ok(guard) => return Ok(Attempt::Acquired(guard)),
                     Err(guards) => self.release(guards).await,

@@ -53,15 +53,12 @@ pub(super) fn guard_of(mut round: Round, terms: &LeaseConfig) -> Result<LockGuar
     let (sender, commands) = mpsc::unbounded_channel();
     let task = CompositeTask { state: Arc::clone(&state), round, commands };
     context.members[0].untracked.spawn(task.run());
-    Ok(LockGuard::new(state, Arc::new(CompositeWriter(sender))))
+    Ok(LockGuard::new(state, Arc::new(sender)))
 }
 
-#[derive(Debug)]
-struct CompositeWriter(mpsc::UnboundedSender<Command>);
-
-impl LeaseWriter for CompositeWriter {
+impl LeaseWriter for mpsc::UnboundedSender<Command> {
     fn submit(self: Arc<Self>, command: Command, _here: bool) {
-        drop(self.0.send(command));
+        drop(self.send(command));
     }
 }
 

@@ -17,6 +17,7 @@ use crate::driver::client::Client;
 use crate::inspect::lock_info::LockInfo;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LeaseConfig;
+use crate::machine::Wait;
 use crate::quorum::view::majority_view;
 use crate::quorum::vote::MemberVote;
 use crate::record::Kind;
@@ -103,14 +104,9 @@ impl Round {
     fn vote(&self, number: usize) -> MemberVote {
         let client = &self.context.members[number];
         let id = self.id.alias(client.store.rng().bits());
-        let request =
-            AcquireRequest::alone(Arc::clone(client), Kind::Lock, self.context.name.clone());
-        MemberVote {
-            request,
-            terms: Arc::clone(&self.context.terms),
-            id,
-            round: self.caller.subscribe(),
-        }
+        let (name, terms) = (self.context.name.clone(), Arc::clone(&self.context.terms));
+        let request = AcquireRequest::alone(Arc::clone(client), Kind::Lock, name);
+        MemberVote { request, terms, id, round: self.caller.subscribe() }
     }
 
     /// Starts to acquire the missing members with the acquisition's token.
@@ -131,7 +127,7 @@ impl Round {
 
     /// Runs until a majority has voted or cannot, or until `limit`. Returns whether the round is won.
     /// Dropping this future loses nothing.
-    pub(super) async fn run(&mut self, limit: Option<BootTime>) -> bool {
+    pub(super) async fn run(&mut self, limit: Wait) -> bool {
         let clock = Arc::clone(self.context.clock());
         let request = self.context.terms.usual_request();
         let mut begun = clock.now().boot;
@@ -155,10 +151,11 @@ impl Round {
             // Silent members are only waited for while they can decide: for one request after a majority has
             // answered, and for two while our entries block others.
             let answered = self.reports.len() - silent - self.count(MemberReport::has_failed);
-            let end = match proposed {
-                Some(at) => Some(at.plus(request * 2)),
-                None if answered >= needed => Some(begun.plus(request)),
-                None => limit.map(|limit| limit.max(begun.plus(request))),
+            let end = match (proposed, limit) {
+                (Some(at), _) => Some(at.plus(request * 2)),
+                _ if answered >= needed => Some(begun.plus(request)),
+                (None, Wait::Until(limit)) => Some(limit.max(begun.plus(request))),
+                (None, Wait::No | Wait::Forever) => None,
             };
             tokio::select! {
                 biased;
@@ -225,38 +222,31 @@ impl Round {
     pub(super) fn lost(mut self) -> (Vec<LockGuard>, RoundFailure) {
         let proposed = self.proposal.borrow().is_some();
         let (mut guards, mut until, mut infos) = (Vec::new(), Vec::new(), Vec::new());
-        let mut failures = Vec::new();
-        let (mut answered, mut free) = (0, 0);
+        let (mut failures, mut free) = (Vec::new(), 0);
         // If failures decided the round, a silent member has not failed.
         let decided =
             self.count(MemberReport::has_failed) > self.reports.len() - self.context.needed;
         for report in std::mem::take(&mut self.reports) {
             match report {
-                Some(MemberReport::Landed(guard)) => {
-                    guards.push(guard);
-                    answered += 1;
-                }
+                Some(MemberReport::Landed(guard)) => guards.push(guard),
                 Some(MemberReport::Open(_)) if proposed => failures.push(no_answer()),
                 None if decided => {}
                 None => failures.push(no_answer()),
-                Some(MemberReport::Open(_)) => (answered, free) = (answered + 1, free + 1),
+                Some(MemberReport::Open(_)) => free += 1,
                 Some(MemberReport::Taken { until: end, info, .. }) => {
                     until.push(end);
-                    infos.push(info);
-                    answered += 1;
+                    infos.push(*info);
                 }
-                Some(MemberReport::Refused(info)) => {
-                    infos.push(info);
-                    answered += 1;
-                }
+                Some(MemberReport::Refused(info)) => infos.push(*info),
                 Some(MemberReport::Failed(error)) => failures.push(error),
             }
         }
+        let answered = guards.len() + free + infos.len();
         if answered < self.context.needed {
             return (guards, RoundFailure::Unreachable(answered, failures));
         }
         infos.retain(|info| !info.holders.is_empty());
-        let info = majority_view(infos.iter().map(|info| &**info)).cloned().map(Box::new);
+        let info = majority_view(&infos).cloned().map(Box::new);
         until.sort_unstable();
         let missing = self.context.needed.saturating_sub(free + 1);
         let failure = match (info, until.get(missing)) {

@@ -2,7 +2,7 @@
 
 use crate::inspect::lock_info::{HolderInfo, LockInfo, LockState};
 use crate::quorum::no_majority;
-use crate::types::error::{Error, Result};
+use crate::types::error::Result;
 use crate::types::token::FencingToken;
 
 /// The records of a quorum lock, each at the time of its read.
@@ -43,9 +43,9 @@ impl QuorumInfo {
         if infos.len() < majority {
             let (answered, stores) = (infos.len(), members.len());
             let failures = members.into_iter().filter_map(|member| member.answer.err());
-            return Err(no_majority(answered, stores, failures.collect::<Vec<Error>>()));
+            return Err(no_majority(answered, stores, failures.collect()));
         }
-        let (votes, holder) = leading(&infos);
+        let (votes, holder) = leading(infos.iter().copied());
         let holder = holder.filter(|_| votes >= majority).cloned();
         let free = infos.iter().filter(|info| is_free(info.state)).count();
         let state = match holder {
@@ -59,29 +59,23 @@ impl QuorumInfo {
 }
 
 /// A record with the most common holder, or else the first record.
-pub(super) fn majority_view<'a>(
-    infos: impl IntoIterator<Item = &'a LockInfo>,
-) -> Option<&'a LockInfo> {
-    let infos: Vec<_> = infos.into_iter().collect();
-    let leader = leading(&infos).1.map(|holder| holder.id);
+pub(super) fn majority_view(infos: &[LockInfo]) -> Option<&LockInfo> {
+    let leader = leading(infos).1.map(|holder| holder.id);
     let is_leaders =
-        |info: &&&LockInfo| info.holders.first().is_some_and(|holder| Some(holder.id) == leader);
-    infos.iter().find(is_leaders).or_else(|| infos.first()).copied()
+        |info: &&LockInfo| info.holders.first().is_some_and(|holder| Some(holder.id) == leader);
+    infos.iter().find(is_leaders).or(infos.first())
 }
 
 /// The acquisition in most records, and their number. Tokens do not identify acquisitions: two failed ones
 /// may have proposed the same.
-fn leading<'a>(infos: &[&'a LockInfo]) -> (usize, Option<&'a HolderInfo>) {
-    let held = || infos.iter().filter(|info| info.state == LockState::Held);
-    let holders = || held().flat_map(|info| info.holders.first());
-    let votes = |of: &HolderInfo| holders().filter(|h| h.id.is_of_same_acquisition(of.id)).count();
-    let mut leader = (0, None);
-    for holder in holders() {
-        if votes(holder) > leader.0 {
-            leader = (votes(holder), Some(holder));
-        }
-    }
-    leader
+fn leading<'a>(infos: impl IntoIterator<Item = &'a LockInfo>) -> (usize, Option<&'a HolderInfo>) {
+    let held = infos.into_iter().filter(|info| info.state == LockState::Held);
+    let holders: Vec<_> = held.filter_map(|info| info.holders.first()).collect();
+    let votes =
+        |of: &HolderInfo| holders.iter().filter(|h| h.id.is_of_same_acquisition(of.id)).count();
+    // Reversed, so that the first one wins a tie.
+    let leader = holders.iter().copied().rev().max_by_key(|holder| votes(holder));
+    (leader.map_or(0, votes), leader)
 }
 
 fn is_free(state: LockState) -> bool {
