@@ -81,10 +81,6 @@ impl Observations {
         self.of(lease).map(|seen| seen.since)
     }
 
-    fn has_crashed(&self, lease: &Lease) -> bool {
-        self.of(lease).is_some_and(|seen| seen.crashed)
-    }
-
     fn of(&self, lease: &Lease) -> Option<&Observation> {
         self.0.iter().find(|seen| seen.is_of(lease))
     }
@@ -206,7 +202,7 @@ pub enum LeaseVerdict {
 
 /// Judges an entry by time alone. An entry under a session must be on its first lease.
 pub fn judge(lease: &Lease, evidence: &Evidence<'_>) -> LeaseVerdict {
-    if evidence.observations.has_crashed(lease) {
+    if evidence.observations.of(lease).is_some_and(|seen| seen.crashed) {
         return LeaseVerdict::Expired(Rule::Crash);
     }
     let now = evidence.now.boot;

@@ -105,19 +105,19 @@ pub fn acquire(
         return AcquireDecision::Done;
     }
     match queue::admit(found, evidence, intent.id, &intent.want) {
-        Admission::Open { mut record, takeover } => {
+        Ok(Admission::Open { mut record, takeover }) => {
             record.done = None;
             record.waiters.retain(|ticket| ticket.id != intent.id);
             add_holder(&mut record, now, intent);
             grant_waiters(&mut record, now);
             AcquireDecision::Write { record: Box::new(record), takeover }
         }
-        Admission::Closed { record, until } => enqueue_or_wait(record, until, now, intent),
-        Admission::Advanced(mut record) => {
+        Ok(Admission::Closed { record, until }) => enqueue_or_wait(record, until, now, intent),
+        Ok(Admission::Advanced(mut record)) => {
             record.nonce = intent.nonce;
             AcquireDecision::Advance(Box::new(record))
         }
-        Admission::Unclear(session) => AcquireDecision::CheckSession(session),
+        Err(session) => AcquireDecision::CheckSession(session),
     }
 }
 
@@ -324,11 +324,11 @@ pub fn release(
 /// # Errors
 /// The reason why it is not.
 pub fn confirm(found: &Record, own: OwnEntry) -> Result<(), Gone> {
-    match found.holders.iter().any(|lease| own.is_held_by(lease))
-        && found.break_of(own.id).is_none()
-    {
-        true => Ok(()),
-        false => Err(reason_gone(found, own.id)),
+    let is_held = found.holders.iter().any(|lease| own.is_held_by(lease));
+    if is_held && found.break_of(own.id).is_none() {
+        Ok(())
+    } else {
+        Err(reason_gone(found, own.id))
     }
 }
 

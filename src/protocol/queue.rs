@@ -53,35 +53,30 @@ pub(super) enum Admission<'a> {
     Closed { record: Cow<'a, Record>, until: BootTime },
     /// The holder has ended, and no earlier waiter may be there to notice. The record grants the lock to the first one.
     Advanced(Record),
-    /// The answer depends on a session.
-    Unclear(HolderId),
 }
 
-/// Decides whether the acquisition `id` may enter.
+/// Decides whether the acquisition `id` may enter. An error names a session on which the answer depends.
 pub(super) fn admit<'a>(
     found: &'a Record,
     evidence: &Evidence<'_>,
     id: HolderId,
     want: &Share,
-) -> Admission<'a> {
+) -> Result<Admission<'a>, HolderId> {
     let mut record = Cow::Borrowed(found);
     let own = record.waiters.iter().position(|ticket| ticket.id == id);
     // From the nearest waiter on: if it lives, the contender waits, whatever the state of those before it. So
     // each waiter watches one session, not the whole queue.
     for index in (0..own.unwrap_or(record.waiters.len())).rev() {
         let Ticket { session, earliest_token, .. } = record.waiters[index];
-        match alive_until(session, evidence) {
+        match alive_until(session, evidence)? {
             // A ticket from an object may have outlived its call, and then watches nobody (hazard H46).
-            Ok(Some(until)) if earliest_token.is_some() => {
-                return advance(record, until, evidence).unwrap_or_else(Admission::Unclear);
-            }
-            Ok(Some(until)) => return Admission::Closed { record, until },
-            Ok(None) => drop(record.to_mut().waiters.remove(index)),
-            Err(unclear) => return Admission::Unclear(unclear),
+            Some(until) if earliest_token.is_some() => return advance(record, until, evidence),
+            Some(until) => return Ok(Admission::Closed { record, until }),
+            None => drop(record.to_mut().waiters.remove(index)),
         }
     }
     if record.has_room(want.mode, want.permits) {
-        return Admission::Open { record: record.into_owned(), takeover: None };
+        return Ok(Admission::Open { record: record.into_owned(), takeover: None });
     }
     let (mut takeover, mut until, mut gone) = (None, None, Vec::new());
     for lease in &record.holders {
@@ -94,28 +89,23 @@ pub(super) fn admit<'a>(
             }
         };
         if let Some((session, end)) = lease.watched_session().zip(alive) {
-            match alive_until(session, evidence) {
-                Ok(until) => alive = until.map(|until| until.min(end)),
-                Err(unclear) => return Admission::Unclear(unclear),
-            }
+            alive = alive_until(session, evidence)?.map(|until| until.min(end));
         }
         match alive {
             Some(end) => until = Some(until.map_or(end, |until: BootTime| until.min(end))),
             None => gone.push(lease.id),
         }
     }
-    let ended = |id| gone.contains(&id);
     if !gone.is_empty() {
-        record
-            .to_mut()
-            .retire(|lease| ended(lease.id).then(|| end_reason(lease)), evidence.now.wall);
+        let ended = |lease: &Lease| gone.contains(&lease.id).then(|| end_reason(lease));
+        record.to_mut().retire(ended, evidence.now.wall);
     }
     if record.has_room(want.mode, want.permits) {
-        return Admission::Open { record: record.into_owned(), takeover };
+        return Ok(Admission::Open { record: record.into_owned(), takeover });
     }
     // Another holder is alive, or the contender wants more permits than there are.
     let until = until.unwrap_or(BootTime::new(Duration::MAX));
-    Admission::Closed { record, until }
+    Ok(Admission::Closed { record, until })
 }
 
 /// Grants a lock to its first waiter if the holder has ended. Only a holder that is a whole lease old is checked.

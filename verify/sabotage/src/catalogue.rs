@@ -535,7 +535,7 @@ pub(crate) const ALL: &[Sabotage] = &[
         &[edit(
             "src/protocol/queue.rs",
             "drop(record.to_mut().waiters.remove(index))",
-            "return Admission::Closed { record, until: evidence.now.boot.plus(Duration::from_secs(1)) }",
+            "return Ok(Admission::Closed { record, until: evidence.now.boot.plus(Duration::from_secs(1)) })",
         )],
     ),
     library(
