@@ -252,6 +252,13 @@ mod tests {
         record
     }
 
+    /// A held record, and the observations of a contender that received it at this time.
+    fn seen_at(received: Duration) -> (Record, Observations) {
+        let mut seen = Observations::default();
+        seen.note(&record(), boot(received));
+        (record(), seen)
+    }
+
     fn judged(record: &Record, observations: &Observations, now: ClockReading) -> LeaseVerdict {
         let evidence = Evidence { now, observations, store: None, sessions: &Sessions::NONE };
         judge(&record.holders[0], &evidence)
@@ -294,10 +301,8 @@ mod tests {
 
     #[test]
     fn observed_entry_expires_exactly_after_the_wait() {
-        let record = record();
-        let mut seen = Observations::default();
         let first = Duration::from_secs(100);
-        seen.note(&record, boot(first));
+        let (record, mut seen) = seen_at(first);
         seen.note(&record, boot(first + TTL));
         let end = first + WAIT;
         assert_eq!(judged(&record, &seen, at(end - STEP)), LeaseVerdict::AliveUntil(boot(end)));
@@ -306,9 +311,7 @@ mod tests {
 
     #[test]
     fn only_a_renewal_restarts_the_wait() {
-        let mut record = record();
-        let mut seen = Observations::default();
-        seen.note(&record, boot(Duration::ZERO));
+        let (mut record, mut seen) = seen_at(Duration::ZERO);
         record.nonce = nonce(2);
         seen.note(&record, boot(TTL));
         assert_eq!(judged(&record, &seen, at(WAIT)), LeaseVerdict::Expired(Rule::Observation));
@@ -319,31 +322,22 @@ mod tests {
 
     #[test]
     fn successor_does_not_inherit_the_age_of_its_predecessor() {
-        let mut record = record();
-        let mut seen = Observations::default();
-        seen.note(&record, boot(Duration::ZERO));
+        let (mut record, seen) = seen_at(Duration::ZERO);
         record.holders[0].id = id(2);
         assert!(matches!(judged(&record, &seen, at(WAIT)), LeaseVerdict::AliveUntil(_)));
     }
 
     #[test]
     fn returning_entry_with_another_token_is_a_new_one() {
-        let mut record = record();
-        let mut seen = Observations::default();
-        seen.note(&record, boot(Duration::ZERO));
+        let (mut record, mut seen) = seen_at(Duration::ZERO);
         record.holders[0].token = token(8);
         seen.note(&record, boot(TTL));
         assert_eq!(judged(&record, &seen, at(WAIT)), LeaseVerdict::AliveUntil(boot(TTL + WAIT)));
     }
 
     fn by_store(store: StoreTime, now: Duration) -> LeaseVerdict {
-        let observations = Observations::default();
-        let evidence = Evidence {
-            now: at(now),
-            observations: &observations,
-            store: Some(store),
-            sessions: &Sessions::NONE,
-        };
+        let (observations, sessions) = (&Observations::default(), &Sessions::NONE);
+        let evidence = Evidence { now: at(now), observations, store: Some(store), sessions };
         judge(&record().holders[0], &evidence)
     }
 

@@ -113,53 +113,42 @@ mod tests {
     use super::*;
     use crate::protocol::testing::token;
 
-    fn at(time: Duration) -> BootTime {
-        BootTime::new(Duration::from_secs(7) + time)
-    }
+    const START: BootTime = BootTime::new(Duration::from_secs(7));
 
     fn batch(reserved: u64) -> HandoffBatch {
-        HandoffBatch::new(
-            token(10),
-            token(10 + reserved),
-            false,
-            at(Duration::ZERO),
-            Duration::ZERO,
-        )
+        HandoffBatch::new(token(10), token(10 + reserved), false, START, Duration::ZERO)
     }
 
     #[test]
     fn reserved_tokens_are_used_once_and_in_order() {
         let mut batch = batch(3);
-        let now = at(Duration::ZERO);
-        let handed: Vec<_> = (0..4).map(|_| batch.next(now)).collect();
+        let handed: Vec<_> = (0..4).map(|_| batch.next(START)).collect();
         let over = |value| HandoffDecision::HandOff(token(value));
         assert_eq!(handed, [over(11), over(12), over(13), HandoffDecision::Reserve(64)]);
         batch.has_reserved(token(77), false);
-        assert_eq!(batch.next(now), over(14));
+        assert_eq!(batch.next(START), over(14));
         // A late response reports fewer tokens than are known.
         batch.has_reserved(token(13), false);
-        assert_eq!(batch.next(now), over(15));
+        assert_eq!(batch.next(START), over(15));
     }
 
     #[test]
     fn lease_is_released_when_no_tokens_are_left() {
         let mut batch = batch(0);
-        let now = at(Duration::ZERO);
-        assert_eq!(batch.next(now), HandoffDecision::Reserve(64));
+        assert_eq!(batch.next(START), HandoffDecision::Reserve(64));
         batch.has_reserved(token(10), false);
-        assert_eq!(batch.next(now), HandoffDecision::Release);
+        assert_eq!(batch.next(START), HandoffDecision::Release);
     }
 
     #[test]
     fn reservation_grows_with_the_number_of_handoffs() {
         let mut batch = batch(1_000_000);
-        let reserves = |batch: &HandoffBatch| batch.to_reserve();
-        assert_eq!(reserves(&batch), 64);
+        assert_eq!(batch.to_reserve(), 64);
         for (handed, reserved) in [(100, 400), (70_000, 1 << 16)] {
             while batch.handoffs < handed {
-                assert!(matches!(batch.next(at(Duration::ZERO)), HandoffDecision::HandOff(_)));
+                assert!(matches!(batch.next(START), HandoffDecision::HandOff(_)));
             }
-            assert_eq!(reserves(&batch), reserved);
+            assert_eq!(batch.to_reserve(), reserved);
         }
     }
 
@@ -168,23 +157,26 @@ mod tests {
         for (ms, lasts, reserves) in
             [(60, 500, 7_500), (400, 2_400, 50_000), (9_000, 5_000, 1 << 16)]
         {
-            let (start, round_trip) = (at(Duration::ZERO), Duration::from_millis(ms));
-            let mut batch = HandoffBatch::new(token(10), token(99), false, start, round_trip);
+            let round_trip = Duration::from_millis(ms);
+            let mut batch = HandoffBatch::new(token(10), token(99), false, START, round_trip);
             assert_eq!(batch.to_reserve(), reserves);
-            let early = at(Duration::from_millis(lasts - 1));
+            let early = START.plus(Duration::from_millis(lasts - 1));
             assert_eq!(batch.next(early), HandoffDecision::HandOff(token(11)));
-            assert_eq!(batch.next(at(Duration::from_millis(lasts))), HandoffDecision::Release);
+            assert_eq!(
+                batch.next(START.plus(Duration::from_millis(lasts))),
+                HandoffDecision::Release
+            );
         }
     }
 
     #[test]
     fn lease_is_released_after_a_while_and_sooner_if_contested() {
         let mut alone = batch(10_000);
-        let early = at(BATCH_TIME.0 - Duration::from_nanos(1));
+        let early = START.plus(BATCH_TIME.0 - Duration::from_nanos(1));
         for _ in 0..5_000 {
             assert!(matches!(alone.next(early), HandoffDecision::HandOff(_)));
         }
-        assert_eq!(alone.next(at(BATCH_TIME.0)), HandoffDecision::Release);
+        assert_eq!(alone.next(START.plus(BATCH_TIME.0)), HandoffDecision::Release);
         let mut contested = batch(10_000);
         contested.has_reserved(token(0), true);
         for _ in 0..MAX_CONTESTED_HANDOFFS {

@@ -462,7 +462,7 @@ mod tests {
     use super::*;
     use crate::protocol::expiry::contender_wait;
     use crate::protocol::testing::{
-        self, NOW, TTL, acquired, decide_after, id, nonce, own, token, written,
+        self, NOW, TTL, acquired, decide_after, id, nonce, own, released, renewal, token, written,
     };
 
     fn intent(number: u128) -> Acquire {
@@ -506,9 +506,7 @@ mod tests {
     #[test]
     fn new_token_exceeds_every_token_that_the_process_has_seen() {
         let free = Record::free(token(7), nonce(0));
-        let AcquireDecision::Write { record, .. } = decide(Some(&free), &intent(1)) else {
-            panic!("free")
-        };
+        let record = acquired(decide(Some(&free), &intent(1)));
         assert_eq!(record.token, token(101));
     }
 
@@ -518,9 +516,7 @@ mod tests {
         intent.payload = Some(Payload::from_json_str("2").unwrap());
         let mut free = Record::free(token(7), nonce(0));
         free.payload = Some(Payload::from_json_str("1").unwrap());
-        let AcquireDecision::Write { record, .. } = decide(Some(&free), &intent) else {
-            panic!("free")
-        };
+        let record = acquired(decide(Some(&free), &intent));
         assert_eq!(record.payload, intent.payload);
     }
 
@@ -571,7 +567,7 @@ mod tests {
     #[test]
     fn release_frees_the_lock_and_keeps_the_counter() {
         let held = held_by(1);
-        let freed = written(release(&held, own(1), None, nonce(8), NOW.wall));
+        let freed = released(&held, 1);
         assert!(freed.holders.is_empty());
         assert_eq!(freed.token, held.token);
         assert_eq!(freed.tenure(id(1)).unwrap().ended, Ended::Released);
@@ -583,13 +579,9 @@ mod tests {
         let held = held_by(1);
         let lingering = written(release(&held, own(1), Some(rest), nonce(8), NOW.wall));
         assert_eq!(lingering.holders[0].ttl, rest);
-        assert_eq!(
-            renew(&lingering, own(1), Renewal::default(), nonce(9), NOW.wall),
-            HolderDecision::Gone(Gone::Released)
-        );
+        assert_eq!(renewal(&lingering, own(1)), HolderDecision::Gone(Gone::Released));
         assert!(matches!(decide(Some(&lingering), &intent(2)), AcquireDecision::HeldUntil(_)));
-        let decision = watch(Some(&lingering), &intent(2), contender_wait(rest));
-        let AcquireDecision::Write { record, .. } = decision else { panic!("over") };
+        let record = acquired(watch(Some(&lingering), &intent(2), contender_wait(rest)));
         assert_eq!(record.tenure(id(1)).unwrap().ended, Ended::Released);
     }
 
@@ -609,17 +601,12 @@ mod tests {
         let broken = break_lease(&held, &[mark], |_| true, nonce(3), NOW.wall);
         assert_eq!(broken.token, held.token);
         assert!(broken.holders.is_empty());
-        let freed = written(release(&held, own(1), None, nonce(8), NOW.wall));
-        let AcquireDecision::Write { record: taken, .. } =
-            watch(Some(&held), &intent(2), contender_wait(TTL))
-        else {
-            panic!("expired")
+        let freed = released(&held, 1);
+        let taken = acquired(watch(Some(&held), &intent(2), contender_wait(TTL)));
+        let why = |record: &Record| match renewal(record, own(1)) {
+            HolderDecision::Gone(gone) => gone,
+            HolderDecision::Write(_) => panic!("must not renew"),
         };
-        let why =
-            |record: &Record| match renew(record, own(1), Renewal::default(), nonce(9), NOW.wall) {
-                HolderDecision::Gone(gone) => gone,
-                HolderDecision::Write(_) => panic!("must not renew"),
-            };
         assert_eq!(why(&broken), Gone::Broken { by, reason });
         assert_eq!(why(&freed), Gone::Released);
         assert_eq!(why(&taken), Gone::TakenOver(Some(taken.token)));
@@ -632,18 +619,18 @@ mod tests {
 
     #[test]
     fn renewal_by_another_process_reveals_a_clone() {
-        let once = written(renew(&held_by(1), own(1), Renewal::default(), nonce(8), NOW.wall));
+        let once = written(renewal(&held_by(1), own(1)));
         let twice = OwnEntry { renewals: 1, ..own(1) };
-        let twice = written(renew(&once, twice, Renewal::default(), nonce(9), NOW.wall));
+        let twice = written(renewal(&once, twice));
         let cloned = HolderDecision::Gone(Gone::Cloned);
         let doubtful = OwnEntry { unresolved: true, ..own(1) };
         for found in [&once, &twice] {
-            assert_eq!(renew(found, own(1), Renewal::default(), nonce(10), NOW.wall), cloned);
+            assert_eq!(renewal(found, own(1)), cloned);
             assert_eq!(release(found, own(1), None, nonce(10), NOW.wall), cloned);
         }
         // One renewal may have landed without a response, but not two.
-        written(renew(&once, doubtful, Renewal::default(), nonce(10), NOW.wall));
-        assert_eq!(renew(&twice, doubtful, Renewal::default(), nonce(10), NOW.wall), cloned);
+        written(renewal(&once, doubtful));
+        assert_eq!(renewal(&twice, doubtful), cloned);
     }
 
     #[test]
@@ -663,15 +650,9 @@ mod tests {
     fn history_keeps_the_last_sixteen_tenures() {
         let mut record = held_by(1);
         for number in 2..30 {
-            let id = record.holders[0].id;
-            let freed =
-                written(release(&record, OwnEntry { id, ..own(0) }, None, nonce(number), NOW.wall));
-            let AcquireDecision::Write { record: next, .. } = decide(Some(&freed), &intent(number))
-            else {
-                panic!("free")
-            };
+            let next = acquired(decide(Some(&released(&record, number - 1)), &intent(number)));
             assert!(next.token > record.token);
-            record = *next;
+            record = next;
         }
         assert_eq!(record.history.len(), 16);
         assert_eq!(record.history.last().unwrap().id, id(28));

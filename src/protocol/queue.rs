@@ -244,8 +244,8 @@ fn end_reason(lease: &Lease) -> Ended {
 mod tests {
     use super::*;
     use crate::protocol::expiry::Sessions;
-    use crate::protocol::lock::{Acquire, AcquireDecision, acquire, release, resize, void_entry};
-    use crate::protocol::testing::{NOW, TTL, acquired, decide_after, id, intent, own, written};
+    use crate::protocol::lock::{Acquire, AcquireDecision, acquire, resize, void_entry};
+    use crate::protocol::testing::{NOW, TTL, acquired, decide_after, id, intent, released};
     use crate::types::holder::{Nonce, Owner};
 
     const SOON: BootTime = BootTime::new(Duration::from_secs(19));
@@ -297,8 +297,17 @@ mod tests {
         record
     }
 
-    fn released(found: &Record, number: u128) -> Record {
-        written(release(found, own(number), None, NONCE, NOW.wall))
+    /// The record in which a contender has got a ticket.
+    #[track_caller]
+    fn queued(decision: AcquireDecision) -> Record {
+        let AcquireDecision::Queue(record) = decision else { panic!("{decision:?}") };
+        *record
+    }
+
+    /// A semaphore with one holder and a full queue.
+    fn full_queue() -> Record {
+        let all: Vec<_> = (0..=MAX_WAITERS as u128).map(|number| shared(number, 1, 1)).collect();
+        asked(Kind::Semaphore, 1, &all)
     }
 
     fn holders(record: &Record) -> Vec<HolderId> {
@@ -370,36 +379,24 @@ mod tests {
 
     #[test]
     fn contender_cannot_overtake_a_full_queue() {
-        let most = MAX_WAITERS as u128 + 1;
-        let all: Vec<_> = (0..most).map(|number| shared(number, 1, 1)).collect();
-        let full = asked(Kind::Semaphore, 1, &all);
+        let full = full_queue();
         assert_eq!(full.waiters.len(), MAX_WAITERS);
         let late = shared(100, 1, 1);
         assert_eq!(decide(&full, late, &[]), AcquireDecision::HeldUntil(SOON));
         // The holder has left and the first waiter has entered, so there is one place at the end.
         let moved = released(&full, 0);
         assert_eq!(holders(&moved), ids([1]));
-        match decide(&moved, late, &[]) {
-            AcquireDecision::Queue(record) => {
-                assert_eq!(record.waiters.len(), MAX_WAITERS);
-                assert_eq!(record.waiters.last().map(|ticket| ticket.id), Some(id(100)));
-            }
-            other => panic!("{other:?}"),
-        }
+        let record = queued(decide(&moved, late, &[]));
+        assert_eq!(record.waiters.len(), MAX_WAITERS);
+        assert_eq!(record.waiters.last().map(|ticket| ticket.id), Some(id(100)));
     }
 
     #[test]
     fn dead_waiters_at_the_end_of_a_full_queue_make_room() {
-        let most = MAX_WAITERS as u128 + 1;
-        let all: Vec<_> = (0..most).map(|number| shared(number, 1, 1)).collect();
-        let full = asked(Kind::Semaphore, 1, &all);
-        match decide(&full, shared(100, 1, 1), &[most - 1, most - 2]) {
-            AcquireDecision::Queue(record) => {
-                assert_eq!(record.waiters.len(), MAX_WAITERS - 1);
-                assert_eq!(record.ticket(id(most - 1)), None);
-            }
-            other => panic!("{other:?}"),
-        }
+        let last = MAX_WAITERS as u128;
+        let record = queued(decide(&full_queue(), shared(100, 1, 1), &[last, last - 1]));
+        assert_eq!(record.waiters.len(), MAX_WAITERS - 1);
+        assert_eq!(record.ticket(id(last)), None);
     }
 
     #[test]
@@ -532,9 +529,7 @@ mod tests {
         let full = asked(Kind::RwLock, 1, &all);
         assert_eq!(full.holders.len(), MAX_HOLDERS);
         let late = shared(150, 1, 1);
-        let AcquireDecision::Queue(queued) = decide(&full, late, &[]) else {
-            panic!("there is no room")
-        };
+        let queued = queued(decide(&full, late, &[]));
         let record = released(&queued, 5);
         assert_eq!(record.holders.len(), MAX_HOLDERS);
         assert_eq!(record.holders.last().map(|lease| lease.id), Some(id(150)));

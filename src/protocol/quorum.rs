@@ -45,9 +45,9 @@ mod tests {
 
     use super::*;
     use crate::protocol::expiry::{Rule, contender_wait};
-    use crate::protocol::lock::{release, void_entry};
+    use crate::protocol::lock::void_entry;
     use crate::protocol::testing::{
-        self, NOW, TTL, acquired, decide_after, id, nonce, own, token, written,
+        self, NOW, TTL, acquired, decide_after, id, nonce, released, token,
     };
     use crate::record::Kind;
 
@@ -70,10 +70,6 @@ mod tests {
 
     fn free(at: u64) -> Record {
         Record::free(token(at), nonce(0))
-    }
-
-    fn released(record: &Record, number: u128) -> Record {
-        written(release(record, own(number), None, nonce(99), NOW.wall))
     }
 
     #[test]

@@ -72,8 +72,8 @@ pub fn notify(found: &Record, nonce: Nonce, now: WallTime) -> Option<Record> {
 mod tests {
     use super::*;
     use crate::protocol::expiry::{LeaseVerdict, Observations, Rule, Sessions, contender_wait};
-    use crate::protocol::lock::{Gone, HolderDecision, OwnEntry, Renewal, renew};
-    use crate::protocol::testing::{NOW, TTL, decide_after, id, nonce, own};
+    use crate::protocol::lock::{Gone, HolderDecision, OwnEntry};
+    use crate::protocol::testing::{NOW, TTL, decide_after, id, nonce, own, renewal, written};
     use crate::types::time::ClockReading;
 
     fn open() -> Record {
@@ -110,8 +110,7 @@ mod tests {
         let record = open();
         let told = notify(&record, nonce(2), NOW.wall).unwrap();
         assert_eq!(told.holders, record.holders);
-        let renewed = renew(&told, own(1), Renewal::default(), nonce(3), NOW.wall);
-        let HolderDecision::Write(renewed) = renewed else { panic!("is held") };
+        let renewed = written(renewal(&told, own(1)));
         assert_eq!(renewed.waited_for_since(), Some(NOW.wall));
         assert_eq!(notify(&end_of(&record), nonce(2), NOW.wall), None);
         let dead = NOW.wall.plus(TTL * 2);
@@ -122,8 +121,7 @@ mod tests {
     fn ended_session_cannot_be_renewed() {
         let (record, ended) = (open(), end_of(&open()));
         let own = OwnEntry { unresolved: true, ..own(1) };
-        let renewed = renew(&ended, own, Renewal::default(), nonce(3), NOW.wall);
-        assert_eq!(renewed, HolderDecision::Gone(Gone::TakenOver(None)));
+        assert_eq!(renewal(&ended, own), HolderDecision::Gone(Gone::TakenOver(None)));
         assert_ne!(ended.nonce, record.nonce, "a renewal on its way is conditional on the former");
         assert_eq!(ended.token, record.token);
     }

@@ -191,13 +191,10 @@ pub fn assign(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::testing::token;
 
     fn members(numbers: impl IntoIterator<Item = u128>) -> Vec<HolderId> {
         numbers.into_iter().map(HolderId::from_random).collect()
-    }
-
-    fn token(number: u64) -> FencingToken {
-        FencingToken::new(number).unwrap()
     }
 
     const NOTHING: OwnPart<'_> = OwnPart {

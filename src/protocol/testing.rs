@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use crate::protocol::expiry::{Evidence, Observations, Sessions};
-use crate::protocol::lock::{Acquire, AcquireDecision, HolderDecision, OwnEntry};
+use crate::protocol::lock::{
+    Acquire, AcquireDecision, HolderDecision, OwnEntry, Renewal, release, renew,
+};
 use crate::protocol::queue::Share;
 use crate::record::{Kind, Record};
 use crate::types::holder::{HolderId, Nonce, Owner};
@@ -84,4 +86,15 @@ pub(super) fn written(decision: HolderDecision) -> Record {
         HolderDecision::Write(record) => *record,
         HolderDecision::Gone(gone) => panic!("{gone:?}"),
     }
+}
+
+/// The record after a holder has released it.
+#[track_caller]
+pub(super) fn released(found: &Record, number: u128) -> Record {
+    written(release(found, own(number), None, nonce(99), NOW.wall))
+}
+
+/// The decision about a renewal that changes nothing else.
+pub(super) fn renewal(found: &Record, own: OwnEntry) -> HolderDecision {
+    renew(found, own, Renewal::default(), nonce(98), NOW.wall)
 }
