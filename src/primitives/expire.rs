@@ -59,9 +59,8 @@ async fn expire(target: &AcquireRequest, holders: &[HolderId]) -> Result<()> {
         }
         let Some(session) = sessions.try_iter().flatten().next() else { return Ok(()) };
         // A session without a record has ended.
-        store
-            .delete(&key::key_of(Kind::Session, store.prefix(), &session.to_string())?, UNHURRIED)
-            .await;
+        let key = key::key_of(Kind::Session, store.prefix(), &session.to_string())?;
+        store.delete(&key, UNHURRIED).await;
         Ok(())
     };
     target.client.call(work).await

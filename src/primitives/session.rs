@@ -130,11 +130,10 @@ impl Session {
     pub async fn close(self) -> Result<ReleaseOutcome> {
         let Self { client, open } = self;
         let context = Arc::clone(&client);
-        client
-            .call(async move {
-                context.release_all(|_, state| state.is_under(&open.state)).await;
-                open.guard.exit(Exit::Release).await
-            })
-            .await
+        let work = async move {
+            context.release_all(|_, state| state.is_under(&open.state)).await;
+            open.guard.exit(Exit::Release).await
+        };
+        client.call(work).await
     }
 }

@@ -6,13 +6,9 @@ use futures::Stream;
 
 use crate::driver::client::Client;
 use crate::driver::{AcquireRequest, Attempt, waiting_methods};
-#[cfg(doc)]
-use crate::lease::guard::LockGuard;
 use crate::lease::guard::ReleaseOutcome;
 use crate::lease::options::LockOptions;
 use crate::machine::Wait;
-#[cfg(doc)]
-use crate::primitives::lock::Lock;
 use crate::primitives::methods::{common_setters, record_methods, setters};
 use crate::record::{Kind, Payload};
 use crate::types::error::{ErrorKind, Result};
@@ -29,11 +25,11 @@ pub use crate::primitives::election::observe::Leader;
 /// An election on a store, by name: of all its candidates, at most one leads. Cheap to clone. Nothing is sent
 /// before the first campaign.
 ///
-/// An election *is* the [lock](Lock) with its name. The holder leads, and its fencing token is the *term*.
+/// An election *is* the [lock](crate::Lock) with its name. The holder leads, and its fencing token is the *term*.
 /// `inspect`, `list`, `break_lease` and the command show a lock.
 ///
 /// A paused leader can act late, after its successor was elected. Pass the [term](Leadership::term) along, or
-/// write through [`guard().fence(…)`](LockGuard::fence): then late writes are refused.
+/// write through [`guard().fence(…)`](crate::LockGuard::fence): then late writes are refused.
 ///
 /// Only a candidate that was elected is notified of a loss, by its [`Leadership`]. client-go also calls
 /// `OnStoppedLeading` for candidates that never led.
@@ -74,7 +70,7 @@ impl Election {
 
     setters! {
         /// Data of this candidate for others to read while it leads, such as its address: up to 16 KiB. A new
-        /// leader replaces it. To change it while leading, call [`LockGuard::set_payload`].
+        /// leader replaces it. To change it while leading, call [`set_payload`](crate::LockGuard::set_payload).
         payload(payload: Payload) { payload: Some(payload) }
     }
 
@@ -82,7 +78,7 @@ impl Election {
         /// Campaigns until elected. An outage of the store of up to 30 s ends no campaign.
         ///
         /// # Errors
-        /// As [`Lock::acquire`].
+        /// As [`Lock::acquire`](crate::Lock::acquire).
         ///
         /// # Cancel safety
         /// Cancel safe. A candidate that is elected after the future was dropped resigns in the background.
