@@ -120,14 +120,15 @@ impl RecordHandle {
 
     /// Reads the record for a caller that does not retry. It waits longer for a slow store than the machine does.
     pub(crate) async fn read_once(&self) -> Result<Known> {
-        Ok(Known::default().after_read(self.client.store.read(&self.slot.key, UNHURRIED).await?))
+        let read = self.client.store.read(&self.slot.key, false, UNHURRIED).await?;
+        Ok(Known::default().after_read(read))
     }
 
     async fn send_read(&self, unless: Option<&Version>, existed: bool, limit: Duration) -> Answer {
         let (store, key) = (&self.client.store, &self.slot.key);
         let limit = store.one_read(limit);
         let Some(version) = unless else {
-            let read = store.beside_note(limit, store.read_given(existed, key, limit)).await;
+            let read = store.beside_note(limit, store.read(key, existed, limit)).await;
             return Answer::Read(read.map(Box::new));
         };
         match store.poll(key, Some(version), true, limit).await {

@@ -101,7 +101,7 @@ impl Context {
 
 pub(crate) async fn read(store: Arc<RecordStore>, listed: Listed) -> Result<LockInfo> {
     let (name, key) = listed?;
-    let read = store.read(&key, UNHURRIED).await?;
+    let read = store.read(&key, false, UNHURRIED).await?;
     if let Some(damage) = read.damage {
         let (state, problem) = (LockState::Unreadable, Some(damage.0.to_string()));
         return Ok(LockInfo { name, state, problem, ..LockInfo::default() });

@@ -350,7 +350,7 @@ impl RecordAccess for PlainRecord<'_> {
     }
 
     async fn load(&self) -> Result<Known> {
-        let read = self.leases.records.read(&self.key, UNHURRIED).await?;
+        let read = self.leases.records.read(&self.key, false, UNHURRIED).await?;
         let mut all = self.leases.known.lock();
         let known = all.remove(&self.key).unwrap_or_default().after_read(read);
         if all.len() >= IDLE_RECORDS {

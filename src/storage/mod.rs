@@ -165,22 +165,12 @@ pub(crate) struct RecordStore {
 }
 
 impl RecordStore {
-    /// Reads a record, with one request.
+    /// Reads a record, with one request. If the record is known to have `existed`, a response that denies it
+    /// must look like the store's (hazard H30).
     ///
     /// # Errors
     /// The request failed. A damaged record is no error but [`Read::damage`].
-    pub(crate) async fn read(&self, key: &Path, limit: Duration) -> Result<Read> {
-        self.read_given(false, key, limit).await
-    }
-
-    /// Like [`read`](Self::read). If the record is known to have `existed`, a response that denies it must
-    /// look like the store's (hazard H30).
-    pub(crate) async fn read_given(
-        &self,
-        existed: bool,
-        key: &Path,
-        limit: Duration,
-    ) -> Result<Read> {
+    pub(crate) async fn read(&self, key: &Path, existed: bool, limit: Duration) -> Result<Read> {
         match self.poll(key, None, existed, limit).await? {
             Polled::Changed(read) => Ok(*read),
             Polled::Unchanged { .. } => Err(Error::new(
@@ -190,7 +180,7 @@ impl RecordStore {
         }
     }
 
-    /// Like [`read_given`](Self::read_given), unless the record still is the `known` version.
+    /// Like [`read`](Self::read), unless the record still is the `known` version.
     ///
     /// # Errors
     /// The request failed.
@@ -307,7 +297,7 @@ impl RecordStore {
         policy: RetryPolicy,
     ) -> Result<CasOutcome<Box<Read>>> {
         let existed = write.expected.is_some();
-        let read = |limit| self.read_given(existed, write.key, limit).map_ok(Box::new);
+        let read = |limit| self.read(write.key, existed, limit).map_ok(Box::new);
         let mut retries = Retries::new(self, policy);
         let outcome = retries.resolve(write, failure, read, |read| {
             let is_own = read.record.as_ref().is_some_and(|record| record.nonce == nonce);
