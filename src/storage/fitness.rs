@@ -1,5 +1,8 @@
 //! Whether a store has passed the check of its conditional writes, and the note that tells other processes
 //! (hazards H14, H52). `docs/PROTOCOL.md` has the format of the note.
+//!
+//! A write that admits a holder needs a fit store: [`RecordStore::ensure_supported`]. Other writes need less:
+//! [`RecordStore::ensure_rewritable`], which returns at once for a fit store.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
@@ -29,8 +32,8 @@ const LARGEST_NOTE: usize = 64 << 10;
 #[derive(Debug, Default)]
 pub(super) struct Fitness {
     trust: Mutex<Trust>,
-    /// False if the user vouches for the store, or the store is fit by construction.
-    is_checked: bool,
+    /// False if the store needs no check, or its place is unknown. A note is only valid for its place.
+    has_note: bool,
     /// Known from a note of any age, or from a check of conditions.
     dialect: Mutex<Option<Dialect>>,
     pub(super) keeps_metadata: AtomicBool,
@@ -52,9 +55,11 @@ enum Trust {
 }
 
 impl Fitness {
-    pub(super) fn new(is_checked: bool) -> Self {
-        let trust = Mutex::new(if is_checked { Trust::Unchecked } else { Trust::Fit });
-        Self { trust, is_checked, keeps_metadata: (!is_checked).into(), ..Self::default() }
+    /// A store needs no check if the user vouches for it, or if it is fit by construction.
+    pub(super) fn new(needs_check: bool, backend: &Backend) -> Self {
+        let trust = Mutex::new(if needs_check { Trust::Unchecked } else { Trust::Fit });
+        let has_note = needs_check && !matches!(backend, Backend::Custom);
+        Self { trust, has_note, keeps_metadata: (!needs_check).into(), ..Self::default() }
     }
 }
 
@@ -152,11 +157,6 @@ impl RecordStore {
         self.ensure_supported().await
     }
 
-    /// Whether the place of the store is known. A note is only valid for its place.
-    fn has_note(&self) -> bool {
-        self.fitness.is_checked && !matches!(self.backend, Backend::Custom)
-    }
-
     /// The folder of the note and of scratch objects.
     pub(super) fn scratch(&self) -> Path {
         self.prefix.clone().join(SCRATCH)
@@ -178,7 +178,7 @@ impl RecordStore {
     }
 
     async fn read_note(&self, limit: Duration) -> Option<()> {
-        if !self.has_note() || *self.fitness.trust.lock() != Trust::Unchecked {
+        if !self.fitness.has_note || *self.fitness.trust.lock() != Trust::Unchecked {
             return None;
         }
         let note = self.get(&self.scratch().join(NOTE), None, LARGEST_NOTE, limit).await.ok()?;
@@ -212,7 +212,7 @@ impl RecordStore {
         }
         let has_passed = diagnosis.is_fit() && matches!(depth, Depth::Full | Depth::Report);
         let pass = has_passed.then(|| format!("{has_versions} {bare_e_tags} {keeps_metadata}"));
-        if self.has_note() && (has_passed || has_failed) {
+        if self.fitness.has_note && (has_passed || has_failed) {
             // A check that failed early has not found the form of ETags.
             let bare_e_tags = bare_e_tags || self.dialect().bare_e_tags;
             let dialect = Dialect { bare_e_tags, ..diagnosis.dialect };

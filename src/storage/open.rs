@@ -198,7 +198,7 @@ fn assemble((objects, backend): OpenedStore, prefix: Path, options: OpenOptions)
         Backend::Cloud { .. } | Backend::Custom => false,
     };
     let OpenOptions { clock, rng, check, .. } = options;
-    let fitness = Fitness::new(check && !is_direct);
+    let fitness = Fitness::new(check && !is_direct, &backend);
     let (time, reads, writes, paces) = Default::default();
     RecordStore {
         objects,
