@@ -26,7 +26,9 @@ use tokio::sync::Mutex;
 use crate::runtime::clock::Clock;
 use crate::storage::cause::plain_http;
 use crate::storage::cloud::connector::CredentialConnector;
+use crate::storage::cloud::credentials::failure;
 use crate::storage::cloud::settings::{Settings, is_http};
+use crate::storage::failure::BoxError;
 use crate::types::error::{Error, ErrorKind, Result, with_causes};
 
 /// The hint for a person without credentials.
@@ -89,14 +91,14 @@ impl CredentialSources {
         }
         envs.extend(profile.map(|profile| ("AWS_PROFILE".to_owned(), profile)));
         // Metadata services speak plain HTTP.
-        let connector = CredentialConnector { clock: Arc::clone(clock) };
+        let connector = CredentialConnector(Arc::clone(clock));
         let client = connector.connect(&options.with_allow_http(true)).map_err(invalid_settings)?;
         let context = Context::new()
             .with_env(StaticEnv { home_dir: OsEnv.home_dir(), envs })
-            .with_file_read(Files)
-            .with_command_execute(Commands)
+            .with_file_read(System)
+            .with_command_execute(System)
             .with_http_send(Http(client))
-            .with_crypto(Crypto);
+            .with_crypto(System);
         Ok(Self { context, last: Mutex::default() })
     }
 
@@ -178,10 +180,7 @@ impl CredentialProvider for CredentialSources {
         {
             return Ok(Arc::clone(credentials));
         }
-        let found = self.fetch().await.map_err(|error| object_store::Error::Generic {
-            store: "credentials",
-            source: with_context(&error).into(),
-        })?;
+        let found = self.fetch().await.map_err(|error| failure(with_context(&error)))?;
         let refetch_at = match found.expires_in {
             Some(end) => end - EXPIRY_MARGIN,
             None => Timestamp::now() + REREAD_INTERVAL,
@@ -196,7 +195,7 @@ impl CredentialProvider for CredentialSources {
     }
 }
 
-fn invalid_settings(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
+fn invalid_settings(error: impl Into<BoxError>) -> Error {
     Error::new(ErrorKind::InvalidUrl, "the settings in ~/.aws or in AWS_… variables are invalid")
         .caused_by(error)
 }
@@ -211,10 +210,11 @@ fn with_context(error: &reqsign_core::Error) -> String {
     text
 }
 
+/// The files, commands and hash functions of this machine.
 #[derive(Debug)]
-struct Files;
+struct System;
 
-impl FileRead for Files {
+impl FileRead for System {
     async fn file_read(&self, path: &str) -> reqsign_core::Result<Vec<u8>> {
         std::fs::read(path).map_err(|error| {
             let message = format!("the file {path} cannot be read");
@@ -223,10 +223,7 @@ impl FileRead for Files {
     }
 }
 
-#[derive(Debug)]
-struct Commands;
-
-impl CommandExecute for Commands {
+impl CommandExecute for System {
     async fn command_execute<'a>(
         &'a self,
         program: &'a str,
@@ -265,10 +262,7 @@ impl HttpSend for Http {
 }
 
 /// Hash functions for signatures, and for the names of SSO's cache files.
-#[derive(Debug)]
-struct Crypto;
-
-impl CryptoProvider for Crypto {
+impl CryptoProvider for System {
     fn sha1(&self, input: &[u8]) -> reqsign_core::Result<[u8; 20]> {
         to_array(digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, input).as_ref())
     }

@@ -148,9 +148,7 @@ impl ObservedClient {
 /// The connector of the clients that fetch credentials. Their requests are rare, so each has a new client
 /// (hazards H50, H51).
 #[derive(Debug)]
-pub(crate) struct CredentialConnector {
-    pub(crate) clock: Arc<dyn Clock>,
-}
+pub(super) struct CredentialConnector(pub(super) Arc<dyn Clock>);
 
 /// How long a metadata service may take. It runs on this machine or next to it, over plain HTTP. Without such
 /// a service, its address often swallows requests.
@@ -158,8 +156,8 @@ const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl HttpConnector for CredentialConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let options = options.clone();
-        Ok(HttpClient::new(CredentialService { options, clock: Arc::clone(&self.clock) }))
+        let (options, clock) = (options.clone(), Arc::clone(&self.0));
+        Ok(HttpClient::new(CredentialService { options, clock }))
     }
 }
 
@@ -179,10 +177,8 @@ impl HttpService for CredentialService {
         if !is_plain {
             return response.await;
         }
-        match timeout(&*self.clock, METADATA_TIMEOUT, response).await {
-            Ok(result) => result,
-            Err(timed_out) => Err(HttpError::new(HttpErrorKind::Timeout, timed_out)),
-        }
+        let answer = timeout(&*self.clock, METADATA_TIMEOUT, response).await;
+        answer.map_err(|timed_out| HttpError::new(HttpErrorKind::Timeout, timed_out))?
     }
 }
 

@@ -10,6 +10,7 @@ use object_store::CredentialProvider;
 
 use crate::runtime::clock::{BootTime, Clock, timeout};
 use crate::runtime::mutex::Mutex;
+use crate::storage::failure::BoxError;
 use crate::types::error::{Error, ErrorKind, with_causes};
 
 /// How long a request waits for new credentials while the last ones are still valid.
@@ -27,14 +28,9 @@ pub(super) struct CachedCredentials<C> {
     /// The hint for a person without credentials: where the source reads them.
     help: &'static str,
     clock: Arc<dyn Clock>,
-    state: Mutex<CredentialState<C>>,
-}
-
-#[derive(Debug)]
-struct CredentialState<C> {
     /// The last ones, and when the source returned them.
-    last: Option<(Arc<C>, BootTime)>,
-    fetch: Option<SharedFetch<C>>,
+    last: Mutex<Option<(Arc<C>, BootTime)>>,
+    fetch: Mutex<Option<SharedFetch<C>>>,
 }
 
 /// One fetch from the source, for which all requests wait together.
@@ -46,14 +42,13 @@ impl<C: Send + Sync + 'static> CachedCredentials<C> {
         help: &'static str,
         clock: Arc<dyn Clock>,
     ) -> Self {
-        let state = Mutex::new(CredentialState { last: None, fetch: None });
-        Self { source, help, clock, state }
+        Self { source, help, clock, last: Mutex::default(), fetch: Mutex::default() }
     }
 
     /// Joins the running fetch, or starts one.
     fn fetch(&self) -> SharedFetch<C> {
-        let mut state = self.state.lock();
-        if let Some(fetch) = state.fetch.as_ref().filter(|fetch| fetch.peek().is_none()) {
+        let mut latest = self.fetch.lock();
+        if let Some(fetch) = latest.as_ref().filter(|fetch| fetch.peek().is_none()) {
             return fetch.clone();
         }
         let source = Arc::clone(&self.source);
@@ -62,15 +57,13 @@ impl<C: Send + Sync + 'static> CachedCredentials<C> {
             let result = timeout(&*clock, SOURCE_TIMEOUT, source.get_credential()).await;
             result.unwrap_or_else(|timed_out| Err(failure(timed_out))).map_err(Arc::new)
         };
-        let fetch = fetch.boxed().shared();
-        state.fetch = Some(fetch.clone());
-        fetch
+        latest.insert(fetch.boxed().shared()).clone()
     }
 
     /// Whether the last credentials are certainly still valid.
     fn are_valid(&self) -> bool {
         let now = self.clock.now().boot;
-        self.state.lock().last.as_ref().is_some_and(|(_, fetched)| now.since(*fetched) < VALID_FOR)
+        self.last.lock().as_ref().is_some_and(|(_, fetched)| now.since(*fetched) < VALID_FOR)
     }
 }
 
@@ -96,7 +89,7 @@ impl<C: std::fmt::Debug + Send + Sync + 'static> CredentialProvider for CachedCr
         };
         let reason = match result {
             Ok(Ok(credentials)) => {
-                self.state.lock().last = Some((Arc::clone(&credentials), self.clock.now().boot));
+                *self.last.lock() = Some((Arc::clone(&credentials), self.clock.now().boot));
                 return Ok(credentials);
             }
             Ok(Err(error)) => match &*error {
@@ -105,7 +98,7 @@ impl<C: std::fmt::Debug + Send + Sync + 'static> CredentialProvider for CachedCr
             },
             Err(timed_out) => timed_out.to_string(),
         };
-        if let Some((last, _)) = &self.state.lock().last {
+        if let Some((last, _)) = &*self.last.lock() {
             tracing::warn!(%reason, "no new credentials: using the last ones");
             return Ok(Arc::clone(last));
         }
@@ -117,7 +110,7 @@ impl<C: std::fmt::Debug + Send + Sync + 'static> CredentialProvider for CachedCr
     }
 }
 
-fn failure(source: impl std::error::Error + Send + Sync + 'static) -> object_store::Error {
+pub(super) fn failure(source: impl Into<BoxError>) -> object_store::Error {
     object_store::Error::Generic { store: "credentials", source: source.into() }
 }
 
@@ -145,9 +138,7 @@ mod tests {
             let next = *self.0.lock();
             match next {
                 Next::Returns(credentials) => Ok(Arc::new(credentials)),
-                Next::Fails => {
-                    Err(object_store::Error::Generic { store: "source", source: "is down".into() })
-                }
+                Next::Fails => Err(failure("is down")),
                 Next::Hangs => std::future::pending().await,
             }
         }

@@ -46,7 +46,7 @@ macro_rules! build {
             Some(own) => ($builder.with_credentials(own), OWN_CREDENTIAL_HELP),
             None => ($builder, $help),
         };
-        let connector = CredentialConnector { clock: $clock.clone() };
+        let connector = CredentialConnector($clock.clone());
         builder.clone().with_http_connector(connector).build().and_then(|store| {
             let cached = CachedCredentials::new(store.credentials().clone(), help, $clock.clone());
             let builder = builder.with_http_connector(Connector($clock.clone()));
