@@ -4,7 +4,6 @@
 //! headers with an underscore.
 
 use std::fmt;
-use std::str::FromStr;
 
 use crate::record::RecordError;
 use crate::record::error::unexpected;
@@ -32,20 +31,16 @@ impl WriteId {
     pub const fn from_random(bits: u128) -> Self {
         Self(bits as u64)
     }
+
+    fn parse(text: &str) -> Option<Self> {
+        let is_hex = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+        u64::from_str_radix(text, 16).ok().filter(|_| is_hex).map(Self)
+    }
 }
 
 impl fmt::Display for WriteId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)
-    }
-}
-
-impl FromStr for WriteId {
-    type Err = ();
-
-    fn from_str(text: &str) -> Result<Self, ()> {
-        let hex = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        if hex { u64::from_str_radix(text, 16).map(Self).map_err(drop) } else { Err(()) }
     }
 }
 
@@ -84,13 +79,10 @@ impl FenceMetadata {
         let issued = token.trim().parse().ok().filter(|token| *token <= FencingToken::LAST);
         let token = issued.ok_or_else(|| fault(TOKEN, "a fencing token up to 2^52", token))?;
         let wanted = "one to 24 marks of 16 hexadecimal digits";
-        let parsed: Result<Vec<WriteId>, _> =
-            write_ids.split_whitespace().map(str::parse).collect();
-        let parsed = parsed.map_err(|_| fault(WRITE_IDS, wanted, write_ids))?;
-        if parsed.is_empty() || parsed.len() > MAX_WRITE_IDS {
-            return Err(fault(WRITE_IDS, wanted, write_ids));
-        }
-        Ok(Some(Self { token, write_ids: parsed, empty: metadata(EMPTY).is_some() }))
+        let parsed: Option<Vec<_>> = write_ids.split_whitespace().map(WriteId::parse).collect();
+        let parsed = parsed.filter(|ids| (1..=MAX_WRITE_IDS).contains(&ids.len()));
+        let write_ids = parsed.ok_or_else(|| fault(WRITE_IDS, wanted, write_ids))?;
+        Ok(Some(Self { token, write_ids, empty: metadata(EMPTY).is_some() }))
     }
 
     /// The stamp as metadata.
@@ -134,11 +126,8 @@ mod tests {
 
     fn stamp(count: u128, empty: bool) -> FenceMetadata {
         let token = FencingToken::new(1_795_227_959_644_000).unwrap();
-        FenceMetadata {
-            token,
-            write_ids: (0..count).map(|n| WriteId::from_random(n << 60 | n)).collect(),
-            empty,
-        }
+        let write_ids = (0..count).map(|n| WriteId::from_random(n << 60 | n)).collect();
+        FenceMetadata { token, write_ids, empty }
     }
 
     fn decode(metadata: &[(&str, &str)]) -> Result<Option<FenceMetadata>, RecordError> {
