@@ -229,13 +229,9 @@ mod tests {
 
     #[test]
     fn key_that_only_decodes_to_a_name_is_no_lock() {
-        assert!(
-            record_name(Kind::Lock, &Path::default(), &Path::parse("a.lock").unwrap()).is_some()
-        );
-        assert_eq!(
-            record_name(Kind::Lock, &Path::default(), &Path::parse("%61.lock").unwrap()),
-            None
-        );
+        let name = |key| record_name(Kind::Lock, &Path::default(), &Path::parse(key).unwrap());
+        assert!(name("a.lock").is_some());
+        assert_eq!(name("%61.lock"), None);
     }
 
     #[test]

@@ -439,28 +439,20 @@ mod tests {
         assert!(!version(Some("a"), None).is(&version(None, Some("1"))));
     }
 
-    fn opened(url: Option<&str>) -> RecordStore {
-        let options = open::OpenOptions::default();
-        let opened = match url {
-            Some(url) => open::url(url, options),
-            None => open::object_store(Arc::new(object_store::memory::InMemory::new()), options),
-        };
-        opened.unwrap().0
-    }
-
     #[test]
     fn time_margin_covers_whole_seconds_and_several_machines() {
-        assert_eq!(opened(None).time_margin(), Duration::from_secs(3));
-        assert_eq!(opened(Some("memory:///")).time_margin(), Duration::ZERO);
+        let objects = Arc::new(object_store::memory::InMemory::new());
+        let (custom, _) = open::object_store(objects, Default::default()).unwrap();
+        assert_eq!(custom.time_margin(), Duration::from_secs(3));
+        let (memory, _) = open::url("memory:///", Default::default()).unwrap();
+        assert_eq!(memory.time_margin(), Duration::ZERO);
     }
 
     #[test]
     fn condition_has_the_e_tag_and_the_version() {
         let condition = UpdateVersion::from(version(Some("a"), Some("1")));
-        assert_eq!(
-            (condition.e_tag.as_deref(), condition.version.as_deref()),
-            (Some("a"), Some("1"))
-        );
+        assert_eq!(condition.e_tag.as_deref(), Some("a"));
+        assert_eq!(condition.version.as_deref(), Some("1"));
     }
 
     #[test]

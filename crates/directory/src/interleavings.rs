@@ -93,21 +93,17 @@ fn path() -> Path {
 /// numbers are added.
 fn run(world: &World, acts: &[Act; 2], choices: &mut Vec<usize>) -> [Result<()>; 2] {
     thread::scope(|scope| {
-        let writers: Vec<_> = acts
-            .iter()
-            .zip(BODIES)
-            .map(|(act, body)| {
-                let ((paused, pauses), (resume_sender, resume)) = (channel(), channel());
-                let work = move || {
-                    PAUSES.set(Some(PausedThread { paused, resume }));
-                    pause_point();
-                    let result = world.act(act, body);
-                    PAUSES.take();
-                    result
-                };
-                (scope.spawn(work), pauses, resume_sender)
-            })
-            .collect();
+        let writers = [0, 1].map(|at| {
+            let ((paused, pauses), (resume_sender, resume)) = (channel(), channel());
+            let work = move || {
+                PAUSES.set(Some(PausedThread { paused, resume }));
+                pause_point();
+                let result = world.act(&acts[at], BODIES[at]);
+                PAUSES.take();
+                result
+            };
+            (scope.spawn(work), pauses, resume_sender)
+        });
         let mut running = vec![0, 1];
         running.retain(|at| writers[*at].1.recv().is_ok());
         let mut step = 0;
@@ -130,8 +126,7 @@ fn run(world: &World, acts: &[Act; 2], choices: &mut Vec<usize>) -> [Result<()>;
             let body = world.body();
             assert!(body.is_none_or(|body| body == "old" || BODIES.contains(&body.as_str())));
         }
-        let mut ended = writers.into_iter().map(|writer| writer.0.join().unwrap());
-        [ended.next().unwrap(), ended.next().unwrap()]
+        writers.map(|writer| writer.0.join().unwrap())
     })
 }
 
