@@ -149,7 +149,7 @@ impl Client {
             round_trip: self.store.round_trip(),
             write_time: self.store.write_time(),
             margin: self.store.time_margin(),
-            is_checked: self.store.is_known_fit(),
+            is_known_fit: self.store.is_known_fit(),
             has_ticket_objects: *self.ticket_rights.lock() != TicketRights::Denied,
             has_host_handoff: self.has_host_handoff,
         }

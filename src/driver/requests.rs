@@ -140,6 +140,7 @@ impl RecordHandle {
 
     async fn send_write(&self, write: &Write) -> Result<WriteOutcome> {
         let (store, key) = (&self.client.store, &self.slot.key);
+        // An acquisition has waited for the full check, which includes this one.
         store.ensure_rewritable().await?;
         Ok(match store.swap(key, write.expected.as_ref(), &write.record, write.policy).await? {
             CasOutcome::Applied { version } => {
@@ -160,7 +161,7 @@ impl RecordHandle {
         let fact = async {
             Ok(match question {
                 // The check outlasts its caller. Otherwise callers with little patience would never get a lock.
-                Question::Fitness => store.ensure_supported().await.map(|()| Fact::Yes)?,
+                Question::Fitness => store.ensure_fit().await.map(|()| Fact::Yes)?,
                 Question::Time => Fact::Time(store.ask_time(limit).await),
                 Question::FirstToken(now) => {
                     Fact::FirstToken(token_start(store, now, limit).await?)

@@ -347,7 +347,7 @@ impl Local {
     /// What a call needs before its first write: a checked store, its session, and a start for new tokens.
     fn prepare(&mut self, index: usize, moment: &mut Moment<'_>) -> Option<Progress> {
         let Wanted { call, session, place, .. } = &mut self.wanted[index];
-        if !moment.process.store().is_checked {
+        if !moment.process.store().is_known_fit {
             return Some(Progress::Asks(Question::Fitness));
         }
         if place.queues && session.is_none() {
@@ -482,7 +482,7 @@ impl Wanted {
             && (payload.is_none() || *payload == record.payload)
             && !(lease.session.is_some() && self.needs_own_lease())
             // The write may have contradicted the note of the check (hazard H52).
-            && moment.process.store().is_checked
+            && moment.process.store().is_known_fit
     }
 }
 

@@ -49,7 +49,7 @@ pub struct StoreFacts {
     /// The resolution of its stamps.
     pub margin: Duration,
     /// Whether it has passed the check of its conditions.
-    pub is_checked: bool,
+    pub is_known_fit: bool,
     /// Whether it lets this process create and delete ticket objects.
     pub has_ticket_objects: bool,
     /// Whether the processes of this host hand its leases to each other.

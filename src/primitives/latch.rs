@@ -195,7 +195,7 @@ impl Latch {
         let (latch, store) = (self.clone(), Arc::clone(&self.client.store));
         if !store.is_known_fit() {
             // The check outlasts its caller.
-            self.client.call(async move { store.ensure_supported().await }).await?;
+            self.client.call(async move { store.ensure_fit().await }).await?;
         }
         let edited = record.edit(Edit::UNHURRIED, move |known, nonce, now| {
             latch.matching(known)?;

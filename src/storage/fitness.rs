@@ -1,7 +1,7 @@
 //! Whether a store has passed the check of its conditional writes, and the note that tells other processes
 //! (hazards H14, H52). `docs/PROTOCOL.md` has the format of the note.
 //!
-//! A write that admits a holder needs a fit store: [`RecordStore::ensure_supported`]. Other writes need less:
+//! A write that admits a holder needs a fit store: [`RecordStore::ensure_fit`]. Other writes need less:
 //! [`RecordStore::ensure_rewritable`], which returns at once for a fit store.
 
 use std::sync::atomic::AtomicBool;
@@ -77,7 +77,7 @@ impl RecordStore {
     ///
     /// # Errors
     /// [`UnfitStore`](crate::ErrorKind::UnfitStore), or the check had no clear result.
-    pub(crate) async fn ensure_supported(&self) -> Result<()> {
+    pub(crate) async fn ensure_fit(&self) -> Result<()> {
         let _turn = self.fitness.checking.lock().await;
         // Another process may have left a note since the first read.
         Box::pin(self.read_note(USUAL_REQUEST)).await;
@@ -107,7 +107,7 @@ impl RecordStore {
         self.fitness.keeps_metadata.load(SeqCst) && self.is_known_fit()
     }
 
-    /// As [`ensure_supported`](Self::ensure_supported), and also refuses a store that does not keep metadata.
+    /// As [`ensure_fit`](Self::ensure_fit), and also refuses a store that does not keep metadata.
     pub(crate) async fn ensure_fit_for_objects(&self) -> Result<()> {
         if !self.fitness.keeps_metadata.load(SeqCst) {
             let finding = self.diagnose(Depth::Metadata).await.findings.remove(0);
@@ -117,7 +117,7 @@ impl RecordStore {
                 return Err(other.unwrap_or_else(|| Error::new(ErrorKind::UnfitStore, message)));
             }
         }
-        self.ensure_supported().await
+        self.ensure_fit().await
     }
 
     async fn check(&self, depth: Depth) -> Result<()> {
@@ -154,7 +154,7 @@ impl RecordStore {
             }
             trust => *trust = Trust::Contradicted,
         }
-        self.ensure_supported().await
+        self.ensure_fit().await
     }
 
     /// The folder of the note and of scratch objects.

@@ -432,7 +432,7 @@ impl Surroundings for Process<'_> {
             // A batch of hand-offs then lasts for five seconds, and can span a tick.
             write_time: Duration::from_secs(1),
             margin: margin.unwrap_or_default(),
-            is_checked: true,
+            is_known_fit: true,
             has_ticket_objects: program.has_ticket_objects,
             has_host_handoff: program.shares_host,
         }
