@@ -250,6 +250,21 @@ fn profiles_of_aws_are_read() {
     }
 }
 
+#[test]
+fn endpoint_of_a_profile_needs_permission_for_plain_http() {
+    let server = Server::answering(403, "");
+    let endpoint = format!("http://{}", server.address);
+    let home = TempDir::new().unwrap();
+    fs::create_dir(home.path().join(".aws")).unwrap();
+    let keys = "aws_access_key_id = a\naws_secret_access_key = b";
+    let config = format!("[default]\nregion = r\nendpoint_url = {endpoint}\n{keys}\n");
+    fs::write(home.path().join(".aws/config"), config).unwrap();
+    for (allowed, code) in [("true", 77), ("1", 77), ("Yes", 77), ("false", 64), ("", 64)] {
+        let mut command = newcomer(&home, "s3://locks", &[("AWS_ALLOW_HTTP", allowed)]);
+        assert_code(&finish(command.args(RUN)), code);
+    }
+}
+
 /// A service that returns credentials of a container once. They expire after three minutes.
 fn once(id: &str) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::FutureExt;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential};
-use object_store::client::{ClientConfigKey, HttpClient, HttpConnector};
+use object_store::client::{HttpClient, HttpConnector};
 use object_store::{ClientOptions, CredentialProvider};
 use reqsign_aws_core as aws;
 use reqsign_core::crypto::CryptoProvider;
@@ -27,7 +27,7 @@ use crate::runtime::clock::Clock;
 use crate::storage::cause::plain_http;
 use crate::storage::cloud::connector::CredentialConnector;
 use crate::storage::cloud::credentials::failure;
-use crate::storage::cloud::settings::{Settings, is_http};
+use crate::storage::cloud::settings::{Settings, is_http, is_on};
 use crate::storage::failure::BoxError;
 use crate::types::error::{Error, ErrorKind, Result, with_causes};
 
@@ -126,9 +126,7 @@ impl CredentialSources {
                 let message = "endpoint_url must be an address such as https://store.example";
                 return Err(invalid_settings(message));
             }
-            let allows_http =
-                builder.get_config_value(&AmazonS3ConfigKey::Client(ClientConfigKey::AllowHttp));
-            if endpoint.starts_with("http:") && allows_http.as_deref() != Some("true") {
+            if endpoint.starts_with("http:") && !is_on(settings, "allow_http") {
                 return Err(plain_http(endpoint));
             }
             builder = builder.with_endpoint(endpoint);

@@ -16,7 +16,7 @@ use url::Url;
 
 use crate::storage::cloud::connector::{Connector, CredentialConnector};
 use crate::storage::cloud::credentials::CachedCredentials;
-use crate::storage::cloud::settings::{Settings, Variables, settings};
+use crate::storage::cloud::settings::{Settings, Variables, is_on, settings};
 use crate::storage::open::{OpenOptions, OpenedStore};
 use crate::storage::{Backend, cause};
 use crate::types::error::{Error, ErrorKind, Result, with_causes};
@@ -152,8 +152,7 @@ fn finish<S: ObjectStore, K>(
 /// The endpoint uses plain HTTP, which the settings do not allow. Each request would fail.
 fn reject_plain_http<K>(settings: &Settings<K>) -> Result<()> {
     let value = |key| settings.get(key).map(|(_, value)| value.to_ascii_lowercase());
-    let is_on = |key| value(key).is_some_and(|on| ["1", "true", "on", "yes", "y"].contains(&&*on));
-    if is_on("allow_http") || is_on("azure_storage_use_emulator") {
+    if is_on(settings, "allow_http") || is_on(settings, "azure_storage_use_emulator") {
         return Ok(());
     }
     let keys = ["aws_endpoint_url_s3", "aws_endpoint", "azure_storage_endpoint", "google_base_url"];

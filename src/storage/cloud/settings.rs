@@ -54,6 +54,12 @@ pub(super) fn settings<K: FromStr + AsRef<str>>(
     Ok(settings)
 }
 
+/// Whether a switch is on, in any spelling that `object_store` accepts.
+pub(super) fn is_on<K>(settings: &Settings<K>, key: &str) -> bool {
+    let value = settings.get(key).map(|(_, value)| value.to_ascii_lowercase());
+    value.is_some_and(|on| ["1", "true", "on", "yes", "y"].contains(&&*on))
+}
+
 impl Variables {
     /// `object_store`'s name for the variable, if it belongs to this provider.
     fn key(&self, name: &str) -> Option<String> {
