@@ -331,8 +331,10 @@ impl Referee {
         if call.limited || unending || lost {
             return;
         }
+        let mut is_watched = false;
         if machine.state == State::Paused || late_until > since {
-            if now < since + self.ttl {
+            is_watched = now < since + self.ttl;
+            if is_watched {
                 self.watch_orphan(now.max(late_until), lock, id, events);
             }
             // The process needs some time after its recovery.
@@ -347,7 +349,8 @@ impl Referee {
             // renewed, and its entries have no owner.
             let Some(renewed) = self.sessions.renewed(session) else { return };
             if renewed < since.max(late_until) + self.grace() {
-                if now < since.max(late_until) + self.ttl * 4 {
+                // Two checks after each one would double their number again and again.
+                if !is_watched && now < since.max(late_until) + self.ttl * 4 {
                     self.watch_orphan(now, lock, id, events);
                 }
                 return;
