@@ -67,9 +67,12 @@ pub(crate) struct StatusFile {
     path: PathBuf,
     name: String,
     tokens: Tokens,
-    /// To the thread for updates, and from it at its end. A short run needs none.
-    writer: Option<(Sender<Value>, Receiver<()>)>,
+    /// A short run needs none.
+    writer: Option<Writer>,
 }
+
+/// The channels to the thread for updates, and from it at its end.
+type Writer = (Sender<Value>, Receiver<()>);
 
 impl StatusFile {
     /// `times` say when CMD gets TERM and KILL without another renewal.
@@ -107,13 +110,16 @@ impl StatusFile {
         &self.path
     }
 
-    /// Returns at once: a file system that hangs must delay neither signals nor the release.
+    /// A thread writes the file: a file system that hangs must delay neither signals nor the release.
     pub(crate) fn update(&mut self, status: &LeaseStatus, times: StopTimes) {
         let text = self.text(status, times);
-        let (texts, _) =
-            self.writer.get_or_insert_with(|| start_writer(&self.directory, &self.path));
-        // After a failure, the file is gone.
-        let _ = texts.send(text);
+        self.writer = self.writer.take().or_else(|| start_writer(&self.directory, &self.path).ok());
+        match &self.writer {
+            // After a failure, the file is gone.
+            Some((texts, _)) => drop(texts.send(text)),
+            // CMD may have used up the user's limit of processes.
+            None => write(&self.path, &text).unwrap_or_else(|_| self.directory.remove()),
+        }
     }
 
     fn text(&self, status: &LeaseStatus, times: StopTimes) -> Value {
@@ -146,20 +152,17 @@ impl Drop for StatusFile {
 }
 
 /// The thread deletes the file after the last text, or after a failure: the file would be out of date.
-fn start_writer(directory: &StatusDirectory, path: &Path) -> (Sender<Value>, Receiver<()>) {
+fn start_writer(directory: &StatusDirectory, path: &Path) -> io::Result<Writer> {
     let ((sender, texts), (running, ended)) = (channel(), channel());
-    let fail = |error| display::say(&format!("cannot update the status file: {error}"));
-    let (own, path) = (directory.clone(), path.to_owned());
-    let work = move || {
-        texts.into_iter().try_for_each(|text| write(&path, &text)).unwrap_or_else(fail);
-        own.remove();
-        drop(running);
-    };
-    if let Err(error) = thread::Builder::new().spawn(work) {
-        fail(error);
+    let (directory, path) = (directory.clone(), path.to_owned());
+    thread::Builder::new().spawn(move || {
+        if let Err(error) = texts.into_iter().try_for_each(|text| write(&path, &text)) {
+            display::say(&format!("cannot update the status file: {error}"));
+        }
         directory.remove();
-    }
-    (sender, ended)
+        drop(running);
+    })?;
+    Ok((sender, ended))
 }
 
 fn write(path: &Path, text: &Value) -> io::Result<()> {
