@@ -159,6 +159,7 @@ impl Local {
         sent: ClockReading,
         moment: &Moment<'_>,
     ) {
+        self.list_if_next(index, record, moment);
         let Wanted { number, call, place, .. } = self.wanted.remove(index);
         let mut held = Held::new(number, Arc::clone(&call.terms), lease, sent);
         (held.listed, held.granted_at) = (place.listed, place.granted_at);

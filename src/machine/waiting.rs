@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use crate::machine::entering::{Progress, Wanted};
+use crate::machine::holding::Held;
 use crate::machine::intent::Intent;
 use crate::machine::polling::{Forecast, PollSchedule};
 use crate::machine::{
@@ -141,10 +142,14 @@ impl Local {
         Progress::Closed(until)
     }
 
-    /// The first in the queue lists the ticket objects that its release will add.
+    /// The first in the queue lists the ticket objects that its release will add. So does the last one of a
+    /// queue, if its turn came before it saw itself first.
     pub(super) fn list_if_next(&mut self, index: usize, record: &Record, moment: &Moment<'_>) {
         let Wanted { call, place, .. } = &mut self.wanted[index];
-        let is_next = record.waiters.first().is_some_and(|ticket| ticket.id == call.id);
+        let is_next = match record.waiters.first() {
+            Some(first) => first.id == call.id,
+            None => place.had_object && record.lease(call.id).is_some(),
+        };
         if is_next && call.kind == Kind::Lock && place.listed.is_none() {
             place.listed = Some(Box::default());
             if record.waiters.len() <= LONG_QUEUE
@@ -297,6 +302,22 @@ impl Local {
         let mut turns = self.waiting.turns.clone();
         turns.note(record);
         self.chores.push(Step::ListTickets(call.id, turns, call.terms.request_timeout));
+    }
+
+    /// Whether a release waits for its listing: without a queue, and only in the first two round trips of a hold.
+    /// Otherwise all owners of ticket objects would race for the free lock, and use up a limit of the store.
+    pub(super) fn awaits_listing(
+        &self,
+        held: &Held,
+        record: &Record,
+        moment: &mut Moment<'_>,
+    ) -> bool {
+        let store = moment.process.store();
+        record.waiters.is_empty()
+            && held.listed.as_deref() == Some(&ListedTickets::default())
+            && store.has_ticket_objects
+            && (held.session.is_some() || moment.now.boot < self.contention.until)
+            && !moment.has_come(held.began.boot.plus(store.round_trip * 2))
     }
 
     pub(super) fn has_listed(&mut self, id: HolderId, tickets: ListedTickets) {

@@ -42,7 +42,7 @@ const WORDS: [(&str, &str); 12] = [
 ];
 
 /// The most lines of each product, with comments and unit tests.
-const LIBRARY_LINES: usize = 28_800;
+const LIBRARY_LINES: usize = 28_850;
 const COMMAND_LINES: usize = 8_500;
 const PYTHON_LINES: usize = 5_000;
 /// The most lines of a file of the library before its unit tests.

@@ -115,17 +115,21 @@ pub(crate) fn waiter_whose_session_failed_to_open_queues_later() -> Verdict {
 }
 
 /// The store takes 15 writes a second. Each write counts: one whose condition fails, and one that gets 503.
-pub(crate) fn eight_machines_keep_their_rate_under_a_write_limit() -> Verdict {
-    for seed in 0..4 {
+/// Requests take 58 to 62 ms, so a listing may arrive after the poll that was sent with it.
+pub(crate) fn machines_keep_their_rate_under_a_write_limit() -> Verdict {
+    for (seed, (machines, requests)) in (0..6).zip([(8, 8.0), (4, 9.0)].into_iter().cycle()) {
         let figures = run(async |world| {
             world.state().seed = seed;
-            world.state().server.round_trip = Some(ms(60));
+            world.state().server.round_trip = Some(ms(58));
             world.state().server.admits = Some(window(15, seconds(1)));
-            contend(world, &[ms(1); 8], |world| world.now() >= seconds(5)).await
+            let mut rng = fastrand::Rng::with_seed(seed);
+            world.network(move |_, _, _| Fate::Late(Duration::from_micros(rng.u64(..4_000))));
+            let holds = vec![Duration::ZERO; machines];
+            contend(world, &holds, |world| world.now() >= seconds(5)).await
         });
         // A baton needs a write and half a poll for each turn: 90 ms.
         let is_fast = figures.turn * 85 <= ms(90) * 100 && figures.longest_wait <= seconds(2);
-        promise(is_fast && figures.requests_each <= 8.0, format!("seed {seed}: {figures:?}"))?;
+        promise(is_fast && figures.requests_each <= requests, format!("seed {seed}: {figures:?}"))?;
     }
     Ok(())
 }
