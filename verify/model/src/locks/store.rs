@@ -331,9 +331,7 @@ impl World {
                 let tickets: Vec<_> = new.map(|ticket| Ticket::clone(ticket)).collect();
                 let never_ages = self.config.has(Sabotage::OldListUsed);
                 let sent = if never_ages { sent.plus(self.config.ttl) } else { *sent };
-                // An empty list is as good as none.
-                return (!tickets.is_empty())
-                    .then_some(Answer::Tickets(*id, ListedTickets { sent, tickets }));
+                return Some(Answer::Tickets(*id, ListedTickets { sent, tickets }));
             }
             Operation::Read(_) | Operation::Write(..) => unreachable!("is about a record"),
         }
