@@ -17,7 +17,6 @@ use tokio::signal::unix::{self, SignalKind, signal};
 use crate::clock::Moment;
 use crate::exit::{self, Failure};
 use crate::process::{self, ChildStatus};
-use crate::terminal::Terminal;
 
 /// They end the wait for a lock, and go to CMD while it runs. systemd sends ABRT to a service that hangs.
 const PASSED_ON: [i32; 10] =
@@ -78,13 +77,11 @@ impl Signals {
         let listen = || -> io::Result<Self> {
             // The parent may have blocked signals. CMD always starts with an empty mask.
             SigSet::empty().thread_set_mask()?;
-            let has_terminal = Terminal::find().exists();
-            let orders = JOB_CONTROL.into_iter().filter(|_| !has_terminal);
             Ok(Self {
                 requests: streams(PASSED_ON.into_iter().chain(passed_on_by_linux())),
                 children: signal(SignalKind::child())?,
                 continued: signal(SignalKind::from_raw(Signal::SIGCONT as i32))?,
-                notices: streams(orders.chain([SIGWINCH])),
+                notices: streams([SIGWINCH].into_iter()),
                 asked_to_end: false,
                 interrupted: false,
                 last_request: None,
@@ -139,6 +136,11 @@ impl Signals {
     /// Discards requests that were meant for CMD, and came after its end.
     pub(crate) fn discard_pending(&mut self) {
         while self.request().now_or_never().is_some() {}
+    }
+
+    /// From now on, [`JOB_CONTROL`] goes to CMD, and does not stop this process.
+    pub(crate) fn listen_for_job_control(&mut self) {
+        self.notices.extend(streams(JOB_CONTROL.into_iter()));
     }
 
     /// The next event while CMD runs. Cancel safe.

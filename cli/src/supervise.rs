@@ -14,7 +14,7 @@ use crate::enforce::{Enforcer, SLICE};
 use crate::exit::{self, Failure};
 use crate::process::{ChildStatus, Environment, stat};
 use crate::secrets;
-use crate::signals::{SignalEvent, Signals};
+use crate::signals::{JOB_CONTROL, SignalEvent, Signals};
 use crate::status_file::StatusFile;
 use crate::stop_times::{StopPolicy, StopTimes};
 use crate::terminal::{self, Terminal};
@@ -45,6 +45,8 @@ pub(crate) struct SupervisorState {
     cmd: Option<Pid>,
     /// The children of this process while the watchdog lived. They do not belong to CMD.
     strangers: Vec<i32>,
+    /// CMD has got a signal of job control, so the next CONT is for CMD too.
+    may_stop_itself: bool,
     /// The holders that the watchdog knows.
     reported: Vec<HolderId>,
     /// The lease has ended, and its status no longer changes.
@@ -85,6 +87,9 @@ impl Supervisor<'_> {
         let mut events = self.watchdog.events().map_err(|error| {
             Failure::new(exit::INTERNAL, format!("cannot reach the watchdog: {error}"))
         })?;
+        if !self.terminal.exists() {
+            self.signals.listen_for_job_control();
+        }
         self.note_strangers();
         self.report_holders();
         let gets_terminal = self.terminal.is_for_cmd();
@@ -107,8 +112,14 @@ impl Supervisor<'_> {
                     None => break self.replace_watchdog().await,
                 },
                 event = self.signals.next() => match event {
-                    SignalEvent::Continued => self.resume(),
-                    SignalEvent::PassOn(signal) => self.pass_on(signal),
+                    SignalEvent::Continued => {
+                        self.state.suspended |= std::mem::take(&mut self.state.may_stop_itself);
+                        self.resume();
+                    }
+                    SignalEvent::PassOn(signal) => {
+                        self.state.may_stop_itself |= JOB_CONTROL.contains(&signal);
+                        self.pass_on(signal);
+                    }
                 },
                 status = self.watch.changed(), if !self.state.lease_ended => {
                     self.lease_changed(&status);

@@ -157,6 +157,18 @@ fn signals_of_job_control_reach_only_a_handler_without_a_terminal() {
     line_of(&sandbox.file("got"));
 }
 
+/// Programs with readline or curses catch TSTP, and then stop themselves.
+#[test]
+fn cont_reaches_a_cmd_that_has_stopped_itself_without_a_terminal() {
+    let sandbox = Sandbox::new();
+    let run = running(&sandbox, "trap 'echo $$ > cmd; kill -STOP $$; echo > continued' TSTP");
+    run.signal(Signal::SIGTSTP);
+    let stat = format!("/proc/{}/stat", pid_in(&sandbox.file("cmd")));
+    wait_for("a stop", || std::fs::read_to_string(&stat).unwrap().contains(") T ").then_some(()));
+    run.signal(Signal::SIGCONT);
+    line_of(&sandbox.file("continued"));
+}
+
 #[test]
 fn variables_that_name_the_wrapper_name_cmd() {
     let sandbox = Sandbox::new();

@@ -32,6 +32,7 @@ const FLOORS: &[&str] = &[
     "unstoppable",
     "tree",
     "child",
+    "terminal",
     // the wait for a lock
     "waiting",
     "metrics",
@@ -39,7 +40,6 @@ const FLOORS: &[&str] = &[
     "identity",
     "outer",
     // processes, and when they are stopped
-    "terminal",
     "watchdog_message",
     "process",
     "status_file",
