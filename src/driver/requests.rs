@@ -97,12 +97,13 @@ impl RecordHandle {
             ),
             Step::Ask(question, limit) => Answer::Fact(self.ask(*question, *limit).boxed().await),
             Step::ListTickets(id, turns, limit) => {
-                let mut listed = Box::pin(self.list_tickets(&[], *limit)).await?;
+                let mut listed = Box::pin(self.list_tickets(&[], *limit)).await;
                 listed.tickets.retain(|ticket| turns.is_new(ticket));
                 Answer::Tickets(*id, listed)
             }
             Step::DeleteTickets(dead, limit) => {
-                return Box::pin(self.list_tickets(dead, *limit)).await.and(None);
+                Box::pin(self.list_tickets(dead, *limit)).await;
+                return None;
             }
             Step::CreateTicket(..) => return None,
         })
@@ -188,7 +189,7 @@ impl RecordHandle {
     }
 
     /// The ticket objects. Deletes those that are old, and those of `dead` acquisitions.
-    async fn list_tickets(&self, dead: &[HolderId], limit: Duration) -> Option<ListedTickets> {
+    async fn list_tickets(&self, dead: &[HolderId], limit: Duration) -> ListedTickets {
         let (store, key) = (&self.client.store, &self.slot.key);
         let now = store.clock().now();
         let listed = store.list_tickets(key, limit).await;
@@ -196,12 +197,13 @@ impl RecordHandle {
             listed.inspect_err(|error| tracing::debug!(%error, "ticket objects were not listed"));
         let is_useful =
             |it: &Ticket| now.wall.since(it.since) < MAX_TICKET_AGE && !dead.contains(&it.id);
-        let (tickets, useless): (_, Vec<_>) = listed.ok()?.into_iter().partition(is_useful);
+        // A release may wait for the list, so a failure counts as an empty one.
+        let (tickets, useless): (_, Vec<_>) = listed.into_iter().flatten().partition(is_useful);
         for ticket in useless {
             // If this fails, the next list tries again.
             let _ = store.delete_ticket(key, &ticket, limit).await;
         }
-        Some(ListedTickets { sent: now.boot, tickets })
+        ListedTickets { sent: now.boot, tickets }
     }
 
     /// Keeps a ticket object until it is `used`. The machine learns of a failure.

@@ -150,9 +150,6 @@ impl Local {
             reads |= held.orders.iter().any(|(_, order, _)| *order == Order::Confirm);
             let Some(intent) = held.due(moment) else { continue };
             let Some(found) = draft.on(&self.known) else { return self.read(false, moment) };
-            if intent == Intent::Exit && self.awaits_listing(held, found, moment) {
-                continue;
-            }
             match held.apply(found, intent, moment) {
                 HolderDecision::Write(record) => {
                     draft.add(record, held.own.id, intent, held.last_write(moment))

@@ -151,7 +151,7 @@ impl Local {
     pub fn next(&mut self, moment: &mut Moment<'_>) -> Option<Step> {
         moment.wake = None;
         self.settle(moment);
-        if self.writing.is_some() {
+        if self.writing.is_some() || self.release_awaits_listing(moment) {
             return self.chores.pop();
         }
         // Orders that never end must not keep calls and edits from the store.

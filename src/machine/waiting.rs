@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use crate::machine::entering::{Progress, Wanted};
-use crate::machine::holding::Held;
 use crate::machine::intent::Intent;
 use crate::machine::polling::{Forecast, PollSchedule};
 use crate::machine::{
@@ -306,18 +305,14 @@ impl Local {
 
     /// Whether a release waits for its listing: without a queue, and only in the first two round trips of a hold.
     /// Otherwise all owners of ticket objects would race for the free lock, and use up a limit of the store.
-    pub(super) fn awaits_listing(
-        &self,
-        held: &Held,
-        record: &Record,
-        moment: &mut Moment<'_>,
-    ) -> bool {
-        let store = moment.process.store();
-        record.waiters.is_empty()
+    pub(super) fn release_awaits_listing(&self, moment: &mut Moment<'_>) -> bool {
+        let [held] = &self.held[..] else { return false };
+        let limit = || held.terms.request_timeout.min(moment.process.store().round_trip * 2);
+        held.leaving.as_ref().is_some_and(|leaving| leaving.intent == Some(Intent::Exit))
             && held.listed.as_deref() == Some(&ListedTickets::default())
-            && store.has_ticket_objects
+            && self.known.record.as_ref().is_some_and(|record| record.waiters.is_empty())
             && (held.session.is_some() || moment.now.boot < self.contention.until)
-            && !moment.has_come(held.began.boot.plus(store.round_trip * 2))
+            && !moment.has_come(held.began.boot.plus(limit()))
     }
 
     pub(super) fn has_listed(&mut self, id: HolderId, tickets: ListedTickets) {

@@ -134,6 +134,33 @@ pub(crate) fn machines_keep_their_rate_under_a_write_limit() -> Verdict {
     Ok(())
 }
 
+/// The time of 20 turns of a lone process whose listings have this fate. It drops each guard at once.
+fn lone_turns(listings: Fate) -> Result<Duration, String> {
+    run(async |world| {
+        let lock = world.process().await.lock("x").fair();
+        let (listed, has_listed) = std::sync::mpsc::channel();
+        world.network(move |_, verb, _| match verb {
+            Verb::List => listed.send(()).map_or(Fate::Plain, |()| listings),
+            _ => Fate::Plain,
+        });
+        for turn in 0..20 {
+            let attempt = lock.try_acquire().await.expect("is answered");
+            promise(attempt.acquired().is_some(), format!("turn {turn} finds its own guard"))?;
+        }
+        has_listed.try_recv().expect("has listed");
+        Ok(world.now())
+    })
+}
+
+pub(crate) fn call_stays_behind_a_release_that_awaits_its_listing() -> Verdict {
+    [Fate::Late(ms(90)), Fate::Lost].into_iter().try_for_each(|fate| lone_turns(fate).map(drop))
+}
+
+pub(crate) fn failed_listing_delays_no_release() -> Verdict {
+    let (failed, plain) = (lone_turns(Fate::Throttled)?, lone_turns(Fate::Plain)?);
+    promise(failed <= plain, format!("{failed:?} instead of {plain:?}"))
+}
+
 fn window(most: usize, length: Duration) -> WriteLimit {
     let mut recent = VecDeque::new();
     Box::new(move |now| {
