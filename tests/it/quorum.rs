@@ -777,7 +777,9 @@ async fn lock_works_over_different_servers() {
     tokio::time::sleep(fitted_seconds(3)).await;
     assert!(guard.is_held());
     let info = lock.inspect().await.expect("reads");
-    assert_eq!((info.state, info.token), (Some(LockState::Held), Some(guard.token())));
+    // A member that has joined late starts its counter later, so the highest token may be above the holder's.
+    let token = info.holder.map(|holder| holder.token);
+    assert_eq!((info.state, token), (Some(LockState::Held), Some(guard.token())));
     // The loss of a minority does not end the lease, and the member gets a new entry.
     test_stores[1].delete("x.lock").await;
     let entered = async {
