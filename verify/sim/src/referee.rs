@@ -120,6 +120,7 @@ struct TrackedLock {
 /// One acquisition, as the store has seen it.
 #[derive(Clone, Debug)]
 struct Acquisition {
+    sent: Time,
     landed: Time,
     left: Option<Time>,
     /// How it ended, if the author of that write proves it.

@@ -200,7 +200,7 @@ impl World {
                 self.referee.table_written(self.now, process, body, attributes);
             }
             let operator = self.requests[&number].operator;
-            self.landed((process, operator), nth, &key, before.as_ref(), body);
+            self.landed(Writer { process, operator, sent }, nth, &key, before.as_ref(), body);
         }
         if let (Operation::Delete { key }, true) = (&operation, operation.is_of_interest())
             && !self.referee.session_deleted(self.now, process, key.as_ref())
@@ -240,19 +240,18 @@ impl World {
     /// A write of a lock's record, or of the table, has landed.
     fn landed(
         &mut self,
-        (process, operator): (usize, bool),
+        writer: Writer,
         nth: u64,
         key: &str,
         before: Option<&Bytes>,
         body: &Bytes,
     ) {
-        let writer = Writer { process, operator };
         self.referee.landed(self.now, writer, key, before, body, &self.machines, &mut self.events);
         self.counts.merge(self.referee.take_counts());
         let plan = Arc::clone(&self.plan);
         for (number, Fault { time, .. }) in plan.faults.iter().enumerate() {
             if let FaultTime::Landed { process: whose, nth: which, after } = *time
-                && (whose, which) == (process, nth)
+                && (whose, which) == (writer.process, nth)
                 && self.enabled_faults[number]
                 && !self.faults_ended()
             {

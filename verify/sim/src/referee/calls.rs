@@ -322,9 +322,12 @@ impl Referee {
         // A process tries to undo an entry for at least 0.9 of its lease. Its clock may be fast,
         // and it pauses between attempts. After that the entry expires.
         let patience = ttl.mul_f64(0.7);
-        // An acquisition that ended before its call has been undone since.
+        // An acquisition that ended before its call has been undone since. A vote ends with its round.
+        let vote =
+            tracked.acquisitions.get(&id).filter(|_| tracked.quorum_role == QuorumRole::Member);
+        let ended = vote.map_or(landed, |vote| vote.sent);
         let unending =
-            matches!(call.state, CallState::GivenUp(at) if late_until > at.min(landed) + patience);
+            matches!(call.state, CallState::GivenUp(at) if late_until > at.min(ended) + patience);
         // A call for two locks may have lost one while it waited for the next. That entry expires,
         // too.
         let lost = call.with.is_some() && late_until > landed;

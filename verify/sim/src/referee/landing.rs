@@ -19,6 +19,8 @@ pub(crate) struct Writer {
     pub(crate) process: usize,
     /// Whether it is an operator, who breaks leases.
     pub(crate) operator: bool,
+    /// When it sent the write.
+    pub(crate) sent: Time,
 }
 
 impl Writer {
@@ -79,7 +81,7 @@ impl Referee {
         self.sessions.note_marks(writer, &record);
         self.judge_results(now, lock, process, &record);
         self.judge_queue(now, lock, writer, &record, events);
-        let entered = self.admit(now, lock, process, &record, events);
+        let entered = self.admit(now, lock, writer, &record, events);
         self.retire(now, lock, writer, &record);
         self.locks[lock].record = Some(record);
         self.note_reserved(lock);
@@ -94,13 +96,13 @@ impl Referee {
         &mut self,
         now: Time,
         lock: usize,
-        process: usize,
+        writer: Writer,
         record: &Record,
         events: &mut Events,
     ) -> bool {
         let mut entered = false;
         for lease in &record.holders {
-            entered |= self.admit_one(now, lock, process, lease, events);
+            entered |= self.admit_one(now, lock, writer, lease, events);
         }
         self.locks[lock].highest = self.locks[lock].highest.max(record.token.get());
         entered
@@ -110,7 +112,7 @@ impl Referee {
         &mut self,
         now: Time,
         lock: usize,
-        process: usize,
+        Writer { process, sent, .. }: Writer,
         lease: &Lease,
         events: &mut Events,
     ) -> bool {
@@ -152,6 +154,7 @@ impl Referee {
         tracked.highest = highest.max(token);
         let handoff = HandoffGroup::of(&lease.owner).map(|group| HandoffLease::new(group, token));
         let acquisition = Acquisition {
+            sent,
             landed: now,
             left: None,
             ended: None,

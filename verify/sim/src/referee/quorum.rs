@@ -90,6 +90,7 @@ impl Referee {
         let tracked = &mut self.locks[lock];
         tracked.highest = tracked.highest.max(token);
         let acquisition = Acquisition {
+            sent: now,
             landed: now,
             left: None,
             ended: None,

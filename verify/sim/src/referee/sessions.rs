@@ -94,7 +94,7 @@ impl Referee {
     /// A write of a session's record has landed.
     pub(super) fn session_landed(&mut self, now: Time, writer: Writer, key: &str, body: &Bytes) {
         let Some(session) = session_of(key) else { return };
-        let Writer { process, operator } = writer;
+        let Writer { process, operator, .. } = writer;
         let record = match Record::decode_of(Kind::Session, body) {
             Ok(record) => record,
             Err(fault) => {
