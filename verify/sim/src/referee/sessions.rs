@@ -51,6 +51,8 @@ struct TrackedSession {
     named: bool,
     /// Whether its owner has deleted its record.
     deleted: bool,
+    /// Whether its record is only a late copy of its creation. A late copy of its deletion may remove that.
+    is_copy: bool,
 }
 
 impl Sessions {
@@ -114,12 +116,14 @@ impl Referee {
                 renewed: now,
                 named: false,
                 deleted: false,
+                is_copy: false,
             };
             self.sessions.all.insert(session, tracked);
             return self.counts.add("sessions");
         };
         let (was_open, owner) = (std::mem::replace(&mut tracked.is_open, is_open), tracked.process);
         let (named, deleted) = (tracked.named, std::mem::take(&mut tracked.deleted));
+        tracked.is_copy = deleted;
         let lease = std::mem::replace(&mut tracked.lease, record.holders.first().cloned());
         let is_same =
             lease.zip(record.holders.first()).is_some_and(|(old, new)| old.is_same_write(new));
@@ -156,6 +160,7 @@ impl Referee {
         let Some(session) = session_of(key) else { return false };
         let Some(tracked) = self.sessions.all.get_mut(&session) else { return true };
         let (was_open, owner) = (std::mem::replace(&mut tracked.is_open, false), tracked.process);
+        let was_open = was_open && !tracked.is_copy;
         tracked.deleted = true;
         self.sessions.request_poll();
         self.request_poll_of_shards();
