@@ -9,6 +9,7 @@ use leaselock_sim::{Counts, Options, Outcome, Sabotage, draw, missing, run, shri
 /// session was opened too late. 259: the store's time was carried forward too long. 18: the last worker of a
 /// group never slept.
 const REGRESSIONS: &[u64] = &[
+    12_280_048_960,
     12_280_027_565,
     12_280_019_852,
     12_250_031_962,

@@ -256,7 +256,9 @@ impl Referee {
             }
         }
         let machine = &machines[member.process];
-        let works = machine.state == State::Running && !self.sessions.is_over(member.session);
+        // A worker that has lost its session watches nobody, although the store still shows that session.
+        let renews = self.sessions.renewed(member.session).is_some_and(|at| now < at + self.ttl);
+        let works = machine.state == State::Running && renews;
         let disturbed = machine.disturbed_at.unwrap_or_default().max(machine.late_until);
         let due = since.max(if works { disturbed } else { now }) + self.until_shards_move();
         if now < due {
