@@ -146,10 +146,8 @@ impl Signals {
     /// The next event while CMD runs. Cancel safe.
     pub(crate) async fn next(&mut self) -> SignalEvent {
         poll_fn(|context| {
-            for (name, stream) in &mut self.notices {
-                if stream.poll_recv(context).is_ready() {
-                    return Poll::Ready(SignalEvent::PassOn(*name));
-                }
+            if let Poll::Ready(notice) = poll_first(&mut self.notices, context) {
+                return Poll::Ready(SignalEvent::PassOn(notice));
             }
             if self.continued.poll_recv(context).is_ready() {
                 return Poll::Ready(SignalEvent::Continued);
@@ -167,15 +165,21 @@ impl Signals {
                 self.tend_children(watchdog);
             }
         }
-        for (name, stream) in &mut self.requests {
-            if stream.poll_recv(context).is_ready() {
-                self.asked_to_end |= asks_to_end(*name);
-                self.interrupted |= *name == SIGINT;
-                return Poll::Ready(*name);
-            }
-        }
-        Poll::Pending
+        let request = ready!(poll_first(&mut self.requests, context));
+        self.asked_to_end |= asks_to_end(request);
+        self.interrupted |= request == SIGINT;
+        Poll::Ready(request)
     }
+}
+
+/// The first of these signals that has arrived.
+fn poll_first(streams: &mut [(i32, unix::Signal)], context: &mut Context<'_>) -> Poll<i32> {
+    for (number, stream) in streams {
+        if stream.poll_recv(context).is_ready() {
+            return Poll::Ready(*number);
+        }
+    }
+    Poll::Pending
 }
 
 fn streams(wanted: impl Iterator<Item = i32>) -> Vec<(i32, unix::Signal)> {
