@@ -126,8 +126,7 @@ const READS: &str = "echo $$ > pid; (while :; do echo >> beats; sleep 0.02; done
 
 fn is_stopped(sandbox: &Sandbox) -> Option<()> {
     let child = pid_in(&sandbox.file("pid"));
-    let stat = fs::read_to_string(format!("/proc/{child}/stat")).ok()?;
-    stat.rsplit_once(") ")?.1.starts_with('T').then_some(())
+    crate::support::is_stopped(child).then_some(())
 }
 
 #[test]

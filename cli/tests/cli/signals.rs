@@ -5,8 +5,8 @@ use std::process::Command;
 use nix::sys::signal::Signal;
 
 use crate::support::{
-    Running, Sandbox, assert_code, finish, line_of, lives, pid_in, report, stdout, under, wait_for,
-    watchdog_of,
+    Running, Sandbox, assert_code, finish, is_stopped, line_of, lives, pid_in, report, stdout,
+    under, wait_for, watchdog_of,
 };
 
 /// Starts a run whose CMD executes `script` and writes `ready`.
@@ -163,8 +163,8 @@ fn cont_reaches_a_cmd_that_has_stopped_itself_without_a_terminal() {
     let sandbox = Sandbox::new();
     let run = running(&sandbox, "trap 'echo $$ > cmd; kill -STOP $$; echo > continued' TSTP");
     run.signal(Signal::SIGTSTP);
-    let stat = format!("/proc/{}/stat", pid_in(&sandbox.file("cmd")));
-    wait_for("a stop", || std::fs::read_to_string(&stat).unwrap().contains(") T ").then_some(()));
+    let cmd = pid_in(&sandbox.file("cmd"));
+    wait_for("a stop", || is_stopped(cmd).then_some(()));
     run.signal(Signal::SIGCONT);
     line_of(&sandbox.file("continued"));
 }
