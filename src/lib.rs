@@ -99,9 +99,6 @@ compile_error!(
 mod blocking;
 mod driver;
 pub mod fencing;
-#[cfg(all(feature = "__fuzzing", feature = "aws-base"))]
-#[doc(hidden)]
-pub mod fuzzing;
 mod inspect;
 mod lease;
 mod lease_store;
@@ -120,7 +117,7 @@ mod types;
 pub use blocking::block_on;
 pub use driver::Attempt;
 pub use driver::client::ShutdownReport;
-pub use inspect::lock_info::{HolderInfo, LockInfo, LockState, WaiterInfo};
+pub use inspect::{HolderInfo, LockInfo, LockState, WaiterInfo};
 pub use lease::guard::{LockGuard, ReleaseOutcome};
 pub use lease::options::PollPolicy;
 pub use lease::state::{LeasePhase, LeaseStatus, LeaseWatch, LossReason};
@@ -144,6 +141,10 @@ pub use record::{PastHolder, Payload};
 pub use runtime::clock;
 pub use runtime::tasks::TaskRuntime;
 pub use storage::conditional_store::{ConditionalStore, StoredObject};
+// For the fuzz targets.
+#[cfg(feature = "__http")]
+#[doc(hidden)]
+pub use storage::cloud::connector::date_of;
 pub use storage::diagnosis;
 pub use store::{Store, StoreBuilder, open};
 pub use types::error::{Error, ErrorKind, Result};

@@ -13,8 +13,7 @@ use tokio::sync::oneshot;
 use crate::driver::client::{Client, ShutdownReport};
 use crate::driver::host::HostLines;
 use crate::fencing::Objects;
-use crate::inspect::lock_info::LockInfo;
-use crate::lease::context::Context;
+use crate::inspect::LockInfo;
 use crate::primitives::election::Election;
 use crate::primitives::latch::{Barrier, Latch};
 use crate::primitives::lock::Lock;
@@ -30,8 +29,7 @@ use crate::runtime::rng::SeededRandomness;
 use crate::runtime::tasks::TaskRuntime;
 use crate::storage::RecordStore;
 use crate::storage::diagnosis::Diagnosis;
-use crate::storage::identity::store_identity;
-use crate::storage::open::{self, OpenOptions};
+use crate::storage::open::{self, OpenOptions, store_identity};
 use crate::types::error::{Error, ErrorKind, Result};
 
 /// Opens the store at `url`.
@@ -95,13 +93,14 @@ impl Store {
     /// The lock called `name`, such as `payments/42`: segments separated by `/`, at most 512 bytes. The first
     /// use of the lock checks the name.
     pub fn lock(&self, name: impl Into<String>) -> Lock {
-        Lock::new(Arc::clone(&self.client), name.into(), None)
+        Lock::new(self.client.target(Kind::Lock, name))
     }
 
     /// Several locks that are acquired together, all of them or none. The names are like those of
     /// [`lock`](Self::lock). Their order does not matter, and duplicates count once.
     pub fn lock_all<N: Into<String>>(&self, names: impl IntoIterator<Item = N>) -> MultiLock {
-        MultiLock::new(Arc::clone(&self.client), names.into_iter().map(Into::into).collect())
+        let names = names.into_iter().map(Into::into).collect();
+        MultiLock::new(self.client.target(Kind::Lock, ""), names)
     }
 
     /// Objects on the same store, for [`LockGuard::fence`](crate::LockGuard::fence) and optimistic updates.
@@ -119,12 +118,12 @@ impl Store {
 
     /// The read-write lock called `name`: several readers hold it together, or one writer alone.
     pub fn rwlock(&self, name: impl Into<String>) -> RwLock {
-        RwLock::new(Arc::clone(&self.client), name.into(), None)
+        RwLock::new(self.client.target(Kind::RwLock, name))
     }
 
     /// The semaphore called `name` with `limit` permits, from 1 to 65,536.
     pub fn semaphore(&self, name: impl Into<String>, limit: u32) -> Semaphore {
-        Semaphore::new(Arc::clone(&self.client), name.into(), limit, None)
+        Semaphore::new(self.client.target(Kind::Semaphore, name), limit)
     }
 
     /// The group called `name`, whose live workers share `count` numbered parts of some work, 1 to 4,096.
@@ -140,7 +139,7 @@ impl Store {
     /// Work that runs once under `key`. The key is like the name of a lock, but independent of the lock with
     /// that name. The first use checks the key.
     pub fn once(&self, key: impl Into<String>) -> Once {
-        Once::new(Arc::clone(&self.client), key.into())
+        Once::new(self.client.target(Kind::Once, key))
     }
 
     /// The latch called `name`. It opens when `needed` different members have arrived: 1 to 1,024. The first
@@ -158,13 +157,13 @@ impl Store {
     /// The election called `name`. It is the lock with that name, and the lock's holder leads. The first use
     /// checks the name.
     pub fn election(&self, name: impl Into<String>) -> Election {
-        Election::new(Arc::clone(&self.client), name.into())
+        Election::new(self.client.target(Kind::Lock, name))
     }
 
     /// The prefix of all records' keys: the path of the URL, then the builder's prefix. It is empty for a
     /// directory. You may keep other objects below it.
     pub fn prefix(&self) -> &Path {
-        self.client.store.prefix()
+        &self.client.store.prefix
     }
 
     /// The URL without options and credentials: safe to print.
@@ -410,7 +409,7 @@ impl StoreBuilder {
             StoreLocation::Url(url) => open_with_timeout(url, self.options).await?,
             StoreLocation::Objects(objects) => open::object_store(objects, self.options)?,
         };
-        let context = Context::new(store, url, identity, tasks);
-        Ok(Store { client: Arc::new(Client::new(context, shared)) })
+
+        Ok(Store { client: Arc::new(Client::new(store, url, identity, tasks, shared)) })
     }
 }

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use leaselock::ErrorKind;
-use leaselock::fuzzing::{date_of_answer, key_of_name, name_of_key};
+use leaselock::date_of;
+use leaselock::record::key::{key_of, record_name};
 use leaselock::record::{Kind, Record};
 use object_store::path::Path;
 use url::Url;
@@ -145,7 +146,7 @@ pub fn lock_name(input: &[u8]) {
     let Ok(text) = std::str::from_utf8(input) else { return };
     let (prefix, name) = text.split_once('\n').unwrap_or(("team/locks", text));
     let Ok(prefix) = Path::parse(prefix) else { return };
-    if let Ok(key) = key_of_name(&prefix, name) {
+    if let Ok(key) = key_of(Kind::Lock, &prefix, name) {
         assert!(!name.is_empty() && name.len() <= 512);
         let below: Vec<_> =
             key.prefix_match(&prefix).expect("the key is below the prefix").collect();
@@ -155,12 +156,12 @@ pub fn lock_name(input: &[u8]) {
             assert!(!part.as_ref().is_empty() && !part.as_ref().starts_with('.'), "{key}");
         }
         assert!(key.as_ref().ends_with(".lock"));
-        assert_eq!(name_of_key(&prefix, &key).as_deref(), Some(name));
+        assert_eq!(record_name(Kind::Lock, &prefix, &key).as_deref(), Some(name));
     }
     if let Ok(key) = Path::parse(name)
-        && let Some(name) = name_of_key(&prefix, &key)
+        && let Some(name) = record_name(Kind::Lock, &prefix, &key)
     {
-        assert_eq!(key_of_name(&prefix, &name).expect("the name is valid"), key);
+        assert_eq!(key_of(Kind::Lock, &prefix, &name).expect("the name is valid"), key);
     }
 }
 
@@ -178,12 +179,12 @@ pub fn http_date(input: &[u8]) {
             headers.insert(name, value);
         }
     }
-    let Some(date) = date_of_answer(&headers) else { return };
+    let Some(date) = date_of(&headers) else { return };
     assert!(headers.get("age").is_none_or(|age| age == "0"));
     assert_eq!(date.micros() % 1_000_000, 0);
     // The years 1970 to 9999.
     assert!((0..253_402_300_800_000_000).contains(&date.micros()));
     let again = httpdate::fmt_http_date(date.into());
     headers.insert("date", again.parse().expect("the date is a valid header"));
-    assert_eq!(date_of_answer(&headers), Some(date));
+    assert_eq!(date_of(&headers), Some(date));
 }

@@ -5,20 +5,19 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+use crate::driver::RecordHandle;
 use crate::driver::client::Client;
 use crate::driver::dead_if::DeadIf;
 use crate::driver::notices::Caller;
 use crate::driver::session_handle::SessionHandle;
-use crate::driver::{Locked, RecordHandle};
-use crate::inspect::lock_info::LockInfo;
-use crate::lease::context::ended_early;
+use crate::inspect::LockInfo;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::{LeaseConfig, LockOptions};
-use crate::machine::{Call, Known, Number, Role, Wait, other_limit, wrong_kind};
-use crate::protocol::queue::Share;
+use crate::machine::{Call, Known, Number, Role, Wait};
+use crate::protocol::admission::Share;
 use crate::record::{Done, Kind, Lease};
 use crate::runtime::clock::{BootTime, Clock, ClockReading};
-use crate::types::error::{Error, ErrorKind, Result};
+use crate::types::error::{Error, ErrorKind, Result, ended_early};
 use crate::types::holder::HolderId;
 
 /// What to acquire.
@@ -41,12 +40,15 @@ pub(crate) struct PendingCall {
     answer: oneshot::Receiver<Result<AcquireOutcome>>,
 }
 
-impl AcquireRequest {
-    /// Beside no other holder, under a lease of its own, and without a ticket.
-    pub(crate) fn alone(client: Arc<Client>, kind: Kind, name: String) -> Self {
-        Self { client, kind, name, want: Share::ALONE, session: None, dead_if: None }
+impl Client {
+    /// A request for a lease of its own, beside no other holder, and without a ticket.
+    pub(crate) fn target(self: &Arc<Self>, kind: Kind, name: impl Into<String>) -> AcquireRequest {
+        let (client, name) = (Arc::clone(self), name.into());
+        AcquireRequest { client, kind, name, want: Share::ALONE, session: None, dead_if: None }
     }
+}
 
+impl AcquireRequest {
     /// As [`acquire`](Self::acquire), for a primitive without results.
     pub(crate) async fn attempt(&self, options: &LockOptions, wait: Wait) -> Result<Attempt> {
         self.acquire(options, wait).await?.attempt(&self.name)
@@ -74,7 +76,7 @@ impl AcquireRequest {
     }
 
     pub(super) fn new_call(&self, terms: Arc<LeaseConfig>, wait: Wait) -> Result<PendingCall> {
-        self.call(HolderId::from_random(self.client.store.rng().bits()), terms, Role::Alone, wait)
+        self.call(HolderId::from_random(self.client.store.rng.bits()), terms, Role::Alone, wait)
     }
 
     /// Gives a call to the machine of the record.
@@ -86,14 +88,8 @@ impl AcquireRequest {
         wait: Wait,
     ) -> Result<PendingCall> {
         let share = Share { session: self.session.as_ref().map(|session| session.id), ..self.want };
-        self.submit(|locked| {
-            self.session.iter().for_each(|session| locked.process.attached.keep(session));
-            let call = Call { id, kind: self.kind, share, terms, role, since: locked.now, wait };
-            let number = locked.with(|local, moment| local.want(call, moment));
-            locked.is_unchanged =
-                wait == Wait::Forever && locked.local.is_behind_another_call(number);
-            number
-        })
+        let since = self.client.store.clock.now();
+        self.submit(Call { id, kind: self.kind, share, terms, role, since, wait }, None)
     }
 
     /// The guard of a detached lease, which an edit has renewed after `sent`.
@@ -103,32 +99,19 @@ impl AcquireRequest {
         lease: &Lease,
         sent: ClockReading,
     ) -> Result<LockGuard> {
-        let (terms, share) = (Arc::new(LeaseConfig { hands_off: false, ..terms }), Share::ALONE);
-        let call = Call {
-            id: lease.id,
-            kind: self.kind,
-            share,
-            terms,
-            role: Role::Alone,
-            since: sent,
-            wait: Wait::No,
-        };
-        match self.submit(|locked| locked.local.resume(call, lease, sent))?.reply().await? {
+        let terms = Arc::new(LeaseConfig { hands_off: false, ..terms });
+        let (id, kind, share, role) = (lease.id, self.kind, Share::ALONE, Role::Alone);
+        let call = Call { id, kind, share, terms, role, since: sent, wait: Wait::No };
+        match self.submit(call, Some(lease))?.reply().await? {
             AcquireOutcome::Acquired(guard) => Ok(guard),
             _ => Err(Error::new(ErrorKind::Internal, "a resumed lease has no guard")),
         }
     }
 
-    fn submit(&self, add: impl FnOnce(&mut Locked<'_>) -> Number) -> Result<PendingCall> {
+    fn submit(&self, call: Call, resumed: Option<&Lease>) -> Result<PendingCall> {
         let (record, (send, answer)) = (self.record()?, oneshot::channel());
-        let number = record.update(true, |locked| {
-            // A shutdown that begins after this check finds the call.
-            self.client.ensure_open().ok()?;
-            let number = add(locked);
-            locked.process.attached.callers.insert(number, Caller::Call(send));
-            Some(number)
-        });
-        Ok(PendingCall { record, number: number.flatten(), answer })
+        let number = record.add_call(call, self.session.as_ref(), resumed, Caller::Call(send));
+        Ok(PendingCall { record, number, answer })
     }
 
     /// # Errors
@@ -154,14 +137,6 @@ impl AcquireRequest {
             (None, ttl @ Some(_)) => self.client.terms(&LockOptions { ttl, ..options.clone() }),
             _ => self.client.terms(options),
         }
-    }
-
-    pub(crate) fn other_kind(&self, found: Kind) -> Error {
-        wrong_kind(&self.name, self.kind, found)
-    }
-
-    pub(crate) fn other_limit(&self, stored: u32) -> Error {
-        other_limit(&self.name, self.want.limit, stored)
     }
 }
 

@@ -1,22 +1,25 @@
 //! The state behind all handles of one opened store.
 
 use std::collections::HashMap;
-use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tokio::sync::{Semaphore, oneshot};
+use futures::future::join_all;
+use tokio::sync::{Semaphore, oneshot, watch};
 
 use crate::driver::session_handle::OwnSessions;
 use crate::driver::timer::Timer;
 use crate::driver::{Attached, RecordHandle, Slot, SlotState};
-use crate::lease::context::Context;
+use crate::lease::guard::{Command, Exit, LeaseWriter, LockGuard, ReleaseOutcome};
 use crate::lease::options::{LeaseConfig, LockOptions};
+use crate::lease::state::LeaseState;
 use crate::machine::{Local, StoreFacts};
 use crate::record::{Kind, key};
 use crate::runtime::clock::timeout;
 use crate::runtime::mutex::Mutex;
-use crate::types::error::Result;
+use crate::runtime::tasks::Tasks;
+use crate::storage::RecordStore;
+use crate::types::error::{Result, ended_early, shut_down};
 use crate::types::holder::HolderId;
 
 /// The number of records that a process remembers without using them, at least.
@@ -29,7 +32,17 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The state that all handles of one opened store share.
 #[derive(Debug)]
 pub(crate) struct Client {
-    pub(crate) context: Arc<Context>,
+    pub(crate) store: Arc<RecordStore>,
+    pub(crate) url: String,
+    /// Distinguishes the store from others in this process, if its URL does.
+    pub(crate) identity: Option<u64>,
+    /// Starts tasks that no shutdown waits for.
+    pub(crate) untracked: Tasks,
+    /// The guards in their order, for a shutdown. Some of them may have ended.
+    guards: Mutex<Vec<ListedGuard>>,
+    closing: watch::Sender<bool>,
+    /// Each task that a shutdown waits for has a receiver.
+    running: watch::Sender<()>,
     /// Whether other processes of this host may use the same store, by the same clock.
     pub(super) has_host_handoff: bool,
     records: Mutex<Records>,
@@ -59,13 +72,7 @@ pub(super) enum TicketRights {
     Denied,
 }
 
-impl Deref for Client {
-    type Target = Arc<Context>;
-
-    fn deref(&self) -> &Self::Target {
-        &self.context
-    }
-}
+type ListedGuard = (Kind, Weak<LeaseState>, Weak<dyn LeaseWriter>);
 
 /// The result of a shutdown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -79,9 +86,21 @@ pub struct ShutdownReport {
 }
 
 impl Client {
-    pub(crate) fn new(context: Context, has_host_handoff: bool) -> Self {
+    pub(crate) fn new(
+        store: RecordStore,
+        url: String,
+        identity: Option<u64>,
+        tasks: Tasks,
+        has_host_handoff: bool,
+    ) -> Self {
         Self {
-            context: Arc::new(context),
+            store: Arc::new(store),
+            url,
+            identity,
+            untracked: tasks,
+            guards: Mutex::default(),
+            closing: watch::Sender::default(),
+            running: watch::Sender::default(),
             has_host_handoff,
             records: Mutex::default(),
             timer: Timer::default(),
@@ -103,7 +122,7 @@ impl Client {
         if let Some(slot) = slots.get(name) {
             return Ok(RecordHandle { client: Arc::clone(self), slot: Arc::clone(slot) });
         }
-        let key = key::key_of(kind, self.store.prefix(), name)?;
+        let key = key::key_of(kind, &self.store.prefix, name)?;
         if slots.len() >= *in_use * 2 + IDLE_RECORDS {
             // Each call, guard, request and alarm has a handle.
             slots.retain(|_, slot| Arc::strong_count(slot) > 1);
@@ -155,8 +174,117 @@ impl Client {
         }
     }
 
+    /// Starts a task that a shutdown waits for.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.untracked.spawn(self.counted(task));
+    }
+
+    /// Like [`spawn`](Self::spawn), but runs the task on this thread up to its first wait: for a caller that
+    /// waits for the result.
+    pub(crate) fn spawn_inline(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.untracked.spawn_inline(self.counted(task));
+    }
+
+    fn counted<F: Future<Output = ()>>(&self, task: F) -> impl Future<Output = ()> + use<F> {
+        let running = self.running();
+        // An unboxed task would take its memory twice: before and during the run.
+        let task = Box::pin(task);
+        async move {
+            task.await;
+            drop(running);
+        }
+    }
+
+    /// Runs `work` in a task of the library and returns its result.
+    pub(crate) async fn call<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Result<T> {
+        let (send, answer) = oneshot::channel();
+        self.spawn_inline(async move {
+            let _ = send.send(work.await);
+        });
+        answer.await.unwrap_or_else(|_| Err(ended_early()))
+    }
+
+    /// Keeps a shutdown waiting until the result is dropped.
+    pub(crate) fn running(&self) -> watch::Receiver<()> {
+        self.running.subscribe()
+    }
+
+    /// As [`call`](Self::call), for work that only reads and waits. A shutdown drops it, and so does the caller.
+    pub(crate) async fn call_cancellable<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Result<T> {
+        let (_waiting, caller) = oneshot::channel::<()>();
+        let mut closing = self.closing();
+        let work = async move {
+            tokio::select! {
+                biased;
+                _ = closing.wait_for(|closing| *closing) => Err(shut_down()),
+                _ = caller => Err(shut_down()),
+                output = work => output,
+            }
+        };
+        self.call(work).await
+    }
+
+    /// # Errors
+    /// The store is shut down.
+    pub(crate) fn ensure_open(&self) -> Result<()> {
+        if *self.closing.borrow() { Err(shut_down()) } else { Ok(()) }
+    }
+
+    /// Becomes true when the store is shut down.
+    pub(crate) fn closing(&self) -> watch::Receiver<bool> {
+        self.closing.subscribe()
+    }
+
+    /// A new guard, which a shutdown releases.
+    pub(crate) fn guard(
+        &self,
+        kind: Kind,
+        state: Arc<LeaseState>,
+        writer: Arc<dyn LeaseWriter>,
+    ) -> LockGuard {
+        let guards = &mut *self.guards.lock();
+        if guards.len() == guards.capacity() {
+            guards.retain(|(.., writer)| writer.strong_count() > 0);
+            guards.reserve(guards.len());
+        }
+        guards.push((kind, Arc::downgrade(&state), Arc::downgrade(&writer)));
+        LockGuard { state, writer }
+    }
+
+    /// Releases the `chosen` guards at once.
+    pub(crate) async fn release_all(
+        &self,
+        chosen: impl Fn(Kind, &LeaseState) -> bool,
+    ) -> ShutdownReport {
+        // A release may make a new guard, so the list is unlocked first.
+        let (guards, mut answers) = (self.guards.lock().clone(), Vec::new());
+        for (kind, state, writer) in guards {
+            let Some((state, writer)) = state.upgrade().zip(writer.upgrade()) else { continue };
+            if !chosen(kind, &state) || !state.is_in_use() {
+                continue;
+            }
+            if state.begin_release().is_ok() {
+                let (done, answer) = oneshot::channel();
+                writer.submit(Command::Exit(Exit::Release, Some(done)), false);
+                answers.push(answer);
+            } else if state.stop_broken() {
+                writer.submit(Command::Exit(Exit::Release, None), false);
+            }
+        }
+        let outcomes = join_all(answers).await;
+        let released =
+            outcomes.iter().filter(|it| matches!(it, Ok(Ok(ReleaseOutcome::Released)))).count();
+        ShutdownReport { released, unconfirmed: outcomes.len() - released }
+    }
+
     pub(crate) async fn shutdown(self: Arc<Self>) -> ShutdownReport {
-        self.close();
+        self.closing.send_replace(true);
         let mut slots: Vec<_> =
             self.records.lock().slots.iter().flat_map(HashMap::values).cloned().collect();
         slots.sort_unstable_by_key(|slot| slot.number);
@@ -164,18 +292,16 @@ impl Client {
             RecordHandle { client: Arc::clone(&self), slot }.update(false, |it| it.refuse_calls());
         }
         let (send, report) = oneshot::channel();
-        let context = Arc::clone(&self.context);
-        context.untracked.spawn(async move {
+        self.untracked.clone().spawn(async move {
             let mut report = ShutdownReport::default();
             let released = async {
                 // Sessions come last, because locks are held under them, and do not count.
-                (report.released, report.unconfirmed) =
-                    self.release_all(|kind, _| kind != Kind::Session).await;
+                report = self.release_all(|kind, _| kind != Kind::Session).await;
                 self.release_all(|kind, _| kind == Kind::Session).await;
                 // Guards that were dropped before may still release their locks.
-                self.tasks_end().await;
+                self.running.closed().await;
             };
-            if let Err(late) = timeout(&**self.store.clock(), SHUTDOWN_TIMEOUT, released).await {
+            if let Err(late) = timeout(&*self.store.clock, SHUTDOWN_TIMEOUT, released).await {
                 tracing::warn!(%late, "the store was shut down with writes under way");
             }
             let _ = send.send(report);

@@ -10,10 +10,10 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 
 use crate::driver::{AcquireOutcome, AcquireRequest};
-use crate::inspect::lock_info::HolderInfo;
+use crate::inspect::HolderInfo;
 use crate::machine::{Edit, Known, LeaseConfig, Wait};
+use crate::protocol::expiry::session;
 use crate::protocol::lock::{break_lease, may_be_declared_dead};
-use crate::protocol::session;
 use crate::record::BreakMark;
 use crate::runtime::clock::timeout;
 use crate::types::error::Result;
@@ -47,7 +47,7 @@ impl DeadIf {
     }
 
     async fn keep_asking(&self, target: &AcquireRequest, waiter: &Owner, wait: Wait) -> Infallible {
-        let clock = target.client.store.clock();
+        let clock = &target.client.store.clock;
         let now = clock.now().boot;
         // A short wait has its first question halfway.
         let mut pause = wait.cut(now.plus(PAUSE.0 * 2)).since(now) / 2;
@@ -62,7 +62,7 @@ impl DeadIf {
 
     /// Asks about the holders that the call has seen last, so a question costs no request.
     async fn ask(&self, target: &AcquireRequest, waiter: &Owner) -> Result<()> {
-        let (known, clock) = (target.record()?.known(), &**target.client.store.clock());
+        let (known, clock) = (target.record()?.known(), &*target.client.store.clock);
         let Some(record) = &known.record else { return Ok(()) };
         for (lease, holder) in record.holders.iter().zip(known.info(&target.name).holders) {
             if !may_be_declared_dead(record, lease) {
@@ -82,17 +82,17 @@ async fn force_release(target: &AcquireRequest, dead: HolderInfo, waiter: &Owner
     // Hazard H48: after a wrong answer, a holder under a session learns of its loss only there.
     if let Some(session) = dead.session {
         let marks = marks.clone();
-        let tell = move |known: &Known, nonce, _| {
+        let tell = move |known: &Known, _| {
             let open = known.record.as_ref().filter(|record| !record.holders.is_empty());
-            Ok(open.and_then(|record| session::tell(record, &marks, nonce)))
+            Ok(open.and_then(|record| session::tell(record, &marks)))
         };
         target.client.session_record(session)?.edit(Edit::UNHURRIED, tell).await?;
     }
-    let released = target.rewrite(Edit::UNHURRIED, move |found, nonce, now| {
+    let released = target.rewrite(Edit::UNHURRIED, move |found, now| {
         // Hazard H54: a hand-off, a `resume` and a minimum hold all begin with a renewal.
         let renewals = found.and_then(|found| Some(found.lease(dead.id)?.renewals));
         let unchanged = found.filter(|_| renewals == Some(dead.renewals));
-        Ok(unchanged.map(|found| break_lease(found, &marks, |_| true, nonce, now)))
+        Ok(unchanged.map(|found| break_lease(found, &marks, |_| true, now)))
     });
     released.await.map(drop)
 }

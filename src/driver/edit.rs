@@ -6,15 +6,14 @@ use tokio::sync::oneshot;
 
 use crate::driver::notices::Caller;
 use crate::driver::{AcquireRequest, RecordHandle};
-use crate::lease::context::ended_early;
 use crate::lease::options::{DEFAULT_TTL, UNHURRIED};
 use crate::machine::{Edit, Known};
 use crate::record::Record;
 use crate::runtime::clock::{ClockReading, WallTime};
-use crate::types::error::Result;
-use crate::types::holder::{HolderId, Nonce};
+use crate::types::error::{Result, ended_early};
+use crate::types::holder::HolderId;
 
-pub(super) type Decide = Box<dyn FnMut(&Known, ClockReading) -> Result<Option<Record>> + Send>;
+pub(super) type Decide = Box<dyn FnMut(&Known, WallTime) -> Result<Option<Record>> + Send>;
 
 /// A record after an edit.
 pub(crate) struct Edited {
@@ -41,10 +40,10 @@ impl AcquireRequest {
     pub(crate) async fn rewrite(
         &self,
         edit: Edit,
-        decide: impl Fn(Option<&Record>, Nonce, WallTime) -> Result<Option<Record>> + Send + 'static,
+        decide: impl Fn(Option<&Record>, WallTime) -> Result<Option<Record>> + Send + 'static,
     ) -> Result<Option<Record>> {
         let name = self.name.clone();
-        let decide = move |known: &Known, nonce, now| decide(known.readable(&name)?, nonce, now);
+        let decide = move |known: &Known, now| decide(known.readable(&name)?, now);
         let written = self.record()?.edit(edit, decide).await?.written();
         Ok(written.map(|(record, _)| Arc::unwrap_or_clone(record)))
     }
@@ -61,33 +60,26 @@ impl RecordHandle {
     pub(crate) async fn edit(
         &self,
         edit: Edit,
-        mut decide: impl FnMut(&Known, Nonce, WallTime) -> Result<Option<Record>> + Send + 'static,
+        decide: impl FnMut(&Known, WallTime) -> Result<Option<Record>> + Send + 'static,
     ) -> Result<Edited> {
         let (send, answer) = oneshot::channel();
-        // The machine replaces the nonce.
-        let decide: Decide =
-            Box::new(move |known, now| decide(known, Nonce::from_random(0), now.wall));
         self.update(true, |locked| {
-            locked
-                .process
-                .attached
-                .callers
-                .insert(locked.local.edit(edit), Caller::Edit(decide, send));
+            let caller = Caller::Edit(Box::new(decide), send);
+            locked.process.attached.callers.insert(locked.local.edit(edit), caller);
         });
         answer.await.unwrap_or_else(|_| Err(ended_early()))
     }
 
     /// Reads the record, with one request.
     pub(crate) async fn read(&self, edit: Edit) -> Result<Known> {
-        Ok(self.edit(edit, |_, _, _| Ok(None)).await?.known)
+        Ok(self.edit(edit, |_, _| Ok(None)).await?.known)
     }
 
     /// Writes `record` over the version that was `judged`. Returns false if there is another version.
     pub(crate) async fn replace(&self, judged: &Known, record: Record, edit: Edit) -> Result<bool> {
         let version = judged.version.clone();
-        let decide = move |known: &Known, _, _| {
-            Ok(known.has_version(version.as_ref()).then(|| record.clone()))
-        };
+        let decide =
+            move |known: &Known, _| Ok(known.has_version(version.as_ref()).then(|| record.clone()));
         Ok(self.edit(Edit { reads_first: false, ..edit }, decide).await?.sent.is_some())
     }
 }

@@ -10,6 +10,7 @@ pub(crate) mod client;
 pub(crate) mod dead_if;
 pub(crate) mod edit;
 pub(crate) mod host;
+pub(crate) mod list;
 mod notices;
 mod requests;
 pub(crate) mod session_handle;
@@ -33,9 +34,10 @@ use crate::driver::session_handle::SessionHandle;
 use crate::lease::options::LeaseConfig;
 use crate::lease::state::{LeaseState, LossReason};
 use crate::machine::{
-    Demand, Known, Local, Moment, NEVER, Number, PackedLocal, Step, StoreFacts, Surroundings,
+    Call, Demand, Known, Local, Moment, NEVER, Number, PackedLocal, Step, StoreFacts, Surroundings,
+    Wait,
 };
-use crate::record::{Record, Ticket};
+use crate::record::{Lease, Record, Ticket};
 use crate::runtime::clock::{BootTime, ClockReading};
 use crate::runtime::mutex::Mutex;
 use crate::runtime::rng::Randomness;
@@ -109,6 +111,29 @@ struct Process<'a> {
 }
 
 impl RecordHandle {
+    /// Gives the machine a call, which may continue a `resumed` lease. `None` if the store or the record has stopped.
+    fn add_call(
+        &self,
+        call: Call,
+        session: Option<&Arc<SessionHandle>>,
+        resumed: Option<&Lease>,
+        caller: Caller,
+    ) -> Option<Number> {
+        self.update(true, |Locked { local, process, now, is_unchanged, .. }| {
+            // A shutdown that begins after this check finds the call.
+            self.client.ensure_open().ok()?;
+            session.into_iter().for_each(|session| process.attached.keep(session));
+            let is_patient = call.wait == Wait::Forever;
+            let number = match resumed {
+                None => local.want(call, &Moment { now: *now, process, wake: None }),
+                Some(lease) => local.resume(call, lease),
+            };
+            *is_unchanged = is_patient && local.is_behind_another_call(number);
+            process.attached.callers.insert(number, caller);
+            Some(number)
+        })?
+    }
+
     /// Gives the machine some news, and starts its next steps. With `here`, they begin on this thread.
     fn update<T>(&self, here: bool, news: impl FnOnce(&mut Locked<'_>) -> T) -> Option<T> {
         let (output, steps) = self.decide(news)?;
@@ -119,7 +144,7 @@ impl RecordHandle {
     /// Gives the machine some news, and returns its next steps. `None` if the record has stopped.
     fn decide<T>(&self, news: impl FnOnce(&mut Locked<'_>) -> T) -> Option<(T, Vec<Step>)> {
         let mut state = self.slot.state.lock();
-        let Some(now) = despite_panics(|| self.client.store.clock().now()) else {
+        let Some(now) = despite_panics(|| self.client.store.clock.now()) else {
             drop(state);
             self.stop();
             return None;
@@ -289,7 +314,7 @@ impl Attached {
 
 impl Surroundings for Process<'_> {
     fn rng(&self) -> &dyn Randomness {
-        &**self.record.client.store.rng()
+        &*self.record.client.store.rng
     }
 
     fn store(&self) -> StoreFacts {
@@ -322,7 +347,7 @@ impl Surroundings for Process<'_> {
 
     fn edit(&mut self, edit: Number, known: &Known, now: ClockReading) -> Result<Option<Record>> {
         match self.attached.callers.get_mut(&edit) {
-            Some(Caller::Edit(decide, _)) => decide(known, now),
+            Some(Caller::Edit(decide, _)) => decide(known, now.wall),
             _ => Ok(None),
         }
     }

@@ -1,13 +1,12 @@
 //! Between a machine and its guards: notices go to them, and their commands come back.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
 
 use tokio::sync::oneshot;
 
 use crate::driver::edit::{Decide, Edited};
 use crate::driver::{AcquireOutcome, Locked, RecordHandle, despite_panics, unless_it_panics};
-use crate::lease::context::Registration;
 use crate::lease::guard::{Command, LeaseWriter, LockGuard, Order, ReleaseOutcome};
 use crate::lease::state::LeaseState;
 use crate::machine::{NewLease, Notice, Number, Reply};
@@ -30,7 +29,6 @@ struct RecordWriter {
     kind: Kind,
     can_detach: bool,
     has_exited: AtomicBool,
-    _registration: Registration,
 }
 
 impl Locked<'_> {
@@ -137,8 +135,7 @@ impl Locked<'_> {
     fn new_guard(&mut self, number: Number, grant: NewLease) -> LockGuard {
         let (record, attached) = (self.process.record, &mut *self.process.attached);
         let NewLease { call, entry, token, sent, renewals, session, first_ttl, previous } = grant;
-        let (name, clock) =
-            (Arc::clone(&record.slot.name), Arc::clone(record.client.store.clock()));
+        let (name, clock) = (Arc::clone(&record.slot.name), Arc::clone(&record.client.store.clock));
         let mut state = LeaseState::new(name, call.id, token, self.now, &call.terms, clock);
         if let Some(session) = session.and_then(|id| attached.session(id)) {
             state = state.under_session(Arc::clone(&session.state), first_ttl);
@@ -157,15 +154,14 @@ impl Locked<'_> {
                 metrics::counter!("leaselock_local_handovers_total").increment(1);
             }
         });
-        let writer = Arc::new_cyclic(|writer: &Weak<RecordWriter>| RecordWriter {
+        let writer = RecordWriter {
             record: record.clone(),
             guard: number,
             kind: call.kind,
             can_detach: session.is_none() && !call.hands_off(),
             has_exited: AtomicBool::new(false),
-            _registration: record.client.register(call.kind, Arc::clone(&state), writer.clone()),
-        });
-        LockGuard::new(state, writer)
+        };
+        record.client.guard(call.kind, state, Arc::new(writer))
     }
 
     /// The sender for the confirmation of an entry. Under a session, the confirmation of that follows.

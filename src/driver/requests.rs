@@ -14,10 +14,10 @@ use crate::driver::session_handle::{SessionCheckup, open_shared};
 use crate::driver::{RecordHandle, SlotState};
 use crate::lease::options::UNHURRIED;
 use crate::machine::{Answer, Fact, Known, Question, Step, Write, WriteOutcome};
-use crate::protocol::queue::ListedTickets;
+use crate::protocol::admission::ListedTickets;
 use crate::record::Ticket;
 use crate::runtime::clock::timeout;
-use crate::storage::{CasOutcome, Polled, RecordStore, StoreNow, Version};
+use crate::storage::{RecordStore, StoreNow, Version};
 use crate::types::error::{Error, ErrorKind, Result, shut_down};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
@@ -74,7 +74,7 @@ impl RecordHandle {
 
     async fn send(&self, step: &Step) -> Option<Answer> {
         let is_one_of_many = matches!(&*self.slot.state.lock(), SlotState::Open(open) if open.0.releases_under_session());
-        let clock = &**self.client.store.clock();
+        let clock = &*self.client.store.clock;
         let patience = match step {
             Step::Write(write) if is_one_of_many => {
                 Some(write.policy.until.since(clock.now().boot))
@@ -92,9 +92,7 @@ impl RecordHandle {
             Step::Read { unless, existed, limit } => {
                 Box::pin(self.send_read(unless.as_ref(), *existed, *limit)).await
             }
-            Step::Write(write) => Answer::Write(
-                Box::pin(self.send_write(write)).await.unwrap_or_else(WriteOutcome::Failed),
-            ),
+            Step::Write(write) => Answer::Write(Box::pin(self.send_write(write)).await),
             Step::Ask(question, limit) => Answer::Fact(self.ask(*question, *limit).boxed().await),
             Step::ListTickets(id, turns, limit) => {
                 let mut listed = Box::pin(self.list_tickets(&[], *limit)).await;
@@ -112,49 +110,41 @@ impl RecordHandle {
     /// Updates a caller's own copy of the record. It bypasses the machine, where calls and a shutdown would wait for it.
     pub(crate) async fn poll(&self, known: &mut Known, limit: Duration) -> Result<()> {
         let version = known.version.as_ref().filter(|_| known.damage.is_none());
-        match self.client.store.poll(&self.slot.key, version, version.is_some(), limit).await? {
-            Polled::Unchanged { now } => known.store_now = now,
-            Polled::Changed(read) => *known = Known::default().after_read(*read),
-        }
+        let read =
+            self.client.store.read(&self.slot.key, version, version.is_some(), limit).await?;
+        *known = std::mem::take(known).after_read(read);
         Ok(())
     }
 
     /// Reads the record for a caller that does not retry. It waits longer for a slow store than the machine does.
     pub(crate) async fn read_once(&self) -> Result<Known> {
-        let read = self.client.store.read(&self.slot.key, false, UNHURRIED).await?;
+        let read = self.client.store.read(&self.slot.key, None, false, UNHURRIED).await?;
         Ok(Known::default().after_read(read))
     }
 
     async fn send_read(&self, unless: Option<&Version>, existed: bool, limit: Duration) -> Answer {
-        let (store, key) = (&self.client.store, &self.slot.key);
-        let limit = store.one_read(limit);
-        let Some(version) = unless else {
-            let read = store.beside_note(limit, store.read(key, existed, limit)).await;
-            return Answer::Read(read.map(Box::new));
-        };
-        match store.poll(key, Some(version), true, limit).await {
-            Ok(Polled::Unchanged { now }) => Answer::Unchanged(now),
-            Ok(Polled::Changed(read)) => Answer::Read(Ok(read)),
-            Err(error) => Answer::Read(Err(error)),
-        }
+        let (store, limit) = (&self.client.store, self.client.store.one_read(limit));
+        let read = store.read(&self.slot.key, unless, existed || unless.is_some(), limit);
+        Answer::Read(store.beside_note(limit, read).await.map(Box::new))
     }
 
-    async fn send_write(&self, write: &Write) -> Result<WriteOutcome> {
+    async fn send_write(&self, write: &Write) -> WriteOutcome {
         let (store, key) = (&self.client.store, &self.slot.key);
         // An acquisition has waited for the full check, which includes this one.
-        store.ensure_rewritable().await?;
-        Ok(match store.swap(key, write.expected.as_ref(), &write.record, write.policy).await? {
-            CasOutcome::Applied { version } => {
-                if write.closes_session {
-                    store.delete(key, write.policy.request).await;
-                } else if let Some(before) = &write.before {
-                    Bell::ring(&self.client, key, before, &write.record);
-                }
-                WriteOutcome::Applied(version)
+        if let Err(error) = store.ensure_rewritable().await {
+            return WriteOutcome::Failed(error);
+        }
+        let outcome = store.swap(key, write.expected.as_ref(), &write.record, write.policy).await;
+        match (&outcome, &write.before) {
+            (WriteOutcome::Applied(_), _) if write.closes_session => {
+                store.delete(key, write.policy.request).await
             }
-            CasOutcome::Conflict(read) => WriteOutcome::Conflict(read),
-            CasOutcome::Unknown(error) => WriteOutcome::Unknown(error),
-        })
+            (WriteOutcome::Applied(_), Some(before)) => {
+                Bell::ring(&self.client, key, before, &write.record)
+            }
+            _ => {}
+        }
+        outcome
     }
 
     async fn ask(&self, question: Question, limit: Duration) -> Result<Fact> {
@@ -191,7 +181,7 @@ impl RecordHandle {
     /// The ticket objects. Deletes those that are old, and those of `dead` acquisitions.
     async fn list_tickets(&self, dead: &[HolderId], limit: Duration) -> ListedTickets {
         let (store, key) = (&self.client.store, &self.slot.key);
-        let now = store.clock().now();
+        let now = store.clock.now();
         let listed = store.list_tickets(key, limit).await;
         let listed =
             listed.inspect_err(|error| tracing::debug!(%error, "ticket objects were not listed"));
@@ -245,7 +235,7 @@ impl RecordHandle {
                 Err(error) if error.kind() == ErrorKind::Unavailable && is_valid() => {}
                 deleted => return deleted,
             }
-            store.clock().sleep_until(store.clock().now().boot.plus(backoff.next())).await;
+            store.clock.sleep_until(store.clock.now().boot.plus(backoff.next())).await;
         }
     }
 }
@@ -269,7 +259,7 @@ fn unanswered(step: &Step, why: &str) -> Option<Answer> {
 
 /// Adds the store's time to a record, if that could show the end of a lease.
 pub(crate) async fn ask_time(store: &RecordStore, known: &mut Known, limit: Duration) {
-    if known.lacks_time(store.clock().now().wall, store.time_margin()) {
+    if known.lacks_time(store.clock.now().wall, store.time_margin()) {
         known.store_now = store.ask_time(limit).await;
     }
 }
@@ -286,13 +276,12 @@ pub(crate) async fn token_start(
     now: Option<StoreNow>,
     limit: Duration,
 ) -> Result<FencingToken> {
-    // A time carried on from an earlier probe may be seconds ahead: a record deleted within those would start
-    // over from a smaller token. Answers from a cache have no valid time. The time stamp of a new object is valid.
+    // Answers from a cache have no valid time. The time stamp of a new object is valid.
     let now = match store.time_for_free(now, limit).await {
         Some(now) => now,
         None => store.probe_time(limit).await?,
     };
-    let at_most = now.at_most.plus(store.clock().now().boot.since(now.at));
+    let at_most = now.at_most.plus(store.clock.now().boot.since(now.at));
     let start = u64::try_from(at_most.micros()).ok().and_then(FencingToken::new);
     start.filter(|start| *start < FencingToken::LAST).ok_or_else(|| {
         let message = "the store's clock is far off: fencing tokens cannot start from its time";

@@ -8,13 +8,13 @@ use std::time::Duration;
 use object_store::path::Path;
 
 use crate::driver::client::Client;
-use crate::driver::{AcquireRequest, RecordHandle, ask_time};
+use crate::driver::{RecordHandle, ask_time};
 use crate::lease::guard::LockGuard;
 use crate::lease::options::{DEFAULT_TTL, LockOptions, usual_request};
 use crate::lease::state::LeaseState;
 use crate::machine::{Alive, Edit, Known, Wait};
+use crate::protocol::expiry::session;
 use crate::protocol::expiry::{LeaseVerdict, Observations, SessionStatus, Sessions};
-use crate::protocol::session;
 use crate::record::{Kind, Lease, RecordError};
 use crate::runtime::clock::timeout;
 use crate::runtime::mutex::Mutex;
@@ -70,10 +70,10 @@ pub(crate) async fn open_session(
     options: &LockOptions,
     wait: Wait,
 ) -> Result<Arc<SessionHandle>> {
-    let id = HolderId::from_random(client.store.rng().bits());
-    let request = AcquireRequest::alone(Arc::clone(client), Kind::Session, id.to_string());
+    let id = HolderId::from_random(client.store.rng.bits());
+    let request = client.target(Kind::Session, id.to_string());
     let guard = request.attempt(options, wait).await?.certain()?;
-    let (state, mut states) = (Arc::clone(guard.state()), client.sessions.states.lock());
+    let (state, mut states) = (Arc::clone(&guard.state), client.sessions.states.lock());
     states.retain(|_, state| state.is_live());
     states.insert(id, Arc::clone(&state));
     Ok(Arc::new(SessionHandle { id, state, guard }))
@@ -84,7 +84,7 @@ pub(crate) async fn open_session(
 /// # Errors
 /// It was not opened within `wait`, by this call or another.
 pub(super) async fn open_shared(client: &Arc<Client>, ttl: Duration, wait: Wait) -> Result<()> {
-    let (clock, shared) = (&**client.store.clock(), &client.sessions.shared);
+    let (clock, shared) = (&*client.store.clock, &client.sessions.shared);
     let longest = match wait {
         Wait::No => usual_request(ttl),
         Wait::Until(end) => end.since(clock.now().boot),
@@ -106,7 +106,7 @@ pub(super) async fn open_shared(client: &Arc<Client>, ttl: Duration, wait: Wait)
 
 /// Ends a shared session once nothing uses it. A process that needs it again soon finds it open.
 async fn end_when_idle(client: Arc<Client>, id: HolderId, ttl: Duration) {
-    let (clock, mut closing) = (client.store.clock(), client.closing());
+    let (clock, mut closing) = (&client.store.clock, client.closing());
     loop {
         let is_closing =
             timeout(&**clock, ttl / 3, closing.wait_for(|closing| *closing)).await.is_ok();
@@ -144,10 +144,9 @@ impl SessionCheckup<'_> {
             if self.store_clock && is_read {
                 ask_time(store, &mut known, self.limit).await;
             }
-            let (now, margin) =
-                (store.clock().now(), self.store_clock.then(|| store.time_margin()));
+            let (now, margin) = (store.clock.now(), self.store_clock.then(|| store.time_margin()));
             let found = known.record.as_deref();
-            match (session::status(found, &known.evidence(now, margin, &Sessions::NONE)), found) {
+            match (session::status(found, &known.evidence(now, margin, &Sessions::new())), found) {
                 (SessionStatus::Ended, _) => return Ok(None),
                 (SessionStatus::Open(LeaseVerdict::AliveUntil(until)), _) => {
                     let interval =
@@ -158,7 +157,7 @@ impl SessionCheckup<'_> {
                     }
                 }
                 (_, Some(found)) if is_read => {
-                    let ended = session::end(found, store.nonce(), now.wall);
+                    let ended = session::end(found, now.wall);
                     if record.replace(&known, ended, edit).await? {
                         tracing::info!(lock = %self.lock, session = %record.slot.name, "ended an expired session");
                         return Ok(None);
@@ -181,7 +180,7 @@ impl SessionCheckup<'_> {
             tracing::warn!(lock = %self.lock, %key, %error, "a session's record is damaged");
         }
         let id = HolderId::from_random(0);
-        let substitute = session::substitute(id, self.ttl, store.nonce(), store.clock().now().wall);
+        let substitute = session::substitute(id, self.ttl, store.clock.now().wall);
         known.observations = Observations::default();
         known.observations.note(&substitute, known.since);
         known.record = Some(substitute.into());

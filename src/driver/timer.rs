@@ -72,7 +72,7 @@ struct TimerTask {
 impl TimerTask {
     /// Wakes the records that are due, and sleeps until the next one is.
     async fn ring(&mut self) {
-        let (timer, clock) = (&self.client.timer, self.client.store.clock());
+        let (timer, clock) = (&self.client.timer, &self.client.store.clock);
         let now = clock.now().boot;
         let until = if self.next_check.take_if(|at| now >= *at).is_some() { NEVER } else { now };
         let next_check = *self.next_check.get_or_insert(now.plus(CLOCK_CHECK_INTERVAL));

@@ -10,8 +10,8 @@ use crate::lease::guard::{LockGuard, lost};
 use crate::lease::state::{LeaseState, LeaseWatch, LossReason};
 use crate::protocol::fencing::{Claim, claim, is_empty, next};
 use crate::record::{MAX_WRITE_IDS, WriteId};
-use crate::storage::CasOutcome;
-use crate::storage::objects::FencedObject;
+use crate::storage::WriteOutcome;
+use crate::storage::objects::{FencedObject, NewObject};
 use crate::types::error::{ErrorKind, Result};
 use crate::types::token::FencingToken;
 
@@ -88,15 +88,16 @@ impl Fence {
                 Some(object) => (Some(object.version), object.content, object.attributes),
                 None => (None, Bytes::new(), self.attributes.clone()),
             };
-            let new = call.object(content.clone(), attributes.clone(), stamp.clone());
-            match call.swap(version.as_ref(), new).await? {
-                CasOutcome::Applied { version } => {
+            let new = NewObject { content, attributes, stamp };
+            match call.swap(version.as_ref(), new.clone()).await? {
+                WriteOutcome::Applied(version) => {
+                    let NewObject { content, attributes, stamp } = new;
                     let stored = FencedObject { content, attributes, stamp: Some(stamp), version };
                     return Ok(self.claimed(path, stored));
                 }
                 // If it is applied later, only the token changes.
-                CasOutcome::Unknown(error) => return Err(error),
-                CasOutcome::Conflict(conflict) => found = conflict.now,
+                WriteOutcome::Unknown(error) | WriteOutcome::Failed(error) => return Err(error),
+                WriteOutcome::Conflict(conflict) => found = conflict.now,
             }
             call.pause().await?;
         }
@@ -195,7 +196,7 @@ impl Claimed {
             let write_id = call.new_write_id();
             let stamp = next(self.stored.stamp.as_ref(), token, write_id);
             let attributes = self.stored.attributes.clone();
-            let new = call.object(content.clone(), attributes, stamp.clone());
+            let new = NewObject { content: content.clone(), attributes, stamp: stamp.clone() };
             // If this future is dropped, the next call recognises the write.
             self.unresolved.insert(0, write_id);
             self.unresolved.truncate(MAX_WRITE_IDS);

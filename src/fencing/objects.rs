@@ -7,13 +7,13 @@ use bytes::Bytes;
 use object_store::Attributes;
 use object_store::path::Path;
 
+use crate::driver::client::Client;
 use crate::fencing::{conflict, fenced};
-use crate::lease::context::Context;
 use crate::protocol::fencing::{FencedWrite, fenced_by, is_empty, next, outcome};
-use crate::record::{FenceMetadata, WriteId, key};
+use crate::record::{WriteId, key};
 use crate::runtime::backoff::Backoff;
 use crate::storage::objects::{ConflictingObject, FencedObject, NewObject};
-use crate::storage::{CasOutcome, RecordStore, RetryPolicy, Version};
+use crate::storage::{RecordStore, RetryPolicy, Version, WriteOutcome};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::token::FencingToken;
 
@@ -41,14 +41,14 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug)]
 pub struct Objects {
     /// Runs the requests. A `LeaseStore` has no tasks.
-    client: Option<Arc<Context>>,
+    client: Option<Arc<Client>>,
     store: Arc<RecordStore>,
     timeout: Duration,
     etags_are_unique: bool,
 }
 
 impl Objects {
-    pub(crate) fn new(client: Option<Arc<Context>>, store: Arc<RecordStore>) -> Self {
+    pub(crate) fn new(client: Option<Arc<Client>>, store: Arc<RecordStore>) -> Self {
         Self { client, store, timeout: DEFAULT_TIMEOUT, etags_are_unique: false }
     }
 
@@ -127,7 +127,7 @@ impl Objects {
             let Some(content) = change(old) else { return Ok(None) };
             let attributes = found.as_ref().map_or(attributes, |object| &object.attributes).clone();
             let stamp = next(base, token, call.new_write_id());
-            let new = call.object(content.clone(), attributes, stamp);
+            let new = NewObject { content: content.clone(), attributes, stamp };
             match call.write(found.as_ref(), new).await? {
                 WriteResult::Written(_) => return Ok(Some(content)),
                 WriteResult::Refused(present) => found = present,
@@ -158,10 +158,10 @@ impl Objects {
         attributes: Attributes,
         token: FencingToken,
     ) -> Result<()> {
-        let call = FencedCall::begin(self, &path).await?;
-        let stamp = next(None, token, call.new_write_id());
         // The object never changes, so its ETag need not be unique.
-        match call.write(None, NewObject { content, attributes, stamp, pad: false }).await? {
+        let call = FencedCall { pad: false, ..FencedCall::begin(self, &path).await? };
+        let stamp = next(None, token, call.new_write_id());
+        match call.write(None, NewObject { content, attributes, stamp }).await? {
             WriteResult::Written(_) => Ok(()),
             WriteResult::Refused(_) => {
                 Err(Error::new(ErrorKind::AlreadyExists, format!("{path} already exists")))
@@ -223,16 +223,18 @@ pub(super) struct FencedCall<'a> {
     key: Path,
     retry: RetryPolicy,
     backoff: Backoff,
+    /// Whether to pad the body on a store whose ETags are digests, which makes the ETag unique.
+    pad: bool,
 }
 
 impl<'a> FencedCall<'a> {
     fn new(objects: &'a Objects, path: &'a Path) -> Self {
         let Objects { client, store, timeout, .. } = objects;
-        let key = store.prefix().parts().chain(path.parts()).collect();
-        let until = store.clock().now().boot.plus(*timeout);
+        let key = store.prefix.parts().chain(path.parts()).collect();
+        let until = store.clock.now().boot.plus(*timeout);
         let attempts = if client.is_some() { u32::MAX } else { 1 };
         let retry = RetryPolicy { request: *timeout / 2, until, attempts };
-        Self { objects, path, key, retry, backoff: store.backoff() }
+        Self { objects, path, key, retry, backoff: store.backoff(), pad: !objects.etags_are_unique }
     }
 
     /// Begins a call that writes, and checks the store unless that was done before.
@@ -241,7 +243,7 @@ impl<'a> FencedCall<'a> {
     /// The path belongs to the library. The store is unfit, or does not answer.
     pub(super) async fn begin(objects: &'a Objects, path: &'a Path) -> Result<Self> {
         let (call, store) = (Self::new(objects, path), Arc::clone(&objects.store));
-        if key::is_reserved(store.prefix(), &call.key) {
+        if key::is_reserved(&store.prefix, &call.key) {
             let message = format!("{path} belongs to leaselock: a lock's record, or scratch");
             return Err(Error::new(ErrorKind::InvalidName, message));
         }
@@ -253,17 +255,8 @@ impl<'a> FencedCall<'a> {
         Ok(Self::new(objects, path))
     }
 
-    pub(super) fn object(
-        &self,
-        content: Bytes,
-        attributes: Attributes,
-        stamp: FenceMetadata,
-    ) -> NewObject {
-        NewObject { content, attributes, stamp, pad: !self.objects.etags_are_unique }
-    }
-
     pub(super) fn new_write_id(&self) -> WriteId {
-        WriteId::from_random(self.objects.store.rng().bits())
+        WriteId::from_random(self.objects.store.rng.bits())
     }
 
     pub(super) async fn read(&self) -> Result<Option<FencedObject>> {
@@ -275,10 +268,11 @@ impl<'a> FencedCall<'a> {
         &self,
         expected: Option<&Version>,
         new: NewObject,
-    ) -> Result<CasOutcome<ConflictingObject>> {
+    ) -> Result<WriteOutcome<ConflictingObject>> {
         let (store, path) = (Arc::clone(&self.objects.store), self.key.clone());
-        let (expected, retry) = (expected.cloned(), self.retry);
-        let work = async move { store.swap_object(&path, expected.as_ref(), &new, retry).await };
+        let (expected, retry, pad) = (expected.cloned(), self.retry, self.pad);
+        let work =
+            async move { Ok(store.swap_object(&path, expected.as_ref(), &new, pad, retry).await) };
         self.objects.run(work).await
     }
 
@@ -297,9 +291,10 @@ impl<'a> FencedCall<'a> {
         };
         let write_id = new.stamp.last_write();
         let conflict = match self.swap(old.map(|old| &old.version), new).await? {
-            CasOutcome::Applied { version } => return Ok(WriteResult::Written(Some(version))),
-            CasOutcome::Unknown(error) => return Err(unconfirmed().caused_by(error)),
-            CasOutcome::Conflict(conflict) => conflict,
+            WriteOutcome::Applied(version) => return Ok(WriteResult::Written(Some(version))),
+            WriteOutcome::Unknown(error) => return Err(unconfirmed().caused_by(error)),
+            WriteOutcome::Failed(error) => return Err(error),
+            WriteOutcome::Conflict(conflict) => conflict,
         };
         let base = old.and_then(|old| old.stamp.as_ref());
         let present = conflict.now.as_ref().and_then(|object| object.stamp.as_ref());
@@ -317,7 +312,7 @@ impl<'a> FencedCall<'a> {
     /// [`Conflict`](ErrorKind::Conflict): the timeout would pass.
     pub(super) async fn pause(&mut self) -> Result<()> {
         let store = Arc::clone(&self.objects.store);
-        let resume = store.clock().now().boot.plus(self.backoff.next());
+        let resume = store.clock.now().boot.plus(self.backoff.next());
         if resume >= self.retry.until {
             return Err(conflict(format!("other writers kept changing {}", self.path)));
         }

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use tokio::sync::oneshot;
 
-use crate::lease::state::{LeasePhase, LeaseState, LeaseWatch, LossReason};
+use crate::lease::state::{LeaseState, LeaseWatch, LossReason};
 use crate::protocol::once::Finish;
 use crate::record::{PastHolder, Payload};
 use crate::types::error::{Error, ErrorKind, Result, shut_down};
@@ -35,8 +35,8 @@ use crate::types::token::FencingToken;
 #[derive(Debug)]
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct LockGuard {
-    state: Arc<LeaseState>,
-    writer: Arc<dyn LeaseWriter>,
+    pub(crate) state: Arc<LeaseState>,
+    pub(crate) writer: Arc<dyn LeaseWriter>,
 }
 
 /// How a release ended.
@@ -95,18 +95,6 @@ pub(crate) trait LeaseWriter: fmt::Debug + Send + Sync {
 }
 
 impl LockGuard {
-    pub(crate) fn new(state: Arc<LeaseState>, writer: Arc<dyn LeaseWriter>) -> Self {
-        Self { state, writer }
-    }
-
-    pub(crate) fn state(&self) -> &Arc<LeaseState> {
-        &self.state
-    }
-
-    pub(crate) fn writer(&self) -> &Arc<dyn LeaseWriter> {
-        &self.writer
-    }
-
     /// The lock's name.
     pub fn name(&self) -> &str {
         &self.state.name
@@ -210,10 +198,7 @@ impl LockGuard {
     /// # Cancel safety
     /// Cancel safe.
     pub fn lost(&self) -> impl Future<Output = LossReason> + Send + 'static {
-        self.state.wait_for(|phase| match phase {
-            LeasePhase::Lost(reason) => Some(reason.clone()),
-            _ => None,
-        })
+        self.watch().lost()
     }
 
     /// Completes when the lease is lost or at risk: half of its TTL has passed without an acknowledged
@@ -222,10 +207,7 @@ impl LockGuard {
     /// # Cancel safety
     /// Cancel safe.
     pub fn at_risk(&self) -> impl Future<Output = ()> + Send + 'static {
-        self.state.wait_for(|phase| match phase {
-            LeasePhase::AtRisk | LeasePhase::Lost(_) => Some(()),
-            LeasePhase::Held | LeasePhase::Released => None,
-        })
+        self.watch().at_risk()
     }
 
     /// Follows the lease: every renewal, the warning, the end.
@@ -306,10 +288,11 @@ impl LockGuard {
         }
     }
 
-    /// Runs `work` while the lock is held, and drops it when the lease is lost.
+    /// Runs `work` while the lock is held, and drops it when the lease ends.
     ///
     /// # Errors
-    /// [`Lost`](crate::ErrorKind::Lost) when the lease was lost before the work was done.
+    /// - [`Lost`](ErrorKind::Lost): the lease was lost before the work was done.
+    /// - [`ShutDown`](ErrorKind::ShutDown): a shutdown or the end of its session has released the lock.
     ///
     /// # Cancel safety
     /// Dropping the future drops the work; the guard stays.
@@ -324,7 +307,7 @@ impl LockGuard {
                 });
             let output = tokio::select! {
                 biased;
-                reason = self.lost() => return Err(lost(&reason)),
+                error = self.watch().ended() => return Err(error),
                 output = until_pause => output,
             };
             // Work that never yielded may have outlived the lease.

@@ -7,7 +7,7 @@
 
 pub(crate) mod grant;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,26 +18,26 @@ use object_store::path::Path;
 
 use crate::driver::client::IDLE_RECORDS;
 use crate::driver::edit::RecordAccess;
+use crate::driver::list;
 use crate::driver::{Attempt, ask_time, token_start};
 use crate::fencing::Objects;
-use crate::inspect::list;
-use crate::inspect::lock_info::LockInfo;
+use crate::inspect::LockInfo;
 use crate::lease::guard::{ReleaseOutcome, lost};
 use crate::lease::options::UNHURRIED;
 use crate::lease::state::LossReason;
 use crate::lease_store::grant::{LeaseGrant, LeaseRequest};
 use crate::machine::{Known, wrong_kind};
 use crate::primitives::break_lease::{Break, BreakOutcome, Breaker};
+use crate::protocol::admission::Share;
+use crate::protocol::expiry::session;
 use crate::protocol::expiry::{LeaseVerdict, SessionStatus, Sessions};
-use crate::protocol::lock::{self, Acquire, AcquireDecision, HolderDecision, OwnEntry, Renewal};
-use crate::protocol::queue::Share;
-use crate::protocol::session;
+use crate::protocol::lock::{self, Acquire, AcquireDecision, OwnEntry, Renewal};
 use crate::record::{Kind, Mode, Record, key};
 use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL, Clock, ClockReading, SystemClock};
 use crate::runtime::mutex::Mutex;
-use crate::storage::{CasOutcome, RecordStore, RetryPolicy, open};
+use crate::storage::{RecordStore, RetryPolicy, WriteOutcome, open};
 use crate::types::error::{Error, ErrorKind, Result};
-use crate::types::holder::HolderId;
+use crate::types::holder::{HolderId, Nonce};
 
 /// Leases without guards, threads, timers or a runtime. The example `lease_store` saves a state file with them.
 ///
@@ -95,7 +95,7 @@ impl LeaseStore {
 
     /// Reads the clocks, for [`LeaseGrant::remaining`].
     pub fn now(&self) -> ClockReading {
-        self.records.clock().now()
+        self.records.clock.now()
     }
 
     /// The objects below the prefix, for [`LeaseGrant::fence`]. Their requests run in your future, without
@@ -124,7 +124,7 @@ impl LeaseStore {
         let mode = request.mode.unwrap_or(Mode::Exclusive);
         let terms = (record.key.clone(), mode, config.ttl);
         let id = self.in_doubt.lock().remove(&terms);
-        let (mut call, mut sessions) = (CallIdentity { leases: self, terms, id }, BTreeMap::new());
+        let (mut call, mut sessions) = (CallIdentity { leases: self, terms, id }, Sessions::new());
         loop {
             let mut seen = record.load().await?;
             ask_time(store, &mut seen, UNHURRIED).await;
@@ -138,19 +138,18 @@ impl LeaseStore {
             let intent = Acquire {
                 kind,
                 want: Share { mode, ..Share::ALONE },
-                id: *call.id.get_or_insert_with(|| HolderId::from_random(store.rng().bits())),
+                id: *call.id.get_or_insert_with(|| HolderId::from_random(store.rng.bits())),
                 ttl: config.ttl,
                 owner: config.owner.clone(),
                 identity: None,
                 payload: config.payload.clone(),
-                nonce: store.nonce(),
                 above,
                 reserve: 0,
                 // A break then waits for the holder (hazard H47).
                 renews_in: Some(config.ttl / 3),
             };
-            let (now, statuses) = (self.now(), sessions.clone().into_iter().collect());
-            let evidence = seen.evidence(now, Some(store.time_margin()), &statuses);
+            let now = self.now();
+            let evidence = seen.evidence(now, Some(store.time_margin()), &sessions);
             let next = match (lock::acquire(found, &evidence, &intent), found) {
                 (AcquireDecision::Write { record, .. }, _) => *record,
                 (AcquireDecision::AlreadyHeld, Some(own)) => lock::claim(own, &intent, now.wall),
@@ -230,9 +229,7 @@ impl LeaseStore {
     pub async fn renew(&self, lease: &LeaseGrant) -> Result<()> {
         lease.check()?;
         let with = Renewal { next_in: Some(lease.ttl / 3), ..Renewal::default() };
-        let renew = |found: &Record, own| {
-            Some(lock::renew(found, own, with, self.records.nonce(), self.now().wall))
-        };
+        let renew = |found: &Record, own| lock::renew(found, own, with, self.now().wall).ok();
         self.rewrite(lease, renew).await.and_then(|()| lease.check())
     }
 
@@ -256,9 +253,7 @@ impl LeaseStore {
     /// Dropping the future is like an error.
     pub async fn release(&self, lease: &LeaseGrant) -> Result<ReleaseOutcome> {
         lease.state.lock().is_released = true;
-        let release = |found: &Record, own| {
-            Some(lock::release(found, own, None, self.records.nonce(), self.now().wall))
-        };
+        let release = |found: &Record, own| lock::release(found, own, None, self.now().wall).ok();
         self.rewrite(lease, release).await?;
         let loss = lease.state.lock().loss.clone();
         Ok(loss.map_or(ReleaseOutcome::Released, ReleaseOutcome::AlreadyLost))
@@ -284,12 +279,12 @@ impl LeaseStore {
     /// # Cancel safety
     /// The future only reads.
     pub async fn current(&self, name: &str) -> Result<LockInfo> {
-        let key = key::key(self.records.prefix(), name)?;
+        let key = key::key_of(Kind::Lock, &self.records.prefix, name)?;
         list::read(Arc::clone(&self.records), Ok((name.to_owned(), key))).await
     }
 
     fn record(&self, kind: Kind, name: &str) -> Result<PlainRecord<'_>> {
-        Ok(PlainRecord { leases: self, key: key::key_of(kind, self.records.prefix(), name)? })
+        Ok(PlainRecord { leases: self, key: key::key_of(kind, &self.records.prefix, name)? })
     }
 
     /// The status of a session that holds `lock` or waits for it. Ends the session if it has expired.
@@ -299,12 +294,13 @@ impl LeaseStore {
             let mut seen = record.load().await?;
             ask_time(store, &mut seen, UNHURRIED).await;
             let (found, now, margin) = (seen.readable(lock)?, self.now(), store.time_margin());
-            let status = session::status(found, &seen.evidence(now, Some(margin), &Sessions::NONE));
+            let status =
+                session::status(found, &seen.evidence(now, Some(margin), &Sessions::new()));
             let (SessionStatus::Open(LeaseVerdict::Expired(_)), Some(found)) = (status, found)
             else {
                 return Ok(status);
             };
-            if record.save(&seen, &session::end(found, store.nonce(), now.wall)).await? {
+            if record.save(&seen, &session::end(found, now.wall)).await? {
                 return Ok(SessionStatus::Ended);
             }
         }
@@ -314,7 +310,7 @@ impl LeaseStore {
     async fn rewrite(
         &self,
         lease: &LeaseGrant,
-        decide: impl Fn(&Record, OwnEntry) -> Option<HolderDecision>,
+        decide: impl Fn(&Record, OwnEntry) -> Option<Record>,
     ) -> Result<()> {
         let record = self.record(Kind::Lock, lease.name())?;
         loop {
@@ -324,8 +320,7 @@ impl LeaseStore {
                 lease.state.lock().loss.get_or_insert(LossReason::RecordDeleted);
                 return Ok(());
             };
-            let Some(HolderDecision::Write(next)) = decide(found, lease.find(found, confirmed))
-            else {
+            let Some(next) = decide(found, lease.find(found, confirmed)) else {
                 return Ok(());
             };
             let renewals = OwnEntry::on_record(&next, lease.holder()).renewals;
@@ -350,7 +345,7 @@ impl RecordAccess for PlainRecord<'_> {
     }
 
     async fn load(&self) -> Result<Known> {
-        let read = self.leases.records.read(&self.key, false, UNHURRIED).await?;
+        let read = self.leases.records.read(&self.key, None, false, UNHURRIED).await?;
         let mut all = self.leases.known.lock();
         let known = all.remove(&self.key).unwrap_or_default().after_read(read);
         if all.len() >= IDLE_RECORDS {
@@ -363,10 +358,13 @@ impl RecordAccess for PlainRecord<'_> {
     async fn save(&self, judged: &Known, record: &Record) -> Result<bool> {
         let Self { leases, key } = self;
         let policy = RetryPolicy { request: UNHURRIED, until: leases.now().boot, attempts: 1 };
-        match leases.records.swap(key, judged.version.as_ref(), record, policy).await? {
-            CasOutcome::Applied { .. } => Ok(true),
-            CasOutcome::Conflict(_) => Ok(false),
-            CasOutcome::Unknown(error) => {
+        let mut record = record.clone();
+        record.nonce = Nonce::from_random(leases.records.rng.bits());
+        match leases.records.swap(key, judged.version.as_ref(), &record, policy).await {
+            WriteOutcome::Applied(_) => Ok(true),
+            WriteOutcome::Conflict(_) => Ok(false),
+            WriteOutcome::Failed(error) => Err(error),
+            WriteOutcome::Unknown(error) => {
                 let message = format!("the store did not confirm a write of {key}: call again");
                 Err(Error::new(ErrorKind::Unconfirmed, message).caused_by(error))
             }

@@ -11,13 +11,13 @@ use crate::machine::known::UNSTAMPED;
 use crate::machine::waiting::{Place, Waiting};
 use crate::machine::withdrawing::Withdrawal;
 use crate::machine::{
-    Call, DRAFT, Draft, Local, Moment, Notice, Number, Party, Question, Reply, Role, Setbacks,
-    Step, Wait, WriteOutcome, Writing,
+    Call, Draft, Local, Moment, Notice, Number, Party, Question, Reply, Role, Setbacks, Step, Wait,
+    WriteOutcome, Writing,
 };
+use crate::protocol::admission::Share;
+use crate::protocol::admission::quorum::{is_vote, join};
 use crate::protocol::expiry::until_first_renewal;
 use crate::protocol::lock::{Acquire, AcquireDecision, acquire, claim};
-use crate::protocol::queue::Share;
-use crate::protocol::quorum::{is_vote, join};
 use crate::record::{Kind, Lease, Record};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
@@ -46,7 +46,9 @@ pub(super) struct Wanted {
 
 /// How far a call gets with the known record.
 pub(super) enum Progress {
-    /// The draft has its intent, or it waits for a time.
+    /// The draft has its intent.
+    Drafted,
+    /// It waits for a time, or for the write of the draft.
     Rests,
     /// Others are before it. Without a renewal, that ends at this time.
     Closed(BootTime),
@@ -191,7 +193,7 @@ impl Local {
         {
             match self.decide(index, &mut draft, moment) {
                 Progress::Again => {}
-                Progress::Rests => index += 1,
+                Progress::Drafted | Progress::Rests => index += 1,
                 Progress::Closed(until) => {
                     moment.wake_at(until);
                     first_closed.get_or_insert(index);
@@ -304,15 +306,7 @@ impl Local {
             // The age of the record says nothing about entries that the draft has added.
             store.last_modified = UNSTAMPED;
         }
-        // Only its identity can show that a holder is dead (hazard H37).
-        let crashes = found.zip(terms.identity.as_ref()).map(|(found, own)| {
-            let mut seen = self.known.observations.clone();
-            seen.note_crashes(found, |lease| {
-                lease.identity.as_ref().is_some_and(|it| own.replaces(it))
-            });
-            seen
-        });
-        evidence.observations = crashes.as_ref().unwrap_or(evidence.observations);
+        evidence.identity = terms.identity.as_ref();
         let intent = self.intent(wanted, moment);
         match wanted.call.role {
             Role::Join(token) => join(found, &evidence, &intent, token),
@@ -333,7 +327,6 @@ impl Local {
             owner: terms.owner.clone(),
             identity: terms.identity.clone(),
             payload: terms.payload.clone(),
-            nonce: DRAFT,
             above: match *role {
                 Role::Vote(proposed) => {
                     self.known.highest.unwrap_or(FencingToken::ZERO).max(proposed)
@@ -395,7 +388,7 @@ impl Local {
         sent.get_or_insert(moment.now);
         let until = call.wait.cut(moment.after(call.terms.ttl / 2));
         draft.add(record, call.id, intent, until.max(moment.after(call.terms.usual_request())));
-        Progress::Rests
+        Progress::Drafted
     }
 
     pub(super) fn calls_wrote(

@@ -20,8 +20,8 @@ use crate::machine::{
     Call, Demand, Exit, LeaseConfig, Local, Moment, NEVER, NewLease, Notice, Number, Order, Reply,
     Wait,
 };
+use crate::protocol::admission::handoff::{HandoffBatch, HandoffDecision};
 use crate::protocol::expiry::remaining;
-use crate::protocol::handoff::{HandoffBatch, HandoffDecision};
 use crate::record::{Lease, Record};
 use crate::storage::Version;
 use crate::types::time::{BootTime, ClockReading};
@@ -285,10 +285,10 @@ impl Local {
         None
     }
 
-    /// Continues a detached lease, which an edit has renewed after `sent`.
-    pub(crate) fn resume(&mut self, call: Call, lease: &Lease, sent: ClockReading) -> Number {
+    /// Continues a detached lease, which an edit has renewed since the call began.
+    pub(crate) fn resume(&mut self, call: Call, lease: &Lease) -> Number {
         let number = self.number();
-        let held = Held::new(number, Arc::clone(&call.terms), lease, sent);
+        let held = Held::new(number, Arc::clone(&call.terms), lease, call.since);
         let grant = NewLease { renewals: 0, ..held.grant(call, lease.token, None) };
         self.reply(number, Ok(Reply::Granted(grant)));
         self.held.push(held);

@@ -11,10 +11,10 @@ use crate::machine::{
     Begun, Call, Draft, Exit, LeaseConfig, Local, MAX_CONFLICTS, Moment, NewLease, Notice, Number,
     Order, Party, Reply, Setbacks, Step, WriteOutcome, Writing, may_pass, too_many_conflicts,
 };
+use crate::protocol::admission::ListedTickets;
+use crate::protocol::admission::handoff::HandoffBatch;
 use crate::protocol::expiry::holder_validity;
-use crate::protocol::handoff::HandoffBatch;
-use crate::protocol::lock::{Gone, HolderDecision, OwnEntry, confirm};
-use crate::protocol::queue::ListedTickets;
+use crate::protocol::lock::{Gone, OwnEntry, confirm};
 use crate::record::{BreakMark, Kind, Lease, Record, SharedTenure};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
@@ -151,11 +151,11 @@ impl Local {
             let Some(intent) = held.due(moment) else { continue };
             let Some(found) = draft.on(&self.known) else { return self.read(false, moment) };
             match held.apply(found, intent, moment) {
-                HolderDecision::Write(record) => {
-                    draft.add(record, held.own.id, intent, held.last_write(moment))
+                Ok(record) => {
+                    draft.add(record.into(), held.own.id, intent, held.last_write(moment))
                 }
                 // The next record ends the lease.
-                HolderDecision::Gone(_) => reads = true,
+                Err(_) => reads = true,
             }
             if self.retries.one_by_one {
                 break;
@@ -420,10 +420,9 @@ impl Held {
 
     /// Checks that the entry is on record. One renewal may be in doubt: another one is a clone's (hazard H22).
     fn find_in(&mut self, record: &Record) -> Result<(), Gone> {
-        confirm(record, self.own)?;
-        let lease = record.lease(self.own.id);
-        if lease.is_some_and(|lease| lease.renewals != self.own.renewals) {
-            self.own = self.own.having_written(lease);
+        let lease = &record.holders[confirm(record, self.own)?];
+        if lease.renewals != self.own.renewals {
+            self.own = self.own.having_written(Some(lease));
         }
         Ok(())
     }

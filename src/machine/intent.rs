@@ -3,11 +3,11 @@
 use std::borrow::Cow;
 
 use crate::machine::holding::Held;
-use crate::machine::{DRAFT, Exit, Known, Moment, Number, Order};
+use crate::machine::{Exit, Known, Moment, Number, Order};
 use crate::protocol::expiry::Rule;
-use crate::protocol::lock::{HolderDecision, Renewal, downgrade, release, renew, void_entry};
+use crate::protocol::lock::{Gone, Renewal, downgrade, release, remove, renew};
 use crate::protocol::once::finish;
-use crate::record::Record;
+use crate::record::{Ended, Record};
 use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, ClockReading};
 
@@ -80,7 +80,7 @@ impl Held {
         found: &Record,
         intent: Intent,
         moment: &Moment<'_>,
-    ) -> HolderDecision {
+    ) -> Result<Record, Gone> {
         let (own, now) = (self.own, moment.now.wall);
         let order = self.orders.iter().find(|(number, ..)| intent == Intent::Order(*number));
         let mut with = Renewal::default();
@@ -88,7 +88,7 @@ impl Held {
             (Intent::Exit, _, Some(leaving)) => {
                 return self.leave(found, &leaving.exit, moment.now);
             }
-            (_, Some(Order::Downgrade), _) => return downgrade(found, own, DRAFT, now),
+            (_, Some(Order::Downgrade), _) => return downgrade(found, own, now),
             (_, Some(Order::Renew(payload)), _) => with.payload = payload.as_deref(),
             (Intent::Reserve { tokens, leaves_session }, ..) => {
                 (with.reserve, with.leaves_session) = (tokens, leaves_session)
@@ -98,10 +98,10 @@ impl Held {
         if self.session.is_none() || with.leaves_session {
             with.next_in = self.terms.until_renewal(moment.process.rng());
         }
-        renew(found, own, with, DRAFT, now)
+        renew(found, own, with, now)
     }
 
-    fn leave(&self, found: &Record, exit: &Exit, now: ClockReading) -> HolderDecision {
+    fn leave(&self, found: &Record, exit: &Exit, now: ClockReading) -> Result<Record, Gone> {
         let mut found = match &self.listed {
             Some(listed) => Cow::Owned(listed.added_to(found, now.boot)),
             None => Cow::Borrowed(found),
@@ -117,12 +117,12 @@ impl Held {
         }
         match exit {
             Exit::Finish(result) if self.broken.is_none() => {
-                finish(&found, self.own, result, DRAFT, now.wall)
+                finish(&found, self.own, result, now.wall)
             }
             Exit::Abandon if !self.was_handed_off() => {
-                HolderDecision::Write(void_entry(&found, self.own.id, DRAFT, now.wall).into())
+                Ok(remove(&found, self.own.id, Ended::Abandoned, now.wall))
             }
-            _ => release(&found, self.own, self.rest_of_hold(now), DRAFT, now.wall),
+            _ => release(&found, self.own, self.rest_of_hold(now), now.wall),
         }
     }
 }

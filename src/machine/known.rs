@@ -43,6 +43,14 @@ pub struct Known {
 impl Known {
     /// What is known after this read.
     pub(crate) fn after_read(self, read: Read) -> Self {
+        if read.is_unchanged {
+            return Self {
+                store_now: read.now,
+                received: read.received,
+                has_asked_time: false,
+                ..self
+            };
+        }
         let Read { record, damage, version, last_modified, .. } = read;
         // Equal damage has an equal version, so its stamp counts too.
         let is_same = self.has_version(version.as_ref()) && self.last_modified == last_modified;
@@ -130,7 +138,7 @@ impl Known {
             let last_modified = self.last_modified.unwrap_or(UNSTAMPED);
             StoreTime { at_least, at, wall, last_modified, margin }
         });
-        Evidence { now, observations: &self.observations, store, sessions }
+        Evidence { now, observations: &self.observations, store, identity: None, sessions }
     }
 
     /// Whether the store's time is worth its requests: a lease or a result has expired by this wall clock.

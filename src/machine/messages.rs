@@ -7,11 +7,11 @@ use crate::lease::guard::ReleaseOutcome;
 use crate::lease::options::LeaseConfig;
 use crate::lease::state::LossReason;
 use crate::machine::{Known, SavedState};
+use crate::protocol::admission::{ListedTickets, SeenTurns, Share};
 use crate::protocol::expiry::Rule;
-use crate::protocol::queue::{ListedTickets, SeenTurns, Share};
 use crate::record::{BreakMark, Done, Kind, Record, SharedTenure, Ticket};
 use crate::runtime::rng::Randomness;
-use crate::storage::{Read, RetryPolicy, StoreNow, Version};
+use crate::storage::{Read, RetryPolicy, StoreNow, Version, WriteOutcome};
 use crate::types::error::{Error, Result};
 use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, ClockReading, WallTime};
@@ -123,7 +123,7 @@ pub struct Edit {
 /// What the process has to do for the machine. Durations are timeouts.
 #[derive(Clone, Debug)]
 pub enum Step {
-    /// Read the record, `unless` it has this version. [`Answer::Read`] or [`Answer::Unchanged`] follows.
+    /// Read the record, `unless` it has this version. [`Answer::Read`] follows.
     Read { unless: Option<Version>, existed: bool, limit: Duration },
     /// [`Answer::Write`] follows.
     Write(Write),
@@ -168,24 +168,10 @@ pub enum Question {
 #[derive(Clone, Debug)]
 pub enum Answer {
     Read(Result<Box<Read>>),
-    /// The record still has the known version.
-    Unchanged(Option<StoreNow>),
     Write(WriteOutcome),
     Fact(Result<Fact>),
     NoTicket(HolderId),
     Tickets(HolderId, ListedTickets),
-}
-
-/// The result of a [`Write`].
-#[derive(Clone, Debug)]
-pub enum WriteOutcome {
-    Applied(Version),
-    /// The record has another version. The write may have landed before that one.
-    Conflict(Box<Read>),
-    /// The write may have landed, or may still land.
-    Unknown(Error),
-    /// The write has not landed, and never will.
-    Failed(Error),
 }
 
 /// The answer to a [`Question`].

@@ -46,7 +46,7 @@ use crate::record::{Kind, Record};
 use crate::runtime::backoff::RETRYING;
 pub use crate::runtime::rng::Randomness;
 use crate::storage::is_full;
-pub use crate::storage::{Read, RetryPolicy, StoreNow, Version};
+pub use crate::storage::{Read, RetryPolicy, StoreNow, Version, WriteOutcome};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::{HolderId, Nonce};
 use crate::types::time::{BootTime, ClockReading};
@@ -55,8 +55,6 @@ use crate::types::time::{BootTime, ClockReading};
 pub(crate) const MAX_CONFLICTS: u32 = 8;
 /// Attempts of the write of an edit, unless another write may be waiting.
 const EDIT_ATTEMPTS: u32 = 5;
-/// The nonce of a draft. Its write gets a new one.
-const DRAFT: Nonce = Nonce::from_random(0);
 pub(crate) const NEVER: BootTime = BootTime::new(Duration::MAX);
 
 /// All that one process knows of one record, holds there and wants there.
@@ -193,15 +191,6 @@ impl Local {
                 (Some(begun), Err(error)) => self.read_failed(begun, &error, moment),
                 (None, _) => {}
             },
-            Answer::Unchanged(store_now) => {
-                let (Some(begun), received) = (self.end_read(), moment.now.boot) else { return };
-                self.learn(begun, moment, |known| Known {
-                    store_now,
-                    received,
-                    has_asked_time: false,
-                    ..known
-                });
-            }
             Answer::Write(outcome) => self.end_write(outcome, moment),
             Answer::Fact(fact) => self.learn_fact(fact, moment),
             Answer::NoTicket(id) => self.lacks_ticket_object(id),

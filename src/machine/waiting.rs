@@ -9,11 +9,11 @@ use crate::machine::entering::{Progress, Wanted};
 use crate::machine::intent::Intent;
 use crate::machine::polling::{Forecast, PollSchedule};
 use crate::machine::{
-    Alive, Begun, Call, DRAFT, Draft, Local, Moment, NEVER, Notice, Number, Question, Setbacks,
-    Step, Wait, Writing,
+    Alive, Begun, Call, Draft, Local, Moment, NEVER, Notice, Number, Question, Setbacks, Step,
+    Wait, Writing,
 };
+use crate::protocol::admission::{ListedTickets, SeenTurns};
 use crate::protocol::lock::announce_wait;
-use crate::protocol::queue::{ListedTickets, SeenTurns};
 use crate::record::{Kind, Lease, MAX_WAITERS, Mode, Record, Ticket, hold_times};
 use crate::runtime::backoff::QUEUEING;
 use crate::types::holder::HolderId;
@@ -132,7 +132,7 @@ impl Local {
             return Progress::Again;
         }
         let may_announce = !is_patient && place.announced.is_none_or(has_waited);
-        if may_announce && let Some(told) = announce_wait(&record, call.since.wall, DRAFT) {
+        if may_announce && let Some(told) = announce_wait(&record, call.since.wall) {
             place.announced = Some(now);
             let write_until = moment.after(call.terms.request_timeout);
             draft.add(told.into(), call.id, Intent::Announce, write_until);

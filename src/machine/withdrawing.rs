@@ -6,10 +6,10 @@ use std::time::Duration;
 use crate::machine::entering::Wanted;
 use crate::machine::holding::Held;
 use crate::machine::intent::Intent;
-use crate::machine::{DRAFT, Draft, LeaseConfig, Local, Moment, Question, Step};
+use crate::machine::{Draft, LeaseConfig, Local, Moment, Question, Step};
+use crate::protocol::admission::LIST_LIFETIME;
 use crate::protocol::expiry::contender_wait;
 use crate::protocol::lock::remove;
-use crate::protocol::queue::LIST_LIFETIME;
 use crate::record::{Ended, Kind, Record};
 use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, WallTime};
@@ -120,13 +120,11 @@ impl Local {
             // After this write, the one in doubt can never land.
             let mut record = match (draft.on(&self.known), it.creates) {
                 (Some(found), _) if !it.is_in(found) => found.clone(),
-                (Some(found), _) => remove(found, it.id, it.ended.clone(), DRAFT, moment.now.wall),
+                (Some(found), _) => remove(found, it.id, it.ended.clone(), moment.now.wall),
                 (None, Some((kind, limit)))
                     if self.known.first_token.is_some() || kind == Kind::Session =>
                 {
-                    let mut free = Record::free_of(kind, self.known.token_floor(), DRAFT);
-                    free.limit = limit;
-                    free
+                    Record::free(kind, limit, self.known.token_floor())
                 }
                 (None, _) => continue,
             };

@@ -1,4 +1,4 @@
-//! Force-release: an operator ends the lease of another process, or forgets the result of finished work.
+//! Force-release: an operator or a witness ends the lease of another process, or forgets a result.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,20 +8,22 @@ use futures::future::try_join_all;
 use crate::driver::edit::RecordAccess;
 use crate::driver::session_handle::unreadable_session;
 use crate::driver::{AcquireRequest, ask_time, token_start};
-use crate::inspect::lock_info::HolderInfo;
+use crate::inspect::HolderInfo;
 use crate::lease::options::UNHURRIED;
-use crate::machine::{Known, MAX_CONFLICTS, too_many_conflicts, unreadable};
+use crate::machine::{Edit, Known, MAX_CONFLICTS, too_many_conflicts, unreadable};
 use crate::primitives::lock::Lock;
 use crate::primitives::once::Once;
+use crate::protocol::expiry::session;
 use crate::protocol::expiry::{LeaseVerdict, Sessions, judge};
-use crate::protocol::lock::{Gone, break_lease, reason_gone};
-use crate::protocol::session;
-use crate::record::key;
-use crate::record::{BreakMark, Kind, Lease, Record};
+use crate::protocol::lock::{Gone, break_lease, reason_gone, remove};
+use crate::record::{BreakMark, Ended, Kind, Lease, Record, key};
 use crate::storage::{RecordStore, check_counter};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::{HolderId, Owner};
 use crate::types::token::FencingToken;
+
+/// With the pauses between them, about ten seconds.
+const EXPIRE_ATTEMPTS: usize = 12;
 
 /// An order that a holder stops: see [`Lock::break_lease`].
 ///
@@ -116,6 +118,19 @@ impl Lock {
     pub async fn break_lease(&self, order: Break) -> Result<BreakOutcome> {
         run(&self.target, order, !self.options.no_store_clock).await
     }
+
+    /// Ends the entries of `LeaseWatch::holders` as `expired`, in any lock or semaphore of this name, and deletes
+    /// their sessions. **The caller vouches that their process has stopped all its work, and has not begun a release.**
+    ///
+    /// # Errors
+    /// The store refuses, or does not answer. The lease then expires by itself.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop the writes.
+    #[doc(hidden)]
+    pub async fn expire(&self, holders: &[HolderId]) -> Result<()> {
+        expire(&self.target, holders).await
+    }
 }
 
 impl Once {
@@ -134,6 +149,12 @@ impl Once {
     pub async fn forget(&self, order: Break) -> Result<BreakOutcome> {
         run(&self.target, order, true).await
     }
+
+    /// As `Lock::expire`.
+    #[doc(hidden)]
+    pub async fn expire(&self, holders: &[HolderId]) -> Result<()> {
+        expire(&self.target, holders).await
+    }
 }
 
 async fn run(target: &AcquireRequest, order: Break, store_clock: bool) -> Result<BreakOutcome> {
@@ -141,6 +162,38 @@ async fn run(target: &AcquireRequest, order: Break, store_clock: bool) -> Result
     let work = async move {
         let (store, name) = (&client.store, &name);
         Breaker { store, handle, name, order, store_clock }.execute(kind).await
+    };
+    target.client.call(work).await
+}
+
+async fn expire(target: &AcquireRequest, holders: &[HolderId]) -> Result<()> {
+    let (record, holders, store) =
+        (target.record()?, holders.to_vec(), target.client.store.clone());
+    let (found, sessions) = std::sync::mpsc::channel();
+    let decide = move |known: &Known, now| {
+        let Some(record) = &known.record else { return Ok(None) };
+        let dead = record.holders.iter().find(|it| holders.contains(&it.session.unwrap_or(it.id)));
+        let _ = found.send(dead.and_then(|lease| lease.session));
+        Ok(dead.map(|lease| remove(record, lease.id, Ended::Expired, now)))
+    };
+    let work = async move {
+        let (clock, mut backoff) = (&store.clock, store.backoff());
+        for attempt in 1.. {
+            match record.edit(Edit::UNHURRIED, decide.clone()).await {
+                Ok(_) => break,
+                Err(error)
+                    if error.kind() == ErrorKind::Unavailable && attempt < EXPIRE_ATTEMPTS =>
+                {
+                    clock.sleep_until(clock.now().boot.plus(backoff.next())).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        let Some(session) = sessions.try_iter().flatten().next() else { return Ok(()) };
+        // A session without a record has ended.
+        let key = key::key_of(Kind::Session, &store.prefix, &session.to_string())?;
+        store.delete(&key, UNHURRIED).await;
+        Ok(())
     };
     target.client.call(work).await
 }
@@ -209,8 +262,8 @@ impl<R: RecordAccess> Breaker<'_, R> {
                         all || !lease.is_renewed()
                             || session.is_some_and(|fate| *fate != SessionFate::Open)
                     };
-                    let now = store.clock().now().wall;
-                    (record.token, break_lease(record, &marks, at_once, store.nonce(), now))
+                    let now = store.clock.now().wall;
+                    (record.token, break_lease(record, &marks, at_once, now))
                 }
                 (_, Some((error, remains))) => {
                     if order.expected.is_some() || (order.only_unreadable && error.may_be_newer) {
@@ -219,10 +272,10 @@ impl<R: RecordAccess> Breaker<'_, R> {
                     let issued =
                         known.token_floor().max(remains.token.unwrap_or(FencingToken::ZERO));
                     let start = token_start(store, known.store_now, UNHURRIED).await?.max(issued);
-                    check_counter(&key::key_of(kind, store.prefix(), name)?, start)?;
+                    check_counter(&key::key_of(kind, &store.prefix, name)?, start)?;
                     try_join_all(remains.sessions.iter().map(|id| self.tell(*id, None))).await?;
                     repaired = true;
-                    (start, Record::free_of(kind, start, store.nonce()))
+                    (start, Record::free(kind, 1, start))
                 }
             };
             if handle.save(&known, &record).await? {
@@ -241,9 +294,9 @@ impl<R: RecordAccess> Breaker<'_, R> {
         if !self.store_clock {
             return false;
         }
-        let (store, sessions) = (self.store, Sessions::NONE);
+        let (store, sessions) = (self.store, Sessions::new());
         ask_time(store, &mut known, UNHURRIED).await;
-        let evidence = known.evidence(store.clock().now(), Some(store.time_margin()), &sessions);
+        let evidence = known.evidence(store.clock.now(), Some(store.time_margin()), &sessions);
         known.record.iter().flat_map(|record| &record.holders).all(|lease| {
             lease.own_ttl().is_some() && matches!(judge(lease, &evidence), LeaseVerdict::Expired(_))
         })
@@ -272,17 +325,17 @@ impl<R: RecordAccess> Breaker<'_, R> {
     /// damaged record.
     async fn tell(&self, session: HolderId, marks: Option<&[BreakMark]>) -> Result<SessionFate> {
         let (store, name) = (self.store, session.to_string());
-        let key = key::key_of(Kind::Session, store.prefix(), &name)?;
+        let key = key::key_of(Kind::Session, &store.prefix, &name)?;
         let handle = self.handle.of_session(session)?;
         for _ in 0..MAX_CONFLICTS {
             let known = handle.load().await?;
-            let (nonce, now) = (store.nonce(), store.clock().now());
+            let now = store.clock.now();
             let (fate, record) = match (known.record.as_deref(), known.damage.as_deref()) {
                 (Some(record), _) if !record.holders.is_empty() => match marks {
                     Some(marks) if !self.has_expired(known.clone()).await => {
-                        (SessionFate::Open, session::tell(record, marks, nonce))
+                        (SessionFate::Open, session::tell(record, marks))
                     }
-                    _ => (SessionFate::Ended, Some(session::end(record, nonce, now.wall))),
+                    _ => (SessionFate::Ended, Some(session::end(record, now.wall))),
                 },
                 (_, None) => (SessionFate::Ended, None),
                 (_, Some((error, _))) if self.order.expected.is_some() => {
@@ -291,7 +344,7 @@ impl<R: RecordAccess> Breaker<'_, R> {
                 // The owner finds a foreign record, and has lost the session (hazard H10).
                 (_, Some(_)) => (
                     SessionFate::Repaired,
-                    Some(Record::free_of(Kind::Session, FencingToken::ZERO.next(), nonce)),
+                    Some(Record::free(Kind::Session, 1, FencingToken::ZERO.next())),
                 ),
             };
             let Some(record) = record else { return Ok(fate) };

@@ -11,10 +11,10 @@ use crate::driver::AcquireRequest;
 use crate::lease::guard::{LockGuard, Order, lost};
 use crate::lease::options::{LeaseConfig, LockOptions};
 use crate::lease::state::LossReason;
-use crate::machine::{Edit, Known};
+use crate::machine::{Edit, Known, wrong_kind};
 use crate::primitives::lock::Lock;
 use crate::protocol::expiry::remaining;
-use crate::protocol::lock::{Gone, HolderDecision, OwnEntry, Renewal, reason_gone, release, renew};
+use crate::protocol::lock::{Gone, OwnEntry, Renewal, reason_gone, release, renew};
 use crate::record::{Lease, Record};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
@@ -72,19 +72,19 @@ impl LockGuard {
     /// # Cancel safety
     /// Dropping the future before it is done releases the lock.
     pub async fn detach(self) -> Result<DetachedLease> {
-        if !self.writer().can_detach() {
+        if !self.writer.can_detach() {
             let message = "cannot detach a shared lease: acquire the lock with auto_renew(false)";
             return Err(Error::new(ErrorKind::InvalidOptions, message));
         }
         // A renewal that lands later would look like a clone's to the next process (hazard H12).
         self.order(Order::StopRenewals).await?;
-        let status = self.state().status();
-        self.state().begin_release().map_err(|reason| lost(&reason))?;
+        let status = self.state.status();
+        self.state.begin_release().map_err(|reason| lost(&reason))?;
         Ok(DetachedLease {
             name: self.name().to_owned(),
             holder: self.id(),
             token: self.token(),
-            ttl: self.state().ttl,
+            ttl: self.state.ttl,
             deadline: status.wall_deadline,
         })
     }
@@ -113,11 +113,11 @@ impl Lock {
         self.options.check()?;
         let client = &self.target.client;
         let (target, options, rng) =
-            (self.target.clone(), self.options.clone(), Arc::clone(client.store.rng()));
+            (self.target.clone(), self.options.clone(), Arc::clone(&client.store.rng));
         let caller = Arc::new(());
         let waits = Arc::downgrade(&caller);
         let record = self.target.record()?;
-        let written = record.edit(Edit::UNHURRIED, move |known, nonce, now| {
+        let written = record.edit(Edit::UNHURRIED, move |known, now| {
             // After a dropped call, another one may have resumed the lease. A renewal would end its guard.
             if waits.strong_count() == 0 {
                 return Ok(None);
@@ -128,17 +128,14 @@ impl Lock {
             let next_in = terms.and_then(|terms| terms.until_renewal(&*rng));
             let payload = options.payload.as_ref();
             let with = Renewal { payload, next_in, ..Renewal::default() };
-            match renew(found, OwnEntry::on_record(found, holder), with, nonce, now) {
-                HolderDecision::Write(record) => Ok(Some(*record)),
-                HolderDecision::Gone(gone) => Err(ended(gone)),
-            }
+            renew(found, OwnEntry::on_record(found, holder), with, now).map(Some).map_err(ended)
         });
         let (record, decided) = written.await?.written().expect("the caller has waited");
         let lease = record.lease(holder).expect("a renewal keeps its entry");
         metrics::counter!("leaselock_renewals_total").increment(1);
         let terms = terms_of(&self.options, lease)?;
         client.ensure_open()?;
-        if remaining(terms.ttl, decided, client.store.clock().now()).is_zero() {
+        if remaining(terms.ttl, decided, client.store.clock.now()).is_zero() {
             let message = "the store confirmed the renewal too late: the lease had expired again";
             return Err(Error::new(ErrorKind::Unavailable, message));
         }
@@ -157,12 +154,11 @@ impl Lock {
     pub async fn release_detached(&self, holder: HolderId) -> Result<()> {
         let target = self.target.clone();
         let record = self.target.record()?;
-        let written = record.edit(Edit::UNHURRIED, move |known, nonce, now| {
+        let written = record.edit(Edit::UNHURRIED, move |known, now| {
             let found = on_record(&target, known, holder)?;
-            match release(found, OwnEntry::on_record(found, holder), None, nonce, now) {
-                HolderDecision::Write(record) => Ok(Some(*record)),
-                HolderDecision::Gone(Gone::Released) => Ok(None),
-                HolderDecision::Gone(gone) => Err(ended(gone)),
+            match release(found, OwnEntry::on_record(found, holder), None, now) {
+                Err(Gone::Released) => Ok(None),
+                released => released.map(Some).map_err(ended),
             }
         });
         if let Some((record, _)) = written.await?.written() {
@@ -183,7 +179,7 @@ fn on_record<'a>(
 ) -> Result<&'a Record> {
     let found = known.readable(&target.name)?.ok_or_else(|| lost(&LossReason::RecordDeleted))?;
     if found.kind != target.kind {
-        return Err(target.other_kind(found.kind));
+        return Err(wrong_kind(&target.name, target.kind, found.kind));
     }
     if found.lease(holder).is_some_and(|lease| lease.session.is_some()) {
         let message = format!("{holder} is under a session, which its own process renews");

@@ -132,7 +132,7 @@ impl Latch {
         &self,
         limit: impl Into<Option<Duration>>,
     ) -> Result<LatchWaitResult> {
-        let wait = Wait::of(limit.into(), &**self.client.store.clock());
+        let wait = Wait::of(limit.into(), &*self.client.store.clock);
         self.client.call_cancellable(Box::pin(self.clone().poll(self.record()?, wait))).await
     }
 
@@ -171,7 +171,7 @@ impl Latch {
 
     /// Repeats an arrival while the store fails for a short time, or other members are faster.
     async fn enter(self, record: RecordHandle, member: String) -> Result<LatchInfo> {
-        let (clock, mut pauses) = (self.client.store.clock(), self.client.store.backoff());
+        let (clock, mut pauses) = (&self.client.store.clock, self.client.store.backoff());
         let (mut outage, mut arrived) = (StoreOutage::default(), 0);
         loop {
             let error = match self.write(&record, member.clone()).await {
@@ -197,16 +197,16 @@ impl Latch {
             // The check outlasts its caller.
             self.client.call(async move { store.ensure_fit().await }).await?;
         }
-        let edited = record.edit(Edit::UNHURRIED, move |known, nonce, now| {
+        let edited = record.edit(Edit::UNHURRIED, move |known, now| {
             latch.matching(known)?;
-            Ok(arrive(known.record.as_deref(), latch.needed, &member, nonce, now))
+            Ok(arrive(known.record.as_deref(), latch.needed, &member, now))
         });
         Ok(edited.await?.known)
     }
 
     async fn poll(self, record: RecordHandle, wait: Wait) -> Result<LatchWaitResult> {
-        let clock = self.client.store.clock();
-        let mut pauses = Backoff::new(POLLING, Arc::clone(self.client.store.rng()));
+        let clock = &self.client.store.clock;
+        let mut pauses = Backoff::new(POLLING, Arc::clone(&self.client.store.rng));
         let (mut outage, mut known, mut arrived) = (StoreOutage::default(), Known::default(), 0);
         loop {
             let sent = clock.now().boot;

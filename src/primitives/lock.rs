@@ -1,16 +1,13 @@
 //! [`Lock`]: one holder at a time.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use crate::driver::client::Client;
-use crate::driver::session_handle::SessionHandle;
 use crate::driver::{AcquireRequest, Attempt};
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
 use crate::machine::Wait;
 use crate::primitives::methods::{common_setters, record_methods, setters};
-use crate::record::{Kind, Payload};
+use crate::record::Payload;
 #[cfg(doc)]
 use crate::types::error::ErrorKind;
 use crate::types::error::Result;
@@ -34,12 +31,7 @@ pub struct Lock {
 }
 
 impl Lock {
-    pub(crate) fn new(
-        client: Arc<Client>,
-        name: String,
-        session: Option<Arc<SessionHandle>>,
-    ) -> Self {
-        let target = AcquireRequest { session, ..AcquireRequest::alone(client, Kind::Lock, name) };
+    pub(crate) fn new(target: AcquireRequest) -> Self {
         Self { target, options: LockOptions::default() }
     }
 

@@ -11,14 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use futures::future::{BoxFuture, FutureExt, join_all, select_all, try_join_all};
+use futures::future::{FutureExt, join_all, select_all, try_join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
 
-use crate::driver::client::Client;
-use crate::driver::dead_if::DeadIf;
 use crate::driver::{AcquireRequest, Attempt, waiting_methods};
 use crate::fencing::{Fence, Objects};
-use crate::lease::guard::{LockGuard, ReleaseOutcome, lost};
+use crate::lease::guard::{LockGuard, ReleaseOutcome};
 use crate::lease::options::{LeaseConfig, LockOptions};
 use crate::lease::state::{LeaseWatch, LossReason};
 use crate::machine::Wait;
@@ -50,15 +48,15 @@ use crate::types::token::FencingToken;
 /// ```
 #[derive(Clone, Debug)]
 pub struct MultiLock {
-    client: Arc<Client>,
+    /// Each lock has this request, with its name.
+    target: AcquireRequest,
     names: BTreeSet<String>,
     options: LockOptions,
-    dead_if: Option<DeadIf>,
 }
 
 impl MultiLock {
-    pub(crate) fn new(client: Arc<Client>, names: BTreeSet<String>) -> Self {
-        Self { client, names, options: LockOptions::default(), dead_if: None }
+    pub(crate) fn new(target: AcquireRequest, names: BTreeSet<String>) -> Self {
+        Self { target, names, options: LockOptions::default() }
     }
 
     /// The names, in the order of acquisition.
@@ -66,8 +64,7 @@ impl MultiLock {
         self.names.iter().map(String::as_str)
     }
 
-    common_setters!(ttl owner note max_hold polling);
-    common_setters!(dead_if: dead_if);
+    common_setters!(ttl owner note max_hold polling dead_if);
 
     waiting_methods! {
         /// Acquires all locks, one after the other. Waits while another owner holds one of them.
@@ -86,7 +83,7 @@ impl MultiLock {
     }
 
     fn clock(&self) -> &Arc<dyn Clock> {
-        self.client.store.clock()
+        &self.target.client.store.clock
     }
 
     async fn contend(&self, limit: Wait) -> Result<Attempt<MultiLockGuard>> {
@@ -108,7 +105,7 @@ impl MultiLock {
             return Err(Error::new(ErrorKind::InvalidOptions, message));
         }
         for name in &self.names {
-            key::key(self.client.store.prefix(), name)?;
+            key::key_of(Kind::Lock, &self.target.client.store.prefix, name)?;
         }
         self.options.check()
     }
@@ -124,8 +121,7 @@ impl MultiLock {
             LockOptions { no_local_handoff: true, no_queue: true, ..self.options.clone() };
         let mut losses = FuturesUnordered::new();
         for name in &self.names {
-            let request = AcquireRequest::alone(Arc::clone(&self.client), Kind::Lock, name.clone());
-            let request = AcquireRequest { dead_if: self.dead_if.clone(), ..request };
+            let request = AcquireRequest { name: name.clone(), ..self.target.clone() };
             let contending = request.attempt(&options, limit);
             let guard = tokio::select! {
                 biased;
@@ -136,14 +132,14 @@ impl MultiLock {
                 },
             };
             // The wait for the other locks is not part of the hold.
-            guard.state().delay_max_hold(Duration::MAX);
+            guard.state.delay_max_hold(Duration::MAX);
             losses.push(guard.lost());
             guards.push(guard);
         }
         if !guards.iter().all(LockGuard::is_held) {
             return Ok(None);
         }
-        for state in guards.iter().map(LockGuard::state) {
+        for LockGuard { state, .. } in guards.iter() {
             state.delay_max_hold(state.held_for());
         }
         Ok(Some(Attempt::Acquired(MultiLockGuard { guards: std::mem::take(guards) })))
@@ -156,7 +152,11 @@ impl MultiLock {
         }
         let clock = Arc::clone(self.clock());
         let releases = join_all(guards.into_iter().map(LockGuard::abandon));
-        let _ = self.client.call(async move { Ok(timeout(&*clock, limit, releases).await) }).await;
+        let _ = self
+            .target
+            .client
+            .call(async move { Ok(timeout(&*clock, limit, releases).await) })
+            .await;
     }
 }
 
@@ -197,7 +197,7 @@ impl MultiLockGuard {
     /// # Cancel safety
     /// Cancel safe.
     pub fn lost(&self) -> impl Future<Output = LossReason> + Send + 'static {
-        first(self.guards.iter().map(|guard| guard.lost().boxed()).collect())
+        self.watch().lost()
     }
 
     /// Completes when a lock is at risk or lost: see [`LockGuard::at_risk`].
@@ -205,7 +205,7 @@ impl MultiLockGuard {
     /// # Cancel safety
     /// Cancel safe.
     pub fn at_risk(&self) -> impl Future<Output = ()> + Send + 'static {
-        first(self.guards.iter().map(|guard| guard.at_risk().boxed()).collect())
+        self.watch().at_risk()
     }
 
     /// Follows all leases. Its status has the worst phase and the earliest deadline.
@@ -241,7 +241,7 @@ impl MultiLockGuard {
     /// # Cancel safety
     /// Cancel safe.
     pub fn wanted(&self) -> impl Future<Output = SystemTime> + Send + 'static {
-        first(self.guards.iter().map(|guard| guard.wanted().boxed()).collect())
+        select_all(self.guards.iter().map(|guard| guard.wanted().boxed())).map(|(since, ..)| since)
     }
 
     /// Writes objects with the token of one lock: see [`LockGuard::fence`]. After the loss of any lock it
@@ -253,14 +253,14 @@ impl MultiLockGuard {
     /// Runs `work` while all locks are held. A loss drops the work at once.
     ///
     /// # Errors
-    /// [`Lost`](ErrorKind::Lost): a lock was lost before the work was done.
+    /// As [`LockGuard::run`].
     ///
     /// # Cancel safety
     /// Dropping the future drops the work; the guard stays.
     pub async fn run<T>(&self, work: impl Future<Output = T>) -> Result<T> {
         let output = tokio::select! {
             biased;
-            reason = self.lost() => return Err(lost(&reason)),
+            error = self.watch().ended() => return Err(error),
             output = work => output,
         };
         // Work that never yielded may have outlived a lease.
@@ -279,10 +279,6 @@ impl MultiLockGuard {
         let all = self.guards.len();
         release_all(self.guards, all).await
     }
-}
-
-async fn first<T>(futures: Vec<BoxFuture<'static, T>>) -> T {
-    select_all(futures).await.0
 }
 
 /// Releases all guards at once, and waits until `needed` releases are confirmed.

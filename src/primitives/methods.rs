@@ -59,7 +59,7 @@ macro_rules! common_setters {
         /// waiter first has to observe the lease for as long as it lasts.
         store_clock(on: bool) { no_store_clock: !on }
     } };
-    (dead_if: $($field:ident).+) => {
+    (dead_if) => {
         /// Asks `is_dead` about each holder of a busy lock, also in this process. `true` ends that lease at once.
         /// **A wrong `true` makes two holders**: answer `false` after an error, and for an unknown holder.
         ///
@@ -71,15 +71,14 @@ macro_rules! common_setters {
         #[must_use = "it returns the changed value"]
         pub fn dead_if<F: Future<Output = bool> + Send + 'static>(
             mut self,
-            is_dead: impl Fn($crate::inspect::lock_info::HolderInfo) -> F + Send + Sync + 'static,
+            is_dead: impl Fn($crate::inspect::HolderInfo) -> F + Send + Sync + 'static,
         ) -> Self {
             let is_dead = std::sync::Arc::new(move |holder| futures::FutureExt::boxed(is_dead(holder)));
-            self.$($field).+ = Some($crate::driver::dead_if::DeadIf(is_dead));
+            self.target.dead_if = Some($crate::driver::dead_if::DeadIf(is_dead));
             (self.options.no_local_handoff, self.options.no_queue) = (true, true);
             self
         }
     };
-    (dead_if) => { $crate::primitives::methods::common_setters!(dead_if: target.dead_if); };
     ($first:ident $($other:ident)+) => {
         $crate::primitives::methods::common_setters!($first);
         $crate::primitives::methods::common_setters!($($other)+);
@@ -102,14 +101,12 @@ macro_rules! record_methods {
         ///
         /// # Cancel safety
         /// Cancel safe.
-        pub async fn inspect(
-            &self,
-        ) -> $crate::types::error::Result<$crate::inspect::lock_info::LockInfo> {
+        pub async fn inspect(&self) -> $crate::types::error::Result<$crate::inspect::LockInfo> {
             self.target.client.inspect(self.target.kind, self.name()).await
         }
 
         fn clock(&self) -> &std::sync::Arc<dyn $crate::runtime::clock::Clock> {
-            self.target.client.store.clock()
+            &self.target.client.store.clock
         }
     };
 }

@@ -3,7 +3,6 @@
 pub(crate) mod break_lease;
 pub(crate) mod detached;
 pub mod election;
-mod expire;
 pub(crate) mod latch;
 pub(crate) mod lock;
 pub(crate) mod lock_all;

@@ -1,6 +1,5 @@
 //! Work that runs once: the first caller runs it, and all others get its result.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -8,10 +7,9 @@ use base64::engine::general_purpose::STANDARD;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::driver::client::Client;
 use crate::driver::{AcquireOutcome, AcquireRequest};
-pub use crate::inspect::lock_info::Completed;
-use crate::inspect::lock_info::LockInfo;
+pub use crate::inspect::Completed;
+use crate::inspect::LockInfo;
 use crate::lease::guard::{LockGuard, ReleaseOutcome};
 use crate::lease::options::{LockOptions, check_retention};
 use crate::machine::Wait;
@@ -91,8 +89,7 @@ pub struct Run {
 }
 
 impl Once {
-    pub(crate) fn new(client: Arc<Client>, key: String) -> Self {
-        let target = AcquireRequest::alone(client, Kind::Once, key);
+    pub(crate) fn new(target: AcquireRequest) -> Self {
         Self { target, retention: None, options: LockOptions::default() }
     }
 
@@ -206,7 +203,7 @@ impl Once {
     /// # Cancel safety
     /// As [`start`](Self::start).
     pub async fn start_timeout(&self, limit: impl Into<Option<Duration>>) -> Result<Start> {
-        self.contend(Wait::of(limit.into(), &**self.target.client.store.clock())).await
+        self.contend(Wait::of(limit.into(), &*self.target.client.store.clock)).await
     }
 
     /// Reads the record once. The state is [`Held`](crate::LockState::Held) during a run,

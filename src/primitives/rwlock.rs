@@ -1,17 +1,14 @@
 //! [`RwLock`]: one writer, or several readers.
 
 use std::ops::Deref;
-use std::sync::Arc;
 
-use crate::driver::client::Client;
-use crate::driver::session_handle::SessionHandle;
 use crate::driver::{AcquireRequest, Attempt, waiting_methods};
 use crate::lease::guard::{LockGuard, Order, ReleaseOutcome};
 use crate::lease::options::LockOptions;
 use crate::machine::Wait;
 use crate::primitives::methods::{common_setters, record_methods};
-use crate::protocol::queue::Share;
-use crate::record::{Kind, Mode};
+use crate::protocol::admission::Share;
+use crate::record::Mode;
 use crate::types::error::Result;
 
 /// A lock that one writer holds alone, or up to 128 readers together. Cheap to clone. Nothing is sent before
@@ -55,14 +52,9 @@ pub struct RwLock {
 pub struct RwLockWriteGuard(LockGuard);
 
 impl RwLock {
-    pub(crate) fn new(
-        client: Arc<Client>,
-        name: String,
-        session: Option<Arc<SessionHandle>>,
-    ) -> Self {
-        let want = Share { queue: true, ..Share::ALONE };
-        let alone = AcquireRequest::alone(client, Kind::RwLock, name);
-        Self { target: AcquireRequest { want, session, ..alone }, options: LockOptions::default() }
+    pub(crate) fn new(mut target: AcquireRequest) -> Self {
+        target.want.queue = true;
+        Self { target, options: LockOptions::default() }
     }
 
     common_setters!(ttl owner note max_hold polling dead_if);

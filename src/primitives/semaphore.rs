@@ -1,16 +1,12 @@
 //! [`Semaphore`]: a limited number of permits.
 
-use std::sync::Arc;
-
-use crate::driver::client::Client;
-use crate::driver::session_handle::SessionHandle;
 use crate::driver::{AcquireRequest, Attempt, waiting_methods};
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
-use crate::machine::{Edit, Wait};
+use crate::machine::{Edit, Wait, other_limit, wrong_kind};
 use crate::primitives::methods::{common_setters, record_methods};
+use crate::protocol::admission::Share;
 use crate::protocol::lock::resize;
-use crate::protocol::queue::Share;
 use crate::record::{Kind, MAX_PERMITS, Mode};
 use crate::types::error::{Error, ErrorKind, Result};
 
@@ -44,15 +40,9 @@ pub struct Semaphore {
 }
 
 impl Semaphore {
-    pub(crate) fn new(
-        client: Arc<Client>,
-        name: String,
-        limit: u32,
-        session: Option<Arc<SessionHandle>>,
-    ) -> Self {
+    pub(crate) fn new(target: AcquireRequest, limit: u32) -> Self {
         let want = Share { mode: Mode::Shared, limit, queue: true, ..Share::ALONE };
-        let alone = AcquireRequest::alone(client, Kind::Semaphore, name);
-        Self { target: AcquireRequest { want, session, ..alone }, options: LockOptions::default() }
+        Self { target: AcquireRequest { want, ..target }, options: LockOptions::default() }
     }
 
     /// The number of permits that this handle was opened with.
@@ -102,15 +92,19 @@ impl Semaphore {
         check_limit(limit)?;
         let target = self.target.clone();
         let before = self.limit();
-        let written = self.target.rewrite(Edit::UNHURRIED, move |found, nonce, now| match found {
+        let written = self.target.rewrite(Edit::UNHURRIED, move |found, now| match found {
             None => {
                 let message = format!("the semaphore {:?} has no record yet", target.name);
                 Err(Error::new(ErrorKind::NotHeld, message))
             }
-            Some(found) if found.kind != Kind::Semaphore => Err(target.other_kind(found.kind)),
+            Some(found) if found.kind != Kind::Semaphore => {
+                Err(wrong_kind(&target.name, target.kind, found.kind))
+            }
             Some(found) if found.limit == limit => Ok(None),
-            Some(found) if found.limit != before => Err(target.other_limit(found.limit)),
-            Some(found) => Ok(Some(resize(found, limit, nonce, now))),
+            Some(found) if found.limit != before => {
+                Err(other_limit(&target.name, before, found.limit))
+            }
+            Some(found) => Ok(Some(resize(found, limit, now))),
         });
         written.await?;
         let mut resized = self.clone();

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::driver::AcquireRequest;
 use crate::driver::client::Client;
 use crate::driver::session_handle::{SessionHandle, open_session};
 use crate::lease::guard::{Exit, ReleaseOutcome};
@@ -16,6 +17,7 @@ use crate::primitives::lock::Lock;
 use crate::primitives::methods::common_setters;
 use crate::primitives::rwlock::RwLock;
 use crate::primitives::semaphore::Semaphore;
+use crate::record::Kind;
 use crate::types::error::Result;
 use crate::types::holder::HolderId;
 
@@ -82,17 +84,21 @@ impl Session {
 
     /// The lock called `name`, under this session. Its TTL is the session's.
     pub fn lock(&self, name: impl Into<String>) -> Lock {
-        Lock::new(Arc::clone(&self.client), name.into(), Some(Arc::clone(&self.open)))
+        Lock::new(self.target(Kind::Lock, name))
     }
 
     /// The read-write lock called `name`, under this session.
     pub fn rwlock(&self, name: impl Into<String>) -> RwLock {
-        RwLock::new(Arc::clone(&self.client), name.into(), Some(Arc::clone(&self.open)))
+        RwLock::new(self.target(Kind::RwLock, name))
     }
 
     /// The semaphore called `name` with `limit` permits, under this session.
     pub fn semaphore(&self, name: impl Into<String>, limit: u32) -> Semaphore {
-        Semaphore::new(Arc::clone(&self.client), name.into(), limit, Some(Arc::clone(&self.open)))
+        Semaphore::new(self.target(Kind::Semaphore, name), limit)
+    }
+
+    fn target(&self, kind: Kind, name: impl Into<String>) -> AcquireRequest {
+        AcquireRequest { session: Some(Arc::clone(&self.open)), ..self.client.target(kind, name) }
     }
 
     /// Whether the lease is held now, by this process's clocks. Once false, it stays false.
@@ -129,9 +135,9 @@ impl Session {
     /// Dropping the future does not stop it.
     pub async fn close(self) -> Result<ReleaseOutcome> {
         let Self { client, open } = self;
-        let context = Arc::clone(&client);
+        let own = Arc::clone(&client);
         let work = async move {
-            context.release_all(|_, state| state.is_under(&open.state)).await;
+            own.release_all(|_, state| state.is_under(&open.state)).await;
             open.guard.exit(Exit::Release).await
         };
         client.call(work).await

@@ -3,7 +3,8 @@
 //!
 //! **Invariants.** Ownership changes only by a compare-and-swap on the version from which the decision was
 //! made. The record's token never falls, and every acquisition gets a larger one. A record is never deleted.
-//! Only an acquisition's own id allows it to renew or release. [`queue`] decides who may enter, and in which
+//! Each write gets a new nonce from its writer, so no decision sets one.
+//! Only an acquisition's own id allows it to renew or release. [`admission`] decides who may enter, and in which
 //! order.
 
 use std::borrow::Cow;
@@ -11,12 +12,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::protocol::admission::{self, Admission, Share, grant_waiters};
 use crate::protocol::expiry::{Evidence, Rule, is_past};
-use crate::protocol::queue::{self, Admission, Share, grant_waiters};
 use crate::record::{
     BreakMark, Ended, Kind, Lease, MAX_TTL, MAX_WAITERS, MIN_TTL, Mode, Payload, Record, Ticket,
 };
-use crate::types::holder::{HolderId, Identity, Nonce, Owner};
+use crate::types::holder::{HolderId, Identity, Owner};
 use crate::types::time::{BootTime, WallTime};
 use crate::types::token::FencingToken;
 
@@ -37,8 +38,6 @@ pub struct Acquire {
     pub identity: Option<Identity>,
     /// A payload to set. `None` keeps the payload on record.
     pub payload: Option<Payload>,
-    /// New for this write.
-    pub nonce: Nonce,
     /// The new token must be larger than this one, whatever the record says. It is the largest token that
     /// this process has seen under the name. Without a record, it is at least the upper bound of the store's
     /// time in microseconds, so that tokens still rise after a record was deleted (hazard H9).
@@ -87,8 +86,7 @@ pub fn acquire(
 ) -> AcquireDecision {
     let now = evidence.now.wall;
     let Some(found) = found else {
-        let mut record = Record::free_of(intent.kind, intent.above, intent.nonce);
-        record.limit = intent.want.limit;
+        let mut record = Record::free(intent.kind, intent.want.limit, intent.above);
         add_holder(&mut record, now, intent);
         return AcquireDecision::Write { record: Box::new(record), takeover: None };
     };
@@ -104,7 +102,7 @@ pub fn acquire(
     if found.done.as_ref().is_some_and(|done| !is_past(done, evidence.store)) {
         return AcquireDecision::Done;
     }
-    match queue::admit(found, evidence, intent.id, &intent.want) {
+    match admission::admit(found, evidence, intent.id, &intent.want) {
         Ok(Admission::Open { mut record, takeover }) => {
             record.done = None;
             record.waiters.retain(|ticket| ticket.id != intent.id);
@@ -113,10 +111,7 @@ pub fn acquire(
             AcquireDecision::Write { record: Box::new(record), takeover }
         }
         Ok(Admission::Closed { record, until }) => enqueue_or_wait(record, until, now, intent),
-        Ok(Admission::Advanced(mut record)) => {
-            record.nonce = intent.nonce;
-            AcquireDecision::Advance(Box::new(record))
-        }
+        Ok(Admission::Advanced(record)) => AcquireDecision::Advance(Box::new(record)),
         Err(session) => AcquireDecision::CheckSession(session),
     }
 }
@@ -136,13 +131,11 @@ fn enqueue_or_wait(
     let ticket = Ticket::new(id, session, want.mode, want.permits, ttl, now, owner);
     let mut record = record.into_owned();
     record.waiters.push(ticket);
-    record.nonce = intent.nonce;
     AcquireDecision::Queue(Box::new(record))
 }
 
 fn add_holder(record: &mut Record, now: WallTime, intent: &Acquire) {
     record.token = record.token.max(intent.above).next();
-    record.nonce = intent.nonce;
     let owner = intent.owner.clone();
     let mut lease = Lease::acquired(intent.id, record.token, intent.ttl, now, owner);
     (lease.mode, lease.permits) = (intent.want.mode, intent.want.permits);
@@ -164,20 +157,10 @@ pub fn claim(found: &Record, intent: &Acquire, now: WallTime) -> Record {
     for lease in record.holders.iter_mut().filter(|lease| lease.id == intent.id) {
         lease.session = intent.want.session.and(lease.session);
         lease.renew(now, intent.renews_in.filter(|_| lease.session.is_none()));
-        (lease.owner, lease.identity) = (intent.owner.clone(), intent.identity.clone());
+        (lease.owner.known, lease.identity) = (intent.owner.clone(), intent.identity.clone());
     }
     record.payload = intent.payload.clone().or(record.payload);
-    record.nonce = intent.nonce;
     record
-}
-
-/// The decision about a write of a holder.
-#[derive(Clone, Debug, PartialEq)]
-pub enum HolderDecision {
-    /// The holder is still on record. Write this record over the version that was read.
-    Write(Box<Record>),
-    /// The holder is no longer on record.
-    Gone(Gone),
 }
 
 /// The reason why a holder may no longer use its entry.
@@ -262,19 +245,15 @@ pub fn renew(
     found: &Record,
     own: OwnEntry,
     with: Renewal<'_>,
-    nonce: Nonce,
     now: WallTime,
-) -> HolderDecision {
+) -> Result<Record, Gone> {
     let mut record = found.clone();
-    let Some(lease) = entry(&mut record, own) else {
-        return HolderDecision::Gone(reason_gone(found, own.id));
-    };
+    let lease = entry(&mut record, own)?;
     lease.renew(now, with.next_in);
     let renewals = lease.renewals;
     lease.session = lease.session.filter(|_| !with.leaves_session);
     // The waiter that announced itself may have died. Others announce themselves again.
     record.wanted_since = record.wanted_since.filter(|_| renewals % ANNOUNCED != 0);
-    record.nonce = nonce;
     record.reserve(with.reserve);
     if record.kind == Kind::Session {
         // Its owner has read them.
@@ -283,7 +262,7 @@ pub fn renew(
     if let Some(payload) = with.payload {
         record.payload = Some(payload.clone());
     }
-    HolderDecision::Write(Box::new(record))
+    Ok(record)
 }
 
 /// Decides on the release of a holder's own lease. The same write grants the lock to the first waiters. With
@@ -292,16 +271,13 @@ pub fn release(
     found: &Record,
     own: OwnEntry,
     linger: Option<Duration>,
-    nonce: Nonce,
     now: WallTime,
-) -> HolderDecision {
+) -> Result<Record, Gone> {
     if found.break_of(own.id).is_some() {
-        return HolderDecision::Write(Box::new(remove(found, own.id, Ended::Released, nonce, now)));
+        return Ok(remove(found, own.id, Ended::Released, now));
     }
     let mut record = found.clone();
-    let Some(lease) = entry(&mut record, own) else {
-        return HolderDecision::Gone(reason_gone(found, own.id));
-    };
+    let lease = entry(&mut record, own)?;
     match linger {
         Some(rest) => {
             lease.ttl = rest.clamp(MIN_TTL, MAX_TTL);
@@ -315,48 +291,38 @@ pub fn release(
             grant_waiters(&mut record, now);
         }
     }
-    record.nonce = nonce;
-    HolderDecision::Write(Box::new(record))
+    Ok(record)
 }
 
-/// Checks that a holder is still on record.
-///
-/// # Errors
-/// The reason why it is not.
-pub fn confirm(found: &Record, own: OwnEntry) -> Result<(), Gone> {
-    let is_held = found.holders.iter().any(|lease| own.is_held_by(lease));
-    if is_held && found.break_of(own.id).is_none() {
-        Ok(())
-    } else {
-        Err(reason_gone(found, own.id))
-    }
+/// The place of a holder's entry in the record, or the reason why the holder may no longer use it.
+pub fn confirm(found: &Record, own: OwnEntry) -> Result<usize, Gone> {
+    let place = found.holders.iter().position(|lease| own.is_held_by(lease));
+    place.filter(|_| found.break_of(own.id).is_none()).ok_or_else(|| reason_gone(found, own.id))
 }
 
 /// The record with the news that a process without a ticket waits for the holders. `None` if they can know
 /// that already.
-pub fn announce_wait(found: &Record, since: WallTime, nonce: Nonce) -> Option<Record> {
-    let mut record = found.lacks_announcement().then(|| found.clone())?;
-    (record.wanted_since, record.nonce) = (Some(since), nonce);
+pub fn announce_wait(found: &Record, since: WallTime) -> Option<Record> {
+    let is_news = !found.holders.is_empty() && found.waited_for_since().is_none();
+    let mut record = is_news.then(|| found.clone())?;
+    record.wanted_since = Some(since);
     Some(record)
 }
 
 /// Decides on a downgrade of a writer's own entry to a reader's. The same write grants the lock to readers at
 /// the head of the queue.
-pub fn downgrade(found: &Record, own: OwnEntry, nonce: Nonce, now: WallTime) -> HolderDecision {
+pub fn downgrade(found: &Record, own: OwnEntry, now: WallTime) -> Result<Record, Gone> {
     let mut record = found.clone();
-    let Some(lease) = entry(&mut record, own) else {
-        return HolderDecision::Gone(reason_gone(found, own.id));
-    };
+    let lease = entry(&mut record, own)?;
     lease.mode = Mode::Shared;
     grant_waiters(&mut record, now);
-    record.nonce = nonce;
-    HolderDecision::Write(Box::new(record))
+    Ok(record)
 }
 
 /// A holder's own entry, if it was neither released nor broken.
-pub(super) fn entry(record: &mut Record, own: OwnEntry) -> Option<&mut Lease> {
-    let is_broken = record.break_of(own.id).is_some();
-    record.holders.iter_mut().find(|lease| own.is_held_by(lease) && !is_broken)
+pub(super) fn entry(record: &mut Record, own: OwnEntry) -> Result<&mut Lease, Gone> {
+    let place = confirm(record, own)?;
+    Ok(&mut record.holders[place])
 }
 
 pub(crate) fn reason_gone(found: &Record, id: HolderId) -> Gone {
@@ -378,39 +344,26 @@ pub(crate) fn reason_gone(found: &Record, id: HolderId) -> Gone {
     }
 }
 
-/// The record that voids an abandoned acquisition: the same content with a new nonce, and without the
-/// acquisition's entry and ticket. A late write expects the version that this one replaces, so it can never
-/// land (hazard H2).
-pub fn void_entry(found: &Record, id: HolderId, nonce: Nonce, now: WallTime) -> Record {
-    remove(found, id, Ended::Abandoned, nonce, now)
-}
-
 /// The record without the entry and the ticket of `id`. The same write grants the lock to the first waiters.
-pub(crate) fn remove(
-    found: &Record,
-    id: HolderId,
-    ended: Ended,
-    nonce: Nonce,
-    now: WallTime,
-) -> Record {
+///
+/// It is also written if `id` is not on record. A late write of `id` then finds another version (hazard H2).
+pub fn remove(found: &Record, id: HolderId, ended: Ended, now: WallTime) -> Record {
     let mut record = found.clone();
     record.retire_holder(id, ended, now);
     record.waiters.retain(|ticket| ticket.id != id);
     grant_waiters(&mut record, now);
-    record.nonce = nonce;
     record
 }
 
 /// The record after an operator's break. A marked entry stays until its holder releases it or its time is over,
 /// unless it ends `at_once` (hazard H47). Without marks, the break removes the result of finished work.
 ///
-/// The session of an entry must [have the mark](super::session::tell) before `now`. Its later renewals then
+/// The session of an entry must [have the mark](super::expiry::session::tell) before `now`. Its later renewals then
 /// no longer count for the holder, so the entry ends by time (hazard H48).
 pub fn break_lease(
     found: &Record,
     marks: &[BreakMark],
     at_once: impl Fn(&Lease) -> bool,
-    nonce: Nonce,
     now: WallTime,
 ) -> Record {
     let mut record = found.clone();
@@ -430,7 +383,6 @@ pub fn break_lease(
     }
     record.done.take_if(|_| marks.is_empty());
     grant_waiters(&mut record, now);
-    record.nonce = nonce;
     record
 }
 
@@ -441,28 +393,23 @@ pub(crate) fn may_be_declared_dead(found: &Record, lease: &Lease) -> bool {
     !found.may_have_handed_off(lease) && !is_cut && lease.released_at.is_none()
 }
 
-/// The record after a witness has seen the end of a holder and of all its work (hazard H42). The same write grants
-/// the lock to the first waiters.
-pub fn expire(found: &Record, id: HolderId, nonce: Nonce, now: WallTime) -> Record {
-    remove(found, id, Ended::Expired, nonce, now)
-}
-
 /// The record of a semaphore with a new limit. All holders keep their permits. If they hold more than the
 /// limit, the next waiter enters after enough releases.
-pub fn resize(found: &Record, limit: u32, nonce: Nonce, now: WallTime) -> Record {
+pub fn resize(found: &Record, limit: u32, now: WallTime) -> Record {
     let mut record = found.clone();
     record.limit = limit;
     grant_waiters(&mut record, now);
-    record.nonce = nonce;
     record
 }
 
 #[cfg(test)]
 mod tests {
+    //! `tests/it/properties/decisions.rs` has the rules that hold for every record.
+
     use super::*;
     use crate::protocol::expiry::contender_wait;
     use crate::protocol::testing::{
-        self, NOW, TTL, acquired, decide_after, id, nonce, own, released, renewal, token, written,
+        self, NOW, TTL, acquired, decide_after, id, own, released, renewal, token,
     };
 
     fn intent(number: u128) -> Acquire {
@@ -483,44 +430,6 @@ mod tests {
     }
 
     #[test]
-    fn new_record_starts_above_the_given_token() {
-        let record = held_by(1);
-        assert_eq!(record.token, token(101));
-        assert_eq!(record.holders[0].token, token(101));
-        assert_eq!(record.nonce, nonce(1));
-        assert_eq!(record.holders[0].expires_at, NOW.wall.plus(TTL));
-    }
-
-    #[test]
-    fn free_lock_is_acquired_with_the_next_token_and_keeps_its_payload() {
-        let mut free = Record::free(token(500), nonce(0));
-        free.payload = Some(Payload::from_json_str("[1]").unwrap());
-        let AcquireDecision::Write { record, takeover } = decide(Some(&free), &intent(1)) else {
-            panic!("free")
-        };
-        assert_eq!(record.token, token(501));
-        assert_eq!(takeover, None);
-        assert_eq!(record.payload, free.payload);
-    }
-
-    #[test]
-    fn new_token_exceeds_every_token_that_the_process_has_seen() {
-        let free = Record::free(token(7), nonce(0));
-        let record = acquired(decide(Some(&free), &intent(1)));
-        assert_eq!(record.token, token(101));
-    }
-
-    #[test]
-    fn new_payload_replaces_the_old_one() {
-        let mut intent = intent(1);
-        intent.payload = Some(Payload::from_json_str("2").unwrap());
-        let mut free = Record::free(token(7), nonce(0));
-        free.payload = Some(Payload::from_json_str("1").unwrap());
-        let record = acquired(decide(Some(&free), &intent));
-        assert_eq!(record.payload, intent.payload);
-    }
-
-    #[test]
     fn contender_waits_for_a_lease_and_then_takes_over() {
         let held = held_by(1);
         let end = NOW.boot.plus(contender_wait(TTL));
@@ -537,49 +446,12 @@ mod tests {
     }
 
     #[test]
-    fn landed_write_of_the_same_acquisition_is_recognised() {
-        assert_eq!(decide(Some(&held_by(1)), &intent(1)), AcquireDecision::AlreadyHeld);
-    }
-
-    #[test]
-    fn renewal_changes_only_its_own_entry_and_the_nonce() {
-        let held = held_by(1);
-        let later = NOW.wall.plus(TTL);
-        let renewed = written(renew(&held, own(1), Renewal::default(), nonce(8), later));
-        let mut expected = held.clone();
-        expected.nonce = nonce(8);
-        expected.holders[0].renewals = 1;
-        expected.holders[0].renewed_at = later;
-        expected.holders[0].expires_at = later.plus(TTL);
-        assert_eq!(renewed, expected);
-    }
-
-    #[test]
-    fn renewal_can_set_the_payload_and_announce_the_next_one() {
-        let payload = Payload::from_json_str("{\"at\": 3}").unwrap();
-        let with =
-            Renewal { payload: Some(&payload), next_in: Some(TTL / 3), ..Renewal::default() };
-        let renewed = written(renew(&held_by(1), own(1), with, nonce(8), NOW.wall));
-        assert_eq!(renewed.payload, Some(payload));
-        assert_eq!(renewed.holders[0].renews_at, Some(NOW.wall.plus(TTL / 3)));
-    }
-
-    #[test]
-    fn release_frees_the_lock_and_keeps_the_counter() {
-        let held = held_by(1);
-        let freed = released(&held, 1);
-        assert!(freed.holders.is_empty());
-        assert_eq!(freed.token, held.token);
-        assert_eq!(freed.tenure(id(1)).unwrap().ended, Ended::Released);
-    }
-
-    #[test]
     fn lingering_entry_excludes_others_but_is_no_holder() {
         let rest = Duration::from_secs(40);
         let held = held_by(1);
-        let lingering = written(release(&held, own(1), Some(rest), nonce(8), NOW.wall));
+        let lingering = release(&held, own(1), Some(rest), NOW.wall).unwrap();
         assert_eq!(lingering.holders[0].ttl, rest);
-        assert_eq!(renewal(&lingering, own(1)), HolderDecision::Gone(Gone::Released));
+        assert_eq!(renewal(&lingering, own(1)), Err(Gone::Released));
         assert!(matches!(decide(Some(&lingering), &intent(2)), AcquireDecision::HeldUntil(_)));
         let record = acquired(watch(Some(&lingering), &intent(2), contender_wait(rest)));
         assert_eq!(record.tenure(id(1)).unwrap().ended, Ended::Released);
@@ -588,7 +460,7 @@ mod tests {
     #[test]
     fn shorter_linger_is_rounded_up_to_the_smallest_ttl() {
         let rest = Duration::from_millis(3);
-        let lingering = written(release(&held_by(1), own(1), Some(rest), nonce(8), NOW.wall));
+        let lingering = release(&held_by(1), own(1), Some(rest), NOW.wall).unwrap();
         assert_eq!(lingering.holders[0].ttl, MIN_TTL);
     }
 
@@ -598,63 +470,32 @@ mod tests {
         let by = Some("ops".to_owned());
         let reason = Some("stuck".to_owned());
         let mark = BreakMark { id: id(1), by: by.clone(), reason: reason.clone() };
-        let broken = break_lease(&held, &[mark], |_| true, nonce(3), NOW.wall);
+        let broken = break_lease(&held, &[mark], |_| true, NOW.wall);
         assert_eq!(broken.token, held.token);
         assert!(broken.holders.is_empty());
         let freed = released(&held, 1);
         let taken = acquired(watch(Some(&held), &intent(2), contender_wait(TTL)));
-        let why = |record: &Record| match renewal(record, own(1)) {
-            HolderDecision::Gone(gone) => gone,
-            HolderDecision::Write(_) => panic!("must not renew"),
-        };
+        let why = |record: &Record| renewal(record, own(1)).unwrap_err();
         assert_eq!(why(&broken), Gone::Broken { by, reason });
         assert_eq!(why(&freed), Gone::Released);
         assert_eq!(why(&taken), Gone::TakenOver(Some(taken.token)));
-        assert_eq!(why(&Record::free(token(1), nonce(1))), Gone::TakenOver(None));
-        assert!(matches!(
-            release(&taken, own(1), None, nonce(9), NOW.wall),
-            HolderDecision::Gone(Gone::TakenOver(Some(_)))
-        ));
+        assert_eq!(why(&Record::free(Kind::Lock, 1, token(1))), Gone::TakenOver(None));
+        assert!(matches!(release(&taken, own(1), None, NOW.wall), Err(Gone::TakenOver(Some(_)))));
     }
 
     #[test]
     fn renewal_by_another_process_reveals_a_clone() {
-        let once = written(renewal(&held_by(1), own(1)));
+        let once = renewal(&held_by(1), own(1)).unwrap();
         let twice = OwnEntry { renewals: 1, ..own(1) };
-        let twice = written(renewal(&once, twice));
-        let cloned = HolderDecision::Gone(Gone::Cloned);
+        let twice = renewal(&once, twice).unwrap();
+        let cloned = Err(Gone::Cloned);
         let doubtful = OwnEntry { unresolved: true, ..own(1) };
         for found in [&once, &twice] {
             assert_eq!(renewal(found, own(1)), cloned);
-            assert_eq!(release(found, own(1), None, nonce(10), NOW.wall), cloned);
+            assert_eq!(release(found, own(1), None, NOW.wall), cloned);
         }
         // One renewal may have landed without a response, but not two.
-        written(renewal(&once, doubtful));
+        renewal(&once, doubtful).unwrap();
         assert_eq!(renewal(&twice, doubtful), cloned);
-    }
-
-    #[test]
-    fn void_entry_removes_only_the_abandoned_acquisition() {
-        let abandoned = held_by(1);
-        let shut = void_entry(&abandoned, id(1), nonce(9), NOW.wall);
-        assert!(shut.holders.is_empty());
-        assert_eq!((shut.token, shut.nonce), (abandoned.token, nonce(9)));
-        let others = held_by(2);
-        let shut = void_entry(&others, id(1), nonce(9), NOW.wall);
-        let mut expected = others.clone();
-        expected.nonce = nonce(9);
-        assert_eq!(shut, expected);
-    }
-
-    #[test]
-    fn history_keeps_the_last_sixteen_tenures() {
-        let mut record = held_by(1);
-        for number in 2..30 {
-            let next = acquired(decide(Some(&released(&record, number - 1)), &intent(number)));
-            assert!(next.token > record.token);
-            record = next;
-        }
-        assert_eq!(record.history.len(), 16);
-        assert_eq!(record.history.last().unwrap().id, id(28));
     }
 }

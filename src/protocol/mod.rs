@@ -4,15 +4,12 @@
 //! and simulation run the same code. `docs/PROTOCOL.md` explains why it is safe, and lists the hazards that
 //! comments name.
 
+pub mod admission;
 pub mod expiry;
 pub mod fencing;
-pub mod handoff;
 pub mod latch;
 pub mod lock;
 pub mod once;
-pub mod queue;
-pub mod quorum;
-pub mod session;
 pub mod shards;
 #[cfg(test)]
 mod testing;

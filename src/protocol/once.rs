@@ -8,9 +8,8 @@
 
 use std::time::Duration;
 
-use crate::protocol::lock::{HolderDecision, OwnEntry, entry, reason_gone};
+use crate::protocol::lock::{Gone, OwnEntry, entry};
 use crate::record::{Done, Ended, Payload, Record};
-use crate::types::holder::Nonce;
 use crate::types::time::WallTime;
 
 /// The result of a run.
@@ -27,28 +26,22 @@ pub fn finish(
     found: &Record,
     own: OwnEntry,
     finish: &Finish,
-    nonce: Nonce,
     now: WallTime,
-) -> HolderDecision {
+) -> Result<Record, Gone> {
     let mut record = found.clone();
-    let Some(lease) = entry(&mut record, own) else {
-        return HolderDecision::Gone(reason_gone(found, own.id));
-    };
+    let lease = entry(&mut record, own)?;
     let done = Done::of(lease, finish.result.clone(), finish.retention, now);
     record.done = Some(done);
     record.retire(|_| Some(Ended::Finished), now);
-    record.nonce = nonce;
-    HolderDecision::Write(Box::new(record))
+    Ok(record)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::protocol::expiry::{Evidence, StoreTime, contender_wait};
-    use crate::protocol::lock::{AcquireDecision, Gone, Renewal, acquire, release, renew};
-    use crate::protocol::testing::{
-        NOW, TTL, acquired, decide_after, id, intent, nonce, own, wall, written,
-    };
+    use crate::protocol::lock::{AcquireDecision, Renewal, acquire, release, renew};
+    use crate::protocol::testing::{NOW, TTL, acquired, decide_after, id, intent, own, wall};
     use crate::record::Kind;
 
     const HOUR: Duration = Duration::from_secs(3600);
@@ -77,7 +70,7 @@ mod tests {
 
     fn done_by(number: u128, retention: Option<Duration>) -> Record {
         let running = run_by(None, number);
-        written(finish(&running, own(number), &left(retention), nonce(9), wall(7)))
+        finish(&running, own(number), &left(retention), wall(7)).unwrap()
     }
 
     /// The store's clock `age` after the record was written.
@@ -98,7 +91,7 @@ mod tests {
         assert_eq!((running.kind, running.done.clone()), (Kind::Once, None));
         let record = done_by(1, Some(HOUR));
         assert!(record.holders.is_empty());
-        assert_eq!((record.token, record.nonce), (running.token, nonce(9)));
+        assert_eq!(record.token, running.token);
         assert_eq!(record.tenure(id(1)).unwrap().ended, Ended::Finished);
         let done = record.done.unwrap();
         assert_eq!((done.result.to_json(), done.at), ("[42]".to_owned(), wall(7)));
@@ -117,24 +110,23 @@ mod tests {
     fn only_the_holder_on_record_records_a_result() {
         let running = run_by(None, 1);
         let taken = acquired(decide(Some(&running), 2, contender_wait(TTL), None));
-        let by =
-            |record: &Record, number| finish(record, own(number), &left(None), nonce(8), wall(9));
+        let by = |record: &Record, number| finish(record, own(number), &left(None), wall(9));
         let taken_over = Gone::TakenOver(Some(taken.token));
-        assert_eq!(by(&taken, 1), HolderDecision::Gone(taken_over));
-        assert!(written(by(&taken, 2)).done.is_some());
-        let failed = written(release(&running, own(1), None, nonce(8), wall(9)));
-        assert_eq!(by(&failed, 1), HolderDecision::Gone(Gone::Released));
-        let cloned = written(renew(&running, own(1), Renewal::default(), nonce(8), wall(9)));
-        assert_eq!(by(&cloned, 1), HolderDecision::Gone(Gone::Cloned));
+        assert_eq!(by(&taken, 1), Err(taken_over));
+        assert!(by(&taken, 2).unwrap().done.is_some());
+        let failed = release(&running, own(1), None, wall(9)).unwrap();
+        assert_eq!(by(&failed, 1), Err(Gone::Released));
+        let cloned = renew(&running, own(1), Renewal::default(), wall(9)).unwrap();
+        assert_eq!(by(&cloned, 1), Err(Gone::Cloned));
     }
 
     #[test]
     fn own_result_is_recognised_after_it_has_expired() {
         let record = done_by(1, Some(HOUR));
-        let finished = HolderDecision::Gone(Gone::Finished);
-        assert_eq!(finish(&record, own(1), &left(None), nonce(8), wall(9)), finished);
+        let finished = Err(Gone::Finished);
+        assert_eq!(finish(&record, own(1), &left(None), wall(9)), finished);
         let again = acquired(decide(Some(&record), 2, Duration::ZERO, aged(HOUR + MARGIN)));
-        assert_eq!(finish(&again, own(1), &left(None), nonce(8), wall(9)), finished);
+        assert_eq!(finish(&again, own(1), &left(None), wall(9)), finished);
     }
 
     #[test]

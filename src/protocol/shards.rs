@@ -11,10 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::queue::grant_waiters;
+use crate::protocol::admission::grant_waiters;
 use crate::record::{Ended, Payload, Record};
 use crate::types::error::Result;
-use crate::types::holder::{HolderId, Nonce};
+use crate::types::holder::HolderId;
 use crate::types::time::WallTime;
 use crate::types::token::FencingToken;
 
@@ -177,12 +177,11 @@ pub fn assign(
     found: &Record,
     next: &Assignment,
     ended: &BTreeMap<HolderId, Ended>,
-    nonce: Nonce,
     now: WallTime,
 ) -> Result<Record> {
     let mut record = found.clone();
     record.retire(|lease| ended.get(&lease.id).cloned(), now);
-    (record.token, record.nonce) = (found.token.next(), nonce);
+    record.token = found.token.next();
     record.payload = Some(Payload::result_of(next)?);
     grant_waiters(&mut record, now);
     Ok(record)

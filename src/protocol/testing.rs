@@ -2,13 +2,11 @@
 
 use std::time::Duration;
 
+use crate::protocol::admission::Share;
 use crate::protocol::expiry::{Evidence, Observations, Sessions};
-use crate::protocol::lock::{
-    Acquire, AcquireDecision, HolderDecision, OwnEntry, Renewal, release, renew,
-};
-use crate::protocol::queue::Share;
+use crate::protocol::lock::{Acquire, AcquireDecision, Gone, OwnEntry, Renewal, release, renew};
 use crate::record::{Kind, Record};
-use crate::types::holder::{HolderId, Nonce, Owner};
+use crate::types::holder::{HolderId, Owner};
 use crate::types::time::{BootTime, ClockReading, WallTime};
 use crate::types::token::FencingToken;
 
@@ -24,10 +22,6 @@ pub(super) fn token(value: u64) -> FencingToken {
 
 pub(super) fn id(number: u128) -> HolderId {
     HolderId::from_random(number)
-}
-
-pub(super) fn nonce(number: u128) -> Nonce {
-    Nonce::from_random(number)
 }
 
 pub(super) fn own(number: u128) -> OwnEntry {
@@ -48,7 +42,6 @@ pub(super) fn intent(kind: Kind, number: u128, above: u64) -> Acquire {
         owner: Owner { label: number.to_string(), note: Some("n".into()), ..Owner::default() },
         identity: None,
         payload: None,
-        nonce: nonce(number),
         above: token(above),
         reserve: 0,
         renews_in: None,
@@ -66,8 +59,8 @@ pub(super) fn decide_after<T>(
         observations.note(found, NOW.boot);
     }
     let now = ClockReading { boot: NOW.boot.plus(watched), ..NOW };
-    let sessions = &Sessions::NONE;
-    decide(found, &Evidence { now, observations, store: None, sessions })
+    let sessions = &Sessions::new();
+    decide(found, &Evidence { now, observations, store: None, identity: None, sessions })
 }
 
 /// The record that makes a contender the holder.
@@ -79,22 +72,13 @@ pub(super) fn acquired(decision: AcquireDecision) -> Record {
     }
 }
 
-/// The record that a holder writes.
-#[track_caller]
-pub(super) fn written(decision: HolderDecision) -> Record {
-    match decision {
-        HolderDecision::Write(record) => *record,
-        HolderDecision::Gone(gone) => panic!("{gone:?}"),
-    }
-}
-
 /// The record after a holder has released it.
 #[track_caller]
 pub(super) fn released(found: &Record, number: u128) -> Record {
-    written(release(found, own(number), None, nonce(99), NOW.wall))
+    release(found, own(number), None, NOW.wall).unwrap()
 }
 
 /// The decision about a renewal that changes nothing else.
-pub(super) fn renewal(found: &Record, own: OwnEntry) -> HolderDecision {
-    renew(found, own, Renewal::default(), nonce(98), NOW.wall)
+pub(super) fn renewal(found: &Record, own: OwnEntry) -> Result<Record, Gone> {
+    renew(found, own, Renewal::default(), NOW.wall)
 }

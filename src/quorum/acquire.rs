@@ -6,8 +6,7 @@ use futures::future::{FutureExt, join_all, select_all};
 use tokio::sync::oneshot;
 
 use crate::driver::Attempt;
-use crate::inspect::lock_info::LockInfo;
-use crate::lease::context::ended_early;
+use crate::inspect::LockInfo;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LeaseConfig;
 use crate::machine::Wait;
@@ -17,7 +16,7 @@ use crate::quorum::round::{QuorumContext, Round, RoundFailure};
 use crate::quorum::{QuorumLock, no_majority};
 use crate::runtime::backoff::{Backoff, POLLING, RETRYING};
 use crate::runtime::clock::{BootTime, timeout};
-use crate::types::error::{Error, ErrorKind, Result};
+use crate::types::error::{Error, ErrorKind, Result, ended_early};
 use crate::types::token::FencingToken;
 
 /// Rounds of a call that does not wait, if others are faster and no holder is visible.
@@ -36,7 +35,7 @@ impl QuorumLock {
             terms: LeaseConfig { max_hold: None, ..terms.clone() }.into(),
             needed: quorum.majority(),
         };
-        let rng = quorum.members[0].store.rng();
+        let rng = &quorum.members[0].store.rng;
         let acquire = QuorumAcquire {
             context: Arc::new(context),
             terms,

@@ -41,7 +41,7 @@ use crate::types::error::{Error, ErrorKind, Result};
 pub(super) fn guard_of(mut round: Round, terms: &LeaseConfig) -> Result<LockGuard, Vec<LockGuard>> {
     let context = Arc::clone(&round.context);
     let held = round.guards().filter(|member| member.is_held());
-    let states: Vec<_> = held.map(|member| Arc::clone(member.state())).collect();
+    let states: Vec<_> = held.map(|member| Arc::clone(&member.state)).collect();
     if states.len() < context.needed {
         return Err(round.take_guards());
     }
@@ -53,7 +53,7 @@ pub(super) fn guard_of(mut round: Round, terms: &LeaseConfig) -> Result<LockGuar
     let (sender, commands) = mpsc::unbounded_channel();
     let task = CompositeTask { state: Arc::clone(&state), round, commands };
     context.members[0].untracked.spawn(task.run());
-    Ok(LockGuard::new(state, Arc::new(sender)))
+    Ok(LockGuard { state, writer: Arc::new(sender) })
 }
 
 impl LeaseWriter for mpsc::UnboundedSender<Command> {
@@ -91,7 +91,7 @@ impl CompositeTask {
                 self.round.close();
                 let end = *release_at.get_or_insert(now.plus(holder_validity(self.state.ttl)));
                 // A broken member keeps others out until the work has ended (hazard H47).
-                let is_over = !self.round.guards().any(|member| member.state().is_in_use());
+                let is_over = !self.round.guards().any(|member| member.state.is_in_use());
                 if now >= end || is_over || self.is_shut_down() {
                     return self.release_rest().await;
                 }
@@ -126,7 +126,7 @@ impl CompositeTask {
     fn next_repair(&self) -> BootTime {
         let context = &self.round.context;
         let every = context.terms.renew_every.unwrap_or(context.terms.ttl / 3);
-        context.clock().now().boot.plus(until_renewal(every, &**context.members[0].store.rng()))
+        context.clock().now().boot.plus(until_renewal(every, &*context.members[0].store.rng))
     }
 
     fn note(&mut self, number: usize, mut report: MemberReport) {
@@ -134,7 +134,7 @@ impl CompositeTask {
             // Another holder may have had this member since the deadline (hazard H43).
             if self.state.is_live() && !self.state.is_overdue() {
                 tracing::info!(lock = %self.state.name, member = number, "acquired one more member");
-                self.state.add_member(Arc::clone(guard.state()));
+                self.state.add_member(Arc::clone(&guard.state));
             } else {
                 report = MemberReport::Failed(lost(&LossReason::Expired));
             }
@@ -177,7 +177,7 @@ impl CompositeTask {
 
     /// Whether a shutdown of the members' stores has released the lease.
     fn is_shut_down(&self) -> bool {
-        let live = self.round.guards().filter(|member| member.state().is_live()).count();
+        let live = self.round.guards().filter(|member| member.state.is_live()).count();
         self.state.loss().is_none() && live < self.round.context.needed
     }
 

@@ -177,12 +177,12 @@ impl QuorumLock {
     }
 
     fn clock(&self) -> &Arc<dyn Clock> {
-        self.quorum.members[0].store.clock()
+        &self.quorum.members[0].store.clock
     }
 
     /// Refuses an invalid name before any store gets a request.
     fn check_name(&self) -> Result<()> {
-        key::key(self.quorum.members[0].store.prefix(), &self.name).map(drop)
+        key::key_of(Kind::Lock, &self.quorum.members[0].store.prefix, &self.name).map(drop)
     }
 }
 

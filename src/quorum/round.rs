@@ -12,9 +12,8 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, watch};
 
-use crate::driver::AcquireRequest;
 use crate::driver::client::Client;
-use crate::inspect::lock_info::LockInfo;
+use crate::inspect::LockInfo;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LeaseConfig;
 use crate::machine::Wait;
@@ -39,7 +38,7 @@ pub(super) struct QuorumContext {
 impl QuorumContext {
     /// The clock for everything that involves no single store.
     pub(super) fn clock(&self) -> &Arc<dyn Clock> {
-        self.members[0].store.clock()
+        &self.members[0].store.clock
     }
 }
 
@@ -88,7 +87,7 @@ impl Round {
     /// Starts to read every member.
     pub(super) fn begin(context: Arc<QuorumContext>) -> Self {
         let (sender, received) = mpsc::unbounded_channel();
-        let id = HolderId::from_random(context.members[0].store.rng().bits());
+        let id = HolderId::from_random(context.members[0].store.rng.bits());
         let reports = context.members.iter().map(|_| None).collect();
         let (proposal, caller) = (watch::Sender::new(None), watch::Sender::new(()));
         let round = Self { context, id, reports, proposal, received, sender, caller };
@@ -103,9 +102,9 @@ impl Round {
     /// A vote under a new identity of this acquisition.
     fn vote(&self, number: usize) -> MemberVote {
         let client = &self.context.members[number];
-        let id = self.id.alias(client.store.rng().bits());
+        let id = self.id.alias(client.store.rng.bits());
         let (name, terms) = (self.context.name.clone(), Arc::clone(&self.context.terms));
-        let request = AcquireRequest::alone(Arc::clone(client), Kind::Lock, name);
+        let request = client.target(Kind::Lock, name);
         MemberVote { request, terms, id, round: self.caller.subscribe() }
     }
 
@@ -115,7 +114,7 @@ impl Round {
             match &self.reports[number] {
                 // Its attempt continues.
                 None | Some(MemberReport::Open(_)) => continue,
-                Some(MemberReport::Landed(guard)) if guard.state().is_in_use() => continue,
+                Some(MemberReport::Landed(guard)) if guard.state.is_in_use() => continue,
                 Some(_) => self.reports[number] = None,
             }
             let (vote, sender) = (self.vote(number), self.sender.clone());

@@ -1,6 +1,6 @@
 //! The state of a quorum lock, for readers.
 
-use crate::inspect::lock_info::{HolderInfo, LockInfo, LockState};
+use crate::inspect::{HolderInfo, LockInfo, LockState};
 use crate::quorum::no_majority;
 use crate::types::error::Result;
 use crate::types::token::FencingToken;

@@ -1,5 +1,7 @@
 //! The members that have arrived at a latch.
 
+use serde::Serialize;
+
 use crate::record::{UnknownFields, key};
 use crate::types::time::WallTime;
 
@@ -9,12 +11,13 @@ pub const MAX_MEMBERS: u32 = 1024;
 pub const MAX_MEMBER: usize = 128;
 
 /// A member that has arrived.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Arrival {
     /// Its name: 1 to 128 bytes without control characters.
     pub member: String,
     /// The time of the arrival by the member's wall clock, for people.
     pub at: WallTime,
+    #[serde(flatten)]
     pub(super) unknown: UnknownFields,
 }
 

@@ -5,16 +5,16 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 use std::time::Duration;
 
-use chrono::DateTime;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::record::encode::clamp_to_rfc3339;
 use crate::record::error::{out_of_range, too_large, unexpected};
 use crate::record::{
-    Arrival, BreakMark, Done, Ended, FORMAT, Kind, Lease, MAX_HISTORY, MAX_HOLDERS, MAX_MEMBER,
+    Arrival, BreakMark, Done, FORMAT, Kind, Lease, MAX_HISTORY, MAX_HOLDERS, MAX_MEMBER,
     MAX_MEMBERS, MAX_PERMITS, MAX_RETENTION, MAX_TTL, MAX_WAITERS, MIN_RETENTION, MIN_TTL, Mode,
-    Payload, Record, RecordError, SharedTenure, TOKENS, Tenure, Ticket, UnknownFields,
+    OwnerEntry, Payload, Record, RecordError, SharedTenure, Stamp, TOKENS, Tenure, Ticket,
+    UnknownFields,
 };
 use crate::types::holder::{HolderId, Identity, Nonce, Owner};
 use crate::types::time::WallTime;
@@ -77,6 +77,7 @@ impl Record {
             |fields: &mut Fields, key: &str| fields.list(key, usize::MAX, "a list", break_mark);
         let ticket = |entry| ticket(entry, kind);
         Ok(Record {
+            format,
             kind,
             token,
             nonce,
@@ -96,7 +97,7 @@ impl Record {
 
 fn kind(fields: &mut Fields, expected: Kind) -> Decoded<Kind> {
     let found = fields.text("kind", 64)?;
-    let known = Kind::ALL.into_iter().find(|kind| kind.as_str() == found);
+    let known = from_word::<Kind>(&found);
     known.filter(|kind| kind.shares_keys_with(expected)).ok_or_else(|| {
         let fault = format!("this is a {found:?}, not {}", expected.described());
         RecordError { may_be_newer: known.is_none(), ..fields.error("kind", fault) }
@@ -125,7 +126,6 @@ fn lease(mut fields: Fields, kind: Kind, highest: FencingToken) -> Decoded<Lease
     let renewals = fields.integer("renewals", 0..=Lease::MAX_RENEWALS, "0 to 2^64 - 2")?;
     let stamped_at = fields.optional("stamped_at", Fields::time)?;
     let stamped = fields.lenient("stamped_renewals", Value::as_u64).zip(stamped_at);
-    let (owner, owner_unknown) = owner(&mut fields)?;
     Ok(Lease {
         id,
         token: fields.token_up_to("token", highest)?,
@@ -140,18 +140,17 @@ fn lease(mut fields: Fields, kind: Kind, highest: FencingToken) -> Decoded<Lease
         renews_at: fields.optional("renews_at", Fields::time)?,
         expires_at: fields.time("expires_at")?,
         released_at: fields.optional("released_at", Fields::time)?,
-        owner,
+        owner: owner(&mut fields)?,
         identity: fields.lenient("identity", |found| Identity::deserialize(found).ok()),
-        stamped: stamped.filter(|(count, _)| *count == renewals),
+        stamped: stamped
+            .map(|(stamped_renewals, stamped_at)| Stamp { stamped_at, stamped_renewals }),
         unknown: fields.rest,
-        owner_unknown,
     })
 }
 
 fn ticket(mut fields: Fields, kind: Kind) -> Decoded<Ticket> {
     let id = fields.id("id")?;
     let (mode, permits) = share(&mut fields, kind)?;
-    let (owner, owner_unknown) = owner(&mut fields)?;
     Ok(Ticket {
         id,
         session: fields.id("session")?,
@@ -159,10 +158,9 @@ fn ticket(mut fields: Fields, kind: Kind) -> Decoded<Ticket> {
         permits,
         ttl: fields.ttl("ttl_ms")?,
         since: fields.time("since")?,
-        owner,
+        owner: owner(&mut fields)?,
         earliest_token: fields.optional("earliest_token", Fields::token)?,
         unknown: fields.rest,
-        owner_unknown,
     })
 }
 
@@ -186,17 +184,15 @@ fn share(fields: &mut Fields, kind: Kind) -> Decoded<(Mode, u32)> {
 
 fn done(mut fields: Fields, highest: FencingToken) -> Decoded<Done> {
     let allowed = MIN_RETENTION.as_millis() as u64..=MAX_RETENTION.as_millis() as u64;
-    let (owner, owner_unknown) = owner(&mut fields)?;
     Ok(Done {
         result: Payload(fields.required("result")?),
         at: fields.time("at")?,
         token: fields.token_up_to("token", highest)?,
-        owner,
+        owner: owner(&mut fields)?,
         retention: fields.optional("retention_ms", |fields, key| {
             fields.integer(key, allowed, "1000 to 3155760000000").map(Duration::from_millis)
         })?,
         unknown: fields.rest,
-        owner_unknown,
     })
 }
 
@@ -216,18 +212,16 @@ fn arrivals(fields: &mut Fields, limit: u32) -> Decoded<Vec<Arrival>> {
 }
 
 fn tenure(mut fields: Fields) -> Decoded<SharedTenure> {
-    let (owner, owner_unknown) = owner(&mut fields)?;
     Ok(SharedTenure::from(Tenure {
         id: fields.id("id")?,
         token: fields.token("token")?,
-        owner,
+        owner: owner(&mut fields)?,
         from: fields.time("from")?,
         to: fields.time("to")?,
-        ended: ended(fields.text("ended", 64)?),
+        ended: from_word(&fields.text("ended", 64)?).expect("each word is a way to end"),
         by: fields.optional("by", |fields, key| fields.text(key, MAX_TEXT))?,
         reason: fields.optional("reason", |fields, key| fields.text(key, MAX_TEXT))?,
         unknown: fields.rest,
-        owner_unknown,
     }))
 }
 
@@ -239,14 +233,13 @@ fn break_mark(mut fields: Fields) -> Decoded<BreakMark> {
     })
 }
 
-fn ended(word: String) -> Ended {
-    let known = [Ended::Released, Ended::Expired, Ended::Broken, Ended::Finished, Ended::Abandoned];
-    known.into_iter().find(|ended| ended.as_str() == word).unwrap_or(Ended::Other(word))
+fn from_word<T: DeserializeOwned>(word: &str) -> Option<T> {
+    T::deserialize(Value::from(word)).ok()
 }
 
-fn owner(fields: &mut Fields) -> Decoded<(Owner, UnknownFields)> {
+fn owner(fields: &mut Fields) -> Decoded<OwnerEntry> {
     let mut fields = fields.object("owner")?;
-    let owner = Owner {
+    let known = Owner {
         label: fields.text("label", Owner::MAX_LABEL)?,
         host: fields.text("host", Owner::MAX_HOST)?,
         pid: fields.optional("pid", |fields, key| {
@@ -255,7 +248,7 @@ fn owner(fields: &mut Fields) -> Decoded<(Owner, UnknownFields)> {
         })?,
         note: fields.optional("note", |fields, key| fields.text(key, Owner::MAX_NOTE))?,
     };
-    Ok((owner, fields.rest))
+    Ok(OwnerEntry { known, unknown: fields.rest })
 }
 
 /// The fields of one object. Each read removes one, and the rest are unknown fields.
@@ -360,9 +353,8 @@ impl Fields {
 
     fn time(&mut self, key: &str) -> Decoded<WallTime> {
         let text = self.text(key, 64)?;
-        DateTime::parse_from_rfc3339(&text)
-            .map(|time| clamp_to_rfc3339(WallTime::from_micros(time.timestamp_micros())))
-            .map_err(|_| self.error(key, unexpected("an RFC 3339 time", format!("{text:?}"))))
+        let fault = || self.error(key, unexpected("an RFC 3339 time", format!("{text:?}")));
+        from_word(&text).ok_or_else(fault)
     }
 
     fn list<T>(

@@ -14,19 +14,11 @@ const MAX_SEGMENT: usize = 200;
 /// The first segment of the library's own keys: probes and sessions, never locks.
 pub(crate) const SCRATCH: &str = ".leaselock";
 
-/// The key of the lock `name` under `prefix`.
-///
-/// # Errors
-/// [`InvalidName`](ErrorKind::InvalidName), with the fault.
-pub(crate) fn key(prefix: &Path, name: &str) -> Result<Path> {
-    key_of(Kind::Lock, prefix, name)
-}
-
 /// The key of the record of this kind and `name` under `prefix`.
 ///
 /// # Errors
 /// [`InvalidName`](ErrorKind::InvalidName), with the fault.
-pub(crate) fn key_of(kind: Kind, prefix: &Path, name: &str) -> Result<Path> {
+pub fn key_of(kind: Kind, prefix: &Path, name: &str) -> Result<Path> {
     if let Some(fault) = fault(name) {
         let what = match kind {
             Kind::Once => "the key of work that is run once".to_owned(),
@@ -68,7 +60,7 @@ const fn suffix(kind: Kind) -> &'static str {
 }
 
 /// The name of the record of this kind at `key`. `None` if the key belongs to no such record.
-pub(crate) fn record_name(kind: Kind, prefix: &Path, key: &Path) -> Option<String> {
+pub fn record_name(kind: Kind, prefix: &Path, key: &Path) -> Option<String> {
     let below: Path = key.prefix_match(prefix)?.collect();
     let file = percent_decode_str(below.as_ref()).decode_utf8_lossy();
     let name = file.strip_suffix(suffix(kind))?.to_owned();
@@ -155,7 +147,7 @@ mod tests {
     #[test]
     fn names_become_keys_under_the_prefix_and_back() {
         let prefix = Path::from("team/locks");
-        let lock_key = |name| key(&prefix, name).unwrap();
+        let lock_key = |name| key_of(Kind::Lock, &prefix, name).unwrap();
         assert_eq!(lock_key("payments/42").as_ref(), "team/locks/payments/42.lock");
         let names = [
             "a",
@@ -172,7 +164,7 @@ mod tests {
         for name in names {
             assert_eq!(record_name(Kind::Lock, &prefix, &lock_key(name)).as_deref(), Some(name));
         }
-        assert_eq!(key(&Path::default(), "x").unwrap().as_ref(), "x.lock");
+        assert_eq!(key_of(Kind::Lock, &Path::default(), "x").unwrap().as_ref(), "x.lock");
     }
 
     #[test]
@@ -211,10 +203,10 @@ mod tests {
         for name in names {
             let once = key_of(Kind::Once, &prefix, name).unwrap();
             assert_eq!(kind_of(&once), Kind::Once);
-            assert_eq!(kind_of(&key(&prefix, name).unwrap()), Kind::Lock);
+            assert_eq!(kind_of(&key_of(Kind::Lock, &prefix, name).unwrap()), Kind::Lock);
             assert_eq!(record_name(Kind::Lock, &prefix, &once), None, "{once}");
             for other in names {
-                assert_ne!(once, key(&prefix, other).unwrap());
+                assert_ne!(once, key_of(Kind::Lock, &prefix, other).unwrap());
             }
         }
     }
@@ -222,7 +214,7 @@ mod tests {
     #[test]
     fn prefix_is_not_encoded_again() {
         let prefix = Path::parse("a%20b/50%25").unwrap();
-        let key = key(&prefix, "x").unwrap();
+        let key = key_of(Kind::Lock, &prefix, "x").unwrap();
         assert_eq!(key.as_ref(), "a%20b/50%25/x.lock");
         assert_eq!(record_name(Kind::Lock, &prefix, &key).as_deref(), Some("x"));
     }

@@ -9,7 +9,7 @@ mod decode;
 mod encode;
 mod error;
 mod fence_metadata;
-pub(crate) mod key;
+pub mod key;
 mod payload;
 pub(crate) mod remains;
 mod tenure;
@@ -17,10 +17,10 @@ mod ticket;
 
 use std::time::Duration;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 pub use crate::record::arrival::{Arrival, MAX_MEMBER, MAX_MEMBERS};
-pub(crate) use crate::record::encode::{rfc3339_or_null, to_pretty_json};
+pub(crate) use crate::record::encode::{ms, rfc3339_or_null, to_pretty_json};
 pub use crate::record::error::RecordError;
 pub use crate::record::fence_metadata::{FenceMetadata, MAX_WRITE_IDS, WriteId};
 pub(crate) use crate::record::fence_metadata::{content_length, padding};
@@ -60,7 +60,7 @@ pub(crate) const MAX_RETENTION: Duration = Duration::from_secs(36_525 * 24 * 60 
 type UnknownFields = serde_json::Map<String, serde_json::Value>;
 
 /// The primitive of a record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
     /// A lock.
@@ -78,10 +78,6 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// All kinds.
-    pub const ALL: [Self; 6] =
-        [Self::Lock, Self::RwLock, Self::Semaphore, Self::Latch, Self::Once, Self::Session];
-
     /// The kind's name in the record.
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -143,14 +139,15 @@ impl Mode {
     }
 }
 
-/// The record of a lock or another primitive.
-#[derive(Clone, Debug, PartialEq)]
+/// The record of a lock or another primitive. Its fields have the order in which people read them.
+#[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Record {
+    format: u64,
     /// The primitive.
     pub kind: Kind,
     /// The highest token ever issued under this name. It never falls.
     pub token: FencingToken,
-    /// New for each write.
+    /// New for each write. The writer sets it, after all decisions.
     pub nonce: Nonce,
     /// The leases of the holders. Empty if the lock is free.
     pub holders: Vec<Lease>,
@@ -159,17 +156,22 @@ pub struct Record {
     /// The last payload that a holder has set.
     pub payload: Option<Payload>,
     /// The result of work that runs once. Never set in a lock's record.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub done: Option<Done>,
-    /// The arrivals at a latch in their order, each member once.
+    /// The arrivals at a latch in their order, each member once. A latch is first written with its first arrival.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub arrived: Vec<Arrival>,
-    /// The last tenures, oldest first.
-    pub history: Vec<SharedTenure>,
     /// The queue of waiters. The first one enters next.
     pub waiters: Vec<Ticket>,
     /// Since when a process without a ticket has waited for these holders, by its wall clock.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub wanted_since: Option<WallTime>,
     /// The holders that an operator has ordered to stop. A session has those under it, until its next renewal.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub breaks: Vec<BreakMark>,
+    /// The last tenures, oldest first.
+    pub history: Vec<SharedTenure>,
+    #[serde(flatten)]
     unknown: UnknownFields,
 }
 
@@ -187,7 +189,7 @@ pub struct BreakMark {
 }
 
 /// One holder's entry in a record.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Lease {
     /// The identity of the acquisition.
     pub id: HolderId,
@@ -199,12 +201,19 @@ pub struct Lease {
     pub permits: u32,
     /// The session that keeps the lease alive, if there is one. Such an entry is not renewed, and lasts until
     /// its session ends.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub session: Option<HolderId>,
     /// The duration of the lease after each renewal, its own or its session's. All processes judge the lease
     /// by it.
+    #[serde(rename = "ttl_ms", serialize_with = "ms")]
     pub ttl: Duration,
     /// The duration of an entry under a session until its first renewal, which removes this limit. Absent if
     /// only the session ends the entry.
+    #[serde(
+        rename = "first_ttl_ms",
+        serialize_with = "ms",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub first_ttl: Option<Duration>,
     /// The number of renewals.
     pub renewals: u64,
@@ -214,35 +223,69 @@ pub struct Lease {
     pub renewed_at: WallTime,
     /// The planned time of the next automatic renewal by the holder's wall clock. Waiters only use it to
     /// choose when to poll.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub renews_at: Option<WallTime>,
     /// The end of the lease by the holder's wall clock, for people.
     pub expires_at: WallTime,
     /// The time of the release, if the entry stays for the rest of its minimum hold.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub released_at: Option<WallTime>,
+
+    #[serde(flatten)]
+    stamped: Option<Stamp>,
     /// The holder's description.
-    pub owner: Owner,
+    pub owner: OwnerEntry,
     /// The name that the holder's next process will have too, if it has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub identity: Option<Identity>,
-    /// A count of renewals, and the store's stamp of a version of the record with that count.
-    stamped: Option<(u64, WallTime)>,
+    #[serde(flatten)]
     unknown: UnknownFields,
-    owner_unknown: UnknownFields,
+}
+
+/// The store's stamp of a version of the record, and an entry's count of renewals in that version.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+struct Stamp {
+    stamped_at: WallTime,
+    stamped_renewals: u64,
+}
+
+/// An owner on record, with the fields that this version does not know.
+#[derive(Clone, Debug, PartialEq)]
+pub struct OwnerEntry {
+    pub(crate) known: Owner,
+    unknown: UnknownFields,
+}
+
+impl OwnerEntry {
+    fn new(known: Owner) -> Self {
+        Self { known, unknown: UnknownFields::new() }
+    }
+
+    /// Notes would fill the queue and the history.
+    fn without_note(mut self) -> Self {
+        self.known.note = None;
+        self
+    }
+}
+
+impl std::ops::Deref for OwnerEntry {
+    type Target = Owner;
+
+    fn deref(&self) -> &Owner {
+        &self.known
+    }
 }
 
 impl Record {
-    /// A free lock's record with the counter `token`.
-    pub fn free(token: FencingToken, nonce: Nonce) -> Self {
-        Self::free_of(Kind::Lock, token, nonce)
-    }
-
-    /// A free record of this kind with the counter `token`.
-    pub fn free_of(kind: Kind, token: FencingToken, nonce: Nonce) -> Self {
+    /// A record without holders, with the counter `token`.
+    pub fn free(kind: Kind, limit: u32, token: FencingToken) -> Self {
         Self {
+            format: FORMAT,
             kind,
             token,
-            nonce,
+            nonce: Nonce::from_random(0),
             holders: Vec::new(),
-            limit: 1,
+            limit,
             payload: None,
             done: None,
             arrived: Vec::new(),
@@ -289,11 +332,6 @@ impl Record {
         self.kind == Kind::Lock && self.token > lease.token
     }
 
-    /// Whether the holders cannot know that a process waits for them.
-    pub(crate) fn lacks_announcement(&self) -> bool {
-        !self.holders.is_empty() && self.waited_for_since().is_none()
-    }
-
     /// Since when another process has waited, by its wall clock. `None` if none has said so.
     pub(crate) fn waited_for_since(&self) -> Option<WallTime> {
         self.waiters.iter().map(|ticket| ticket.since).chain(self.wanted_since).min()
@@ -323,7 +361,8 @@ impl Record {
     /// younger (hazard H45).
     pub(crate) fn keep_stamp(&mut self, last_modified: WallTime) {
         for lease in self.holders.iter_mut().filter(|lease| lease.own_ttl().is_some()) {
-            lease.stamped = Some((lease.renewals, lease.stamp(last_modified)));
+            let stamped_at = lease.stamp(last_modified);
+            lease.stamped = Some(Stamp { stamped_at, stamped_renewals: lease.renewals });
         }
     }
 
@@ -354,14 +393,13 @@ impl Record {
             let tenure = Tenure {
                 id: lease.id,
                 token: lease.token,
-                owner: Owner { note: None, ..lease.owner },
+                owner: lease.owner.without_note(),
                 from: lease.acquired_at,
                 to: at,
                 ended,
                 by,
                 reason,
                 unknown: UnknownFields::new(),
-                owner_unknown: lease.owner_unknown,
             };
             self.history.push(tenure.into());
         }
@@ -402,17 +440,16 @@ impl Lease {
             renews_at: None,
             expires_at: at.plus(ttl),
             released_at: None,
-            owner,
+            owner: OwnerEntry::new(owner),
             identity: None,
             stamped: None,
             unknown: UnknownFields::new(),
-            owner_unknown: UnknownFields::new(),
         }
     }
 
     /// Begins its TTL again, and ends a first lease.
     pub(crate) fn renew(&mut self, now: WallTime, next_in: Option<Duration>) {
-        self.renewals = Self::renewals_after(self.renewals);
+        (self.renewals, self.stamped) = (Self::renewals_after(self.renewals), None);
         (self.renewed_at, self.expires_at) = (now, now.plus(self.ttl));
         (self.renews_at, self.first_ttl) = (next_in.map(|by| now.plus(by)), None);
     }
@@ -424,11 +461,8 @@ impl Lease {
 
     /// The store's earliest known stamp since the last renewal, in a record of `last_modified`.
     pub(crate) fn stamp(&self, last_modified: WallTime) -> WallTime {
-        self.stamped_at().map_or(last_modified, |at| at.min(last_modified))
-    }
-
-    fn stamped_at(&self) -> Option<WallTime> {
-        self.stamped.filter(|(renewals, _)| *renewals == self.renewals).map(|(_, at)| at)
+        let valid = self.stamped.filter(|stamp| stamp.stamped_renewals == self.renewals);
+        valid.map_or(last_modified, |stamp| stamp.stamped_at.min(last_modified))
     }
 
     /// The session whose end contenders wait for. A short first lease ends soon enough without it.

@@ -1,15 +1,13 @@
 //! Values that a holder writes into the record for others to read.
 
-use std::fmt;
 use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::record::{Lease, UnknownFields};
+use crate::record::{Lease, OwnerEntry, UnknownFields, ms};
 use crate::types::error::{Error, ErrorKind, Result};
-use crate::types::holder::Owner;
 use crate::types::time::WallTime;
 use crate::types::token::FencingToken;
 
@@ -17,7 +15,7 @@ use crate::types::token::FencingToken;
 /// with [`inspect`](crate::Lock::inspect). It stays after the release until the next holder replaces it.
 ///
 /// The result of [`Once`](crate::Once) is a payload too, of up to 64 KiB.
-#[derive(Clone, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(transparent)]
 pub struct Payload(pub(super) Value);
 
@@ -87,14 +85,8 @@ impl Payload {
     }
 }
 
-impl fmt::Debug for Payload {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
 /// The result of work that has run.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Done {
     /// The result.
     pub result: Payload,
@@ -103,11 +95,16 @@ pub struct Done {
     /// The fencing token of the run.
     pub token: FencingToken,
     /// The runner's description.
-    pub owner: Owner,
+    pub owner: OwnerEntry,
     /// How long the result is valid by the store's clock. Then the work may run again. `None` means forever.
+    #[serde(
+        rename = "retention_ms",
+        serialize_with = "ms",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub retention: Option<Duration>,
+    #[serde(flatten)]
     pub(super) unknown: UnknownFields,
-    pub(super) owner_unknown: UnknownFields,
 }
 
 impl Done {
@@ -118,14 +115,7 @@ impl Done {
         retention: Option<Duration>,
         at: WallTime,
     ) -> Self {
-        Self {
-            result,
-            at,
-            token: lease.token,
-            owner: Owner { note: None, ..lease.owner.clone() },
-            retention,
-            unknown: UnknownFields::new(),
-            owner_unknown: lease.owner_unknown.clone(),
-        }
+        let (token, owner) = (lease.token, lease.owner.clone().without_note());
+        Self { result, at, token, owner, retention, unknown: UnknownFields::new() }
     }
 }

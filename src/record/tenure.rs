@@ -1,27 +1,26 @@
 //! The history of a record.
 
-use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
-use serde::{Serialize, Serializer};
+use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::{RawValue, to_raw_value};
 
-use crate::record::{UnknownFields, rfc3339_or_null};
+use crate::record::{OwnerEntry, UnknownFields, rfc3339_or_null};
 use crate::types::holder::{HolderId, Owner};
 use crate::types::time::WallTime;
 use crate::types::token::FencingToken;
 
 /// A tenure that has ended.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Tenure {
     /// The identity of the acquisition.
     pub id: HolderId,
     /// Its fencing token.
     pub token: FencingToken,
     /// The holder's description.
-    pub owner: Owner,
+    pub owner: OwnerEntry,
     /// The time of the acquisition by the holder's wall clock.
     pub from: WallTime,
     /// The time of the write that ended the tenure, by the writer's wall clock.
@@ -29,15 +28,18 @@ pub struct Tenure {
     /// The way in which the tenure ended.
     pub ended: Ended,
     /// The author of the break, if there was one.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
     /// The reason of the break, if its author gave one.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    #[serde(flatten)]
     pub(super) unknown: UnknownFields,
-    pub(super) owner_unknown: UnknownFields,
 }
 
 /// The way in which a tenure ended.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum Ended {
     /// The holder released it.
@@ -51,6 +53,7 @@ pub enum Ended {
     /// Its caller had stopped waiting, so no work has used the lock.
     Abandoned,
     /// A way that only a newer version knows.
+    #[serde(untagged)]
     Other(String),
 }
 
@@ -97,7 +100,7 @@ impl PastHolder {
         Self {
             id: tenure.id,
             token: tenure.token,
-            owner: tenure.owner.clone(),
+            owner: tenure.owner.known.clone(),
             from: tenure.from.into(),
             to: tenure.to.into(),
             ended: tenure.ended.as_str().to_owned(),
@@ -109,9 +112,10 @@ impl PastHolder {
 
 /// A tenure that has ended. It never changes, so records share it, and its JSON is made once. Otherwise a
 /// lock with many short holds would spend most of its time on its history.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct SharedTenure(Arc<TenureJson>);
 
+#[derive(Debug)]
 struct TenureJson {
     tenure: Tenure,
     json: OnceLock<Option<Box<RawValue>>>,
@@ -146,12 +150,6 @@ impl PartialEq for SharedTenure {
     }
 }
 
-impl fmt::Debug for SharedTenure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        (**self).fmt(f)
-    }
-}
-
 /// How long former holders held the lock, the shortest time first. A lease that was lost says nothing.
 pub(crate) fn hold_times(history: &[SharedTenure]) -> Vec<Duration> {
     let done = |tenure: &&SharedTenure| matches!(tenure.ended, Ended::Released | Ended::Finished);
@@ -164,13 +162,13 @@ pub(crate) fn hold_times(history: &[SharedTenure]) -> Vec<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::{Lease, Nonce, Record};
+    use crate::record::{Kind, Lease, Record};
 
     #[test]
     fn hold_times_are_sorted_and_come_from_the_whole_history() {
         let ms = |time: &u64| Duration::from_millis(*time);
         let of = |times: &[u64]| {
-            let mut record = Record::free(FencingToken::ZERO, Nonce::from_random(0));
+            let mut record = Record::free(Kind::Lock, 1, FencingToken::ZERO);
             let mut wall = WallTime::from_micros(0);
             for (number, time) in (1..).zip(times) {
                 let (id, ttl) = (HolderId::from_random(number), Duration::from_secs(30));

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use crate::record::{Lease, MAX_TTL, MIN_TTL, Mode, UnknownFields};
+use serde::Serialize;
+
+use crate::record::{Lease, MAX_TTL, MIN_TTL, Mode, OwnerEntry, UnknownFields, ms};
 use crate::types::holder::{HolderId, Owner};
 use crate::types::time::WallTime;
 use crate::types::token::FencingToken;
@@ -15,7 +17,7 @@ const MIN_FIRST_TTL: Duration = Duration::from_secs(3);
 const WAITS_PER_FIRST_TTL: u32 = 4;
 
 /// A waiter's place in the queue. It lasts until its session ends.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Ticket {
     /// The identity of the waiting acquisition.
     pub id: HolderId,
@@ -26,15 +28,17 @@ pub struct Ticket {
     /// The number of permits of the later lease.
     pub permits: u32,
     /// The duration of the session after each renewal.
+    #[serde(rename = "ttl_ms", serialize_with = "ms")]
     pub ttl: Duration,
     /// The start of the wait by the waiter's wall clock, for people.
     pub since: WallTime,
     /// The waiter's description.
-    pub owner: Owner,
+    pub owner: OwnerEntry,
     /// Only for the ticket of an object: the smallest token that its turn can have.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub earliest_token: Option<FencingToken>,
+    #[serde(flatten)]
     pub(super) unknown: UnknownFields,
-    pub(super) owner_unknown: UnknownFields,
 }
 
 impl Ticket {
@@ -48,19 +52,8 @@ impl Ticket {
         at: WallTime,
         owner: Owner,
     ) -> Self {
-        let (unknown, owner_unknown) = (UnknownFields::new(), UnknownFields::new());
-        Self {
-            id,
-            session,
-            mode,
-            permits,
-            ttl,
-            since: at,
-            owner: Owner { note: None, ..owner },
-            earliest_token: None,
-            unknown,
-            owner_unknown,
-        }
+        let (owner, unknown) = (OwnerEntry::new(owner).without_note(), UnknownFields::new());
+        Self { id, session, mode, permits, ttl, since: at, owner, earliest_token: None, unknown }
     }
 
     /// The lease that replaces the ticket at `at`. If holds are usually `brief`, it begins with a first lease.
@@ -68,16 +61,9 @@ impl Ticket {
         let first_ttl = self.first_ttl(at).filter(|_| brief);
         // An object may outlive its acquisition, so its session alone must not keep the entry (hazard H46).
         let first_ttl = first_ttl.or(self.earliest_token.map(|_| self.ttl));
-        let own = Lease::acquired(self.id, token, first_ttl.unwrap_or(self.ttl), at, self.owner);
-        Lease {
-            mode: self.mode,
-            permits: self.permits,
-            session: Some(self.session),
-            ttl: self.ttl,
-            first_ttl,
-            owner_unknown: self.owner_unknown,
-            ..own
-        }
+        let Self { id, session, mode, permits, ttl, owner, .. } = self;
+        let own = Lease::acquired(id, token, first_ttl.unwrap_or(ttl), at, Owner::default());
+        Lease { mode, permits, session: Some(session), ttl, first_ttl, owner, ..own }
     }
 
     /// The duration of the first lease, which the holder counts from its first write. So it is several times
@@ -162,7 +148,7 @@ mod tests {
     fn name_has_the_whole_ticket() {
         let mut ticket = ticket("nightly etl", "worker-7.example");
         assert_eq!(Ticket::of_object_name(&ticket.object_name()), Some(ticket.clone()));
-        ticket.owner = Owner::default();
+        ticket.owner.known = Owner::default();
         assert_eq!(Ticket::of_object_name(&ticket.object_name()), Some(ticket));
     }
 

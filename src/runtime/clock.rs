@@ -24,12 +24,9 @@ pub trait Clock: Send + Sync + fmt::Debug + 'static {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemClock;
 
-/// How often the followers of a lease check the clocks: timers stop during suspend, and none fires when the
+/// How often sleeps and the followers of a lease check the clocks: timers stop during suspend, and none fires when the
 /// wall clock jumps.
 pub(crate) const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The longest timer of a sleep, because timers of the runtime stop during suspend.
-const MAX_SLEEP: Duration = Duration::from_secs(1);
 
 impl SystemClock {
     fn boot() -> BootTime {
@@ -57,7 +54,7 @@ impl Clock for SystemClock {
                     return;
                 }
                 // A caller may wait for a lease on any executor.
-                with_timers(|| tokio::time::sleep(left.min(MAX_SLEEP))).await;
+                with_timers(|| tokio::time::sleep(left.min(CLOCK_CHECK_INTERVAL))).await;
             }
         })
     }

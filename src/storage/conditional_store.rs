@@ -17,7 +17,7 @@ use object_store::{
     PutResult, Result,
 };
 
-use crate::storage::failure::BoxError;
+use crate::storage::requests::failure::BoxError;
 
 /// An object as a [`ConditionalStore`] returns it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,8 +11,8 @@ pub use leaselock_check::{Dialect, Verdict};
 use object_store::path::Path;
 use object_store::{ObjectMeta, PutOptions, UpdateVersion};
 
-use crate::storage::failure::{Failure, WithoutETag};
-use crate::storage::request::FetchedObject;
+use crate::storage::requests::FetchedObject;
+use crate::storage::requests::failure::{Failure, WithoutETag};
 use crate::storage::{RecordStore, uncached};
 use crate::types::error::{Error, Result};
 

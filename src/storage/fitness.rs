@@ -15,8 +15,8 @@ use crate::record::key::SCRATCH;
 use crate::runtime::clock::WallTime;
 use crate::runtime::mutex::Mutex;
 use crate::storage::diagnosis::{Diagnosis, Dialect, Finding, LIMIT, Verdict};
-use crate::storage::failure::Failure;
-use crate::storage::request::FetchedObject;
+use crate::storage::requests::FetchedObject;
+use crate::storage::requests::failure::Failure;
 use crate::storage::{Backend, RecordStore, USUAL_REQUEST, Version, uncached};
 use crate::types::error::{Error, ErrorKind, Result};
 

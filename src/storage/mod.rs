@@ -2,29 +2,22 @@
 //!
 //! | call | request |
 //! | --- | --- |
-//! | [`read`](RecordStore::read) | `GET` |
-//! | [`poll`](RecordStore::poll) | `GET` with `If-None-Match: ETAG` |
+//! | [`read`](RecordStore::read) | `GET`, with `If-None-Match: ETAG` if a version is known |
 //! | [`swap`](RecordStore::swap) | `PUT` of the whole record, with `If-Match: ETAG` or `If-None-Match: *` |
 //!
-//! This file turns records into bodies and back, and [`request`] sends them. Only a write without an
-//! acknowledgement continues in [`retry`].
+//! This file turns records into bodies and back, and [`requests`] sends them. Only a write without an
+//! acknowledgement continues in [`requests::retry`].
 
-mod cause;
 #[cfg(feature = "__http")]
-mod cloud;
+pub(crate) mod cloud;
 pub(crate) mod conditional_store;
 pub mod diagnosis;
-mod failure;
 mod fitness;
-pub(crate) mod identity;
 pub(crate) mod objects;
 pub(crate) mod open;
-mod request;
-mod response;
-mod retry;
+mod requests;
 mod tickets;
 mod time;
-mod write_pace;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -41,14 +34,12 @@ use crate::record::{Record, RecordError, Remains, key};
 use crate::runtime::clock::{BootTime, Clock, WallTime};
 use crate::runtime::mutex::Mutex;
 use crate::runtime::rng::Randomness;
-pub(crate) use crate::storage::cause::is_full;
-#[cfg(all(feature = "__fuzzing", feature = "aws-base"))]
-pub(crate) use crate::storage::cloud::connector::date_of;
-use crate::storage::failure::{Failure, NOT_THE_STORE};
-pub(crate) use crate::storage::request::MIN_TIMEOUT as USUAL_REQUEST;
-use crate::storage::retry::Retries;
+pub(crate) use crate::storage::requests::MIN_TIMEOUT as USUAL_REQUEST;
+pub(crate) use crate::storage::requests::cause::is_full;
+use crate::storage::requests::failure::{Failure, NOT_THE_STORE};
+use crate::storage::requests::retry::Retries;
+use crate::storage::requests::write_pace::WritePace;
 pub use crate::storage::time::StoreNow;
-use crate::storage::write_pace::WritePace;
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::Nonce;
 use crate::types::token::FencingToken;
@@ -66,6 +57,8 @@ pub struct Version {
 #[derive(Clone, Debug, Default)]
 #[doc(hidden)]
 pub struct Read {
+    /// Whether the object still has the version that the reader knows. Only the times are set then.
+    pub is_unchanged: bool,
     /// `None` if it is absent or damaged.
     pub record: Option<Arc<Record>>,
     /// Why the object is not a valid record, and its readable parts.
@@ -80,31 +73,18 @@ pub struct Read {
     pub now: Option<StoreNow>,
 }
 
-/// The result of a poll.
-#[derive(Debug)]
-pub(crate) enum Polled {
-    /// The object still is the known version.
-    Unchanged {
-        /// The store's time, if the response had a trustworthy date.
-        now: Option<StoreNow>,
-    },
-    /// The object has another version, or is gone.
-    Changed(Box<Read>),
-}
-
-/// The outcome of a write that may have been applied.
-#[derive(Debug)]
-pub(crate) enum CasOutcome<Conflict> {
-    /// The store applied the write, at the first attempt or a later one. A lease in it counts from before the
-    /// first attempt.
-    Applied {
-        /// The version that the write created.
-        version: Version,
-    },
-    /// The object holds another write.
-    Conflict(Conflict),
-    /// The outcome is unknown. The write may still be applied.
+/// The outcome of a conditional write.
+#[derive(Clone, Debug)]
+#[doc(hidden)]
+pub enum WriteOutcome<Found = Box<Read>> {
+    /// It has created this version, at any attempt. A lease in it counts from before the first attempt.
+    Applied(Version),
+    /// The object has another version. The write may have landed before that one.
+    Conflict(Found),
+    /// The write may have landed, or may still land.
     Unknown(Error),
+    /// The write has not landed, and never will.
+    Failed(Error),
 }
 
 /// Limits for the attempts of one read or write.
@@ -152,64 +132,54 @@ pub(crate) struct RecordStore {
     is_direct: bool,
     /// False if no sleep of the clock ever ends.
     has_timers: bool,
-    prefix: Path,
-    clock: Arc<dyn Clock>,
-    rng: Arc<dyn Randomness>,
+    pub(crate) prefix: Path,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) rng: Arc<dyn Randomness>,
     time: time::StoreClock,
     fitness: fitness::Fitness,
     /// Reads have a timeout of their own: they may come from a cache, while writes wait for a disk.
-    reads: Mutex<request::ResponseTime>,
-    writes: Mutex<request::ResponseTime>,
+    reads: Mutex<requests::ResponseTime>,
+    writes: Mutex<requests::ResponseTime>,
     /// The objects whose writes the store throttles.
     paces: Mutex<HashMap<Path, WritePace>>,
 }
 
 impl RecordStore {
-    /// Reads a record, with one request. If the record is known to have `existed`, a response that denies it
-    /// must look like the store's (hazard H30).
+    /// Reads a record with one request, unless it still has the `known` version. If the record has `existed`, a
+    /// response that denies it must look like the store's (hazard H30).
     ///
     /// # Errors
     /// The request failed. A damaged record is no error but [`Read::damage`].
-    pub(crate) async fn read(&self, key: &Path, existed: bool, limit: Duration) -> Result<Read> {
-        match self.poll(key, None, existed, limit).await? {
-            Polled::Changed(read) => Ok(*read),
-            Polled::Unchanged { .. } => Err(Error::new(
-                ErrorKind::UnfitStore,
-                "the store answered an unconditional read with 304 Not Modified",
-            )),
-        }
-    }
-
-    /// Like [`read`](Self::read), unless the record still is the `known` version.
-    ///
-    /// # Errors
-    /// The request failed.
-    pub(crate) async fn poll(
+    pub(crate) async fn read(
         &self,
         key: &Path,
         known: Option<&Version>,
         existed: bool,
         limit: Duration,
-    ) -> Result<Polled> {
+    ) -> Result<Read> {
         let if_none_match = known.and_then(|version| version.e_tag.clone());
         let kind = key::kind_of(key);
         let answer = self.get(key, if_none_match, kind.max_bytes(), limit).await;
         let received = self.clock.now().boot;
-        let absent = |now| Box::new(Read { received, now, ..Read::default() });
+        let empty = |is_unchanged, now| Read { is_unchanged, received, now, ..Read::default() };
         let fetched = match answer {
             Ok(answer) => answer,
-            Err(Failure::NotModified { now }) => return Ok(Polled::Unchanged { now }),
+            Err(Failure::NotModified { now }) if known.is_some() => return Ok(empty(true, now)),
+            Err(Failure::NotModified { .. }) => {
+                let message = "the store answered an unconditional read with 304 Not Modified";
+                return Err(Error::new(ErrorKind::UnfitStore, message));
+            }
             Err(Failure::Absent { doubtful: true, .. }) if existed => {
                 return Err(Failure::Unclear(NOT_THE_STORE.into()).into_error(key));
             }
-            Err(Failure::Absent { now, .. }) => return Ok(Polled::Changed(absent(now))),
+            Err(Failure::Absent { now, .. }) => return Ok(empty(false, now)),
             Err(failure) => return Err(failure.into_error(key)),
         };
         let (version, now) = (Version::of(&fetched.meta), fetched.now);
         let last_modified = last_modified(&fetched.meta);
         // Some servers respond to a conditional read with 200 and the same version.
         if known.is_some_and(|known| known.is(&version)) {
-            return Ok(Polled::Unchanged { now });
+            return Ok(empty(true, now));
         }
         let oversized = || RecordError::oversized(fetched.meta.size, kind.max_bytes());
         let body = fetched.body.as_deref().ok_or_else(oversized);
@@ -235,31 +205,31 @@ impl RecordStore {
                 (None, Some(Box::new((error, remains))))
             }
         };
-        let read = Read { record, damage, version: Some(version), last_modified, received, now };
-        Ok(Polled::Changed(Box::new(read)))
+        Ok(Read { record, damage, version: Some(version), last_modified, ..empty(false, now) })
     }
 
     /// Writes `record` if the object still is the `expected` version, or absent if that is `None`.
     ///
     /// No other function writes records.
-    ///
-    /// # Errors
-    /// The write was not applied, and never will be.
     pub(crate) async fn swap(
         &self,
         key: &Path,
         expected: Option<&Version>,
         record: &Record,
         policy: RetryPolicy,
-    ) -> Result<CasOutcome<Box<Read>>> {
-        let (body, attributes) = (encode(key, record)?, uncached("application/json"));
-        let write = ConditionalWrite { key, expected, body, attributes };
-        let outcome = match self.attempt(&write, policy).await {
-            Ok(version) => CasOutcome::Applied { version },
-            Err(failure) => Box::pin(self.read_back(&write, record.nonce, failure, policy)).await?,
+    ) -> WriteOutcome {
+        let body = match encode(key, record) {
+            Ok(body) => body,
+            Err(error) => return WriteOutcome::Failed(error),
         };
-        let CasOutcome::Applied { version } = &outcome else { return Ok(outcome) };
-        Ok(self.confirm_note(version).await.map_or_else(CasOutcome::Unknown, |()| outcome))
+        let write =
+            ConditionalWrite { key, expected, body, attributes: uncached("application/json") };
+        let outcome = match self.attempt(&write, policy).await {
+            Ok(version) => WriteOutcome::Applied(version),
+            Err(failure) => Box::pin(self.read_back(&write, record.nonce, failure, policy)).await,
+        };
+        let WriteOutcome::Applied(version) = &outcome else { return outcome };
+        self.confirm_note(version).await.map_or_else(WriteOutcome::Unknown, |()| outcome)
     }
 
     /// Sends a write once. It first waits if the store would refuse the write as too early: for a quarter of
@@ -295,9 +265,9 @@ impl RecordStore {
         nonce: Nonce,
         failure: Failure,
         policy: RetryPolicy,
-    ) -> Result<CasOutcome<Box<Read>>> {
+    ) -> WriteOutcome {
         let existed = write.expected.is_some();
-        let read = |limit| self.read(write.key, existed, limit).map_ok(Box::new);
+        let read = |limit| self.read(write.key, None, existed, limit).map_ok(Box::new);
         let mut retries = Retries::new(self, policy);
         let outcome = retries.resolve(write, failure, read, |read| {
             let is_own = read.record.as_ref().is_some_and(|record| record.nonce == nonce);
@@ -311,22 +281,6 @@ impl RecordStore {
         if self.has_timers {
             self.clock.sleep_until(resume).await;
         }
-    }
-
-    pub(crate) fn prefix(&self) -> &Path {
-        &self.prefix
-    }
-
-    pub(crate) fn clock(&self) -> &Arc<dyn Clock> {
-        &self.clock
-    }
-
-    pub(crate) fn rng(&self) -> &Arc<dyn Randomness> {
-        &self.rng
-    }
-
-    pub(crate) fn nonce(&self) -> Nonce {
-        Nonce::from_random(self.rng.bits())
     }
 }
 

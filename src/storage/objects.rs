@@ -7,10 +7,10 @@ use object_store::path::Path;
 use object_store::{Attribute, Attributes};
 
 use crate::record::{FenceMetadata, WriteId, content_length, padding};
-use crate::storage::failure::Failure;
-use crate::storage::request::FetchedObject;
-use crate::storage::retry::Retries;
-use crate::storage::{Backend, CasOutcome, ConditionalWrite, RecordStore, RetryPolicy, Version};
+use crate::storage::requests::FetchedObject;
+use crate::storage::requests::failure::Failure;
+use crate::storage::requests::retry::Retries;
+use crate::storage::{Backend, ConditionalWrite, RecordStore, RetryPolicy, Version, WriteOutcome};
 use crate::types::error::{Error, ErrorKind, Result};
 
 /// The format of `content`, if its readers refuse a file with more bytes at its end.
@@ -63,8 +63,6 @@ pub(crate) struct NewObject {
     pub(crate) content: Bytes,
     pub(crate) attributes: Attributes,
     pub(crate) stamp: FenceMetadata,
-    /// Whether to pad the body on a store whose ETags are digests, which makes the ETag unique.
-    pub(crate) pad: bool,
 }
 
 impl RecordStore {
@@ -90,16 +88,14 @@ impl RecordStore {
     }
 
     /// Writes an object if the store still holds the `expected` version, or none.
-    ///
-    /// # Errors
-    /// The write was not applied, and never will be.
     pub(crate) async fn swap_object(
         &self,
         path: &Path,
         expected: Option<&Version>,
         new: &NewObject,
+        pad: bool,
         policy: RetryPolicy,
-    ) -> Result<CasOutcome<ConflictingObject>> {
+    ) -> WriteOutcome<ConflictingObject> {
         let mut attributes = new.attributes.clone();
         for (name, value) in new.stamp.encode() {
             attributes.insert(Attribute::Metadata(name.into()), value.into());
@@ -107,14 +103,14 @@ impl RecordStore {
         let mark = new.stamp.last_write();
         let has_digests =
             matches!(self.backend, Backend::Custom | Backend::Cloud { has_digests: true });
-        let body = match mark.filter(|_| new.pad && has_digests) {
+        let body = match mark.filter(|_| pad && has_digests) {
             Some(mark) => {
                 if let Some(format) = strict_format(&new.content) {
                     let message = format!(
                         "this store would add blanks to {path}, and no tool reads {format} with blanks at its end: \
                          write the file with `put_new` under a new name, and its name into a fenced text object"
                     );
-                    return Err(Error::new(ErrorKind::InvalidOptions, message));
+                    return WriteOutcome::Failed(Error::new(ErrorKind::InvalidOptions, message));
                 }
                 [&new.content[..], &padding(mark)].concat().into()
             }
@@ -122,7 +118,7 @@ impl RecordStore {
         };
         let write = ConditionalWrite { key: path, expected, body, attributes };
         let failure = match self.attempt(&write, policy).await {
-            Ok(version) => return Ok(CasOutcome::Applied { version }),
+            Ok(version) => return WriteOutcome::Applied(version),
             Err(failure) => failure,
         };
         let mut retries = Retries::new(self, policy);
@@ -130,14 +126,15 @@ impl RecordStore {
         let outcome = retries.resolve(&write, failure, read, |found| {
             found.as_ref().map(|object| (&object.version, mark.is_some() && object.mark() == mark))
         });
-        Ok(match outcome.await? {
-            CasOutcome::Applied { version } => CasOutcome::Applied { version },
-            CasOutcome::Unknown(error) => CasOutcome::Unknown(error),
-            CasOutcome::Conflict(now) => {
+        match outcome.await {
+            WriteOutcome::Failed(error) => WriteOutcome::Failed(error),
+            WriteOutcome::Applied(version) => WriteOutcome::Applied(version),
+            WriteOutcome::Unknown(error) => WriteOutcome::Unknown(error),
+            WriteOutcome::Conflict(now) => {
                 let refused = retries.all_refused && self.is_direct;
-                CasOutcome::Conflict(ConflictingObject { now, refused })
+                WriteOutcome::Conflict(ConflictingObject { now, refused })
             }
-        })
+        }
     }
 }
 

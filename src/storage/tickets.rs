@@ -9,7 +9,7 @@ use object_store::{Attributes, PutMode};
 use crate::record::{Ticket, key};
 use crate::runtime::clock::timeout;
 use crate::storage::RecordStore;
-use crate::storage::failure::Failure;
+use crate::storage::requests::failure::Failure;
 use crate::types::error::Result;
 
 /// The largest number of objects to list: the length of one page.

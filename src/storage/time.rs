@@ -20,8 +20,6 @@ const DISTRUST: Duration = Duration::from_secs(60 * 60);
 const DRIFT: u32 = 1000;
 /// Readings of our wall clock are rounded to a microsecond.
 const WALL_TICK: Duration = Duration::from_micros(1);
-/// How long our clock extrapolates the result of a probe, which gets less exact with every second.
-const PROBE_VALID_FOR: Duration = Duration::from_secs(30);
 
 /// Bounds of the store's time at one reading of our clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,23 +31,6 @@ pub struct StoreNow {
     pub at_most: WallTime,
     /// The reading of our clock.
     pub at: BootTime,
-}
-
-impl StoreNow {
-    /// Extrapolates a probe by our clock, unless it is too old.
-    ///
-    /// **Invariant.** The store's time lies between the bounds as long as the rates of our clock and the
-    /// store's clock differ by at most 13 %, as promise 3 requires. The lower bound runs slower than that, by
-    /// an eighth, and the upper bound faster, by a seventh. A lower bound ahead of the store's time would end
-    /// leases early.
-    fn extrapolate_to(self, now: BootTime) -> Option<Self> {
-        let passed = now.since(self.at);
-        (passed < PROBE_VALID_FOR).then(|| Self {
-            at_least: self.at_least.plus(passed - passed / 8),
-            at_most: self.at_most.plus(passed + passed / 7),
-            at: now,
-        })
-    }
 }
 
 impl RecordStore {
@@ -91,14 +72,8 @@ impl RecordStore {
                 note(WallTime::from_micros(time.ok()?.timestamp_micros()), directory.tick())
             }
             Backend::Custom => {
-                let last = self.time.0.lock().probed;
-                if let Some(now) = last.and_then(|last| last.extrapolate_to(asked.boot)) {
-                    return Some(now);
-                }
                 let now = Box::pin(self.probe_time(limit)).await.ok()?;
-                let trusted = self.time.note(now.at_least, RESOLUTION, asked.boot, now.at);
-                self.time.0.lock().probed = trusted;
-                trusted
+                self.time.note(now.at_least, RESOLUTION, asked.boot, now.at)
             }
         }
     }
@@ -134,8 +109,6 @@ struct ClockState {
     /// Bounds for the store's time minus our monotonic clock, in microseconds, and when they were learned.
     offset: Option<(i64, i64, BootTime)>,
     disagreed: Option<BootTime>,
-    /// The result of the last probe.
-    probed: Option<StoreNow>,
 }
 
 impl StoreClock {
@@ -240,16 +213,5 @@ mod tests {
         // Ten hours later, the store's clock is 20 s further ahead of ours.
         let later = 36_000_000;
         assert!(clock.note(date(36_020), RESOLUTION, boot(later), boot(later + 1)).is_some());
-    }
-
-    #[test]
-    fn extrapolated_probe_bounds_a_clock_that_differs_by_13_percent() {
-        let (stamp, at) = (date(1_795_000_000), boot(30_000));
-        let probe = StoreNow { at_least: stamp, at_most: stamp, at };
-        let passed = PROBE_VALID_FOR - Duration::from_millis(1);
-        let now = probe.extrapolate_to(at.plus(passed)).unwrap();
-        assert!(now.at_least <= stamp.plus(passed.mul_f64(0.9 / 1.02)), "{now:?}");
-        assert!(now.at_most >= stamp.plus(passed.mul_f64(1.02 / 0.9)), "{now:?}");
-        assert_eq!(probe.extrapolate_to(at.plus(PROBE_VALID_FOR)), None);
     }
 }

@@ -162,6 +162,10 @@ impl StdError for Error {
     }
 }
 
+pub(crate) fn ended_early() -> Error {
+    Error::new(ErrorKind::Internal, "a task of the library has ended early")
+}
+
 pub(crate) fn shut_down() -> Error {
     Error::new(ErrorKind::ShutDown, "the store handle was shut down")
 }

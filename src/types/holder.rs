@@ -69,6 +69,12 @@ impl fmt::Display for Nonce {
     }
 }
 
+impl Serialize for Nonce {
+    fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_str(self)
+    }
+}
+
 impl FromStr for Nonce {
     type Err = ();
 

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use serde::{Deserialize, Serialize};
+use chrono::{DateTime, SecondsFormat};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 /// A reading of *B*, a monotonic clock that also counts while the machine is suspended (`CLOCK_BOOTTIME` on
 /// Linux). Each machine has its own origin, so readings of two machines cannot be compared.
@@ -34,10 +35,8 @@ impl BootTime {
     }
 }
 
-/// A reading of *W*, a wall clock, in microseconds since 1970-01-01T00:00:00Z.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
-)]
+/// A reading of *W*, a wall clock, in microseconds since 1970-01-01T00:00:00Z. Its text is RFC 3339.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct WallTime(i64);
 
 impl WallTime {
@@ -71,6 +70,23 @@ impl WallTime {
 
 pub(crate) fn micros(duration: Duration) -> i64 {
     i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)
+}
+
+/// The years 0 to 9999, which RFC 3339 can express. Other times are clamped, or a wrong clock would damage records.
+const YEARS: (i64, i64) = (-62_167_219_200_000_000, 253_402_300_799_999_999);
+
+impl Serialize for WallTime {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        let time = DateTime::from_timestamp_micros(self.0.clamp(YEARS.0, YEARS.1));
+        to.serialize_str(&time.unwrap_or_default().to_rfc3339_opts(SecondsFormat::Micros, true))
+    }
+}
+
+impl<'de> Deserialize<'de> for WallTime {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let time = DateTime::parse_from_rfc3339(&String::deserialize(from)?);
+        Ok(Self(time.map_err(de::Error::custom)?.timestamp_micros().clamp(YEARS.0, YEARS.1)))
+    }
 }
 
 impl From<SystemTime> for WallTime {
@@ -137,6 +153,13 @@ mod tests {
             let wall = WallTime::from_micros(micros);
             assert_eq!(WallTime::from(SystemTime::from(wall)), wall);
         }
+    }
+
+    #[test]
+    fn times_of_very_wrong_clocks_can_be_read() {
+        let written = |micros| serde_json::json!(WallTime::from_micros(micros));
+        assert_eq!(written(253_402_300_800_000_000), "9999-12-31T23:59:59.999999Z");
+        assert_eq!(written(-62_167_219_200_000_001), "0000-01-01T00:00:00.000000Z");
     }
 
     #[test]

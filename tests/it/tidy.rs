@@ -5,18 +5,17 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The modules of `src/`, from the top. Each imports only modules further down.
-const FLOORS: [&str; 17] = [
+const FLOORS: [&str; 16] = [
     "lib", // the public interface
     "blocking",
-    "fuzzing",
     "quorum",      // a lock over several stores
     "store",       // the handle that users open
     "lease_store", // leases as plain data
     "primitives",  // lock, read-write lock, semaphore, election, …
+    "fencing",     // writes of objects that carry a token
     "driver",      // runs the machines: tasks, timers, requests
     "machine",     // what a process does next with a record
     "inspect",     // what a record says, for readers
-    "fencing",     // writes of objects that carry a token
     "lease",       // a lease that this process holds: renewal, loss, release
     "storage",     // everything that is sent to a store
     "protocol",    // decisions, as pure functions
@@ -42,7 +41,7 @@ const WORDS: [(&str, &str); 12] = [
 ];
 
 /// The most lines of each product, with comments and unit tests.
-const LIBRARY_LINES: usize = 28_850;
+const LIBRARY_LINES: usize = 28_000;
 const COMMAND_LINES: usize = 8_500;
 const PYTHON_LINES: usize = 5_000;
 /// The most lines of a file of the library before its unit tests.
@@ -252,7 +251,7 @@ fn storage_does_not_decide_who_holds_a_lock() {
 #[test]
 fn only_records_know_their_json() {
     // A machine keeps its leases as JSON of its own.
-    let allowed = ["src/record/", "src/inspect/", "src/driver/host/"];
+    let allowed = ["src/record/", "src/inspect.rs", "src/driver/host/"];
     assert_eq!(offenders("src", &["serde_json"], &allowed), [""; 0]);
 }
 

@@ -105,9 +105,9 @@ impl DirectoryStore {
     /// - [`Error::Generic`]: `root` is not a directory.
     pub fn open(root: impl Into<PathBuf>) -> Result<Self> {
         let root = Root::open(&root.into())?;
-        let failed = |error| file_error(root.path(), error);
-        let meta = std::fs::metadata(root.path()).map_err(failed)?;
-        let file_system = FileSystem::of(root.path(), &meta)?;
+        let failed = |error| file_error(&root.0, error);
+        let meta = std::fs::metadata(&root.0).map_err(failed)?;
+        let file_system = FileSystem::of(&root.0, &meta)?;
         // The client of a share may invent the time of a directory.
         let has_fractions = AtomicBool::new(file_system.is_local && meta.mtime_nsec() != 0);
         let (threads, swept) = (Threads::start().map_err(failed)?, Mutex::default());
@@ -129,7 +129,7 @@ impl DirectoryStore {
     /// The path of the directory, and the type and source of its mount. `None` if it [`is_local`].
     pub fn share(&self) -> Option<String> {
         let FileSystem { is_local, mount } = &self.0.file_system;
-        (!is_local).then(|| format!("{} {mount}", self.0.root.path().display()))
+        (!is_local).then(|| format!("{} {mount}", self.0.root.0.display()))
     }
 
     /// How far [`store_time`](Self::store_time) and `last_modified` may be behind: 10 ms or 2 s. Before the
@@ -153,10 +153,10 @@ impl DirectoryStore {
     /// Changes no object.
     pub async fn store_time(&self) -> Result<DateTime<Utc>> {
         self.run(|inner, _| {
-            let failed = |error| file_error(inner.root.path(), error);
-            let now = Staged::clock(inner.root.path()).map_err(failed)?;
+            let failed = |error| file_error(&inner.root.0, error);
+            let now = Staged::clock(&inner.root.0).map_err(failed)?;
             inner.has_fractions.store(now.mtime_nsec() != 0, Ordering::Relaxed);
-            inner.sweep(inner.root.path(), &now);
+            inner.sweep(&inner.root.0, &now);
             Ok(last_modified(&now))
         })
         .await
@@ -175,7 +175,7 @@ impl DirectoryStore {
 
 impl fmt::Display for DirectoryStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{STORE}({})", self.0.root.path().display())
+        write!(f, "{STORE}({})", self.0.root.0.display())
     }
 }
 
@@ -268,14 +268,14 @@ impl Directory {
     ) -> Result<PutResult> {
         let new = NewVersion::new(payload, &options.attributes)?;
         let object = self.object(location, true)?;
-        let failed = |error| file_error(object.path(), error);
+        let failed = |error| file_error(&object.path, error);
         while is_awaited() {
             let observed = object.observe().map_err(failed)?;
             // This saves a write that is certain to fail. The rename decides the others.
             check_mode(location, &options.mode, observed.as_ref())?;
             let written = match observed.as_ref().filter(|observed| !observed.is_empty()) {
                 Some(observed) => object.replace(observed, &new),
-                None => object.create(&new, self.root.path()),
+                None => object.create(&new, &self.root.0),
             };
             if let Some(tag) = written.map_err(failed)? {
                 if observed.is_none() {
@@ -290,9 +290,9 @@ impl Directory {
 
     fn get(&self, location: &Path, options: &GetOptions) -> Result<GetResult> {
         let object = self.object(location, false)?;
-        let failed = |error| file_error(object.path(), error);
+        let failed = |error| file_error(&object.path, error);
         let Some((tag, version)) = object.current().map_err(failed)? else {
-            return Err(not_found(location, format!("{:?} holds no object", object.path())));
+            return Err(not_found(location, format!("{:?} holds no object", object.path)));
         };
         let meta = version.object_meta(location.clone(), tag);
         options.check_preconditions(&meta)?;
@@ -316,7 +316,7 @@ impl Directory {
 
     fn delete(&self, location: Path, is_awaited: IsAwaited<'_>) -> Result<Path> {
         let object = self.object(&location, false)?;
-        let failed = |error| file_error(object.path(), error);
+        let failed = |error| file_error(&object.path, error);
         while is_awaited() {
             let observed = object.observe().map_err(failed)?.filter(|it| it.current().is_some());
             let observed = observed.ok_or_else(|| not_found(&location, "there is no object"))?;
@@ -328,11 +328,12 @@ impl Directory {
     }
 
     fn object(&self, location: &Path, create: bool) -> Result<DirectoryObject<'_>> {
-        Ok(DirectoryObject::at(self.root.locate(location, create)?, &self.file_system))
+        let path = self.root.locate(location, create)?;
+        Ok(DirectoryObject { path, file_system: &self.file_system })
     }
 
     fn sweep_beside(&self, object: &DirectoryObject<'_>) {
-        if let (Some(parent), Ok(meta)) = (object.path().parent(), object.path().metadata()) {
+        if let (Some(parent), Ok(meta)) = (object.path.parent(), object.path.metadata()) {
             self.sweep(parent, &meta);
         }
     }

@@ -58,8 +58,8 @@ impl Directory {
             let stem = name.strip_suffix(OBJECT).unwrap_or(&name);
             let Ok(location) = Path::parse(format!("{prefix}/{stem}")) else { continue };
             if name.ends_with(OBJECT) {
-                let current = DirectoryObject::at(entry.path(), &self.file_system).current();
-                let current = current.map_err(|error| file_error(&entry.path(), error))?;
+                let object = DirectoryObject { path: entry.path(), file_system: &self.file_system };
+                let current = object.current().map_err(|error| file_error(&object.path, error))?;
                 objects.extend(current.map(|(tag, version)| version.object_meta(location, tag)));
             } else if name.len() <= NAME_MAX {
                 folders.push(location);

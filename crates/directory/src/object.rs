@@ -129,19 +129,11 @@ impl ObservedObject {
 /// The directory of one object, which need not exist.
 #[derive(Debug)]
 pub(crate) struct DirectoryObject<'a> {
-    path: PathBuf,
-    file_system: &'a FileSystem,
+    pub(crate) path: PathBuf,
+    pub(crate) file_system: &'a FileSystem,
 }
 
-impl<'a> DirectoryObject<'a> {
-    pub(crate) fn at(path: PathBuf, file_system: &'a FileSystem) -> Self {
-        Self { path, file_system }
-    }
-
-    pub(crate) fn path(&self) -> &Path {
-        &self.path
-    }
-
+impl DirectoryObject<'_> {
     /// Lists the directory until its state is consistent. Returns `None` if there is no directory.
     pub(crate) fn observe(&self) -> io::Result<Option<ObservedObject>> {
         if self.file_system.lists_late() {

@@ -50,7 +50,7 @@ impl From<DirectoryError> for Error {
 
 /// The canonical path of the store's directory.
 #[derive(Debug)]
-pub(crate) struct Root(PathBuf);
+pub(crate) struct Root(pub(crate) PathBuf);
 
 impl Root {
     /// The directory must exist.
@@ -60,10 +60,6 @@ impl Root {
             Some(_) => Err(generic(format!("{path:?} is not a directory"))),
             None => Err(DirectoryError::Absent(path.to_owned()).into()),
         }
-    }
-
-    pub(crate) fn path(&self) -> &FilePath {
-        &self.0
     }
 
     /// The directory of the object `location`. With `create`, missing parents are created.

@@ -15,9 +15,9 @@ use rustix::io::Errno;
 use tokio::net::unix::pipe::Receiver;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 
+use crate::driver::client::Client;
 use crate::driver::host::folder;
 use crate::driver::{Locked, RecordHandle};
-use crate::lease::context::Context;
 use crate::machine::Number;
 use crate::record::Record;
 use crate::types::holder::HolderId;
@@ -80,9 +80,9 @@ async fn poll_when_rung(
 
 impl Bell {
     /// Listens for the lock at `key`. Only the library's own runtime may call this.
-    fn listen(context: &Context, key: &Path, ticket: Option<HolderId>) -> Option<Self> {
+    fn listen(client: &Client, key: &Path, ticket: Option<HolderId>) -> Option<Self> {
         let _permit = LISTENERS.try_acquire().ok()?;
-        let path = path(context, key, ticket).filter(|_| folder::is_usable())?;
+        let path = path(client, key, ticket).filter(|_| folder::is_usable())?;
         // It may exist.
         #[cfg(target_os = "linux")]
         let _ = rustix::fs::mkfifoat(rustix::fs::CWD, &path, Mode::RUSR | Mode::WUSR);
@@ -92,11 +92,11 @@ impl Bell {
     }
 
     /// Wakes the waiters that a write has let in. Without waiters, this costs one system call.
-    pub(crate) fn ring(context: &Context, key: &Path, before: &Record, after: &Record) {
+    pub(crate) fn ring(client: &Client, key: &Path, before: &Record, after: &Record) {
         let granted = after.holders.iter().filter(|lease| before.ticket(lease.id).is_some());
         let tickets =
             granted.map(|lease| Some(lease.id)).chain(after.holders.is_empty().then_some(None));
-        for path in tickets.filter_map(|ticket| path(context, key, ticket)) {
+        for path in tickets.filter_map(|ticket| path(client, key, ticket)) {
             if path.exists()
                 && folder::is_usable()
                 && open(&path, OFlags::WRONLY).err() == Some(Errno::NXIO)
@@ -117,9 +117,9 @@ impl Drop for Bell {
     }
 }
 
-fn path(context: &Context, key: &Path, ticket: Option<HolderId>) -> Option<PathBuf> {
+fn path(client: &Client, key: &Path, ticket: Option<HolderId>) -> Option<PathBuf> {
     let mut hasher = DefaultHasher::new();
-    (context.identity?, key, ticket).hash(&mut hasher);
+    (client.identity?, key, ticket).hash(&mut hasher);
     Some(folder::path().join(format!("bell-{:016x}", hasher.finish())))
 }
 

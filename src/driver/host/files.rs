@@ -341,9 +341,9 @@ fn unlock(file: &File) {
 mod tests {
     use super::*;
     use crate::machine::SavedLease;
-    use crate::protocol::handoff::HandoffBatch;
+    use crate::protocol::admission::handoff::HandoffBatch;
+    use crate::record::Kind;
     use crate::runtime::clock::ClockReading;
-    use crate::types::holder::Nonce;
     use crate::types::token::FencingToken;
 
     fn lines() -> (tempfile::TempDir, HostLines) {
@@ -361,7 +361,7 @@ mod tests {
         let now = ClockReading::default();
         let batch = HandoffBatch::new(token, token, false, now.boot, Duration::ZERO);
         SavedState {
-            record: Some(Record::free(token, Nonce::from_random(1)).into()),
+            record: Some(Record::free(Kind::Lock, 1, token).into()),
             version: serde_json::from_str(&format!(r#"{{"e_tag":"{token}"}}"#)).unwrap(),
             at: now.boot,
             lease: Some(SavedLease { sent: now, batch }),

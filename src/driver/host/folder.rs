@@ -15,7 +15,7 @@ use leaselock_directory::is_local;
 const SWITCH: &str = "LEASELOCK_HOST_HANDOFF";
 
 /// The version of the holder's file.
-const FORMAT: u32 = 2;
+const FORMAT: u32 = 3;
 
 pub(super) fn path() -> &'static Path {
     static PATH: OnceLock<PathBuf> = OnceLock::new();

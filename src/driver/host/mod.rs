@@ -154,7 +154,7 @@ impl Locked<'_> {
             let client = Arc::clone(&record.client);
             while to.is_some()
                 && !left.is_taken()
-                && client.store.clock().now().boot < saved.at.plus(SPIN)
+                && client.store.clock.now().boot < saved.at.plus(SPIN)
             {
                 thread::yield_now();
             }
@@ -295,7 +295,7 @@ async fn attend(
     left: &LeftLease,
     deadline: BootTime,
 ) -> Result<ReleaseOutcome> {
-    let clock = record.client.store.clock();
+    let clock = &record.client.store.clock;
     while !left.is_taken() {
         let now = clock.now().boot;
         if now >= deadline.plus(terms.ttl) {

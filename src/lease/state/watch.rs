@@ -5,7 +5,9 @@ use std::time::SystemTime;
 
 use futures::future::select_all;
 
-use crate::lease::state::{LeasePhase, LeaseState, LeaseStatus};
+use crate::lease::guard::lost;
+use crate::lease::state::{LeasePhase, LeaseState, LeaseStatus, LossReason};
+use crate::types::error::{Error, ErrorKind};
 
 /// Follows a lease: see [`LockGuard::watch`](crate::LockGuard::watch). A clone continues at the same change.
 #[derive(Clone, Debug)]
@@ -46,6 +48,36 @@ impl LeaseWatch {
             self.leases.iter_mut().for_each(|(state, seen)| *seen = state.seen());
         }
         status
+    }
+
+    pub(crate) async fn lost(self) -> LossReason {
+        self.wait_for(|phase| if let LeasePhase::Lost(why) = phase { Some(why) } else { None })
+            .await
+    }
+
+    pub(crate) async fn at_risk(self) {
+        self.wait_for(|phase| {
+            matches!(phase, LeasePhase::AtRisk | LeasePhase::Lost(_)).then_some(())
+        })
+        .await
+    }
+
+    /// The error for work whose lease has ended. Only a shutdown or a session releases a guard that is in use.
+    pub(crate) async fn ended(self) -> Error {
+        match self.wait_for(|phase| (!phase.is_live()).then_some(phase)).await {
+            LeasePhase::Lost(reason) => lost(&reason),
+            _ => Error::new(ErrorKind::ShutDown, "the lock was released with its store or session"),
+        }
+    }
+
+    /// Waits until `wanted` accepts the phase.
+    async fn wait_for<T>(mut self, wanted: fn(LeasePhase) -> Option<T>) -> T {
+        loop {
+            if let Some(found) = wanted(self.status().phase) {
+                return found;
+            }
+            self.changed().await;
+        }
     }
 
     pub(crate) fn is_held(&self) -> bool {
@@ -101,26 +133,6 @@ impl LeaseState {
         let SeenChanges { session, .. } = self.seen();
         self.apply_clock();
         *seen = SeenChanges { own: self.facts.changes(), session };
-    }
-
-    /// Waits until `wanted` accepts a phase.
-    pub(crate) fn wait_for<T: Send + 'static>(
-        self: &Arc<Self>,
-        wanted: impl Fn(&LeasePhase) -> Option<T> + Send + 'static,
-    ) -> impl Future<Output = T> + Send + 'static {
-        self.apply_clock();
-        let state = Arc::clone(self);
-        async move {
-            loop {
-                // Counted before the check, so that no change in between is missed.
-                let mut seen = state.seen();
-                state.apply_clock();
-                if let Some(found) = wanted(&state.facts.lock().phase) {
-                    return found;
-                }
-                state.changed(&mut seen).await;
-            }
-        }
     }
 }
 

@@ -1,25 +1,24 @@
 //! Leader election: the holder of a lock leads.
 
+use std::ops::Deref;
 use std::sync::Arc;
 
 use futures::Stream;
 
-use crate::driver::client::Client;
 use crate::driver::{AcquireRequest, Attempt, waiting_methods};
-use crate::lease::guard::ReleaseOutcome;
+use crate::lease::guard::{LockGuard, ReleaseOutcome};
 use crate::lease::options::LockOptions;
 use crate::machine::Wait;
 use crate::primitives::methods::{common_setters, record_methods, setters};
-use crate::record::{Kind, Payload};
+use crate::record::Payload;
 use crate::types::error::{ErrorKind, Result};
+use crate::types::token::FencingToken;
 
 mod health;
-mod leadership;
 mod observe;
 
-use crate::primitives::election::health::ActiveTerms;
 pub use crate::primitives::election::health::CandidateHealth;
-pub use crate::primitives::election::leadership::Leadership;
+use crate::primitives::election::health::{ActiveTerm, ActiveTerms};
 pub use crate::primitives::election::observe::Leader;
 
 /// An election on a store, by name: of all its candidates, at most one leads. Cheap to clone. Nothing is sent
@@ -29,7 +28,7 @@ pub use crate::primitives::election::observe::Leader;
 /// `inspect`, `list`, `break_lease` and the command show a lock.
 ///
 /// A paused leader can act late, after its successor was elected. Pass the [term](Leadership::term) along, or
-/// write through [`guard().fence(…)`](crate::LockGuard::fence): then late writes are refused.
+/// write through its [`fence`](LockGuard::fence): then late writes are refused.
 ///
 /// Only a candidate that was elected is notified of a loss, by its [`Leadership`]. client-go also calls
 /// `OnStoppedLeading` for candidates that never led.
@@ -56,21 +55,18 @@ pub struct Election {
 }
 
 impl Election {
-    pub(crate) fn new(client: Arc<Client>, name: String) -> Self {
+    pub(crate) fn new(target: AcquireRequest) -> Self {
         // The payload of a former leader does not describe the next one.
         let payload = Payload::from_json_str("null").expect("null is a small JSON value");
-        Self {
-            target: AcquireRequest::alone(client, Kind::Lock, name),
-            options: LockOptions { payload: Some(payload), ..LockOptions::default() },
-            terms: Arc::default(),
-        }
+        let options = LockOptions { payload: Some(payload), ..LockOptions::default() };
+        Self { target, options, terms: Arc::default() }
     }
 
     common_setters!(ttl renew_every owner note identity dead_if);
 
     setters! {
         /// Data of this candidate for others to read while it leads, such as its address: up to 16 KiB. A new
-        /// leader replaces it. To change it while leading, call [`set_payload`](crate::LockGuard::set_payload).
+        /// leader replaces it. To change it while leading, call [`set_payload`](LockGuard::set_payload).
         payload(payload: Payload) { payload: Some(payload) }
     }
 
@@ -106,12 +102,8 @@ impl Election {
             let leadership = self.campaign().await?;
             match leadership.run(work(&leadership)).await {
                 Ok(output) => {
-                    // The output counts more than a failed resignation.
-                    let term = leadership.term();
-                    let resigned = leadership.resign().await;
-                    if !matches!(resigned, Ok(ReleaseOutcome::Released)) {
-                        tracing::warn!(election = self.name(), %term, ?resigned, "could not resign");
-                    }
+                    // The output counts more than a failed resignation, which the log shows.
+                    drop(leadership.resign().await);
                     return Ok(output);
                 }
                 Err(error) if error.kind() == ErrorKind::Lost => {}
@@ -168,5 +160,57 @@ impl Election {
     async fn contend(&self, wait: Wait) -> Result<Attempt<Leadership>> {
         let attempt = self.target.attempt(&self.options, wait).await?;
         Ok(attempt.map(|guard| Leadership { _active: self.terms.add(&guard), guard }))
+    }
+}
+
+/// The right to lead. The library renews it in the background.
+///
+/// If a renewal fails, the leadership ends *before* another candidate can be elected. Then
+/// [`is_leader`](Self::is_leader) turns false, [`lost`](LockGuard::lost) completes, and
+/// [`run`](LockGuard::run) drops its work.
+///
+/// Dropping it resigns in the background. [`Store::shutdown`](crate::Store::shutdown) also resigns, and waits
+/// for it.
+#[derive(Debug)]
+#[must_use = "dropping it resigns"]
+pub struct Leadership {
+    guard: LockGuard,
+    _active: Arc<ActiveTerm>,
+}
+
+impl Leadership {
+    /// The term: the lock's fencing token, larger than each earlier leader's. A receiver that keeps the
+    /// largest term and refuses smaller ones obeys no former leader.
+    pub fn term(&self) -> FencingToken {
+        self.guard.token()
+    }
+
+    /// Whether this is the leader now, by this process's clocks. Once false, it stays false.
+    pub fn is_leader(&self) -> bool {
+        self.guard.is_held()
+    }
+
+    /// The lock's guard, for fenced writes, warnings and another payload.
+    pub fn guard(&self) -> &LockGuard {
+        &self.guard
+    }
+
+    /// Resigns, with one write. The next candidate that polls is elected.
+    ///
+    /// # Errors
+    /// The store refused the write, for example because credentials were withdrawn. The leadership expires.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop the resignation.
+    pub async fn resign(self) -> Result<ReleaseOutcome> {
+        self.guard.release().await
+    }
+}
+
+impl Deref for Leadership {
+    type Target = LockGuard;
+
+    fn deref(&self) -> &LockGuard {
+        &self.guard
     }
 }

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use tokio::sync::mpsc;
 
 use crate::driver::AcquireRequest;
-use crate::inspect::lock_info::{LockInfo, LockState};
+use crate::inspect::{LockInfo, LockState};
 use crate::lease::options::UNHURRIED;
 use crate::machine::{Known, Wait};
 use crate::primitives::outage::StoreOutage;
@@ -60,8 +60,8 @@ pub(super) async fn send_changes(
         Ok(record) => record,
         Err(error) => return drop(receiver.try_send(Err(error))),
     };
-    let clock = target.client.store.clock();
-    let mut pauses = Backoff::new(POLLING, Arc::clone(target.client.store.rng()));
+    let clock = &target.client.store.clock;
+    let mut pauses = Backoff::new(POLLING, Arc::clone(&target.client.store.rng));
     let (mut outage, mut known, mut last_sent) = (StoreOutage::default(), Known::default(), None);
     loop {
         let leader = match record.poll(&mut known, UNHURRIED).await {

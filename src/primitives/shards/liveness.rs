@@ -61,7 +61,7 @@ impl SessionWatcher {
     /// wall clock takes its place: only the time of reads depends on it.
     fn judge(&mut self, store: &RecordStore, seen: &Known, open: MemberCheck) -> MemberCheck {
         let MemberCheck { session, again: end, .. } = open;
-        let (now, margin) = (store.clock().now(), store.time_margin());
+        let (now, margin) = (store.clock.now(), store.time_margin());
         let Some(lease) = seen.holder() else { return open };
         let interval = lease.renews_in().unwrap_or(lease.ttl / 3);
         // The renewal takes a moment, and so do the stamps of a store with whole seconds.

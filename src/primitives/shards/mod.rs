@@ -128,7 +128,7 @@ impl Shards {
                     let open = session.readable(&name)?.filter(|record| !record.holders.is_empty());
                     Ok::<_, Error>(open.map(|record| Member {
                         id: lease.id,
-                        owner: lease.owner.clone(),
+                        owner: lease.owner.known.clone(),
                         since: lease.acquired_at.into(),
                         payload: record.payload.clone(),
                         shards,

@@ -1,7 +1,7 @@
 //! The task of one worker: it takes part in the assignment, and watches the next member.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures::StreamExt;
@@ -19,8 +19,8 @@ use crate::primitives::semaphore::Semaphore;
 use crate::primitives::shards::liveness::{MemberCheck, SessionWatcher};
 use crate::primitives::shards::writer::{ShardWriter, WorkerCommand};
 use crate::primitives::shards::{Shard, ShardWorker, Shards};
+use crate::protocol::expiry::session;
 use crate::protocol::lock::{OwnEntry, confirm};
-use crate::protocol::session;
 use crate::protocol::shards::{Assignment, MAX_SHARDS, OwnPart, assign};
 use crate::record::{Ended, Kind, MAX_PERMITS, Record};
 use crate::runtime::clock::{BootTime, timeout};
@@ -67,13 +67,15 @@ impl WorkerTask {
         let Shards { client, name, count, options } = group.clone();
         let config = options.check()?.into();
         let session = open_session(&client, &options, Wait::Forever).await?;
-        let permits = Semaphore::new(client.clone(), name, MAX_PERMITS, Some(session.clone()));
+        let mut target = client.target(Kind::Semaphore, name);
+        target.session = Some(Arc::clone(&session));
+        let permits = Semaphore::new(target, MAX_PERMITS);
         let membership = permits.owner(options.owner.unwrap_or_default()).acquire().await?;
-        membership.state().pause_with_session();
+        membership.state.pause_with_session();
         let (commands, received) = mpsc::unbounded_channel();
         let (sender, shards) = mpsc::unbounded_channel();
         let (changes, changed) = watch::channel(());
-        let now = client.store.clock().now().boot;
+        let now = client.store.clock.now().boot;
         let task = Self {
             watcher: SessionWatcher::default(),
             count,
@@ -105,7 +107,7 @@ impl WorkerTask {
         mut commands: mpsc::UnboundedReceiver<WorkerCommand>,
         joined: oneshot::Sender<Result<()>>,
     ) {
-        let clock = Arc::clone(self.client.store.clock());
+        let clock = Arc::clone(&self.client.store.clock);
         self.session.state.end_with(self.member());
         let first = async {
             self.membership.check()?;
@@ -204,7 +206,7 @@ impl WorkerTask {
     /// The time between two renewals, with jitter.
     fn interval(&self) -> Duration {
         let every = self.config.renew_every.unwrap_or(self.config.ttl / 3);
-        until_renewal(every, &**self.client.store.rng())
+        until_renewal(every, &*self.client.store.rng)
     }
 
     /// Takes part in the assignment, and hands out new shards, if something is due or has changed.
@@ -212,7 +214,7 @@ impl WorkerTask {
         let dead = self.dead_members().await?;
         let news = self.session.state.wanted_since();
         let is_notified = news.is_some() && std::mem::replace(&mut self.notified, news) != news;
-        let is_due = self.client.store.clock().now().boot >= self.next_read;
+        let is_due = self.client.store.clock.now().boot >= self.next_read;
         let is_new = |watched: MemberCheck| {
             self.assignment.silent.contains(&watched.id) != watched.is_silent
         };
@@ -223,7 +225,7 @@ impl WorkerTask {
         let ended = dead.into_iter().map(|member| (member, Ended::Expired)).collect();
         self.rebalance(leaving, ended).await?;
         self.hand_out(leaving);
-        self.next_read = self.client.store.clock().now().boot.plus(self.until_read());
+        self.next_read = self.client.store.clock.now().boot.plus(self.until_read());
         Ok(())
     }
 
@@ -231,7 +233,7 @@ impl WorkerTask {
     fn until_read(&self) -> Duration {
         let expects_shards = !self.assignment.silent.is_empty()
             || self.assignment.lacks_shards(self.member(), &self.members());
-        let now = self.client.store.clock().now().boot;
+        let now = self.client.store.clock.now().boot;
         if expects_shards && now.since(self.changed) < self.config.ttl * 5 / 4 {
             return self.interval() / 8;
         }
@@ -255,7 +257,7 @@ impl WorkerTask {
         let (before, after) = record.holders.split_at(own);
         for lease in after.iter().skip(1).chain(before) {
             let Some(session) = lease.session else { continue };
-            let now = self.client.store.clock().now().boot;
+            let now = self.client.store.clock.now().boot;
             let is_early = |known: &MemberCheck| known.session == session && now < known.again;
             if known.as_ref().is_some_and(is_early) {
                 self.watched = known;
@@ -292,7 +294,7 @@ impl WorkerTask {
         let assigned = group.as_ref().and_then(Assignment::on_record);
         self.assignment = assigned.unwrap_or_else(|| Assignment::new(self.count));
         self.group = group;
-        self.changed = self.client.store.clock().now().boot;
+        self.changed = self.client.store.clock.now().boot;
         self.next_read = self.changed;
     }
 
@@ -300,10 +302,10 @@ impl WorkerTask {
     async fn rebalance(&mut self, leaves: bool, ended: BTreeMap<HolderId, Ended>) -> Result<()> {
         self.read().await?;
         let (name, count, member) = (self.membership.name().to_owned(), self.count, self.member());
-        let target = AcquireRequest::alone(Arc::clone(&self.client), Kind::Semaphore, name.clone());
+        let target = self.client.target(Kind::Semaphore, name.clone());
         let finished = self.finished.keys().copied().collect();
         let watched = self.watched.map(|watched| (watched.id, watched.is_silent));
-        let decide = move |found: Option<&Record>, nonce, now| {
+        let decide = move |found: Option<&Record>, now| {
             let own = OwnPart { member, finished: &finished, leaves, watched };
             let record = match found {
                 Some(record) if ended.contains_key(&member) => record,
@@ -321,11 +323,11 @@ impl WorkerTask {
             if next.is_none() && members.len() == record.holders.len() {
                 return Ok(None);
             }
-            assign(record, &next.unwrap_or(present), &ended, nonce, now).map(Some)
+            assign(record, &next.unwrap_or(present), &ended, now).map(Some)
         };
         // Most polls show nothing to change, and need no other request.
         let store = &self.client.store;
-        if decide(self.group.as_ref(), store.nonce(), store.clock().now().wall)?.is_some() {
+        if decide(self.group.as_ref(), store.clock.now().wall)?.is_some() {
             let was_calm = self.assignment.silent.is_empty();
             let total = self.config.ttl / 3;
             let edit = Edit { reads_first: false, existed: true, total, ..Edit::UNHURRIED };
@@ -350,7 +352,7 @@ impl WorkerTask {
         let sessions: Vec<_> = others.filter_map(|lease| lease.session).collect();
         let client = Arc::clone(&self.client);
         self.client.spawn(stream::iter(sessions).for_each_concurrent(AT_ONCE, move |session| {
-            notify(AcquireRequest::alone(Arc::clone(&client), Kind::Session, session.to_string()))
+            notify(client.target(Kind::Session, session.to_string()))
         }));
     }
 
@@ -397,23 +399,14 @@ impl WorkerTask {
 
     fn shard(&self, number: u32, token: FencingToken) -> Option<(HeldShard, Shard)> {
         let (commands, store) = (self.commands.upgrade()?, &self.client.store);
-        let (id, clock) = (HolderId::from_random(store.rng().bits()), Arc::clone(store.clock()));
+        let (id, clock) = (HolderId::from_random(store.rng.bits()), Arc::clone(&store.clock));
         let name = format!("{}/{number}", self.membership.name());
         let state = LeaseState::new(name, id, token, clock.now(), &self.config, clock);
         let state = Arc::new(state.under_session(Arc::clone(&self.session.state), None));
         state.pause_with_session();
-        let writer = Arc::new_cyclic(|writer: &Weak<ShardWriter>| ShardWriter {
-            shard: number,
-            guard: id,
-            commands,
-            _registration: self.client.register(
-                Kind::Semaphore,
-                Arc::clone(&state),
-                writer.clone(),
-            ),
-        });
+        let writer = Arc::new(ShardWriter { shard: number, guard: id, commands });
         let (revoked, receiver) = watch::channel(false);
-        let guard = LockGuard::new(Arc::clone(&state), writer);
+        let guard = self.client.guard(Kind::Semaphore, Arc::clone(&state), writer);
         // A shutdown that has begun misses this guard, and releases the worker's entry.
         self.client.ensure_open().ok()?;
         Some((HeldShard { state, revoked }, Shard { guard, number, revoked: receiver }))
@@ -443,8 +436,8 @@ impl WorkerTask {
     async fn end(mut self, left: Option<oneshot::Sender<Result<()>>>) {
         let ended = BTreeMap::from([(self.member(), Ended::Released)]);
         // The write below removes the member, which is no loss. Only that write may remove a broken one.
-        let _ = self.membership.state().begin_release();
-        self.membership.state().stop_broken();
+        let _ = self.membership.state.begin_release();
+        self.membership.state.stop_broken();
         let may_write = self.session.state.is_held() || self.session.state.is_broken();
         let departed = if may_write && self.held.is_empty() {
             self.rebalance(true, ended).await
@@ -468,8 +461,8 @@ fn with_member(found: Option<&Record>, member: HolderId) -> Result<&Record, Loss
 
 /// Tells the owner of a session to read the group's record. Nothing depends on it: every member also reads by itself.
 async fn notify(session: AcquireRequest) {
-    let written = session.rewrite(Edit::UNHURRIED, |found, nonce, now| {
-        Ok(found.and_then(|found| session::notify(found, nonce, now)))
+    let written = session.rewrite(Edit::UNHURRIED, |found, now| {
+        Ok(found.and_then(|found| session::notify(found, now)))
     });
     if let Err(error) = written.await {
         tracing::debug!(session = %session.name, %error, "a member was not notified");

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot};
 
-use crate::lease::context::Registration;
 use crate::lease::guard::{Command, LeaseWriter, Order};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
@@ -22,7 +21,6 @@ pub(super) struct ShardWriter {
     pub(super) shard: u32,
     pub(super) guard: HolderId,
     pub(super) commands: mpsc::UnboundedSender<WorkerCommand>,
-    pub(super) _registration: Registration,
 }
 
 impl LeaseWriter for ShardWriter {

@@ -24,11 +24,11 @@ use ring::{digest, hmac};
 use tokio::sync::Mutex;
 
 use crate::runtime::clock::Clock;
-use crate::storage::cause::plain_http;
 use crate::storage::cloud::connector::CredentialConnector;
 use crate::storage::cloud::credentials::failure;
 use crate::storage::cloud::settings::{Settings, is_http, is_on};
-use crate::storage::failure::BoxError;
+use crate::storage::requests::cause::plain_http;
+use crate::storage::requests::failure::BoxError;
 use crate::types::error::{Error, ErrorKind, Result, with_causes};
 
 /// The hint for a person without credentials.

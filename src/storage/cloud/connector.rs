@@ -17,9 +17,9 @@ use object_store::client::{
 };
 
 use crate::runtime::clock::{BootTime, Clock, WallTime, timeout};
-use crate::storage::cause::NoConnection;
 use crate::storage::cloud::connections::{Connections, client, was_closed};
-use crate::storage::response::{
+use crate::storage::requests::cause::NoConnection;
+use crate::storage::requests::response::{
     Exchange, ObservedResponse, ResponseShape, SharedExchange, UsualResponse,
 };
 use crate::storage::time::{RESOLUTION, StoreClock};
@@ -183,7 +183,7 @@ impl HttpService for CredentialService {
 }
 
 /// The `Date` of a response, unless a cache has stored it (hazard H24).
-pub(crate) fn date_of(headers: &http::HeaderMap) -> Option<WallTime> {
+pub fn date_of(headers: &http::HeaderMap) -> Option<WallTime> {
     if headers.get(http::header::AGE).is_some_and(|age| age != "0") {
         return None;
     }

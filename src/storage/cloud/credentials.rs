@@ -10,7 +10,7 @@ use object_store::CredentialProvider;
 
 use crate::runtime::clock::{BootTime, Clock, timeout};
 use crate::runtime::mutex::Mutex;
-use crate::storage::failure::BoxError;
+use crate::storage::requests::failure::BoxError;
 use crate::types::error::{Error, ErrorKind, with_causes};
 
 /// How long a request waits for new credentials while the last ones are still valid.

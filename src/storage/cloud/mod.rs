@@ -3,7 +3,7 @@
 #[cfg(feature = "aws-base")]
 mod aws;
 mod connections;
-pub(super) mod connector;
+pub(crate) mod connector;
 mod credentials;
 mod settings;
 
@@ -14,11 +14,12 @@ use std::time::Duration;
 use object_store::{ClientOptions, ObjectStore, RetryConfig};
 use url::Url;
 
+use crate::storage::Backend;
 use crate::storage::cloud::connector::{Connector, CredentialConnector};
 use crate::storage::cloud::credentials::CachedCredentials;
 use crate::storage::cloud::settings::{Settings, Variables, is_on, settings};
 use crate::storage::open::{OpenOptions, OpenedStore};
-use crate::storage::{Backend, cause};
+use crate::storage::requests::cause;
 use crate::types::error::{Error, ErrorKind, Result, with_causes};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use leaselock::clock::{BootTime, WallTime};
+use leaselock::protocol::admission::Share;
 use leaselock::protocol::expiry::{LeaseVerdict, Rule, judge};
 use leaselock::protocol::lock::{
-    Acquire, AcquireDecision, Gone, HolderDecision, OwnEntry, Renewal, acquire, break_lease,
-    release, renew, void_entry,
+    Acquire, AcquireDecision, Gone, OwnEntry, Renewal, acquire, break_lease, release, remove, renew,
 };
-use leaselock::protocol::queue::Share;
 use leaselock::record::{BreakMark, Ended, Identity, Kind, Record, SharedTenure};
 use leaselock::{FencingToken, HolderId, Owner, Payload};
 use proptest::option;
@@ -19,20 +18,19 @@ use proptest::test_runner::TestRunner;
 
 use super::cases;
 use super::generators::{
-    Knowledge, decode, held_record, holder_id, json, knowledge, micros, nonce, record, to_json,
-    to_json_without_nonce, token, ttl,
+    Knowledge, decode, held_record, holder_id, json, knowledge, micros, record, to_json, token, ttl,
 };
 
 prop_compose! {
     fn intent()(
         id in holder_id(), ttl in ttl(), label in "\\PC{0,12}", note in option::of("\\PC{0,12}"),
-        payload in option::of(payload()), nonce in nonce(), above in token(),
+        payload in option::of(payload()), above in token(),
         reserve in 0..100_000_u64, renews_in in option::of(ttl()),
     ) -> Acquire {
         let identity = note.clone().map(|name| Identity { name, process: id });
         let owner = Owner { label, host: "here".into(), pid: Some(7), note };
         let (kind, want) = (Kind::Lock, Share::ALONE);
-        Acquire { kind, want, id, ttl, owner, identity, payload, nonce, above, reserve, renews_in }
+        Acquire { kind, want, id, ttl, owner, identity, payload, above, reserve, renews_in }
     }
 }
 
@@ -143,19 +141,18 @@ proptest! {
     #[test]
     fn renewal_changes_only_its_own_entry(
         (found, own) in record_and_own_entry(), payload in option::of(payload()), reserve in 0..100_000_u64,
-        next_in in option::of(ttl()), leaves_session in any::<bool>(), nonce in nonce(), now in wall_time(),
+        next_in in option::of(ttl()), leaves_session in any::<bool>(), now in wall_time(),
     ) {
         let with = Renewal { payload: payload.as_ref(), reserve, next_in, leaves_session };
-        match renew(&found, own, with, nonce, now) {
-            HolderDecision::Gone(gone) => check_reason(&found, own, &gone)?,
-            HolderDecision::Write(written) => {
+        match renew(&found, own, with, now) {
+            Err(gone) => check_reason(&found, own, &gone)?,
+            Ok(written) => {
                 let lease = found.lease(own.id).expect("is the holder's");
                 let renewed = written.lease(own.id).expect("stays the holder's");
                 prop_assert_eq!(renewed.renewals, lease.renewals + 1);
                 prop_assert_eq!(renewed.renewed_at, now);
                 prop_assert_eq!(renewed.expires_at, now.plus(lease.ttl));
                 let mut expected = found.clone();
-                expected.nonce = nonce;
                 prop_assert_eq!(written.token.get(), found.token.get() + reserve);
                 expected.token = written.token;
                 expected.holders[0].renewals += 1;
@@ -164,7 +161,7 @@ proptest! {
                 expected.holders[0].expires_at = now.plus(lease.ttl);
                 expected.holders[0].session = lease.session.filter(|_| !leaves_session);
                 expected.payload = payload.or(found.payload.clone());
-                prop_assert_eq!(&*written, &expected);
+                prop_assert_eq!(&written, &expected);
                 check_readable(&written)?;
             }
         }
@@ -172,14 +169,13 @@ proptest! {
 
     #[test]
     fn release_changes_only_its_own_entry(
-        (found, own) in record_and_own_entry(), nonce in nonce(), now in wall_time(),
+        (found, own) in record_and_own_entry(), now in wall_time(),
         linger in option::of((0..100_000_u64).prop_map(Duration::from_secs)),
     ) {
-        match release(&found, own, linger, nonce, now) {
-            HolderDecision::Gone(gone) => check_reason(&found, own, &gone)?,
-            HolderDecision::Write(written) => {
+        match release(&found, own, linger, now) {
+            Err(gone) => check_reason(&found, own, &gone)?,
+            Ok(written) => {
                 check_rest_unchanged(&found, &written)?;
-                prop_assert_eq!(written.nonce, nonce);
                 let before = found.lease(own.id).expect("is the holder's");
                 if linger.is_none() {
                     check_history(&found, &written, &Ended::Released, now)?;
@@ -192,9 +188,9 @@ proptest! {
                     prop_assert_eq!(&written.history, &found.history);
                     // It can neither be renewed nor released again.
                     let own = OwnEntry { renewals: before.renewals + 1, ..own };
-                    let gone = HolderDecision::Gone(Gone::Released);
-                    prop_assert_eq!(&renew(&written, own, Renewal::default(), nonce, now), &gone);
-                    prop_assert_eq!(&release(&written, own, None, nonce, now), &gone);
+                    let gone = Err(Gone::Released);
+                    prop_assert_eq!(&renew(&written, own, Renewal::default(), now), &gone);
+                    prop_assert_eq!(&release(&written, own, None, now), &gone);
                 }
                 check_readable(&written)?;
             }
@@ -204,50 +200,45 @@ proptest! {
     #[test]
     fn break_frees_the_lock_and_keeps_its_counter(
         found in record(), by in option::of("\\PC{0,20}"), reason in option::of("\\PC{0,20}"),
-        nonce in nonce(), now in wall_time(),
+        now in wall_time(),
     ) {
         let mark = |id| BreakMark { id, by: by.clone(), reason: reason.clone() };
         let marks: Vec<_> = found.holders.iter().map(|lease| mark(lease.id)).collect();
-        let marked = break_lease(&found, &marks, |_| false, nonce, now);
+        let marked = break_lease(&found, &marks, |_| false, now);
         prop_assert_eq!((marked.holders.len(), &marked.breaks), (marks.len(), &marks));
         check_readable(&marked)?;
-        let written = break_lease(&found, &marks, |_| true, nonce, now);
+        let written = break_lease(&found, &marks, |_| true, now);
         check_rest_unchanged(&found, &written)?;
-        prop_assert_eq!(written.nonce, nonce);
         check_history(&found, &written, &Ended::Broken, now)?;
         if let Some(lease) = found.holders.first() {
             let tenure = written.history.last().expect("was broken");
             prop_assert_eq!((&tenure.by, &tenure.reason), (&by, &reason));
             if lease.released_at.is_none() {
                 let own = OwnEntry { id: lease.id, renewals: lease.renewals, unresolved: false };
-                                let gone = HolderDecision::Gone(Gone::Broken { by, reason });
-                prop_assert_eq!(renew(&written, own, Renewal::default(), nonce, now), gone);
+                                let gone = Err(Gone::Broken { by, reason });
+                prop_assert_eq!(renew(&written, own, Renewal::default(), now), gone);
             }
         }
         check_readable(&written)?;
     }
 
     #[test]
-    fn void_entry_ends_one_acquisition_only(
-        found in record(), id in holder_id(), nonce in nonce(), now in wall_time(),
+    fn removal_ends_one_acquisition_only(
+        found in record(), id in holder_id(), now in wall_time(),
     ) {
-        let written = void_entry(&found, id, nonce, now);
+        let written = remove(&found, id, Ended::Abandoned, now);
         check_rest_unchanged(&found, &written)?;
-        prop_assert_eq!(written.nonce, nonce);
         if found.lease(id).is_some() {
             check_history(&found, &written, &Ended::Abandoned, now)?;
         } else {
-            prop_assert_eq!(to_json_without_nonce(&written), to_json_without_nonce(&found));
+            prop_assert_eq!(&written, &found);
         }
         check_readable(&written)?;
     }
 }
 
 fn free() -> Record {
-    Record::free(
-        FencingToken::new(1).expect("is in range"),
-        leaselock::record::Nonce::from_random(0),
-    )
+    Record::free(Kind::Lock, 1, FencingToken::new(1).expect("is in range"))
 }
 
 /// Checks that `written` has the contender as its holder.
@@ -285,22 +276,21 @@ fn check_entry(
     prop_assert_eq!(written.holders.len(), 1);
     let lease = &written.holders[0];
     prop_assert_eq!((lease.id, lease.ttl, lease.renewals), (intent.id, intent.ttl, 0));
-    prop_assert_eq!(&lease.owner, &intent.owner);
+    prop_assert_eq!(&*lease.owner, &intent.owner);
     prop_assert_eq!(lease.released_at, None);
     let now = knowledge.now.wall;
     prop_assert_eq!((lease.acquired_at, lease.renewed_at), (now, now));
     prop_assert_eq!(lease.expires_at, now.plus(intent.ttl));
     prop_assert_eq!(lease.renews_at, intent.renews_in.map(|by| now.plus(by)));
     prop_assert_eq!(lease.token.get() + intent.reserve, written.token.get());
-    prop_assert_eq!(written.nonce, intent.nonce);
     prop_assert!(lease.token > intent.above);
     check_readable(written)
 }
 
-/// Checks that only the holder, the history and the nonce have changed.
+/// Checks that only the holder and the history have changed.
 fn check_rest_unchanged(found: &Record, written: &Record) -> Result<(), TestCaseError> {
     prop_assert_eq!(written.token, found.token);
-    let (mut before, mut after) = (to_json_without_nonce(found), to_json_without_nonce(written));
+    let (mut before, mut after) = (to_json(found), to_json(written));
     for key in ["holders", "history"] {
         before[key].take();
         after[key].take();
@@ -324,7 +314,7 @@ fn check_history(
         let last = after.pop().expect("the holder has gone");
         prop_assert_eq!((last.id, last.token, &last.ended), (lease.id, lease.token, ended));
         prop_assert_eq!((last.from, last.to), (lease.acquired_at, now));
-        prop_assert_eq!(&last.owner, &Owner { note: None, ..lease.owner.clone() });
+        prop_assert_eq!(&*last.owner, &Owner { note: None, ..Owner::clone(&lease.owner) });
         let room = 15.min(before.len());
         before = before.split_off(before.len() - room);
     }
@@ -399,7 +389,6 @@ fn lock_with_the_last_token_cannot_be_acquired() {
         owner: Owner::default(),
         identity: None,
         payload: None,
-        nonce: leaselock::record::Nonce::from_random(1),
         above: token,
         reserve: 7,
         renews_in: None,
@@ -431,13 +420,12 @@ fn every_kind_of_decision_is_taken() {
             AcquireDecision::AlreadyHeld => "already held".to_owned(),
             other => format!("{other:?}"),
         };
-        let renewed =
-            match renew(&held_record, own, Renewal::default(), intent.nonce, knowledge.now.wall) {
-                HolderDecision::Write(_) => "renew".to_owned(),
-                HolderDecision::Gone(Gone::Broken { .. }) => "gone: broken".to_owned(),
-                HolderDecision::Gone(Gone::TakenOver(_)) => "gone: taken over".to_owned(),
-                HolderDecision::Gone(gone) => format!("gone: {gone:?}"),
-            };
+        let renewed = match renew(&held_record, own, Renewal::default(), knowledge.now.wall) {
+            Ok(_) => "renew".to_owned(),
+            Err(Gone::Broken { .. }) => "gone: broken".to_owned(),
+            Err(Gone::TakenOver(_)) => "gone: taken over".to_owned(),
+            Err(gone) => format!("gone: {gone:?}"),
+        };
         for kind in [acquired, renewed] {
             *taken.entry(kind).or_default() += 1;
         }

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use leaselock::clock::{BootTime, ClockReading, WallTime};
 use leaselock::protocol::expiry::{Evidence, Observations, Sessions, StoreTime};
-use leaselock::record::Nonce;
-use leaselock::record::Record;
+use leaselock::record::{Identity, Nonce, Record};
 use leaselock::{FencingToken, HolderId};
 use proptest::collection::{btree_map, vec};
 use proptest::option;
@@ -131,6 +130,8 @@ prop_compose! {
         map.insert("renewed_at".into(), times.1);
         map.insert("expires_at".into(), times.2);
         insert_some(&mut map, "released_at", times.3);
+        let identity = json!({ "name": "pod", "process": HolderId::from_random(1) });
+        map.insert("identity".into(), identity);
         map.insert("owner".into(), owner);
         map
     }
@@ -226,13 +227,6 @@ pub(crate) fn to_json(record: &Record) -> Value {
     serde_json::from_slice(&record.encode().expect("is small")).expect("is JSON")
 }
 
-/// The record's JSON without its nonce, which every write changes.
-pub(crate) fn to_json_without_nonce(record: &Record) -> Value {
-    let mut document = to_json(record);
-    document["nonce"] = json!(null);
-    document
-}
-
 /// What a contender knows besides the record.
 #[derive(Clone, Debug)]
 pub(crate) struct Knowledge {
@@ -240,7 +234,7 @@ pub(crate) struct Knowledge {
     /// How long ago the contender first read the record in its present version.
     pub seen: Option<Duration>,
     pub store: Option<StoreTime>,
-    /// Whether the holders are known to have crashed.
+    /// Whether the contender has the holder's identity.
     pub crashed: bool,
 }
 
@@ -262,11 +256,13 @@ impl Knowledge {
         if let Some(seen) = self.seen {
             let since = self.now.boot.since_origin().saturating_sub(seen);
             observations.note(record, BootTime::new(since));
-            observations.note_crashes(record, |_| self.crashed);
         }
         let Self { now, store, .. } = *self;
-        let sessions = &Sessions::NONE;
-        decide(&Evidence { now, observations: &observations, store, sessions })
+        let sessions = &Sessions::new();
+        let before = record.holders.first().and_then(|lease| lease.identity.clone());
+        let next = before.map(|before| Identity { process: HolderId::from_random(0), ..before });
+        let identity = next.as_ref().filter(|_| self.crashed);
+        decide(&Evidence { now, observations: &observations, store, identity, sessions })
     }
 }
 
@@ -308,7 +304,7 @@ pub(crate) fn knowledge(record: &Record) -> impl Strategy<Value = Knowledge> + u
             now,
             seen,
             store,
-            crashed: crashed && seen.is_some(),
+            crashed,
         })
     })
 }

@@ -7,14 +7,11 @@
 use std::time::Duration;
 
 use leaselock::clock::{BootTime, ClockReading, WallTime};
+use leaselock::protocol::admission::Share;
+use leaselock::protocol::admission::quorum::{is_vote, join};
 use leaselock::protocol::expiry::{Evidence, Observations, Sessions, contender_wait};
-use leaselock::protocol::lock::{
-    Acquire, AcquireDecision, HolderDecision, OwnEntry, acquire, release, void_entry,
-};
-use leaselock::protocol::queue::Share;
-use leaselock::protocol::quorum::{is_vote, join};
-use leaselock::record::Nonce;
-use leaselock::record::{Kind, Record};
+use leaselock::protocol::lock::{Acquire, AcquireDecision, OwnEntry, acquire, release, remove};
+use leaselock::record::{Ended, Kind, Record};
 use leaselock::{FencingToken, HolderId, Owner};
 
 const TTL: Duration = Duration::from_secs(30);
@@ -196,9 +193,9 @@ impl World {
                 continue;
             }
             let own = OwnEntry { id, renewals: 0, unresolved: false };
-            let freed = match release(&record, own, None, self.nonce(), now().wall) {
-                HolderDecision::Write(record) if self.random.bool() => *record,
-                _ => void_entry(&record, id, self.nonce(), now().wall),
+            let freed = match release(&record, own, None, now().wall) {
+                Ok(record) if self.random.bool() => record,
+                _ => remove(&record, id, Ended::Abandoned, now().wall),
             };
             self.members[member] = Some(freed);
             self.events.undone += 1;
@@ -219,7 +216,7 @@ impl World {
         if let (Some(id), Some(record)) =
             (self.contenders[who].entries[member], self.members[member].clone())
         {
-            self.members[member] = Some(void_entry(&record, id, self.nonce(), now().wall));
+            self.members[member] = Some(remove(&record, id, Ended::Abandoned, now().wall));
         }
     }
 
@@ -281,8 +278,13 @@ impl World {
             .is_some_and(|record| record.holders.iter().all(|lease| self.dead.contains(&lease.id)));
         let watched = if dead { contender_wait(TTL) } else { Duration::ZERO };
         let now = ClockReading { boot: now().boot.plus(watched), ..now() };
-        let evidence =
-            Evidence { now, observations: &observations, store: None, sessions: &Sessions::NONE };
+        let evidence = Evidence {
+            now,
+            observations: &observations,
+            store: None,
+            identity: None,
+            sessions: &Sessions::new(),
+        };
         let intent = Acquire {
             kind: Kind::Lock,
             want: Share::ALONE,
@@ -291,16 +293,11 @@ impl World {
             owner: Owner::default(),
             identity: None,
             payload: None,
-            nonce: Nonce::from_random(self.random.u128(..)),
             above,
             reserve: 0,
             renews_in: None,
         };
         (decide(found, &evidence, &intent), id)
-    }
-
-    fn nonce(&mut self) -> Nonce {
-        Nonce::from_random(self.random.u128(..))
     }
 }
 

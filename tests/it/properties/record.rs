@@ -114,7 +114,7 @@ proptest! {
 /// An upper bound of what a tenure adds to its record.
 fn tenure_size(tenure: &leaselock::record::Tenure) -> usize {
     let token = leaselock::FencingToken::LAST;
-    let mut record = Record::free(token, leaselock::record::Nonce::from_random(0));
+    let mut record = Record::free(leaselock::record::Kind::Lock, 1, token);
     let without = record.encode().expect("is small").len();
     record.history.push(tenure.clone().into());
     record.encode().expect("is small").len() - without + 1

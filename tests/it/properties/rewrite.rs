@@ -5,19 +5,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use leaselock::clock::{BootTime, ClockReading, WallTime};
+use leaselock::protocol::admission::Share;
+use leaselock::protocol::expiry::session;
 use leaselock::protocol::expiry::{
     Evidence, LeaseVerdict, Observations, Rule, SessionStatus, Sessions,
 };
 use leaselock::protocol::latch::arrive;
 use leaselock::protocol::lock::{
-    Acquire, AcquireDecision, HolderDecision, OwnEntry, Renewal, acquire, break_lease, downgrade,
-    release, renew, resize, void_entry,
+    Acquire, AcquireDecision, OwnEntry, Renewal, acquire, break_lease, downgrade, release, remove,
+    renew, resize,
 };
 use leaselock::protocol::once::{Finish, finish};
-use leaselock::protocol::queue::Share;
-use leaselock::protocol::session;
-use leaselock::record::Nonce;
-use leaselock::record::{BreakMark, Kind, Mode, Record};
+use leaselock::record::{BreakMark, Ended, Kind, Mode, Record};
 use leaselock::{FencingToken, HolderId, Owner, Payload};
 use serde_json::Value;
 
@@ -37,8 +36,6 @@ const GOLDEN: [&str; 12] = [
     include_str!("../golden/session.json"),
     include_str!("../golden/unknown_fields.json"),
 ];
-
-const NONCE: Nonce = Nonce::from_random(7);
 const NOW: ClockReading = ClockReading {
     boot: BootTime::new(Duration::from_secs(90)),
     wall: WallTime::from_micros(i64::MAX),
@@ -163,18 +160,18 @@ fn extremes(value: &Value) -> Vec<Value> {
 /// Every record that an operation may write over this one.
 fn results_of_all_operations(found: &Record) -> Vec<(&'static str, Record)> {
     let wall = NOW.wall;
-    let mut written = vec![("void", void_entry(found, new_id(), NONCE, wall))];
+    let mut written = vec![("void", remove(found, new_id(), Ended::Abandoned, wall))];
     if found.kind == Kind::Latch {
-        let arrived = arrive(Some(found), found.limit, &"m".repeat(128), NONCE, NOW.wall);
+        let arrived = arrive(Some(found), found.limit, &"m".repeat(128), NOW.wall);
         written.extend(arrived.map(|record| ("arrive", record)));
         return written;
     }
     let mark = |id| BreakMark { id, by: None, reason: None };
     let marks: Vec<_> = found.holders.iter().map(|lease| mark(lease.id)).collect();
-    written.push(("break", break_lease(found, &marks, |_| true, NONCE, wall)));
-    written.push(("end", session::end(found, NONCE, wall)));
+    written.push(("break", break_lease(found, &marks, |_| true, wall)));
+    written.push(("end", session::end(found, wall)));
     if found.kind == Kind::Semaphore {
-        written.push(("resize", resize(found, 65_536, NONCE, wall)));
+        written.push(("resize", resize(found, 65_536, wall)));
     }
     written.extend(results_of_acquire(found));
     for lease in &found.holders {
@@ -183,18 +180,18 @@ fn results_of_all_operations(found: &Record) -> Vec<(&'static str, Record)> {
         let all = Renewal { reserve: RESERVE, next_in, ..Renewal::default() };
         let result = Finish { result: payload(), retention: Some(Duration::from_secs(1)) };
         let decisions = [
-            ("renew", renew(found, own, all, NONCE, wall)),
-            ("release", release(found, own, None, NONCE, wall)),
-            ("linger", release(found, own, Some(Duration::MAX), NONCE, wall)),
+            ("renew", renew(found, own, all, wall)),
+            ("release", release(found, own, None, wall)),
+            ("linger", release(found, own, Some(Duration::MAX), wall)),
         ];
         let more = match found.kind {
-            Kind::RwLock => Some(("downgrade", downgrade(found, own, NONCE, wall))),
-            Kind::Once => Some(("finish", finish(found, own, &result, NONCE, wall))),
+            Kind::RwLock => Some(("downgrade", downgrade(found, own, wall))),
+            Kind::Once => Some(("finish", finish(found, own, &result, wall))),
             _ => None,
         };
         for (what, decision) in decisions.into_iter().chain(more) {
-            if let HolderDecision::Write(record) = decision {
-                written.push((what, *record));
+            if let Ok(record) = decision {
+                written.push((what, record));
             }
         }
     }
@@ -232,7 +229,6 @@ fn results_of_acquire(found: &Record) -> Vec<(&'static str, Record)> {
         },
         identity: None,
         payload: Some(payload()),
-        nonce: NONCE,
         above: FencingToken::new(0).expect("is in range"),
         reserve: RESERVE,
         renews_in: Some(Duration::MAX),
@@ -249,8 +245,13 @@ fn results_of_acquire(found: &Record) -> Vec<(&'static str, Record)> {
             observations.note(found, BootTime::default());
         }
         let now = ClockReading { boot: BootTime::new(Duration::from_secs(200_000)), ..NOW };
-        let evidence =
-            Evidence { now, observations: &observations, store: None, sessions: &sessions };
+        let evidence = Evidence {
+            now,
+            observations: &observations,
+            store: None,
+            identity: None,
+            sessions: &sessions,
+        };
         match acquire(Some(found), &evidence, &intent) {
             AcquireDecision::Write { record, takeover: Some(Rule::Observation) } => {
                 written.push(("take over", *record));

@@ -150,8 +150,9 @@ impl Scenario {
             let rule = loop {
                 let boot = BootTime::new(self.contender.reading_at(real));
                 let now = ClockReading { boot, wall: WallTime::from_micros(0) };
-                let sessions = &Sessions::NONE;
-                let evidence = Evidence { now, observations: &observations, store, sessions };
+                let sessions = &Sessions::new();
+                let evidence =
+                    Evidence { now, observations: &observations, store, identity: None, sessions };
                 match judge(&record.holders[0], &evidence) {
                     LeaseVerdict::Expired(rule) => break rule,
                     LeaseVerdict::AliveUntil(end) => {

@@ -9,7 +9,7 @@
 
 use leaselock::clock::WallTime;
 use leaselock::protocol::latch::{arrive, is_open};
-use leaselock::record::{Nonce, Record};
+use leaselock::record::Record;
 use stateright::{Model, Property};
 
 /// One bounded world.
@@ -122,9 +122,8 @@ impl LatchWorld {
         let name = if again { format!("{number} again") } else { number.to_string() };
         let member = &mut state.members[number];
         (member.begun, member.phase) = (member.round + 1, Phase::Waiting);
-        let nonce = Nonce::from_random(0);
         let (needed, now) = (self.members as u32, WallTime::from_micros(0));
-        let Some(record) = arrive(found.as_ref(), needed, &name, nonce, now) else { return };
+        let Some(record) = arrive(found.as_ref(), needed, &name, now) else { return };
         member.phase = Phase::Sent;
         let latch = self.latch(member);
         let (condition, record) =

@@ -85,9 +85,9 @@ pub(crate) const ALL: &[Sabotage] = &[
         "the release of a detached lease ends the lease of any current holder",
         &[edit(
             "src/primitives/detached.rs",
-            "match release(found, OwnEntry::on_record(found, holder), None, nonce, now) {",
+            "match release(found, OwnEntry::on_record(found, holder), None, now) {",
             "let holder = found.holders.first().map_or(holder, |lease| lease.id);
-            match release(found, OwnEntry::on_record(found, holder), None, nonce, now) {",
+            match release(found, OwnEntry::on_record(found, holder), None, now) {",
         )],
     ),
     library(
@@ -101,12 +101,12 @@ pub(crate) const ALL: &[Sabotage] = &[
     library(
         "no-contender-margin",
         "a contender waits no longer than the TTL",
-        &[edit("src/protocol/expiry.rs", "ttl + ttl / 50 + Duration::from_millis(50)", "ttl")],
+        &[edit("src/protocol/expiry/mod.rs", "ttl + ttl / 50 + Duration::from_millis(50)", "ttl")],
     ),
     library(
         "no-holder-margin",
         "a holder trusts its lease for the whole TTL",
-        &[edit("src/protocol/expiry.rs", "ttl / 10 * 9", "ttl")],
+        &[edit("src/protocol/expiry/mod.rs", "ttl / 10 * 9", "ttl")],
     ),
     library(
         "nonce-reused",
@@ -130,17 +130,13 @@ pub(crate) const ALL: &[Sabotage] = &[
         "a renewal creates a deleted record again",
         &[edit(
             "src/driver/requests.rs",
-            "CasOutcome::Conflict(read) =>",
-            "CasOutcome::Conflict(read)
-                if read.version.is_none()
-                    && write.record.holders.iter().any(|lease| lease.renewals > 0) =>
+            "match (&outcome, &write.before) {",
+            "if matches!(&outcome, WriteOutcome::Conflict(read) if read.version.is_none())
+                && write.record.holders.iter().any(|lease| lease.renewals > 0)
             {
-                match store.swap(key, None, &write.record, write.policy).await? {
-                    CasOutcome::Applied { version } => WriteOutcome::Applied(version),
-                    _ => WriteOutcome::Conflict(read),
-                }
+                return store.swap(key, None, &write.record, write.policy).await;
             }
-            CasOutcome::Conflict(read) =>",
+            match (&outcome, &write.before) {",
         )],
     ),
     library(
@@ -158,10 +154,9 @@ pub(crate) const ALL: &[Sabotage] = &[
         "timer-not-reset",
         "a renewal does not restart a contender's timer",
         &[edit(
-            "src/protocol/expiry.rs",
-            "(self.id, self.token, self.renewals) == (lease.id, lease.token, lease.renewals)",
-            "let _ = self.renewals;
-        (self.id, self.token) == (lease.id, lease.token)",
+            "src/protocol/expiry/mod.rs",
+            "(lease.id, lease.token, lease.renewals)",
+            "(lease.id, lease.token, 0)",
         )],
     ),
     library(
@@ -258,9 +253,8 @@ pub(crate) const ALL: &[Sabotage] = &[
         &[
             edit(
                 "src/protocol/once.rs",
-                "let Some(lease) = entry(&mut record, own) else {",
-                "let Some(lease) = record.holders.first_mut() else {
-        let _ = entry;",
+                "entry(&mut record, own)?;",
+                "record.holders.first().ok_or_else(|| entry(&mut found.clone(), own).unwrap_err())?;",
             ),
             edit(
                 "src/machine/holding.rs",
@@ -275,7 +269,7 @@ pub(crate) const ALL: &[Sabotage] = &[
         "no-retention-margin",
         "a result expires without a margin for the store's clock",
         &[edit(
-            "src/protocol/expiry.rs",
+            "src/protocol/expiry/mod.rs",
             "store.after(retention,",
             "store.after(retention.saturating_sub(store.margin),",
         )],
@@ -317,8 +311,8 @@ pub(crate) const ALL: &[Sabotage] = &[
         "a claim changes only metadata although ETags are digests of bodies",
         &[edit(
             "src/storage/objects.rs",
-            "mark.filter(|_| new.pad && has_digests)",
-            "mark.filter(|_| false && new.pad && has_digests)",
+            "mark.filter(|_| pad && has_digests)",
+            "mark.filter(|_| false && pad && has_digests)",
         )],
     ),
     tested(
@@ -367,7 +361,7 @@ pub(crate) const ALL: &[Sabotage] = &[
         "lease-under-session-by-time",
         "a lease under a session expires by the time since its acquisition",
         &[edit(
-            "src/protocol/queue.rs",
+            "src/protocol/admission/mod.rs",
             "match lease.own_ttl().map(|_| judge(lease, evidence)) {",
             "match Some(judge(lease, evidence)) {",
         )],
@@ -377,8 +371,8 @@ pub(crate) const ALL: &[Sabotage] = &[
         "a break of a lease under a session does not tell the session",
         &[edit(
             "src/primitives/break_lease.rs",
-            "session::tell(record, marks, nonce)",
-            "session::tell(record, &marks[..0], nonce)",
+            "session::tell(record, marks)",
+            "session::tell(record, &marks[..0])",
         )],
     ),
     library(
@@ -416,13 +410,13 @@ pub(crate) const ALL: &[Sabotage] = &[
     library(
         "token-not-advanced-by-handoff",
         "a hand-off inside a process keeps the token",
-        &[edit("src/protocol/handoff.rs", "        self.last_token = self.last_token.next();\n", "")],
+        &[edit("src/protocol/admission/handoff.rs", "        self.last_token = self.last_token.next();\n", "")],
     ),
     library(
         "tokens-not-reserved",
         "a hand-off uses a token that no write has reserved",
         &[edit(
-            "src/protocol/handoff.rs",
+            "src/protocol/admission/handoff.rs",
             "        if self.last_token >= self.reserved {",
             "        if false && self.last_token >= self.reserved {",
         )],
@@ -446,7 +440,7 @@ pub(crate) const ALL: &[Sabotage] = &[
         "endless-handoffs",
         "a process does not release a lock while it has waiters of its own",
         &[edit(
-            "src/protocol/handoff.rs",
+            "src/protocol/admission/handoff.rs",
             "let over = now.since(self.started) >= lasts;",
             "let over = now.since(self.started) >= lasts * 1000;",
         )],
@@ -494,7 +488,7 @@ pub(crate) const ALL: &[Sabotage] = &[
         "release-without-token",
         "a release grants the lock to the next waiter under the old token",
         &[edit(
-            "src/protocol/queue.rs",
+            "src/protocol/admission/mod.rs",
             "        record.token = record.token.next();\n",
             "",
         )],
@@ -503,7 +497,7 @@ pub(crate) const ALL: &[Sabotage] = &[
         "readers-pass-writers",
         "readers overtake waiting writers",
         &[edit(
-            "src/protocol/queue.rs",
+            "src/protocol/admission/mod.rs",
             "    for index in (0..own.unwrap_or(record.waiters.len())).rev() {",
             "    for index in (0..own.unwrap_or(record.waiters.len())).rev() {
         if found.kind == Kind::RwLock && want.mode == Mode::Shared {
@@ -515,7 +509,7 @@ pub(crate) const ALL: &[Sabotage] = &[
         "permits-not-counted",
         "a semaphore does not count its permits",
         &[edit(
-            "src/protocol/queue.rs",
+            "src/protocol/admission/mod.rs",
             "            return held <= u64::from(self.limit) && self.holders.len() < MAX_HOLDERS;",
             "            return held > 0 && self.holders.len() < MAX_HOLDERS;",
         )],
@@ -524,7 +518,7 @@ pub(crate) const ALL: &[Sabotage] = &[
         "writers-beside-readers",
         "a writer enters while readers hold the lock",
         &[edit(
-            "src/protocol/queue.rs",
+            "src/protocol/admission/mod.rs",
             "let all_share = beside(mode) && self.holders",
             "let all_share = self.holders",
         )],
@@ -533,7 +527,7 @@ pub(crate) const ALL: &[Sabotage] = &[
         "dead-waiters-kept",
         "a waiter with an expired session keeps its place in the queue",
         &[edit(
-            "src/protocol/queue.rs",
+            "src/protocol/admission/mod.rs",
             "drop(record.to_mut().waiters.remove(index))",
             "return Ok(Admission::Closed { record, until: evidence.now.boot.plus(Duration::from_secs(1)) })",
         )],

@@ -2,9 +2,9 @@
 
 use leaselock::HolderId;
 use leaselock::machine::Role;
-use leaselock::protocol::lock::{break_lease, expire};
-use leaselock::protocol::session::tell;
-use leaselock::record::{BreakMark, Kind, Nonce, Record};
+use leaselock::protocol::expiry::session::tell;
+use leaselock::protocol::lock::{break_lease, remove};
+use leaselock::record::{BreakMark, Ended, Kind, Nonce, Record};
 
 use crate::locks::events::Event;
 use crate::locks::node::{Address, CallId, Ending, Input, Key, Node, Output};
@@ -242,9 +242,14 @@ impl World {
     pub(super) fn expire(&mut self, state: &mut State, id: HolderId) {
         if let Some(found) = state.record(LOCK).filter(|record| record.lease(id).is_some()) {
             self.events.note(true, Event::Witnessed);
-            let record = expire(found, id, OPERATOR, self.config.store_time(state.tick));
-            self.overwrite(state, LOCK, record);
+            let record = remove(found, id, Ended::Expired, self.config.store_time(state.tick));
+            self.write_as_operator(state, LOCK, record);
         }
+    }
+
+    fn write_as_operator(&mut self, state: &mut State, key: Key, mut record: Record) {
+        record.nonce = OPERATOR;
+        self.overwrite(state, key, record);
     }
 
     fn force_break(&mut self, state: &mut State) {
@@ -267,8 +272,8 @@ impl World {
             return self.write_break(state, id, self.config.has(Sabotage::FreedAtOnce));
         }
         let marks = [BreakMark { id, by: None, reason: None }];
-        if let Some(told) = state.record(key).and_then(|found| tell(found, &marks, OPERATOR)) {
-            self.overwrite(state, key, told);
+        if let Some(told) = state.record(key).and_then(|found| tell(found, &marks)) {
+            self.write_as_operator(state, key, told);
         }
     }
 
@@ -277,8 +282,8 @@ impl World {
             ([BreakMark { id, by: None, reason: None }], self.config.store_time(state.tick));
         if let Some(found) = state.record(LOCK).filter(|record| record.lease(id).is_some()) {
             self.events.note(true, Event::Broken);
-            let record = break_lease(found, &marks, |_| at_once, OPERATOR, now);
-            self.overwrite(state, LOCK, record);
+            let record = break_lease(found, &marks, |_| at_once, now);
+            self.write_as_operator(state, LOCK, record);
         }
     }
 

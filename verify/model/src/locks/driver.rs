@@ -10,11 +10,11 @@ use leaselock::machine::{
     Notice, Number, Order, Randomness, Read, Reply, Role, Step, StoreFacts, StoreNow, Surroundings,
     Wait, Write, WriteOutcome,
 };
+use leaselock::protocol::admission::Share;
+use leaselock::protocol::expiry::session;
 use leaselock::protocol::expiry::{LeaseVerdict, SessionStatus, Sessions, holder_validity};
 use leaselock::protocol::once::Finish;
-use leaselock::protocol::queue::Share;
-use leaselock::protocol::session;
-use leaselock::record::{Ended, Kind, Mode, Nonce, Record};
+use leaselock::record::{Ended, Kind, Mode, Record};
 use leaselock::{Error, ErrorKind, HolderId, LossReason, Payload, ReleaseOutcome, Result};
 
 use crate::locks::config::Config;
@@ -150,7 +150,12 @@ impl Driver<'_> {
                 self.with(|local, moment| local.load((**saved).clone(), &terms, true, moment));
                 return;
             }
-            Input::Read(_, served, true) => Answer::Unchanged(self.store_now(*served)),
+            Input::Read(_, served, true) => {
+                let (received, now) = (self.judge.now.boot, self.store_now(*served));
+                Answer::Read(Ok(
+                    Read { is_unchanged: true, received, now, ..Read::default() }.into()
+                ))
+            }
             Input::Read(found, served, false) => Answer::Read(Ok(self.read(found, *served))),
             Input::ReadFailed => Answer::Read(Err(failure())),
             Input::Applied(version) => Answer::Write(WriteOutcome::Applied(to_version(*version))),
@@ -161,7 +166,7 @@ impl Driver<'_> {
             Input::Failed => Answer::Write(WriteOutcome::Failed(failure())),
             Input::Answer(answer) => (**answer).clone(),
         };
-        self.node.is_reading &= !matches!(answer, Answer::Read(_) | Answer::Unchanged(_));
+        self.node.is_reading &= !matches!(answer, Answer::Read(_));
         self.with(|local, moment| local.answer(answer, moment));
     }
 
@@ -215,6 +220,7 @@ impl Driver<'_> {
     fn read(&self, found: &Option<Object>, served: u8) -> Box<Read> {
         let stamp = |tick| Some(self.config.store_time(tick).minus(self.config.store_clock?));
         let mut read = Read {
+            is_unchanged: false,
             record: found.as_ref().map(|object| Record::clone(&object.body.record).into()),
             damage: None,
             version: found.as_ref().map(|object| to_version(object.body.version)),
@@ -415,7 +421,7 @@ impl Driver<'_> {
 
 fn status(known: &Known, judge: &Judge<'_>) -> SessionStatus {
     let (found, margin) = (known.record.as_deref(), judge.config.store_clock);
-    session::status(found, &known.evidence(judge.now, margin, &Sessions::NONE))
+    session::status(found, &known.evidence(judge.now, margin, &Sessions::new()))
 }
 
 impl Surroundings for Process<'_> {
@@ -465,7 +471,7 @@ impl Surroundings for Process<'_> {
             matches!(status(known, &self.judge), SessionStatus::Open(LeaseVerdict::Expired(_)))
                 && !self.judge.config.has(Sabotage::SessionNotEnded);
         let found = known.record.as_deref().filter(|_| ends);
-        Ok(found.map(|found| session::end(found, Nonce::from_random(0), now.wall)))
+        Ok(found.map(|found| session::end(found, now.wall)))
     }
 }
 

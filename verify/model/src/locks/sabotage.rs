@@ -183,7 +183,7 @@ impl Driver<'_> {
         ) else {
             return;
         };
-        let (process, sessions) = (self.context.at.process, Sessions::NONE);
+        let (process, sessions) = (self.context.at.process, Sessions::new());
         let evidence = self.node.local.known().evidence(self.judge.now, None, &sessions);
         let known = self.node.local.known().record.as_deref();
         for lease in record.holders.iter_mut().filter(|it| CallId::of(it.id).process != process) {

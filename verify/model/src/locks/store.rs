@@ -6,7 +6,7 @@ use std::sync::Arc;
 use leaselock::HolderId;
 use leaselock::clock::BootTime;
 use leaselock::machine::{Answer, Version};
-use leaselock::protocol::queue::{ListedTickets, SeenTurns};
+use leaselock::protocol::admission::{ListedTickets, SeenTurns};
 use leaselock::record::{Nonce, Record, Ticket};
 
 use crate::locks::config::{ANY, Config};

@@ -1,5 +1,11 @@
 //! Every request to the object store: `GET`, `PUT`, `DELETE` and listings, each with a timeout.
 
+pub(super) mod cause;
+pub(super) mod failure;
+pub(super) mod response;
+pub(super) mod retry;
+pub(super) mod write_pace;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,8 +20,8 @@ use object_store::{
 
 use crate::runtime::backoff::{Backoff, RETRYING};
 use crate::runtime::clock::timeout;
-use crate::storage::failure::{Failure, NOT_THE_STORE, WithoutETag};
-use crate::storage::response::{Exchange, ObservedResponse, SharedExchange};
+use crate::storage::requests::failure::{Failure, NOT_THE_STORE, WithoutETag};
+use crate::storage::requests::response::{Exchange, ObservedResponse, SharedExchange};
 use crate::storage::{Backend, RecordStore, StoreNow, Version};
 use crate::types::error::{ErrorKind, Result};
 
@@ -30,21 +36,21 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An object as it was read.
 #[derive(Debug)]
-pub(super) struct FetchedObject {
-    pub(super) meta: ObjectMeta,
-    pub(super) attributes: Attributes,
+pub(crate) struct FetchedObject {
+    pub(crate) meta: ObjectMeta,
+    pub(crate) attributes: Attributes,
     /// `None` if it is larger than the caller's limit.
-    pub(super) body: Option<Bytes>,
+    pub(crate) body: Option<Bytes>,
     /// The response, if our connector observed it.
-    pub(super) response: Option<ObservedResponse>,
+    pub(crate) response: Option<ObservedResponse>,
     /// The store's time, if the response had a trustworthy date.
-    pub(super) now: Option<StoreNow>,
+    pub(crate) now: Option<StoreNow>,
 }
 
 impl RecordStore {
     /// Writes an object under a condition. Waits for the response as long as the store usually needs, and at
     /// most for `limit`.
-    pub(super) async fn put(
+    pub(crate) async fn put(
         &self,
         key: &Path,
         body: Bytes,
@@ -83,7 +89,7 @@ impl RecordStore {
 
     /// Reads an object of up to `max_bytes`. A read that exceeds the store's usual response time is retried
     /// until `limit` has passed, because a read changes nothing.
-    pub(super) async fn get(
+    pub(crate) async fn get(
         &self,
         key: &Path,
         if_none_match: Option<String>,
@@ -129,7 +135,7 @@ impl RecordStore {
     }
 
     /// Deletes an object. An absent object is no error.
-    pub(super) async fn try_delete(&self, key: &Path, limit: Duration) -> Result<()> {
+    pub(crate) async fn try_delete(&self, key: &Path, limit: Duration) -> Result<()> {
         match self.send("delete", limit, |_| self.objects.delete(key)).await {
             Ok(_) | Err(Failure::Absent { .. }) => Ok(()),
             Err(failure) => Err(failure.into_error(key)),
@@ -245,7 +251,7 @@ impl RecordStore {
 /// A timeout that follows the store, like TCP's retransmission timer (RFC 6298). A fixed one would be too short
 /// for a slow link, or waste the whole limit on a lost packet.
 #[derive(Debug, Default)]
-pub(super) struct ResponseTime {
+pub(crate) struct ResponseTime {
     limit: Duration,
     /// The average, in which a response counts an eighth, as in TCP. `None` before the first response.
     average: Option<Duration>,

@@ -1,4 +1,4 @@
-//! Listings: [`Store::list`](crate::Store::list) and [`Store::names`](crate::Store::names).
+//! Listings: [`Store::list`](crate::Store::list) and [`Store::list_names`](crate::Store::list_names).
 //!
 //! A task of the library lists and reads. It reports the end of a listing with a message. Without that
 //! message, the listing ends with an error, and never looks complete.
@@ -11,8 +11,8 @@ use futures::{FutureExt, StreamExt, TryStreamExt};
 use object_store::path::Path;
 use tokio::sync::mpsc;
 
-use crate::inspect::lock_info::{LockInfo, LockState};
-use crate::lease::context::Context;
+use crate::driver::client::Client;
+use crate::inspect::{LockInfo, LockState};
 use crate::lease::options::UNHURRIED;
 use crate::record::{Kind, key};
 use crate::storage::RecordStore;
@@ -24,10 +24,10 @@ const AHEAD: usize = 16;
 /// A lock's name and the key of its record.
 type Listed = Result<(String, Path)>;
 
-impl Context {
+impl Client {
     /// Reads the record of this kind and name.
     pub(crate) async fn inspect(&self, kind: Kind, name: &str) -> Result<LockInfo> {
-        let key = key::key_of(kind, self.store.prefix(), name)?;
+        let key = key::key_of(kind, &self.store.prefix, name)?;
         self.call(read(Arc::clone(&self.store), Ok((name.to_owned(), key)))).await
     }
 
@@ -53,9 +53,9 @@ impl Context {
         prefix: &str,
         read: impl Fn(Listed) -> F + Send + 'static,
     ) -> BoxStream<'static, Result<T>> {
-        let (context, prefix, closing) = (Arc::clone(self), prefix.to_owned(), self.closing());
+        let (client, prefix, closing) = (Arc::clone(self), prefix.to_owned(), self.closing());
         let items = self.stream(AHEAD, |send| async move {
-            send_all(context.names_and_keys(kind, &prefix), read, send).await;
+            send_all(client.names_and_keys(kind, &prefix), read, send).await;
         });
         let cut_short = stream::once(async move {
             let message = "the listing is incomplete: its task has ended early";
@@ -72,10 +72,10 @@ impl Context {
         task: impl FnOnce(mpsc::Sender<T>) -> F,
     ) -> BoxStream<'static, T> {
         let (send, mut receive) = mpsc::channel(ahead);
-        let (work, context) = (task(send.clone()), Arc::clone(self));
+        let (work, client) = (task(send.clone()), Arc::clone(self));
         self.spawn(async move {
             // The stream may outlive all handles of its store.
-            let mut closing = context.closing();
+            let mut closing = client.closing();
             tokio::select! {
                 biased;
                 _ = closing.wait_for(|closing| *closing) => {}
@@ -89,7 +89,7 @@ impl Context {
     fn names_and_keys(&self, kind: Kind, prefix: &str) -> BoxStream<'static, Listed> {
         // A store lists by whole segments. The filter compares the rest of the prefix.
         let folder = prefix.rsplit_once('/').map_or("", |(folder, _)| folder);
-        let (root, prefix) = (self.store.prefix().clone(), prefix.to_owned());
+        let (root, prefix) = (self.store.prefix.clone(), prefix.to_owned());
         let folder: Path = root.parts().chain(Path::from(folder).parts()).collect();
         let records = self.store.list(&folder).try_filter_map(move |meta| {
             let name = key::record_name(kind, &root, &meta.location);
@@ -101,7 +101,7 @@ impl Context {
 
 pub(crate) async fn read(store: Arc<RecordStore>, listed: Listed) -> Result<LockInfo> {
     let (name, key) = listed?;
-    let read = store.read(&key, false, UNHURRIED).await?;
+    let read = store.read(&key, None, false, UNHURRIED).await?;
     if let Some(damage) = read.damage {
         let (state, problem) = (LockState::Unreadable, Some(damage.0.to_string()));
         return Ok(LockInfo { name, state, problem, ..LockInfo::default() });

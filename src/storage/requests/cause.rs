@@ -13,19 +13,19 @@ use crate::types::error::{Error, ErrorKind, chain, with_causes};
 /// No connection to the store was made. The connector knows more about the reason than `object_store`.
 #[derive(Debug, thiserror::Error)]
 #[error("no connection to {store}: {source}")]
-pub(super) struct NoConnection {
+pub(crate) struct NoConnection {
     /// The store's host and port.
-    pub(super) store: String,
+    pub(crate) store: String,
     /// The proxy that the connection would use.
-    pub(super) proxy: Option<String>,
+    pub(crate) proxy: Option<String>,
     /// Whether the store has responded to this process before: then its address is right.
-    pub(super) responded_before: bool,
-    pub(super) source: Box<dyn StdError + Send + Sync>,
+    pub(crate) responded_before: bool,
+    pub(crate) source: Box<dyn StdError + Send + Sync>,
 }
 
 /// The cause of a failed request, if a person can do something about it. Its kind is
 /// [`Unavailable`](ErrorKind::Unavailable) if it may soon pass. Its source, if any, replaces the whole `error`.
-pub(super) fn of(error: &(dyn StdError + 'static)) -> Option<Error> {
+pub(crate) fn of(error: &(dyn StdError + 'static)) -> Option<Error> {
     let known = chain(error).find_map(|error| {
         (error.downcast_ref().map(of_connection))
             .or_else(|| error.downcast_ref().map(of_directory))
@@ -106,7 +106,7 @@ fn of_file(error: &io::Error) -> Option<Error> {
 }
 
 /// The error for an endpoint that uses plain HTTP without permission.
-pub(super) fn plain_http(endpoint: &str) -> Error {
+pub(crate) fn plain_http(endpoint: &str) -> Error {
     let hint = "use https://, or allow it with the option allow_http=true (AWS_ALLOW_HTTP=true)";
     let message = format!("plain HTTP to {endpoint} is not allowed");
     Error::new(ErrorKind::InvalidUrl, message).with_hint(hint)
@@ -172,16 +172,16 @@ struct KnownResponse {
 }
 
 /// Azure's response if another tool holds an Azure lease on the blob.
-pub(super) const LEASED: &[&str] = &[">LeaseIdMissing<"];
+pub(crate) const LEASED: &[&str] = &[">LeaseIdMissing<"];
 
 /// The responses of stores if the bucket is missing, and not only the object.
-pub(super) const BUCKET_ABSENT: &[&str] = &[">NoSuchBucket<", ">ContainerNotFound<"];
+pub(crate) const BUCKET_ABSENT: &[&str] = &[">NoSuchBucket<", ">ContainerNotFound<"];
 
 /// How `object_store` names the responses to requests beyond a limit.
-pub(super) const THROTTLED: &[&str] = &["429 Too Many Requests", "503 Service Unavailable"];
+pub(crate) const THROTTLED: &[&str] = &["429 Too Many Requests", "503 Service Unavailable"];
 
 /// How it names the denial of a listing.
-pub(super) const FORBIDDEN: &[&str] = &["403 Forbidden"];
+pub(crate) const FORBIDDEN: &[&str] = &["403 Forbidden"];
 
 const FULL: &str = "the store is full";
 

@@ -3,23 +3,23 @@
 use std::time::Duration;
 
 use crate::runtime::backoff::Backoff;
-use crate::storage::failure::Failure;
+use crate::storage::requests::failure::Failure;
 use crate::storage::{
-    CasOutcome, ConditionalWrite, RecordStore, RetryPolicy, USUAL_REQUEST, Version,
+    ConditionalWrite, RecordStore, RetryPolicy, USUAL_REQUEST, Version, WriteOutcome,
 };
 use crate::types::error::{ErrorKind, Result};
 
 /// The attempts of one read or write.
-pub(super) struct Retries<'a> {
+pub(crate) struct Retries<'a> {
     store: &'a RecordStore,
     backoff: Backoff,
     policy: RetryPolicy,
     /// Whether the store refused every copy of the write, as far as this process can know.
-    pub(super) all_refused: bool,
+    pub(crate) all_refused: bool,
 }
 
 impl<'a> Retries<'a> {
-    pub(super) fn new(store: &'a RecordStore, policy: RetryPolicy) -> Self {
+    pub(crate) fn new(store: &'a RecordStore, policy: RetryPolicy) -> Self {
         Self { store, backoff: store.backoff(), policy, all_refused: true }
     }
 
@@ -31,23 +31,20 @@ impl<'a> Retries<'a> {
     ///
     /// While the object is still as expected, the write may yet be applied. Then the same bytes are sent again
     /// under the same condition: the store applies at most one copy.
-    ///
-    /// # Errors
-    /// The write was not applied, and never will be.
-    pub(super) async fn resolve<T, F: Future<Output = Result<T>>>(
+    pub(crate) async fn resolve<T, F: Future<Output = Result<T>>>(
         &mut self,
         write: &ConditionalWrite<'_>,
         mut failure: Failure,
         read: impl Fn(Duration) -> F,
         recognise: impl Fn(&T) -> Option<(&Version, bool)>,
-    ) -> Result<CasOutcome<T>> {
+    ) -> WriteOutcome<T> {
         let key = write.key;
         let resolved = |how: &'static str| {
             metrics::counter!("leaselock_ambiguous_writes_total", "resolved" => how).increment(1);
         };
         let unknown = |error| {
             resolved("unknown");
-            Ok(CasOutcome::Unknown(error))
+            WriteOutcome::Unknown(error)
         };
         let mut may_be_applied = false;
         for attempt in 1.. {
@@ -63,7 +60,7 @@ impl<'a> Retries<'a> {
                 match (recognise(&found), write.expected) {
                     (Some((version, true)), _) => {
                         resolved("won");
-                        return Ok(CasOutcome::Applied { version: version.clone() });
+                        return WriteOutcome::Applied(version.clone());
                     }
                     (None, None) => {}
                     (Some((version, _)), Some(expected)) if version.is(expected) => {}
@@ -72,7 +69,7 @@ impl<'a> Retries<'a> {
                             resolved("lost");
                         }
                         self.store.overtaken(key);
-                        return Ok(CasOutcome::Conflict(found));
+                        return WriteOutcome::Conflict(found);
                     }
                 }
             }
@@ -81,15 +78,16 @@ impl<'a> Retries<'a> {
                 break;
             }
             failure = match self.store.attempt(write, self.policy).await {
-                Ok(version) => return Ok(CasOutcome::Applied { version }),
+                Ok(version) => return WriteOutcome::Applied(version),
                 Err(failure) => failure,
             };
         }
-        if may_be_applied { unknown(failure.into_error(key)) } else { Err(failure.into_error(key)) }
+        let error = failure.into_error(key);
+        if may_be_applied { unknown(error) } else { WriteOutcome::Failed(error) }
     }
 
     /// Reads until a read succeeds, the policy allows no more attempts, or `can_retry` refuses an error.
-    pub(super) async fn read<T, F: Future<Output = Result<T>>>(
+    pub(crate) async fn read<T, F: Future<Output = Result<T>>>(
         &mut self,
         read: impl Fn(Duration) -> F,
         can_retry: fn(ErrorKind) -> bool,

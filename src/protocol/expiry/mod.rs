@@ -5,10 +5,13 @@
 //! read that showed the lease, and starts at 1.02 × TTL + 50 ms. This depends only on the rates of the two
 //! clocks, not on their readings. The rates may differ by 13 %.
 
+pub mod session;
+
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::record::{Done, Lease, Record};
-use crate::types::holder::HolderId;
+use crate::types::holder::{HolderId, Identity};
 use crate::types::time::{BootTime, ClockReading, WallTime};
 use crate::types::token::FencingToken;
 
@@ -34,61 +37,30 @@ pub fn remaining(ttl: Duration, sent: ClockReading, now: ClockReading) -> Durati
     holder_validity(ttl).saturating_sub(now.since(sent))
 }
 
-/// Since when a contender has seen each holder's entry unchanged, and which holders have certainly crashed.
+/// Since when a contender has seen each holder's entry unchanged.
 ///
 /// A renewal restarts the time of an entry, and so does a new token. Other changes of the record, such as a
 /// waiter's ticket, do not. Otherwise the queue behind a dead holder would keep its lease alive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Observations(Vec<Observation>);
+pub struct Observations(Vec<(EntryVersion, BootTime)>);
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Observation {
-    id: HolderId,
-    token: FencingToken,
-    renewals: u64,
-    since: BootTime,
-    crashed: bool,
+/// The id, the token and the renewals of an entry.
+type EntryVersion = (HolderId, FencingToken, u64);
+
+fn version_of(lease: &Lease) -> EntryVersion {
+    (lease.id, lease.token, lease.renewals)
 }
 
 impl Observations {
     /// Notes a record that was received at `received`.
     pub fn note(&mut self, record: &Record, received: BootTime) {
-        self.0 = record
-            .holders
-            .iter()
-            .map(|lease| Observation {
-                id: lease.id,
-                token: lease.token,
-                renewals: lease.renewals,
-                since: self.since(lease).unwrap_or(received),
-                crashed: false,
-            })
-            .collect();
-    }
-
-    /// Notes which of these holders have ended without a release, and can never write again. Call it after
-    /// [`note`](Self::note). An entry that only stays for its minimum hold has no such holder.
-    pub fn note_crashes(&mut self, record: &Record, has_crashed: impl Fn(&Lease) -> bool) {
-        for seen in &mut self.0 {
-            let lease = record.holders.iter().find(|lease| seen.is_of(lease));
-            seen.crashed |=
-                lease.is_some_and(|lease| lease.released_at.is_none() && has_crashed(lease));
-        }
+        let seen = |lease| (version_of(lease), self.since(lease).unwrap_or(received));
+        self.0 = record.holders.iter().map(seen).collect();
     }
 
     /// Since when this entry was seen unchanged. `None` if it was not seen.
     pub fn since(&self, lease: &Lease) -> Option<BootTime> {
-        self.of(lease).map(|seen| seen.since)
-    }
-
-    fn of(&self, lease: &Lease) -> Option<&Observation> {
-        self.0.iter().find(|seen| seen.is_of(lease))
-    }
-}
-
-impl Observation {
-    fn is_of(&self, lease: &Lease) -> bool {
-        (self.id, self.token, self.renewals) == (lease.id, lease.token, lease.renewals)
+        self.0.iter().find(|(seen, _)| *seen == version_of(lease)).map(|(_, since)| *since)
     }
 }
 
@@ -137,24 +109,7 @@ pub enum SessionStatus {
 }
 
 /// The sessions whose records a contender has read.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Sessions(Vec<(HolderId, SessionStatus)>);
-
-impl Sessions {
-    /// No sessions.
-    pub const NONE: Self = Self(Vec::new());
-
-    /// The status of this session, if its record was read.
-    pub fn status(&self, session: HolderId) -> Option<SessionStatus> {
-        self.0.iter().find(|(id, _)| *id == session).map(|(_, status)| *status)
-    }
-}
-
-impl FromIterator<(HolderId, SessionStatus)> for Sessions {
-    fn from_iter<I: IntoIterator<Item = (HolderId, SessionStatus)>>(sessions: I) -> Self {
-        Self(sessions.into_iter().collect())
-    }
-}
+pub type Sessions = BTreeMap<HolderId, SessionStatus>;
 
 /// The facts by which a contender judges a lease. Each rule is safe by itself, and one is enough.
 #[derive(Clone, Debug)]
@@ -165,6 +120,8 @@ pub struct Evidence<'a> {
     pub observations: &'a Observations,
     /// The facts for the store-clock rule. `None` turns the rule off.
     pub store: Option<StoreTime>,
+    /// The contender's identity. Only that can show that a holder is dead (hazard H37).
+    pub identity: Option<&'a Identity>,
     /// The sessions of other holders and waiters.
     pub sessions: &'a Sessions,
 }
@@ -202,7 +159,9 @@ pub enum LeaseVerdict {
 
 /// Judges an entry by time alone. An entry under a session must be on its first lease.
 pub fn judge(lease: &Lease, evidence: &Evidence<'_>) -> LeaseVerdict {
-    if evidence.observations.of(lease).is_some_and(|seen| seen.crashed) {
+    let identities = evidence.identity.zip(lease.identity.as_ref());
+    // An entry that only stays for its minimum hold has no holder.
+    if lease.released_at.is_none() && identities.is_some_and(|(own, other)| own.replaces(other)) {
         return LeaseVerdict::Expired(Rule::Crash);
     }
     let now = evidence.now.boot;
@@ -236,7 +195,8 @@ pub fn is_past(done: &Done, store: Option<StoreTime>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::testing::{TTL, id, nonce, token, wall};
+    use crate::protocol::testing::{TTL, id, token, wall};
+    use crate::record::Kind;
     use crate::types::holder::Owner;
 
     const WAIT: Duration = Duration::from_millis(30_650);
@@ -247,7 +207,7 @@ mod tests {
     }
 
     fn record() -> Record {
-        let mut record = Record::free(token(7), nonce(1));
+        let mut record = Record::free(Kind::Lock, 1, token(7));
         record.holders.push(Lease::acquired(id(1), token(7), TTL, wall(1000), Owner::default()));
         record
     }
@@ -260,7 +220,8 @@ mod tests {
     }
 
     fn judged(record: &Record, observations: &Observations, now: ClockReading) -> LeaseVerdict {
-        let evidence = Evidence { now, observations, store: None, sessions: &Sessions::NONE };
+        let evidence =
+            Evidence { now, observations, store: None, identity: None, sessions: &Sessions::new() };
         judge(&record.holders[0], &evidence)
     }
 
@@ -312,7 +273,7 @@ mod tests {
     #[test]
     fn only_a_renewal_restarts_the_wait() {
         let (mut record, mut seen) = seen_at(Duration::ZERO);
-        record.nonce = nonce(2);
+        record.wanted_since = Some(wall(1001));
         seen.note(&record, boot(TTL));
         assert_eq!(judged(&record, &seen, at(WAIT)), LeaseVerdict::Expired(Rule::Observation));
         record.holders[0].renewals += 1;
@@ -336,8 +297,9 @@ mod tests {
     }
 
     fn by_store(store: StoreTime, now: Duration) -> LeaseVerdict {
-        let (observations, sessions) = (&Observations::default(), &Sessions::NONE);
-        let evidence = Evidence { now: at(now), observations, store: Some(store), sessions };
+        let (observations, sessions) = (&Observations::default(), &Sessions::new());
+        let evidence =
+            Evidence { now: at(now), observations, store: Some(store), identity: None, sessions };
         judge(&record().holders[0], &evidence)
     }
 

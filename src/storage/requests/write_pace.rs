@@ -28,7 +28,7 @@ const CAPACITY: usize = 1024;
 /// **Invariant.** The interval grows once per accepted write at most, and never beyond `ceiling`. So neither an
 /// outage nor refusals for other reasons can keep driving it up (hazard H13).
 #[derive(Debug, Default)]
-pub(super) struct WritePace {
+pub(crate) struct WritePace {
     /// When the last accepted write was sent. `None` if another process has written since: where several take
     /// turns, a pause would delay all of them.
     last: Option<BootTime>,
@@ -46,7 +46,7 @@ pub(super) struct WritePace {
 
 impl RecordStore {
     /// Records that the store has refused a write with 429 or 503.
-    pub(super) fn throttled(&self, key: &Path, sent: BootTime) {
+    pub(crate) fn throttled(&self, key: &Path, sent: BootTime) {
         let mut paces = self.paces.lock();
         if paces.len() >= CAPACITY {
             paces.clear();
@@ -58,14 +58,14 @@ impl RecordStore {
     }
 
     /// Records that another process has written.
-    pub(super) fn overtaken(&self, key: &Path) {
+    pub(crate) fn overtaken(&self, key: &Path) {
         if let Some(pace) = self.paces.lock().get_mut(key) {
             (pace.last, pace.refused) = (None, None);
         }
     }
 
     /// Records that the store has accepted a write.
-    pub(super) fn accepted(&self, key: &Path, sent: BootTime) {
+    pub(crate) fn accepted(&self, key: &Path, sent: BootTime) {
         let mut paces = self.paces.lock();
         let Some(pace) = paces.get_mut(key) else { return };
         pace.gaps.extend(pace.last.replace(sent).map(|last| sent.since(last)));
@@ -90,7 +90,7 @@ impl RecordStore {
 
 impl WritePace {
     /// When to send the next write at the earliest.
-    pub(super) fn next(&self) -> BootTime {
+    pub(crate) fn next(&self) -> BootTime {
         self.last.map(|last| last.plus(self.interval)).unwrap_or_default()
     }
 }

@@ -10,52 +10,52 @@ use crate::storage::StoreNow;
 
 /// Travels to the connector in the extensions of a request. It is shared, so it also describes requests that
 /// failed.
-pub(super) type SharedExchange = Arc<Mutex<Exchange>>;
+pub(crate) type SharedExchange = Arc<Mutex<Exchange>>;
 
 /// The observations of one request. Stores without a connector leave them empty.
 #[derive(Debug, Default)]
-pub(super) struct Exchange {
+pub(crate) struct Exchange {
     /// How often the request was sent.
-    pub(super) sends: u32,
+    pub(crate) sends: u32,
     /// The response to its last copy.
-    pub(super) response: Option<ObservedResponse>,
+    pub(crate) response: Option<ObservedResponse>,
 }
 
 /// The common shape of all responses of one kind that certainly came from the store (hazard H30).
 ///
 /// A login page, or a proxy that responds to everything, is not the store. A write that it seems to
 /// acknowledge was never made.
-pub(super) type UsualResponse = Mutex<Option<ResponseShape>>;
+pub(crate) type UsualResponse = Mutex<Option<ResponseShape>>;
 
 /// The shape of one response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct ResponseShape {
+pub(crate) struct ResponseShape {
     /// The names of its headers. Of a response to a read, only those that the object's writer did not choose.
-    pub(super) headers: HashSet<HeaderName>,
+    pub(crate) headers: HashSet<HeaderName>,
     /// Whether it is the response to a write, and has a body.
-    pub(super) write_has_body: bool,
+    pub(crate) write_has_body: bool,
 }
 
 /// One response, and the usual shape of the store that seems to have sent it.
 #[derive(Debug, Default)]
-pub(super) struct ObservedResponse {
-    pub(super) status: u16,
+pub(crate) struct ObservedResponse {
+    pub(crate) status: u16,
     /// The store's time, if the response had a trustworthy date.
-    pub(super) now: Option<StoreNow>,
-    pub(super) shape: ResponseShape,
-    pub(super) usual: Arc<UsualResponse>,
+    pub(crate) now: Option<StoreNow>,
+    pub(crate) shape: ResponseShape,
+    pub(crate) usual: Arc<UsualResponse>,
     /// Whether it is a web page without the request id of a store. It is never trusted, and never learned
     /// from.
-    pub(super) is_page: bool,
+    pub(crate) is_page: bool,
     /// Its `Server` header, which may be empty.
-    pub(super) server: String,
+    pub(crate) server: String,
     /// The address of its request.
-    pub(super) uri: http::Uri,
+    pub(crate) uri: http::Uri,
 }
 
 impl ObservedResponse {
     /// Whether it looks like the store's earlier responses.
-    pub(super) fn is_usual(&self) -> bool {
+    pub(crate) fn is_usual(&self) -> bool {
         let known = self.usual.lock();
         let known = known.as_ref();
         !self.is_page
@@ -64,7 +64,7 @@ impl ObservedResponse {
     }
 
     /// Learns from a response that certainly came from the store.
-    pub(super) fn learn(&self) {
+    pub(crate) fn learn(&self) {
         if self.is_page {
             return;
         }

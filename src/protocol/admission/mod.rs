@@ -7,6 +7,9 @@
 //! acquisition or an operator removes it, or any contender after the session has ended. A contender first ends
 //! an expired session by a write of its own record. That voids any renewal that may still land (hazard H25).
 
+pub mod handoff;
+pub mod quorum;
+
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -134,11 +137,10 @@ fn advance<'a>(
 
 /// The time until which a session lives unless it is renewed. `None` if it has ended. An error needs a check.
 fn alive_until(session: HolderId, evidence: &Evidence<'_>) -> Result<Option<BootTime>, HolderId> {
-    match evidence.sessions.status(session) {
-        None => Err(session),
+    match evidence.sessions.get(&session).copied() {
         Some(SessionStatus::Ended) => Ok(None),
         Some(SessionStatus::Open(LeaseVerdict::AliveUntil(end))) => Ok(Some(end)),
-        Some(SessionStatus::Open(LeaseVerdict::Expired(_))) => Err(session),
+        Some(SessionStatus::Open(LeaseVerdict::Expired(_))) | None => Err(session),
     }
 }
 
@@ -244,12 +246,11 @@ fn end_reason(lease: &Lease) -> Ended {
 mod tests {
     use super::*;
     use crate::protocol::expiry::Sessions;
-    use crate::protocol::lock::{Acquire, AcquireDecision, acquire, resize, void_entry};
+    use crate::protocol::lock::{Acquire, AcquireDecision, acquire, remove, resize};
     use crate::protocol::testing::{NOW, TTL, acquired, decide_after, id, intent, released};
-    use crate::types::holder::{Nonce, Owner};
+    use crate::types::holder::Owner;
 
     const SOON: BootTime = BootTime::new(Duration::from_secs(19));
-    const NONCE: Nonce = Nonce::from_random(7);
 
     /// The session under which an acquisition waits and holds.
     fn session(number: u128) -> HolderId {
@@ -285,8 +286,7 @@ mod tests {
 
     /// A record for which these contenders have asked in this order. All of them are alive.
     fn asked(kind: Kind, limit: u32, all: &[(u128, Share)]) -> Record {
-        let mut record = Record::free_of(kind, FencingToken::ZERO, NONCE);
-        record.limit = limit;
+        let mut record = Record::free(kind, limit, FencingToken::ZERO);
         for who in all {
             record = match decide(&record, *who, &[]) {
                 AcquireDecision::Write { record, .. } | AcquireDecision::Queue(record) => *record,
@@ -368,7 +368,7 @@ mod tests {
         let mut list = listed(100..300);
         for ticket in &mut list.tickets {
             let (label, host) = ("l".repeat(Owner::MAX_LABEL), "h".repeat(Owner::MAX_HOST));
-            ticket.owner = Owner { label, host, pid: Some(u32::MAX), note: None };
+            ticket.owner.known = Owner { label, host, pid: Some(u32::MAX), note: None };
         }
         let full = list.added_to(&held, NOW.boot);
         assert_eq!(full.waiters.len(), MAX_WAITERS);
@@ -469,7 +469,7 @@ mod tests {
     fn lower_limit_keeps_all_holders_and_admits_no_waiter() {
         let all = [0, 1, 2, 3].map(|number| shared(number, 1, 3));
         let mut record = asked(Kind::Semaphore, 3, &all);
-        record = resize(&record, 1, NONCE, NOW.wall);
+        record = resize(&record, 1, NOW.wall);
         assert_eq!((holders(&record), waiters(&record)), (ids([0, 1, 2]), ids([3])));
         record.encode().expect("is a record");
         for number in [0, 1] {
@@ -484,19 +484,19 @@ mod tests {
     #[test]
     fn larger_limit_admits_waiters() {
         let all = [0, 1, 2, 3].map(|number| shared(number, 1, 1));
-        let record = resize(&asked(Kind::Semaphore, 1, &all), 3, NONCE, NOW.wall);
+        let record = resize(&asked(Kind::Semaphore, 1, &all), 3, NOW.wall);
         assert_eq!((holders(&record), waiters(&record)), (ids([0, 1, 2]), ids([3])));
     }
 
     #[test]
     fn ticket_above_a_lowered_limit_blocks_until_its_waiter_leaves() {
         let all = [shared(0, 2, 2), shared(1, 2, 2), shared(2, 1, 2)];
-        let record = resize(&asked(Kind::Semaphore, 2, &all), 1, NONCE, NOW.wall);
+        let record = resize(&asked(Kind::Semaphore, 2, &all), 1, NOW.wall);
         let record = released(&record, 0);
         assert_eq!((holders(&record), waiters(&record)), (ids([]), ids([1, 2])));
         // The waiter learns of the new limit and gives up, which lets in the next one.
         assert_eq!(decide(&record, all[1], &[]), AcquireDecision::LimitMismatch(1));
-        let record = void_entry(&record, id(1), NONCE, NOW.wall);
+        let record = remove(&record, id(1), Ended::Abandoned, NOW.wall);
         assert_eq!((holders(&record), waiters(&record)), (ids([2]), ids([])));
     }
 

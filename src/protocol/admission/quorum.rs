@@ -45,11 +45,9 @@ mod tests {
 
     use super::*;
     use crate::protocol::expiry::{Rule, contender_wait};
-    use crate::protocol::lock::void_entry;
-    use crate::protocol::testing::{
-        self, NOW, TTL, acquired, decide_after, id, nonce, released, token,
-    };
-    use crate::record::Kind;
+    use crate::protocol::lock::remove;
+    use crate::protocol::testing::{self, NOW, TTL, acquired, decide_after, id, released, token};
+    use crate::record::{Ended, Kind};
 
     fn intent(number: u128, above: u64) -> Acquire {
         testing::intent(Kind::Lock, number, above)
@@ -69,7 +67,7 @@ mod tests {
     }
 
     fn free(at: u64) -> Record {
-        Record::free(token(at), nonce(0))
+        Record::free(Kind::Lock, 1, token(at))
     }
 
     #[test]
@@ -86,7 +84,7 @@ mod tests {
     fn member_issues_a_proposed_token_once() {
         // Both contenders have proposed 101. The first one was undone.
         let first = voted(Some(&free(7)), 1, 100);
-        let undone = void_entry(&first, id(1), nonce(3), NOW.wall);
+        let undone = remove(&first, id(1), Ended::Abandoned, NOW.wall);
         for found in [&undone, &released(&first, 1)] {
             assert_eq!(found.token, token(101));
             assert!(!is_vote(&voted(Some(found), 2, 100), token(100)));

@@ -7,21 +7,21 @@ use object_store::path::Path;
 
 use crate::runtime::clock::TimedOut;
 use crate::storage::StoreNow;
-use crate::storage::cause::{self, NoConnection};
-use crate::storage::response::Exchange;
+use crate::storage::requests::cause::{self, NoConnection};
+use crate::storage::requests::response::Exchange;
 use crate::types::error::ErrorKind::{
     InvalidName, InvalidUrl, PermissionDenied, StoreAbsent, Unavailable, UnfitStore,
 };
 use crate::types::error::{Error, ErrorKind, Summary, chain, with_causes};
 
-pub(super) const NOT_THE_STORE: &str =
+pub(crate) const NOT_THE_STORE: &str =
     "the response is not from the store, but from something like a login page or a proxy";
 
-pub(super) type BoxError = Box<dyn StdError + Send + Sync>;
+pub(crate) type BoxError = Box<dyn StdError + Send + Sync>;
 
 /// Why a request did not succeed.
 #[derive(Debug)]
-pub(super) enum Failure {
+pub(crate) enum Failure {
     /// A conditional read found the known version.
     NotModified { now: Option<StoreNow> },
     /// There is no such object.
@@ -54,11 +54,11 @@ pub(super) enum Failure {
 /// A successful response without an ETag, so its version is unknown. A proxy may have sent it.
 #[derive(Debug, thiserror::Error)]
 #[error("the store's response has no ETag")]
-pub(super) struct WithoutETag;
+pub(crate) struct WithoutETag;
 
 impl Failure {
     /// Classifies an error. Only our connector gives an `exchange`, and a direct store gets no request twice.
-    pub(super) fn of(
+    pub(crate) fn of(
         error: object_store::Error,
         exchange: Option<Exchange>,
         is_direct: bool,
@@ -105,7 +105,7 @@ impl Failure {
     }
 
     /// Separates requests that the store certainly did not apply from those that it may have applied.
-    pub(super) fn unanswered(cause: BoxError, exchange: Option<Exchange>) -> Self {
+    pub(crate) fn unanswered(cause: BoxError, exchange: Option<Exchange>) -> Self {
         let Some(Exchange { sends: sends @ 0..=1, response }) = exchange else {
             return Self::Unclear(cause);
         };
@@ -129,7 +129,7 @@ impl Failure {
     }
 
     /// Classifies the error of a listing. Listings have no [`Exchange`], but they write nothing.
-    pub(super) fn of_listing(error: object_store::Error) -> Self {
+    pub(crate) fn of_listing(error: object_store::Error) -> Self {
         match cause::of(&error).map(|known| known.kind()) {
             Some(kind) if kind != Unavailable => {
                 Self::NotApplied { kind, message: "the store cannot list", cause: error.into() }
@@ -143,7 +143,7 @@ impl Failure {
     }
 
     /// Whether the store may have applied a write that failed like this.
-    pub(super) fn may_have_been_applied(&self) -> bool {
+    pub(crate) fn may_have_been_applied(&self) -> bool {
         match self {
             Self::NotApplied { .. } => false,
             Self::Denied { applied_before, .. } => *applied_before,
@@ -152,22 +152,22 @@ impl Failure {
     }
 
     /// Whether the store refused the condition.
-    pub(super) fn is_refusal(&self) -> bool {
+    pub(crate) fn is_refusal(&self) -> bool {
         matches!(self, Self::Refused(_))
     }
 
     /// Whether the store takes fewer requests.
-    pub(super) fn is_throttled(&self) -> bool {
+    pub(crate) fn is_throttled(&self) -> bool {
         matches!(self, Self::Unclear(cause) if mentions(&**cause, cause::THROTTLED))
     }
 
-    pub(super) fn timed_out(&self) -> bool {
+    pub(crate) fn timed_out(&self) -> bool {
         let (Self::Unclear(cause) | Self::NotApplied { cause, .. }) = self else { return false };
         cause.is::<TimedOut>()
     }
 
     /// Whether a retry may soon help.
-    pub(super) fn is_transient(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         match self {
             Self::NotApplied { kind, .. } => *kind == Unavailable,
             Self::Denied { .. } => false,
@@ -176,7 +176,7 @@ impl Failure {
     }
 
     /// The error for a caller. A known cause decides its message and hint.
-    pub(super) fn into_error(self, key: &Path) -> Error {
+    pub(crate) fn into_error(self, key: &Path) -> Error {
         let (kind, message, cause) = match self {
             Self::NotApplied { kind, message, cause } => (kind, message, cause),
             Self::Denied { cause, .. } => (PermissionDenied, "the store denied access", cause),
@@ -200,7 +200,7 @@ impl Failure {
         Error::new(kind, message).with_hint(hint).caused_by(cause)
     }
 
-    pub(super) fn metric_label(&self) -> &'static str {
+    pub(crate) fn metric_label(&self) -> &'static str {
         match self {
             Self::NotModified { .. } => "not_modified",
             Self::Absent { .. } => "absent",

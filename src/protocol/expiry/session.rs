@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::protocol::expiry::{Evidence, SessionStatus, judge};
 use crate::record::{BreakMark, Ended, Kind, Lease, Record};
-use crate::types::holder::{HolderId, Nonce, Owner};
+use crate::types::holder::{HolderId, Owner};
 use crate::types::time::WallTime;
 use crate::types::token::FencingToken;
 
@@ -28,12 +28,12 @@ pub fn status(found: Option<&Record>, evidence: &Evidence<'_>) -> SessionStatus 
 /// The owner only writes over versions that it knows, so no renewal lands after the damage. The owner has
 /// counted its trust from an earlier time. A contender that has seen the same damage for a whole lease may
 /// therefore end the session. The times in the substitute prove nothing.
-pub fn substitute(session: HolderId, ttl: Duration, nonce: Nonce, now: WallTime) -> Record {
+pub fn substitute(session: HolderId, ttl: Duration, now: WallTime) -> Record {
     let token = FencingToken::ZERO.next();
     let mut lease = Lease::acquired(session, token, ttl, now, Owner::default());
     (lease.renewed_at, lease.expires_at) =
         (WallTime::from_micros(0), WallTime::from_micros(i64::MAX));
-    let mut record = Record::free_of(Kind::Session, token, nonce);
+    let mut record = Record::free(Kind::Session, 1, token);
     record.holders.push(lease);
     record
 }
@@ -41,18 +41,16 @@ pub fn substitute(session: HolderId, ttl: Duration, nonce: Nonce, now: WallTime)
 /// The record that ends a session, because it has expired or because an operator replaces a damaged record. It
 /// must replace the version that was judged. If a renewal has landed, the store refuses this write.
 /// Otherwise, no renewal can land any more (hazard H25).
-pub fn end(found: &Record, nonce: Nonce, now: WallTime) -> Record {
+pub fn end(found: &Record, now: WallTime) -> Record {
     let mut record = found.clone();
     record.retire(|_| Some(Ended::Expired), now);
-    record.nonce = nonce;
     record
 }
 
 /// The record of an open session with the breaks of entries under it. No later renewal lands before its owner
 /// has read them (hazard H48). `None` if it has them all.
-pub fn tell(found: &Record, marks: &[BreakMark], nonce: Nonce) -> Option<Record> {
+pub fn tell(found: &Record, marks: &[BreakMark]) -> Option<Record> {
     let mut record = found.clone();
-    record.nonce = nonce;
     let added = marks.iter().filter(|mark| record.mark(mark)).count();
     (added > 0).then_some(record)
 }
@@ -60,11 +58,11 @@ pub fn tell(found: &Record, marks: &[BreakMark], nonce: Nonce) -> Option<Record>
 /// The record of an open session with news for its owner, which reads them with its next renewal. They only tell it
 /// to read another record. `None` if the session has ended, or if its owner may be dead by its own clock: this
 /// write would restart the time of the store-clock rule (hazard H39).
-pub fn notify(found: &Record, nonce: Nonce, now: WallTime) -> Option<Record> {
+pub fn notify(found: &Record, now: WallTime) -> Option<Record> {
     let lease = found.holders.first()?;
     let due = lease.renews_at.unwrap_or(lease.expires_at).plus(lease.ttl / 10);
     let mut record = (now < due).then(|| found.clone())?;
-    (record.wanted_since, record.nonce) = (Some(now), nonce);
+    record.wanted_since = Some(now);
     Some(record)
 }
 
@@ -72,13 +70,13 @@ pub fn notify(found: &Record, nonce: Nonce, now: WallTime) -> Option<Record> {
 mod tests {
     use super::*;
     use crate::protocol::expiry::{LeaseVerdict, Observations, Rule, Sessions, contender_wait};
-    use crate::protocol::lock::{Gone, HolderDecision, OwnEntry};
-    use crate::protocol::testing::{NOW, TTL, decide_after, id, nonce, own, renewal, written};
+    use crate::protocol::lock::{Gone, OwnEntry};
+    use crate::protocol::testing::{NOW, TTL, decide_after, id, own, renewal};
     use crate::types::time::ClockReading;
 
     fn open() -> Record {
         let token = FencingToken::ZERO.next();
-        let mut record = Record::free_of(Kind::Session, token, nonce(1));
+        let mut record = Record::free(Kind::Session, 1, token);
         record.holders.push(Lease::acquired(id(1), token, TTL, NOW.wall, Owner::default()));
         record
     }
@@ -89,46 +87,41 @@ mod tests {
 
     #[test]
     fn expired_session_stays_open_until_it_is_ended() {
-        let end = NOW.boot.plus(contender_wait(TTL));
+        let until = NOW.boot.plus(contender_wait(TTL));
         let record = open();
-        let alive = SessionStatus::Open(LeaseVerdict::AliveUntil(end));
+        let alive = SessionStatus::Open(LeaseVerdict::AliveUntil(until));
         assert_eq!(seen_for(Some(&record), Duration::ZERO), alive);
         let run_out = SessionStatus::Open(LeaseVerdict::Expired(Rule::Observation));
         assert_eq!(seen_for(Some(&record), contender_wait(TTL)), run_out);
         assert_eq!(seen_for(Some(&record), contender_wait(TTL) * 1_000), run_out);
-        let ended = end_of(&record);
+        let ended = end(&record, NOW.wall);
         assert_eq!(seen_for(Some(&ended), Duration::ZERO), SessionStatus::Ended);
         assert_eq!(seen_for(None, Duration::ZERO), SessionStatus::Ended);
-    }
-
-    fn end_of(record: &Record) -> Record {
-        end(record, nonce(2), NOW.wall)
     }
 
     #[test]
     fn news_reach_the_owner_with_its_next_renewal_and_change_nothing_else() {
         let record = open();
-        let told = notify(&record, nonce(2), NOW.wall).unwrap();
+        let told = notify(&record, NOW.wall).unwrap();
         assert_eq!(told.holders, record.holders);
-        let renewed = written(renewal(&told, own(1)));
+        let renewed = renewal(&told, own(1)).unwrap();
         assert_eq!(renewed.waited_for_since(), Some(NOW.wall));
-        assert_eq!(notify(&end_of(&record), nonce(2), NOW.wall), None);
+        assert_eq!(notify(&end(&record, NOW.wall), NOW.wall), None);
         let dead = NOW.wall.plus(TTL * 2);
-        assert_eq!(notify(&record, nonce(2), dead), None, "its lease would seem younger");
+        assert_eq!(notify(&record, dead), None, "its lease would seem younger");
     }
 
     #[test]
     fn ended_session_cannot_be_renewed() {
-        let (record, ended) = (open(), end_of(&open()));
+        let (record, ended) = (open(), end(&open(), NOW.wall));
         let own = OwnEntry { unresolved: true, ..own(1) };
-        assert_eq!(renewal(&ended, own), HolderDecision::Gone(Gone::TakenOver(None)));
-        assert_ne!(ended.nonce, record.nonce, "a renewal on its way is conditional on the former");
+        assert_eq!(renewal(&ended, own), Err(Gone::TakenOver(None)));
         assert_eq!(ended.token, record.token);
     }
 
     #[test]
     fn damaged_session_expires_by_observation_only() {
-        let record = substitute(id(1), TTL, nonce(1), NOW.wall);
+        let record = substitute(id(1), TTL, NOW.wall);
         let wait = contender_wait(TTL);
         let alive = SessionStatus::Open(LeaseVerdict::AliveUntil(NOW.boot.plus(wait)));
         assert_eq!(seen_for(Some(&record), Duration::ZERO), alive);
@@ -139,15 +132,16 @@ mod tests {
         observations.note(&record, NOW.boot);
         // The last time that a record can express.
         let wall = WallTime::from_micros(253_402_300_799_999_999);
-        let (now, sessions) = (ClockReading { wall, ..NOW }, &Sessions::NONE);
-        let evidence = Evidence { now, observations: &observations, store: None, sessions };
+        let (now, sessions) = (ClockReading { wall, ..NOW }, &Sessions::new());
+        let evidence =
+            Evidence { now, observations: &observations, store: None, identity: None, sessions };
         assert_eq!(status(Some(&record), &evidence), alive);
-        assert_eq!(seen_for(Some(&end_of(&record)), Duration::ZERO), SessionStatus::Ended);
+        assert_eq!(seen_for(Some(&end(&record, NOW.wall)), Duration::ZERO), SessionStatus::Ended);
     }
 
     #[test]
     fn second_end_of_a_session_changes_nothing() {
-        let twice = end_of(&end_of(&open()));
+        let twice = end(&end(&open(), NOW.wall), NOW.wall);
         assert_eq!((twice.holders.len(), twice.history.len()), (0, 1));
         assert_eq!(twice.history[0].ended, Ended::Expired);
     }

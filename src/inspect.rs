@@ -3,11 +3,11 @@
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 
 use crate::protocol::expiry::{StoreTime, is_past};
 use crate::record::{
-    self, Kind, Mode, PastHolder, Payload, Record, rfc3339_or_null, to_pretty_json,
+    self, Kind, Mode, PastHolder, Payload, Record, ms, rfc3339_or_null, to_pretty_json,
 };
 use crate::runtime::clock::WallTime;
 use crate::storage::{RecordStore, StoreNow};
@@ -183,7 +183,7 @@ impl LockInfo {
         store: &RecordStore,
     ) -> Self {
         let (mut info, own) =
-            (Self::of_record(name, record, last_modified, now), store.clock().now());
+            (Self::of_record(name, record, last_modified, now), store.clock.now());
         let time = now.zip(last_modified).map(|(StoreNow { at_least, at, .. }, last_modified)| {
             let wall = own.wall.minus(own.boot.since(at));
             StoreTime { at_least, at, wall, last_modified, margin: store.time_margin() }
@@ -241,7 +241,7 @@ impl From<record::Done> for Completed {
             result: done.result,
             at: done.at.into(),
             token: done.token,
-            owner: done.owner,
+            owner: done.owner.known,
             retention: done.retention,
         }
     }
@@ -261,7 +261,7 @@ fn holder(record: &Record, lease: &record::Lease, age: Option<Duration>) -> Hold
         renewed_at: lease.renewed_at.into(),
         expires_at: lease.expires_at.into(),
         released_at: lease.released_at.map(Into::into),
-        owner: Owner { pid, ..lease.owner.clone() },
+        owner: Owner { pid, ..lease.owner.known.clone() },
         identity: lease.identity.as_ref().map(|identity| identity.name.clone()),
         renewing: lease.is_renewed(),
         broken: record.break_of(lease.id).is_some(),
@@ -276,16 +276,8 @@ fn waiter(ticket: &record::Ticket) -> WaiterInfo {
         mode: ticket.mode,
         permits: ticket.permits,
         since: ticket.since.into(),
-        owner: ticket.owner.clone(),
+        owner: ticket.owner.known.clone(),
     }
-}
-
-/// Milliseconds, or null.
-fn ms<S: Serializer>(
-    time: &(impl Copy + Into<Option<Duration>>),
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
-    (*time).into().map(|time| time.as_millis()).serialize(serializer)
 }
 
 #[cfg(test)]

@@ -1,4 +1,0 @@
-//! Reading locks without acquiring them.
-
-pub(crate) mod list;
-pub(crate) mod lock_info;
