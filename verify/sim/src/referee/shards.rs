@@ -256,10 +256,11 @@ impl Referee {
             }
         }
         let machine = &machines[member.process];
-        // A worker that has lost its session watches nobody, although the store still shows that session.
-        let renews = self.sessions.renewed(member.session).is_some_and(|at| now < at + self.ttl);
-        let works = machine.state == State::Running && renews;
         let disturbed = machine.disturbed_at.unwrap_or_default().max(machine.late_until);
+        // A disturbance may cost a worker its session. It then watches nobody, although the store still shows it.
+        let is_lost = |renewed| now >= renewed + self.ttl && disturbed + self.ttl >= renewed;
+        let has_session = self.sessions.renewed(member.session).is_some_and(|at| !is_lost(at));
+        let works = machine.state == State::Running && has_session;
         let due = since.max(if works { disturbed } else { now }) + self.until_shards_move();
         if now < due {
             return events.add(due, Event::Check(Check::Shards { member: id, died }));
