@@ -255,7 +255,7 @@ impl Store {
     /// Releases every lock that is held through this store, and waits for the writes of dropped futures.
     ///
     /// From then on, all acquisitions fail with [`ShutDown`](crate::ErrorKind::ShutDown), including those
-    /// that wait now.
+    /// that wait now. Work in [`run`](crate::LockGuard::run), `with` or `lead` is dropped where it awaits.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the shutdown.

@@ -262,13 +262,14 @@ impl Client {
         &self,
         chosen: impl Fn(Kind, &LeaseState) -> bool,
     ) -> ShutdownReport {
-        // A release may make a new guard, so the list is unlocked first.
-        let (guards, mut answers) = (self.guards.lock().clone(), Vec::new());
-        for (kind, state, writer) in guards {
-            let Some((state, writer)) = state.upgrade().zip(writer.upgrade()) else { continue };
-            if !chosen(kind, &state) || !state.is_in_use() {
-                continue;
-            }
+        // All are chosen first: one release may end work that then drops its other guards.
+        let listed = self.guards.lock().clone();
+        let upgraded = |(kind, state, writer): ListedGuard| {
+            let state = state.upgrade().filter(|state| chosen(kind, state) && state.is_in_use());
+            state.zip(writer.upgrade())
+        };
+        let mut answers = Vec::new();
+        for (state, writer) in listed.into_iter().filter_map(upgraded).collect::<Vec<_>>() {
             if state.begin_release().is_ok() {
                 let (done, answer) = oneshot::channel();
                 writer.submit(Command::Exit(Exit::Release, Some(done)), false);

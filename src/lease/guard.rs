@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use tokio::sync::oneshot;
 
-use crate::lease::state::{LeaseState, LeaseWatch, LossReason};
+use crate::lease::state::{LeasePhase, LeaseState, LeaseWatch, LossReason};
 use crate::protocol::once::Finish;
 use crate::record::{PastHolder, Payload};
 use crate::types::error::{Error, ErrorKind, Result, shut_down};
@@ -119,15 +119,9 @@ impl LockGuard {
     /// Like [`is_held`](Self::is_held), for loops that end with an error.
     ///
     /// # Errors
-    /// [`Lost`](crate::ErrorKind::Lost), with the reason.
+    /// As [`run`](Self::run).
     pub fn check(&self) -> Result<()> {
-        if self.is_held() { Ok(()) } else { Err(self.loss()) }
-    }
-
-    fn loss(&self) -> Error {
-        let otherwise =
-            if self.state.is_live() { LossReason::Expired } else { LossReason::KeeperStopped };
-        lost(&self.state.loss().unwrap_or(otherwise))
+        if self.is_held() { Ok(()) } else { Err(unheld(self.state.status().phase)) }
     }
 
     /// The time for which the lock is certainly held without another renewal; zero after its loss.
@@ -230,7 +224,7 @@ impl LockGuard {
     /// Without automatic renewals, call [`renew`](Self::renew) instead.
     ///
     /// # Errors
-    /// [`Lost`](crate::ErrorKind::Lost): another holder came in between, or the store did not answer in time.
+    /// As [`run`](Self::run). `Lost` also means that another holder came in between, or the store did not answer in time.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -238,7 +232,7 @@ impl LockGuard {
         let mut watch = self.watch();
         while !self.is_held() {
             if !self.state.is_live() {
-                return Err(self.loss());
+                return self.check();
             }
             watch.changed().await;
         }
@@ -292,7 +286,7 @@ impl LockGuard {
     ///
     /// # Errors
     /// - [`Lost`](ErrorKind::Lost): the lease was lost before the work was done.
-    /// - [`ShutDown`](ErrorKind::ShutDown): a shutdown or the end of its session has released the lock.
+    /// - [`ShutDown`](ErrorKind::ShutDown): a shutdown or the end of its session released the lock before that.
     ///
     /// # Cancel safety
     /// Dropping the future drops the work; the guard stays.
@@ -381,6 +375,18 @@ impl Drop for LockGuard {
         {
             Arc::clone(&self.writer).submit(Command::Exit(Exit::Release, None), false);
         }
+    }
+}
+
+/// The error for work whose lease is not held. Only a shutdown or a session releases a guard that is in use.
+pub(crate) fn unheld(phase: LeasePhase) -> Error {
+    match phase {
+        LeasePhase::Lost(reason) => lost(&reason),
+        LeasePhase::Released => Error::new(
+            ErrorKind::ShutDown,
+            "the lock was released by a shutdown, or with its session",
+        ),
+        LeasePhase::Held | LeasePhase::AtRisk => lost(&LossReason::Expired),
     }
 }
 

@@ -35,9 +35,8 @@ pub(crate) struct LeaseState {
     /// The id on record. It differs after a hand-off.
     entry: HolderId,
     pub(crate) token: FencingToken,
-    pub(crate) ttl: Duration,
     clock: Arc<dyn Clock>,
-    terms: Arc<LeaseConfig>,
+    pub(crate) terms: Arc<LeaseConfig>,
     acquired: ClockReading,
     /// The session under which it is held.
     session: Option<Arc<LeaseState>>,
@@ -91,7 +90,6 @@ impl LeaseState {
             id,
             token,
             clock,
-            ttl: terms.ttl,
             terms: Arc::clone(terms),
             acquired: now,
             session: None,
@@ -251,7 +249,7 @@ impl LeaseState {
         // Another guard may have let the session outlast its deadline.
         let is_over = match &facts.late {
             Some(late) => late.is_over(now),
-            None => remaining(self.ttl, self.sent(facts), now).is_zero(),
+            None => remaining(self.terms.ttl, self.sent(facts), now).is_zero(),
         };
         if is_over || facts.first_ttl.is_some_and(|ttl| remaining(ttl, facts.sent, now).is_zero()) {
             return Some(facts.reason_of_expiry());
@@ -389,7 +387,7 @@ impl LeaseState {
 
     /// When the lease on record ends for its holder. No write of this acquisition begins later.
     pub(crate) fn last_write(&self) -> BootTime {
-        self.sent(&self.facts.lock()).boot.plus(holder_validity(self.ttl))
+        self.sent(&self.facts.lock()).boot.plus(holder_validity(self.terms.ttl))
     }
 
     fn sent(&self, facts: &LeaseFacts) -> ClockReading {
@@ -424,7 +422,8 @@ impl LeaseState {
             Some(session) => renewal(&session.facts.lock()),
             None => renewal(&facts),
         };
-        let is_renewable = boot == Some(self.sent(&facts).boot.plus(holder_validity(self.ttl)));
+        let is_renewable =
+            boot == Some(self.sent(&facts).boot.plus(holder_validity(self.terms.ttl)));
         LeaseStatus {
             renews_late: facts.late.is_some() && facts.phase.is_live() && is_renewable,
             phase: facts.phase.clone(),
@@ -443,7 +442,7 @@ impl LeaseState {
 
     /// Every limit that ends the lease by time: its start and its length.
     fn limits(&self, facts: &LeaseFacts) -> impl Iterator<Item = (ClockReading, Duration)> {
-        let lease = Some((self.sent(facts), holder_validity(self.ttl)));
+        let lease = Some((self.sent(facts), holder_validity(self.terms.ttl)));
         let first = facts.first_ttl.map(|ttl| (facts.sent, holder_validity(ttl)));
         let max_hold = self.max_hold(facts).map(|max| (self.acquired, max));
         let progress = self.terms.heartbeat_every.map(|every| (facts.heartbeat, every));

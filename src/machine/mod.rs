@@ -10,7 +10,7 @@
 //! - An id that may have left the record is not written again (hazard H2).
 
 mod asking; // Questions beside the record, and failures of calls.
-mod entering; // `want`, `step_of_calls`, `settle_calls`: all of an uncontended call.
+mod entering; // `want`, `step_of_calls`, `settle_calls`: the way of an uncontended call.
 mod handoff; // `hand_off`: calls with equal terms share one lease.
 mod holding; // `step_of_holders`, `settle_holders`: renewals, orders and releases.
 mod intent; // The draft of a write.

@@ -84,7 +84,7 @@ impl LockGuard {
             name: self.name().to_owned(),
             holder: self.id(),
             token: self.token(),
-            ttl: self.state.ttl,
+            ttl: self.state.terms.ttl,
             deadline: status.wall_deadline,
         })
     }

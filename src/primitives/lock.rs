@@ -134,8 +134,7 @@ impl Lock {
     /// Acquires the lock, runs `work`, and releases the lock. A loss of the lease drops the work at once.
     ///
     /// # Errors
-    /// As [`acquire`](Self::acquire); also [`Lost`](ErrorKind::Lost) if the lease was lost before the
-    /// release.
+    /// As [`acquire`](Self::acquire); also as [`LockGuard::run`], until the release.
     ///
     /// # Cancel safety
     /// Dropping the future drops the work, and releases the lock in the background.

@@ -130,6 +130,7 @@ impl Once {
     ///   work is done**, but counts as failed, and the next caller runs it again. Or a result on record does
     ///   not fit `T`.
     /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the result may be on record. Call again to find out.
+    /// - [`ShutDown`](ErrorKind::ShutDown): the lease was released, and the work may have been dropped midway.
     /// - Any other error says that the work was done. Its result is not on record, and the lease expires.
     ///
     /// # Cancel safety

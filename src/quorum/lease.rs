@@ -89,7 +89,8 @@ impl CompositeTask {
                 self.state.next_event().min(repair_at)
             } else {
                 self.round.close();
-                let end = *release_at.get_or_insert(now.plus(holder_validity(self.state.ttl)));
+                let end =
+                    *release_at.get_or_insert(now.plus(holder_validity(self.state.terms.ttl)));
                 // A broken member keeps others out until the work has ended (hazard H47).
                 let is_over = !self.round.guards().any(|member| member.state.is_in_use());
                 if now >= end || is_over || self.is_shut_down() {

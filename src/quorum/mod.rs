@@ -152,7 +152,7 @@ impl QuorumLock {
     /// Acquires the lock, runs `work`, and releases the lock. A loss of the lock drops the work at once.
     ///
     /// # Errors
-    /// As [`acquire`](Self::acquire); also [`Lost`](ErrorKind::Lost) if the lock was lost before the release.
+    /// As [`acquire`](Self::acquire); also as [`LockGuard::run`], until the release.
     ///
     /// # Cancel safety
     /// Dropping the future drops the work, and releases the lock in the background.

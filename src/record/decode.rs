@@ -197,6 +197,9 @@ fn done(mut fields: Fields, highest: FencingToken) -> Decoded<Done> {
 }
 
 fn arrivals(fields: &mut Fields, limit: u32) -> Decoded<Vec<Arrival>> {
+    if fields.rest.get("arrived").and_then(Value::as_array).is_some_and(Vec::is_empty) {
+        return Err(fields.error("arrived", unexpected("a member", "none")));
+    }
     let mut seen = HashSet::new();
     fields.list("arrived", limit as usize, "at most `limit` members", |mut fields| {
         let member = fields.text("member", MAX_MEMBER)?;

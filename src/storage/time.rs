@@ -20,6 +20,8 @@ const DISTRUST: Duration = Duration::from_secs(60 * 60);
 const DRIFT: u32 = 1000;
 /// Readings of our wall clock are rounded to a microsecond.
 const WALL_TICK: Duration = Duration::from_micros(1);
+/// How long a probe can stand in for further ones.
+const PROBE_KEPT: Duration = Duration::from_secs(30);
 
 /// Bounds of the store's time at one reading of our clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,8 +74,15 @@ impl RecordStore {
                 note(WallTime::from_micros(time.ok()?.timestamp_micros()), directory.tick())
             }
             Backend::Custom => {
+                let kept = self.time.0.lock().behind;
+                if let Some(now) = kept.filter(|now| asked.boot.since(now.at) < PROBE_KEPT) {
+                    return Some(now);
+                }
                 let now = Box::pin(self.probe_time(limit)).await.ok()?;
-                self.time.note(now.at_least, RESOLUTION, asked.boot, now.at)
+                let now = self.time.note(now.at_least, RESOLUTION, asked.boot, now.at);
+                self.time.0.lock().behind =
+                    now.filter(|now| now.at_most.plus(TOLERANCE) < asked.wall);
+                now
             }
         }
     }
@@ -109,6 +118,8 @@ struct ClockState {
     /// Bounds for the store's time minus our monotonic clock, in microseconds, and when they were learned.
     offset: Option<(i64, i64, BootTime)>,
     disagreed: Option<BootTime>,
+    /// The last probe, if our wall clock was ahead of it. Each lease may then look expired, and each poll would probe.
+    behind: Option<StoreNow>,
 }
 
 impl StoreClock {

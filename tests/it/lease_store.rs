@@ -1,6 +1,6 @@
 //! Leases as plain data: the same locks as everybody's, with the caller's clock and runtime.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use futures::FutureExt;
 use futures::executor::block_on;
 use leaselock::clock::Clock;
 use leaselock::protocol::expiry::contender_wait;
+use leaselock::record::Record;
 use leaselock::{
     Attempt, Break, ConditionalStore, ErrorKind, LeaseGrant, LeaseRequest, LeaseStore, LockState,
     LossReason, Payload, ReleaseOutcome, Store, StoredObject, TaskRuntime,
@@ -160,6 +161,21 @@ fn lease_counts_from_before_its_write() {
     assert_eq!(lease.remaining(clock.now()), TTL * 9 / 10 - late);
     block_on(leases.renew(&lease)).expect("renews");
     assert_eq!(lease.remaining(clock.now()), TTL * 9 / 10 - late);
+}
+
+/// A writer recognises its write by the nonce (hazard H1).
+#[test]
+fn each_write_has_a_new_nonce() {
+    let (store, clock) = (CountingStore::in_memory().ignoring(".leaselock"), ManualClock::new());
+    let (written, nonces) = std::sync::mpsc::channel();
+    store.on_put(move |_, _, body| {
+        written.send(Record::decode(body).expect("is a record").nonce).expect("is received");
+    });
+    let leases = process(store.as_store(), "", &clock);
+    let lease = block_on(try_acquire(&leases)).expect("is free");
+    block_on(leases.renew(&lease)).expect("renews");
+    block_on(leases.release(&lease)).expect("releases");
+    assert_eq!(nonces.try_iter().collect::<HashSet<_>>().len(), 3);
 }
 
 #[test]

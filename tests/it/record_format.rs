@@ -95,6 +95,7 @@ fn invalid_latches_are_refused_with_the_path() {
         (LATCH, "/limit", "0", "limit: 0 is out of range (1 to 1024)"),
         (LATCH, "/limit", "1025", "limit: 1025 is out of range (1 to 1024)"),
         (LATCH, "/limit", "1", "arrived: 2 is out of range (at most `limit` members)"),
+        (LATCH, "/arrived", "[]", "arrived: expected a member, found none"),
         (LATCH, "/arrived", "{}", "arrived: expected a list, found an object"),
         (LATCH, "/arrived/1", "7", "arrived[1]: expected an object, found 7"),
         (LATCH, "/arrived/0/at", "\"then\"", "arrived[0].at: expected an RFC 3339 time"),

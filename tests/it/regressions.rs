@@ -180,6 +180,26 @@ async fn waiter_for_a_lock_under_a_session_does_not_probe_the_store_clock() {
     assert_eq!((counts.creates, counts.deletes), (0, 0), "probes: {counts:?}");
 }
 
+#[tokio::test]
+async fn waiter_whose_wall_clock_is_ahead_rarely_probes_the_store_clock() {
+    let (objects, clock, ahead) =
+        (CountingStore::in_memory(), ManualClock::new(), ManualClock::new());
+    objects.stamp_by(&clock);
+    ahead.move_wall(3_600_000_000);
+    let holder = clock.process(objects.as_store()).open().await.expect("opens");
+    let waiter = ahead.process(objects.as_store()).open().await.expect("opens");
+    let _held = holder.lock("x").ttl(Duration::from_secs(600)).acquire().await.expect("acquires");
+    objects.reset();
+    let lock = waiter.lock("x").queue_after_lost_race(false);
+    let waited = tokio::spawn(async move { lock.acquire_timeout(Duration::from_secs(50)).await });
+    while !waited.is_finished() {
+        clock.advance(Duration::from_millis(100));
+        ahead.pass(Duration::from_millis(100)).await;
+    }
+    assert!(waited.await.expect("no panic").expect("is answered").acquired().is_none());
+    assert_eq!(objects.counts().deletes, 2, "one probe in 30 s: {:?}", objects.counts());
+}
+
 /// Counts the library's clock reads.
 #[derive(Debug, Default)]
 struct CountedClock(AtomicU64);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::stream::{self, BoxStream};
-use futures::{StreamExt, TryStreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use leaselock::clock::{Clock, SystemClock};
 use leaselock::{
     Attempt, ErrorKind, Lock, LockState, ReleaseOutcome, Store, StoreBuilder, TaskRuntime,
@@ -313,6 +313,39 @@ async fn shutdown_ends_a_listing_with_an_error() {
         assert_eq!(error, Some(Some(ErrorKind::ShutDown)));
     }
     assert!(names.next().await.is_none() && later.next().await.is_none());
+}
+
+#[tokio::test]
+async fn work_is_dropped_when_a_shutdown_or_its_session_releases_the_lock() {
+    let store = leaselock::open("memory:///").await.expect("opens");
+    let session = store.session().open().await.expect("opens");
+    let under = session.lock("a").acquire().await.expect("acquires");
+    let alone = store.lock("b").acquire().await.expect("acquires");
+    let several = store.lock_all(["c", "d"]).acquire().await.expect("acquires");
+    let work = std::future::pending::<()>;
+    let mut runs =
+        [under.run(work()).boxed(), alone.run(work()).boxed(), several.run(work()).boxed()];
+    let mut ends = || runs.each_mut().map(|run| run.now_or_never().map(error_kind));
+    assert_eq!(ends(), [None; 3]);
+    session.close().await.expect("closes");
+    store.shutdown().await;
+    assert_eq!(ends(), [Some(Some(ErrorKind::ShutDown)); 3]);
+}
+
+#[tokio::test]
+async fn shutdown_finds_the_guards_among_many_that_have_ended() {
+    let (store, mut kept) = (leaselock::open("memory:///").await.expect("opens"), Vec::new());
+    for number in 0..300 {
+        let guard = store.lock(number.to_string()).acquire().await.expect("acquires");
+        if number % 100 == 0 {
+            kept.push(guard);
+        } else {
+            guard.release().await.expect("releases");
+        }
+    }
+    let report = store.shutdown().await;
+    assert_eq!((report.released, report.unconfirmed), (3, 0));
+    assert!(kept.iter().all(|guard| !guard.is_held()));
 }
 
 fn error_kind<T>(item: leaselock::Result<T>) -> Option<ErrorKind> {

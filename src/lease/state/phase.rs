@@ -1,33 +1,37 @@
 //! The phases of a lease, and the reasons for its loss.
 
-use std::fmt;
 use std::time::{Duration, SystemTime};
 
 use crate::protocol::lock::Gone;
 use crate::types::token::FencingToken;
 
 /// Why a lease was lost.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum LossReason {
     /// The process was paused, or did not renew the lease.
+    #[error("it was not renewed in time")]
     Expired,
     /// The store did not confirm a renewal in time.
+    #[error("renewing it failed: {}", .cause.as_deref().unwrap_or("the store could not be reached in time"))]
     Unreachable {
         /// The error of the last attempt, as text.
         cause: Option<String>,
     },
     /// The store denied access for a renewal.
+    #[error("the store denied access to renew it{}", after_colon(.cause))]
     Denied {
         /// The store's error, as text.
         cause: Option<String>,
     },
     /// Another holder took over.
+    #[error("taken over by {}", .by.map_or("a holder that has left".into(), |by| format!("token {by}")))]
     TakenOver {
         /// The present holder's token, if the lock is held.
         by: Option<FencingToken>,
     },
     /// An operator broke the lease. Stop the work, then release or drop the guard: others wait for that.
+    #[error("broken by {}{}", .by.as_deref().unwrap_or("an operator"), after_colon(.reason))]
     Broken {
         /// The name of the operator.
         by: Option<String>,
@@ -35,19 +39,26 @@ pub enum LossReason {
         reason: Option<String>,
     },
     /// The record was deleted.
+    #[error("its record was deleted")]
     RecordDeleted,
     /// The record was overwritten with unreadable data.
+    #[error("its record was overwritten with unreadable data")]
     RecordUnreadable,
     /// The maximum hold has passed.
+    #[error("it reached its maximum hold")]
     MaxHold,
     /// The work sent no heartbeat in time.
+    #[error("the work showed no progress")]
     NoProgress,
     /// Another process renewed the lease under the same identity: a virtual machine was cloned while it held
     /// the lock.
+    #[error("a clone of this process renewed it")]
     Cloned,
     /// The session of the lease was closed.
+    #[error("its session was closed")]
     SessionClosed,
     /// The library's task ended, which is a fault in this library or in the runtime.
+    #[error("the task that renews it ended")]
     KeeperStopped,
 }
 
@@ -71,37 +82,8 @@ impl LossReason {
     }
 }
 
-impl fmt::Display for LossReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Expired => f.write_str("it was not renewed in time"),
-            Self::Unreachable { cause: None } => {
-                f.write_str("the store could not be reached in time to renew it")
-            }
-            Self::Unreachable { cause: Some(cause) } => write!(f, "renewing it failed: {cause}"),
-            Self::Denied { cause } => {
-                f.write_str("the store denied access to renew it")?;
-                cause.as_ref().map_or(Ok(()), |cause| write!(f, ": {cause}"))
-            }
-            Self::TakenOver { by: Some(token) } => write!(f, "taken over by token {token}"),
-            Self::TakenOver { by: None } => {
-                f.write_str("another holder took over and has released it since")
-            }
-            Self::Broken { by, reason } => {
-                write!(f, "broken by {}", by.as_deref().unwrap_or("an operator"))?;
-                reason.as_ref().map_or(Ok(()), |reason| write!(f, ": {reason}"))
-            }
-            Self::RecordDeleted => f.write_str("its record was deleted"),
-            Self::RecordUnreadable => {
-                f.write_str("its record was overwritten with unreadable data")
-            }
-            Self::MaxHold => f.write_str("it reached its maximum hold"),
-            Self::NoProgress => f.write_str("the work showed no progress"),
-            Self::Cloned => f.write_str("a clone of this process renewed it"),
-            Self::SessionClosed => f.write_str("its session was closed"),
-            Self::KeeperStopped => f.write_str("the task that renews it ended"),
-        }
-    }
+fn after_colon(text: &Option<String>) -> String {
+    text.as_ref().map(|text| format!(": {text}")).unwrap_or_default()
 }
 
 impl From<Gone> for LossReason {

@@ -5,9 +5,9 @@ use std::time::SystemTime;
 
 use futures::future::select_all;
 
-use crate::lease::guard::lost;
+use crate::lease::guard::unheld;
 use crate::lease::state::{LeasePhase, LeaseState, LeaseStatus, LossReason};
-use crate::types::error::{Error, ErrorKind};
+use crate::types::error::Error;
 
 /// Follows a lease: see [`LockGuard::watch`](crate::LockGuard::watch). A clone continues at the same change.
 #[derive(Clone, Debug)]
@@ -62,12 +62,8 @@ impl LeaseWatch {
         .await
     }
 
-    /// The error for work whose lease has ended. Only a shutdown or a session releases a guard that is in use.
     pub(crate) async fn ended(self) -> Error {
-        match self.wait_for(|phase| (!phase.is_live()).then_some(phase)).await {
-            LeasePhase::Lost(reason) => lost(&reason),
-            _ => Error::new(ErrorKind::ShutDown, "the lock was released with its store or session"),
-        }
+        self.wait_for(|phase| (!phase.is_live()).then(|| unheld(phase))).await
     }
 
     /// Waits until `wanted` accepts the phase.
