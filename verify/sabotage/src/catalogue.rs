@@ -77,7 +77,7 @@ pub(crate) const ALL: &[Sabotage] = &[
         &[edit(
             "src/primitives/detached.rs",
             "resume(terms, lease, decided)",
-            "resume(terms, lease, client.store.clock().now())",
+            "resume(terms, lease, client.store.clock.now())",
         )],
     ),
     library(
