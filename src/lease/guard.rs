@@ -224,7 +224,8 @@ impl LockGuard {
     /// Without automatic renewals, call [`renew`](Self::renew) instead.
     ///
     /// # Errors
-    /// As [`run`](Self::run). `Lost` also means that another holder came in between, or the store did not answer in time.
+    /// As [`run`](Self::run). `Lost` also means that another holder came in between, or the store did not
+    /// answer in time.
     ///
     /// # Cancel safety
     /// Cancel safe.

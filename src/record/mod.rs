@@ -230,7 +230,6 @@ pub struct Lease {
     /// The time of the release, if the entry stays for the rest of its minimum hold.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub released_at: Option<WallTime>,
-
     #[serde(flatten)]
     stamped: Option<Stamp>,
     /// The holder's description.
