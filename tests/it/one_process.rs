@@ -37,7 +37,8 @@ async fn waiter_with_a_short_ttl_cuts_no_renewal_short() {
     let (clock, objects, store) = process().await;
     let guard = store.lock("x").acquire().await.expect("acquires");
     objects.answer_after(&clock, SECOND / 2);
-    let hasty = clock.passing(store.lock("x").ttl(SECOND).acquire_timeout(SECOND * 40)).await;
+    // The limit lies between two renewals. A renewal at the limit would tell the waiter who holds the lock.
+    let hasty = clock.passing(store.lock("x").ttl(SECOND).acquire_timeout(SECOND * 35)).await;
     assert!(hasty.is_err(), "its own requests time out");
     assert!(guard.is_held());
 }
