@@ -258,7 +258,9 @@ impl Referee {
         let machine = &machines[member.process];
         let disturbed = machine.disturbed_at.unwrap_or_default().max(machine.late_until);
         // A disturbance may cost a worker its session. It then watches nobody, although the store still shows it.
-        let is_lost = |renewed| now >= renewed + self.ttl && disturbed + self.ttl >= renewed;
+        let is_lost = |renewed| {
+            !disturbed.is_zero() && now >= renewed + self.ttl && disturbed + self.ttl >= renewed
+        };
         let has_session = self.sessions.renewed(member.session).is_some_and(|at| !is_lost(at));
         let works = machine.state == State::Running && has_session;
         let due = since.max(if works { disturbed } else { now }) + self.until_shards_move();
