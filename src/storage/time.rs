@@ -76,7 +76,10 @@ impl RecordStore {
             Backend::Custom => {
                 let kept = self.time.0.lock().behind;
                 if let Some(now) = kept.filter(|now| asked.boot.since(now.at) < PROBE_KEPT) {
-                    return Some(now);
+                    // The store's clock may be an eighth slower than ours.
+                    let (at, age) = (asked.boot, asked.boot.since(now.at));
+                    let at_least = now.at_least.plus(age - age / 8);
+                    return Some(StoreNow { at_least, at_most: now.at_most.plus(age), at });
                 }
                 let now = Box::pin(self.probe_time(limit)).await.ok()?;
                 let now = self.time.note(now.at_least, RESOLUTION, asked.boot, now.at);

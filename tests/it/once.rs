@@ -402,6 +402,23 @@ async fn clock_of_a_process_does_not_expire_a_result() {
 }
 
 #[tokio::test]
+async fn result_expires_in_time_for_a_process_whose_wall_clock_is_ahead() {
+    let (objects, clock, ahead) =
+        (CountingStore::in_memory(), ManualClock::new(), ManualClock::new());
+    objects.stamp_by(&clock);
+    ahead.move_wall(3_600_000_000);
+    let first = clock.process(objects.as_store()).open().await.expect("opens");
+    let second = ahead.process(objects.as_store()).open().await.expect("opens");
+    start_run(&first.once("x").retention(5 * SECOND)).await.finish(&1).await.expect("records");
+    for (pause, is_done) in [(SECOND, true), (3 * SECOND, true), (7 * SECOND, false)] {
+        clock.advance(pause);
+        ahead.advance(pause);
+        let start = second.once("x").try_start().await.expect("reads");
+        assert_eq!(matches!(start, Start::Done(_)), is_done, "{pause:?}: {start:?}");
+    }
+}
+
+#[tokio::test]
 async fn result_with_a_lost_answer_is_recorded_once() {
     for kind in [
         FailKind::AfterGeneric,
