@@ -81,7 +81,7 @@ pub struct ShutdownReport {
     /// The number of guards whose locks were released.
     pub released: usize,
     /// The number of guards whose release the store did not confirm, or that were lost during the shutdown.
-    /// Guards that were lost before do not count.
+    /// Guards that were lost or dropped before their turn do not count.
     pub unconfirmed: usize,
 }
 
@@ -262,15 +262,12 @@ impl Client {
         &self,
         chosen: impl Fn(Kind, &LeaseState) -> bool,
     ) -> ShutdownReport {
-        // All are chosen first: one release may end work that then drops its other guards.
-        let listed = self.guards.lock().clone();
-        let upgraded = |(kind, state, writer): ListedGuard| {
-            let state = state.upgrade().filter(|state| chosen(kind, state) && state.is_in_use());
-            state.zip(writer.upgrade())
-        };
-        let mut answers = Vec::new();
-        for (state, writer) in listed.into_iter().filter_map(upgraded).collect::<Vec<_>>() {
-            if state.begin_release().is_ok() {
+        // A release may make a new guard, so the list is unlocked first.
+        let (guards, mut answers) = (self.guards.lock().clone(), Vec::new());
+        for (kind, state, writer) in guards {
+            let state = state.upgrade().filter(|state| chosen(kind, state));
+            let Some((state, writer)) = state.zip(writer.upgrade()) else { continue };
+            if state.begin_release() == Ok(true) {
                 let (done, answer) = oneshot::channel();
                 writer.submit(Command::Exit(Exit::Release, Some(done)), false);
                 answers.push(answer);

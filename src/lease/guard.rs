@@ -365,15 +365,14 @@ impl LockGuard {
         }
         async move {
             let outcome = answer.await.unwrap_or(Ok(ReleaseOutcome::Unconfirmed));
-            begun.map_or_else(|reason| Ok(ReleaseOutcome::AlreadyLost(reason)), |()| outcome)
+            begun.map_or_else(|reason| Ok(ReleaseOutcome::AlreadyLost(reason)), |_| outcome)
         }
     }
 }
 
 impl Drop for LockGuard {
     fn drop(&mut self) {
-        if (self.state.is_live() && self.state.begin_release().is_ok()) || self.state.stop_broken()
-        {
+        if self.state.begin_release() == Ok(true) || self.state.stop_broken() {
             Arc::clone(&self.writer).submit(Command::Exit(Exit::Release, None), false);
         }
     }

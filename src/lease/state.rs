@@ -343,17 +343,18 @@ impl LeaseState {
         metrics::histogram!("leaselock_hold_seconds").record(now.since(self.acquired));
     }
 
-    /// Ends the lease for its guard, before the release is written.
-    pub(crate) fn begin_release(&self) -> Result<(), LossReason> {
+    /// Ends the lease for its guard, before the release is written. `false` if another call came first.
+    pub(crate) fn begin_release(&self) -> Result<bool, LossReason> {
         self.apply_clock();
+        let mut is_first = false;
         self.change_if_live(|facts, now| {
             if self.is_overdue_by(facts) {
                 return self.lose(facts, facts.reason_of_expiry(), now);
             }
-            facts.phase = LeasePhase::Released;
+            (facts.phase, is_first) = (LeasePhase::Released, true);
             metrics::histogram!("leaselock_hold_seconds").record(now.since(self.acquired));
         });
-        self.loss().map_or(Ok(()), Err)
+        self.loss().map_or(Ok(is_first), Err)
     }
 
     pub(crate) fn loss(&self) -> Option<LossReason> {

@@ -16,7 +16,7 @@ use crate::primitives::lock::Lock;
 use crate::protocol::expiry::remaining;
 use crate::protocol::lock::{Gone, OwnEntry, Renewal, reason_gone, release, renew};
 use crate::record::{Lease, Record};
-use crate::types::error::{Error, ErrorKind, Result};
+use crate::types::error::{Error, ErrorKind, Result, shut_down};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
 
@@ -65,7 +65,7 @@ impl LockGuard {
     /// ```
     ///
     /// # Errors
-    /// - [`Lost`](ErrorKind::Lost): the lease is lost.
+    /// - [`Lost`](ErrorKind::Lost): the lease is lost. [`ShutDown`](ErrorKind::ShutDown): a shutdown released it.
     /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the lease is shared in this process, or under a
     ///   session. The lock is released.
     ///
@@ -79,7 +79,8 @@ impl LockGuard {
         // A renewal that lands later would look like a clone's to the next process (hazard H12).
         self.order(Order::StopRenewals).await?;
         let status = self.state.status();
-        self.state.begin_release().map_err(|reason| lost(&reason))?;
+        let is_first = self.state.begin_release().map_err(|reason| lost(&reason))?;
+        is_first.then_some(()).ok_or_else(shut_down)?;
         Ok(DetachedLease {
             name: self.name().to_owned(),
             holder: self.id(),

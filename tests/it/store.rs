@@ -330,6 +330,8 @@ async fn work_is_dropped_when_a_shutdown_or_its_session_releases_the_lock() {
     session.close().await.expect("closes");
     store.shutdown().await;
     assert_eq!(ends(), [Some(Some(ErrorKind::ShutDown)); 3]);
+    let answers = [under.check(), alone.check(), alone.recover().await];
+    assert_eq!(answers.map(error_kind), [Some(ErrorKind::ShutDown); 3]);
 }
 
 #[tokio::test]

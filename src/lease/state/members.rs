@@ -205,7 +205,7 @@ mod tests {
     #[test]
     fn released_members_release_it() {
         let world = world(2, &[(109, 9), (109, 9)], (110, 10));
-        world.members[0].begin_release().unwrap();
+        assert_eq!([(); 2].map(|()| world.members[0].begin_release()), [Ok(true), Ok(false)]);
         assert!(!world.composite.is_held());
         assert_eq!((world.composite.loss(), world.composite.is_live()), (None, false));
     }

@@ -54,8 +54,8 @@ pub enum LossReason {
     /// the lock.
     #[error("a clone of this process renewed it")]
     Cloned,
-    /// The session of the lease was closed.
-    #[error("its session was closed")]
+    /// The session of the lease was closed, or its store handle was shut down.
+    #[error("its session or its store handle was closed")]
     SessionClosed,
     /// The library's task ended, which is a fault in this library or in the runtime.
     #[error("the task that renews it ended")]
