@@ -88,8 +88,8 @@ def leave(self: Any, *exception: object) -> Awaitable[None]:
 async def run_async(self: _leaselock.Leased, work: Awaitable[T]) -> T:
     """Await `work` and return its result.
 
-    If the lease is lost, cancel `work` and raise `Lost`. A release does not
-    cancel it, even by a shutdown or the end of a session: stop the work first.
+    If the lease is lost, cancel `work` and raise `Lost`.
+    A release, a shutdown or the end of a session does not cancel it.
     """
     import asyncio
 
