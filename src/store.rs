@@ -409,7 +409,6 @@ impl StoreBuilder {
             StoreLocation::Url(url) => open_with_timeout(url, self.options).await?,
             StoreLocation::Objects(objects) => open::object_store(objects, self.options)?,
         };
-
         Ok(Store { client: Arc::new(Client::new(store, url, identity, tasks, shared)) })
     }
 }

@@ -46,9 +46,7 @@ pub(super) struct Wanted {
 
 /// How far a call gets with the known record.
 pub(super) enum Progress {
-    /// The draft has its intent.
-    Drafted,
-    /// It waits for a time, or for the write of the draft.
+    /// The draft has its intent, or it waits for a time.
     Rests,
     /// Others are before it. Without a renewal, that ends at this time.
     Closed(BootTime),
@@ -193,7 +191,7 @@ impl Local {
         {
             match self.decide(index, &mut draft, moment) {
                 Progress::Again => {}
-                Progress::Drafted | Progress::Rests => index += 1,
+                Progress::Rests => index += 1,
                 Progress::Closed(until) => {
                     moment.wake_at(until);
                     first_closed.get_or_insert(index);
@@ -388,7 +386,7 @@ impl Local {
         sent.get_or_insert(moment.now);
         let until = call.wait.cut(moment.after(call.terms.ttl / 2));
         draft.add(record, call.id, intent, until.max(moment.after(call.terms.usual_request())));
-        Progress::Drafted
+        Progress::Rests
     }
 
     pub(super) fn calls_wrote(

@@ -152,11 +152,8 @@ impl MultiLock {
         }
         let clock = Arc::clone(self.clock());
         let releases = join_all(guards.into_iter().map(LockGuard::abandon));
-        let _ = self
-            .target
-            .client
-            .call(async move { Ok(timeout(&*clock, limit, releases).await) })
-            .await;
+        let limited = async move { Ok(timeout(&*clock, limit, releases).await) };
+        let _ = self.target.client.call(limited).await;
     }
 }
 
