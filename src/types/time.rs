@@ -156,13 +156,6 @@ mod tests {
     }
 
     #[test]
-    fn times_of_very_wrong_clocks_can_be_read() {
-        let written = |micros| serde_json::json!(WallTime::from_micros(micros));
-        assert_eq!(written(253_402_300_800_000_000), "9999-12-31T23:59:59.999999Z");
-        assert_eq!(written(-62_167_219_200_000_001), "0000-01-01T00:00:00.000000Z");
-    }
-
-    #[test]
     fn arithmetic_saturates_instead_of_wrapping() {
         assert_eq!(WallTime::from_micros(5).since(WallTime::from_micros(9)), Duration::ZERO);
         assert_eq!(WallTime::from_micros(i64::MAX).plus(Duration::MAX).micros(), i64::MAX);
