@@ -372,7 +372,8 @@ impl LockGuard {
 
 impl Drop for LockGuard {
     fn drop(&mut self) {
-        if self.state.begin_release() == Ok(true) || self.state.stop_broken() {
+        let is_first = self.state.is_live() && self.state.begin_release() == Ok(true);
+        if is_first || self.state.stop_broken() {
             Arc::clone(&self.writer).submit(Command::Exit(Exit::Release, None), false);
         }
     }

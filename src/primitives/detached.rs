@@ -79,8 +79,9 @@ impl LockGuard {
         // A renewal that lands later would look like a clone's to the next process (hazard H12).
         self.order(Order::StopRenewals).await?;
         let status = self.state.status();
-        let is_first = self.state.begin_release().map_err(|reason| lost(&reason))?;
-        is_first.then_some(()).ok_or_else(shut_down)?;
+        if !self.state.begin_release().map_err(|reason| lost(&reason))? {
+            return Err(shut_down());
+        }
         Ok(DetachedLease {
             name: self.name().to_owned(),
             holder: self.id(),
