@@ -35,6 +35,23 @@ pub struct StoreNow {
     pub at: BootTime,
 }
 
+impl StoreNow {
+    /// Extrapolates a probe by our clock, unless it is too old.
+    ///
+    /// **Invariant.** The store's time lies between the bounds as long as the rates of our clock and the
+    /// store's clock differ by at most 13 %, as promise 3 requires. The lower bound runs slower than that, by
+    /// an eighth, and the upper bound faster, by a seventh. A lower bound ahead of the store's time would end
+    /// leases early.
+    pub fn extrapolate_to(self, now: BootTime) -> Option<Self> {
+        let passed = now.since(self.at);
+        (passed < PROBE_KEPT).then(|| Self {
+            at_least: self.at_least.plus(passed - passed / 8),
+            at_most: self.at_most.plus(passed + passed / 7),
+            at: now,
+        })
+    }
+}
+
 impl RecordStore {
     /// How much to add to an age by the store's clock, because of the resolution of its timestamps and the
     /// differences between its machines.
@@ -75,11 +92,8 @@ impl RecordStore {
             }
             Backend::Custom => {
                 let kept = self.time.0.lock().behind;
-                if let Some(now) = kept.filter(|now| asked.boot.since(now.at) < PROBE_KEPT) {
-                    // The store's clock may be an eighth slower than ours.
-                    let (at, age) = (asked.boot, asked.boot.since(now.at));
-                    let at_least = now.at_least.plus(age - age / 8);
-                    return Some(StoreNow { at_least, at_most: now.at_most.plus(age), at });
+                if let Some(now) = kept.and_then(|kept| kept.extrapolate_to(asked.boot)) {
+                    return Some(now);
                 }
                 let now = Box::pin(self.probe_time(limit)).await.ok()?;
                 let now = self.time.note(now.at_least, RESOLUTION, asked.boot, now.at);

@@ -341,3 +341,15 @@ fn takeover_is_too_early_only_if_clocks_exceed_the_margin() {
         Ok(Some(Rule::Observation))
     );
 }
+
+#[test]
+fn extrapolated_probe_bounds_a_clock_that_differs_by_13_percent() {
+    let kept = Duration::from_secs(30);
+    let (stamp, at) = (WallTime::from_micros(1_795_000_000_000_000), BootTime::new(kept));
+    let probe = leaselock::machine::StoreNow { at_least: stamp, at_most: stamp, at };
+    let passed = kept - Duration::from_millis(1);
+    let now = probe.extrapolate_to(at.plus(passed)).expect("is kept");
+    assert!(now.at_least <= stamp.plus(passed.mul_f64(0.9 / 1.02)), "{now:?}");
+    assert!(now.at_most >= stamp.plus(passed.mul_f64(1.02 / 0.9)), "{now:?}");
+    assert_eq!(probe.extrapolate_to(at.plus(kept)), None);
+}
