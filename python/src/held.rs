@@ -37,7 +37,7 @@ impl Held {
         match self {
             Self::Lock(guard) => Ok(guard),
             Self::Write(guard) => Ok(guard),
-            Self::Leadership(leadership) => Ok(leadership.guard()),
+            Self::Leadership(leadership) => Ok(leadership),
             Self::Shard(shard) => Ok(shard),
             Self::All(guard) => Err(guard),
         }

@@ -6,8 +6,8 @@ use object_store::{Attributes, UpdateVersion};
 
 use crate::fencing::objects::{FencedCall, Objects, WriteResult};
 use crate::fencing::{fenced, refused};
-use crate::lease::guard::{LockGuard, lost};
-use crate::lease::state::{LeaseState, LeaseWatch, LossReason};
+use crate::lease::guard::{LockGuard, lost_or_ended};
+use crate::lease::state::{LeaseState, LeaseWatch};
 use crate::protocol::fencing::{Claim, claim, is_empty, next};
 use crate::record::{MAX_WRITE_IDS, WriteId};
 use crate::storage::WriteOutcome;
@@ -72,8 +72,7 @@ impl Fence {
     pub async fn claim(&self, path: impl Into<Path>) -> Result<Claimed> {
         let path = path.into();
         if let Some(lease) = self.lease.as_ref().filter(|lease| !lease.is_held()) {
-            let reason = lease.states().find_map(LeaseState::loss);
-            return Err(lost(&reason.unwrap_or(LossReason::Expired)));
+            return Err(lost_or_ended(lease.states().find_map(LeaseState::loss)));
         }
         let mut call = FencedCall::begin(&self.objects, &path).await?;
         let mut found = call.read().await?;

@@ -276,9 +276,9 @@ impl LockGuard {
         async move {
             let answer = answer.await;
             state.apply_clock();
-            match state.loss() {
-                Some(reason) => Err(lost(&reason)),
-                None => answer.unwrap_or_else(|_| Err(lost(&LossReason::SessionClosed))),
+            match (state.loss(), answer) {
+                (None, Ok(answer)) => answer,
+                (loss, _) => Err(lost_or_ended(loss)),
             }
         }
     }
@@ -389,6 +389,12 @@ pub(crate) fn unheld(phase: LeasePhase) -> Error {
         ),
         LeasePhase::Held | LeasePhase::AtRisk => lost(&LossReason::Expired),
     }
+}
+
+/// The error of a request under a lease that is not held.
+pub(crate) fn lost_or_ended(loss: Option<LossReason>) -> Error {
+    let ended = "the lease is not held: it was released, or its deadline has passed";
+    loss.map_or_else(|| Error::new(ErrorKind::Lost, ended), |reason| lost(&reason))
 }
 
 pub(crate) fn lost(reason: &LossReason) -> Error {

@@ -50,7 +50,7 @@ async fn hold(store: Store, kind: Kind) -> (LeaseWatch, Box<dyn Any + Send>) {
         Kind::Several => held!(store.lock_all(["x"]).acquire()),
         Kind::Leader => {
             let leader = store.election("x").campaign().await.expect("leads");
-            (leader.guard().watch(), Box::new(leader))
+            (leader.watch(), Box::new(leader))
         }
         Kind::Shard => {
             let mut worker = store.shards("x", 1).join().await.expect("joins");

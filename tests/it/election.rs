@@ -162,7 +162,7 @@ async fn observer_sees_every_change_in_order(test_store: TestStore) {
     assert_eq!(next_leader(&mut observer).await, None, "nobody ever led");
     let first = win_election(&here.owner("here").note("n").payload(text("10.0.0.1"))).await;
     let seen = next_leader(&mut observer).await.expect("leads");
-    assert_eq!((seen.term, seen.id), (first.term(), first.guard().id()));
+    assert_eq!((seen.term, seen.id), (first.term(), first.id()));
     assert_eq!((seen.owner.label.as_str(), seen.owner.pid), ("here", Some(std::process::id())));
     assert_eq!(seen.payload, Some(text("10.0.0.1")));
     assert_eq!(there.leader().await.expect("reads"), Some(seen.clone()));
@@ -176,7 +176,7 @@ async fn observer_sees_every_change_in_order(test_store: TestStore) {
     let seen = next_leader(&mut observer).await.expect("leads");
     assert!(seen.term == second.term() && seen.term > before);
     assert_eq!(seen.payload, None, "the address of a former leader is gone");
-    second.guard().set_payload(text("10.0.0.2")).await.expect("leads");
+    second.set_payload(text("10.0.0.2")).await.expect("leads");
     let changed = next_leader(&mut observer).await.expect("still leads");
     assert_eq!((changed.id, changed.payload), (seen.id, Some(text("10.0.0.2"))));
     let order = Break::expecting(second.term()).now();
@@ -485,7 +485,7 @@ async fn observer_ignores_renewals_and_costs_nothing_once_dropped() {
     assert!(world.passing(next_leader(&mut observer)).await.is_some());
     world.objects.reset();
     world.pass(SECOND * 60).await;
-    assert!(leading.guard().watch().status().renewals >= 4);
+    assert!(leading.watch().status().renewals >= 4);
     assert!(observer.next().now_or_never().is_none());
     let counts = world.objects.counts();
     // After the first polls, the average interval is 1.5 s.

@@ -332,6 +332,12 @@ async fn work_is_dropped_when_a_shutdown_or_its_session_releases_the_lock() {
     assert_eq!(ends(), [Some(Some(ErrorKind::ShutDown)); 3]);
     let answers = [under.check(), alone.check(), alone.recover().await];
     assert_eq!(answers.map(error_kind), [Some(ErrorKind::ShutDown); 3]);
+    let claim = alone.fence(&store.objects()).claim("x").await.map(drop);
+    for answer in [alone.renew().await, alone.confirm().await, claim] {
+        let error = answer.expect_err("is released");
+        assert_eq!(error.kind(), ErrorKind::Lost);
+        assert!(error.to_string().contains("it was released"), "{error}");
+    }
 }
 
 #[tokio::test]

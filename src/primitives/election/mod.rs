@@ -190,11 +190,6 @@ impl Leadership {
         self.guard.is_held()
     }
 
-    /// The lock's guard, for fenced writes, warnings and another payload.
-    pub fn guard(&self) -> &LockGuard {
-        &self.guard
-    }
-
     /// Resigns, with one write. The next candidate that polls is elected.
     ///
     /// # Errors

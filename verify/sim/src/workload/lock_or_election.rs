@@ -59,7 +59,7 @@ impl Deref for AnyGuard {
     fn deref(&self) -> &LockGuard {
         match self {
             Self::Lock(guard) => guard,
-            Self::Leadership(leadership) => leadership.guard(),
+            Self::Leadership(leadership) => leadership,
         }
     }
 }
