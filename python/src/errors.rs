@@ -25,15 +25,11 @@ pub(crate) fn timeout(name: &str, state: &str) -> PyErr {
     exception("Timeout", &format!("timed out waiting for {name}: {state}"))
 }
 
-pub(crate) fn not_held(message: &str) -> PyErr {
-    exception("NotHeld", message)
-}
-
 pub(crate) fn forked(what: &str) -> PyErr {
     exception("Forked", &format!("{what} belongs to the parent of this forked process"))
 }
 
-fn exception(class: &str, message: &str) -> PyErr {
+pub(crate) fn exception(class: &str, message: &str) -> PyErr {
     Python::attach(|py| {
         let made = py
             .import("leaselock.errors")

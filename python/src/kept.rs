@@ -3,9 +3,8 @@
 use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
 
 use pyo3::prelude::*;
-use pyo3::types::PyDict;
 
-use crate::greenlets::Greenlet;
+use crate::greenlets::{Greenlet, loaded};
 use crate::guard::Guard;
 use crate::lease::Lease;
 use crate::origin::SharedStore;
@@ -25,13 +24,8 @@ impl Owner {
             Some(greenlet) => greenlet,
             None => py.import("threading")?.call_method0("get_ident")?.extract()?,
         };
-        // An import of asyncio would take longer than the acquisition.
-        let modules = py.import("sys")?.getattr("modules")?;
-        let task = match modules.cast::<PyDict>()?.get_item("asyncio")? {
-            // This raises an exception outside of an event loop.
-            Some(asyncio) => asyncio.call_method0("current_task").ok(),
-            None => None,
-        };
+        // This raises an exception outside of an event loop.
+        let task = loaded(py, "asyncio", "current_task").and_then(|task| task.call0().ok());
         let task = task.filter(|task| !task.is_none()).map_or(0, |task| task.as_ptr() as usize);
         Ok(Self { thread, task })
     }

@@ -161,7 +161,7 @@ impl Lock {
             Some(guard) => guard.get().release(),
             None => {
                 let message = format!("this object does not hold {:?}", self.request.name);
-                Err(errors::not_held(&message))
+                Err(errors::exception("NotHeld", &message))
             }
         }
     }

@@ -1,6 +1,7 @@
 //! Log messages of the library, for `logging`.
 
 use std::fmt::Debug;
+use std::io::{self, Write};
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use pyo3::prelude::*;
@@ -8,7 +9,7 @@ use tracing::field::Field;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
-use crate::{callbacks, gil};
+use crate::{callbacks, gil, greenlets};
 
 /// The lowest level that is passed on, as a number of `logging`.
 static LOWEST: AtomicU8 = AtomicU8::new(30);
@@ -40,6 +41,9 @@ impl Subscriber for Forward {
         });
         callbacks::log(move || {
             gil::attach(|py| {
+                if greenlets::are_locks_patched(py) {
+                    return drop(py.detach(|| writeln!(io::stderr(), "leaselock: {text}")));
+                }
                 let logger = py
                     .import("logging")
                     .and_then(|logging| logging.call_method1("getLogger", ("leaselock",)));

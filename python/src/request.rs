@@ -73,22 +73,16 @@ impl Request {
             Kind::Quorum(stores) => Quorum(stores.clone()).into_bound_py_any(py)?,
             _ => Store(Arc::clone(&self.store)).into_bound_py_any(py)?,
         };
-        let method = match &self.kind {
-            Kind::Lock | Kind::Quorum(_) => "lock",
-            Kind::Read => "read_lock",
-            Kind::Write => "write_lock",
-            Kind::Semaphore { .. } => "semaphore",
-            Kind::All(_) => "lock_all",
-            Kind::Election => "election",
+        let name = (&self.name,).into_pyobject(py)?;
+        let (method, arguments) = match &self.kind {
+            Kind::Lock | Kind::Quorum(_) => ("lock", name),
+            Kind::Read => ("read_lock", name),
+            Kind::Write => ("write_lock", name),
+            Kind::Semaphore { limit } => ("semaphore", (&self.name, limit).into_pyobject(py)?),
+            Kind::All(names) => ("lock_all", (names,).into_pyobject(py)?),
+            Kind::Election => ("election", name),
         };
-        let method = origin.getattr(method)?;
-        match &self.kind {
-            Kind::Semaphore { limit } => {
-                pickle::recipe(method, (&self.name, limit), Some(&options))
-            }
-            Kind::All(names) => pickle::recipe(method, (names,), Some(&options)),
-            _ => pickle::recipe(method, (&self.name,), Some(&options)),
-        }
+        pickle::recipe(origin.getattr(method)?, arguments, Some(&options))
     }
 
     pub(crate) fn primitive(&self, py: Python<'_>) -> PyResult<Primitive> {

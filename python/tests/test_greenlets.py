@@ -31,6 +31,7 @@ def run(request, store):
         command = [sys.executable, "-W", "error::RuntimeWarning", "-c", program, store.url]
         done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE)
         assert done.returncode == 0, done.stderr
+        return done.stderr
 
     return run
 
@@ -79,6 +80,29 @@ def test_interrupted_wait_leaves_no_lock(run):
             sys.exit("two holders")
         store.lock("x").acquire().release()
     """)
+
+
+def test_line_of_the_library_does_not_block_the_log(run):
+    """A thread of the library must hold no lock of `logging` that a greenlet waits for in vain."""
+    errors = run("""
+        import ctypes, logging
+        from tempfile import TemporaryFile
+        errors, seen = TemporaryFile(), []
+        class Slow(logging.StreamHandler):
+            def emit(self, record):
+                seen.append(record)
+                ctypes.CDLL(None).usleep(200_000)  # No patch makes this green.
+                super().emit(record)
+        logging.getLogger().addHandler(Slow())
+        real = os.dup(2)
+        os.dup2(errors.fileno(), 2)
+        store.lock("x").acquire()
+        while not seen and b"dropped it" not in os.pread(errors.fileno(), 9999, 0):
+            sleep(0.001)
+        logging.warning("a line of the program")
+        os.write(real, os.pread(errors.fileno(), 9999, 0))
+    """)
+    assert "dropped it while it was held" in errors and "a line of the program" in errors
 
 
 def test_forked_child_does_not_continue_a_wait(run):
