@@ -88,8 +88,8 @@ def leave(self: Any, *exception: object) -> Awaitable[None]:
 async def run_async(self: _leaselock.Leased, work: Awaitable[T]) -> T:
     """Await `work` and return its result.
 
-    If the lease is lost, cancel `work` and raise `Lost`.
-    A release, a shutdown or the end of a session does not cancel it.
+    If the lease ends, cancel `work` and raise `Lost`. The program's own
+    release of this guard does not cancel it, but a shutdown does.
     """
     import asyncio
 
@@ -103,7 +103,7 @@ async def run_async(self: _leaselock.Leased, work: Awaitable[T]) -> T:
     working = asyncio.ensure_future(work)
     try:
         await asyncio.wait({working, lost}, return_when=asyncio.FIRST_COMPLETED)
-        if not working.done() and lost.result() is None:  # It was released.
+        if not working.done() and lost.result() is None and getattr(self, "_is_given_up", False):
             await asyncio.wait({working})
     except GeneratorExit:  # The event loop has ended, so nothing can be awaited.
         working.cancel()
@@ -121,7 +121,7 @@ async def run_async(self: _leaselock.Leased, work: Awaitable[T]) -> T:
             raise reason from (None if working.cancelled() else working.exception())
     result = working.result()
     # Work that never awaits can outlive the lease.
-    if self.loss is not None:
+    if self.loss is not None or not getattr(self, "_is_given_up", False):
         self.check()
     return result
 

@@ -310,6 +310,12 @@ impl Guard {
         self.is_delivered.store(true, Ordering::Relaxed);
     }
 
+    /// Whether the program has ended the guard itself. A shutdown or a session does not count.
+    #[getter]
+    fn _is_given_up(&self) -> bool {
+        self.held.lock().get().is_none()
+    }
+
     /// Releases the lock in the background.
     fn _abandon(&self) {
         drop(self.held.lock().take());
@@ -318,15 +324,8 @@ impl Guard {
     /// Waits until `is_at_risk` is true, and returns True. Returns False if the
     /// lease has ended.
     fn at_risk_async(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        let mut watch = self.lease.watch()?;
-        let work = async move {
-            let mut phase = watch.status().phase;
-            while phase == LeasePhase::Held {
-                phase = watch.changed().await.phase;
-            }
-            phase == LeasePhase::AtRisk
-        };
-        Call::raw(work, |_, is_at_risk| Ok(is_at_risk)).coroutine(py)
+        let work = lease::phase_after(self.lease.watch()?, &[LeasePhase::Held]);
+        Call::raw(work, |_, phase| Ok(phase == LeasePhase::AtRisk)).coroutine(py)
     }
 
     /// Returns a `Fence`, which writes objects with the token of this guard.

@@ -165,12 +165,17 @@ fn loss(phase: LeasePhase) -> Option<String> {
 }
 
 /// Waits for the end of the lease. Returns the reason if it was lost.
-async fn end(mut watch: LeaseWatch) -> Option<String> {
+async fn end(watch: LeaseWatch) -> Option<String> {
+    loss(phase_after(watch, &[LeasePhase::Held, LeasePhase::AtRisk]).await)
+}
+
+/// Waits for the first phase that is none of these.
+pub(crate) async fn phase_after(mut watch: LeaseWatch, phases: &[LeasePhase]) -> LeasePhase {
     let mut phase = watch.status().phase;
-    while matches!(phase, LeasePhase::Held | LeasePhase::AtRisk) {
+    while phases.contains(&phase) {
         phase = watch.changed().await.phase;
     }
-    loss(phase)
+    phase
 }
 
 /// Whether the store has confirmed a release. `raised`: the block of a `with` statement raised an exception,

@@ -409,6 +409,32 @@ def test_work_under_a_held_lease_is_not_cancelled(store):
     run(main())
 
 
+@pytest.mark.parametrize("end", ["shutdown", "session", "once", "decorator", "blocking"])
+def test_work_is_cancelled_when_a_shutdown_or_its_session_releases_the_lock(store, end):
+    async def main():
+        session = await store.session_async()
+        ended = []
+
+        async def work():
+            if end == "blocking":
+                return store.shutdown()
+            ended.append(asyncio.ensure_future(session.close_async() if end == "session" else store.shutdown_async()))
+            await asyncio.sleep(PATIENCE)
+            pytest.fail("the work went on without the lock")
+
+        with pytest.raises(leaselock.Lost, match="has ended"):
+            if end == "once":
+                await store.once("x").run_async(work)
+            elif end == "decorator":
+                await store.lock("x")(work)()
+            else:
+                guard = await (session if end == "session" else store).lock("x").acquire_async()
+                await guard.run_async(work())
+        await asyncio.gather(*ended)
+
+    run(main())
+
+
 def test_leader_starts_again_in_each_term(store):
     async def main():
         election = store.election("x", ttl=SHORT_TTL, owner="me", payload={"at": "here"})
