@@ -47,7 +47,7 @@ impl StoreNow {
         (passed < PROBE_KEPT).then(|| Self {
             at_least: self.at_least.plus(passed - passed / 8),
             at_most: self.at_most.plus(passed + passed / 7),
-            at: now,
+            at: now.max(self.at),
         })
     }
 }

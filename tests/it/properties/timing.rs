@@ -352,4 +352,6 @@ fn extrapolated_probe_bounds_a_clock_that_differs_by_13_percent() {
     assert!(now.at_least <= stamp.plus(passed.mul_f64(0.9 / 1.02)), "{now:?}");
     assert!(now.at_most >= stamp.plus(passed.mul_f64(1.02 / 0.9)), "{now:?}");
     assert_eq!(probe.extrapolate_to(at.plus(kept)), None);
+    // Another thread may have read the clock before the probe. The bounds do not hold for that reading.
+    assert_eq!(now.extrapolate_to(at), Some(now));
 }
