@@ -47,7 +47,7 @@ pub(super) struct Wanted {
 /// How far a call gets with the known record.
 pub(super) enum Progress {
     /// The draft has its intent, or it waits for a time.
-    Rests,
+    DraftsOrWaits,
     /// Others are before it. Without a renewal, that ends at this time.
     Closed(BootTime),
     /// Its state has changed, so it decides again.
@@ -191,7 +191,7 @@ impl Local {
         {
             match self.decide(index, &mut draft, moment) {
                 Progress::Again => {}
-                Progress::Rests => index += 1,
+                Progress::DraftsOrWaits => index += 1,
                 Progress::Closed(until) => {
                     moment.wake_at(until);
                     first_closed.get_or_insert(index);
@@ -220,7 +220,7 @@ impl Local {
         let wanted = &self.wanted[index];
         let is_over = wanted.is_over(moment);
         if !is_over && !moment.has_come(self.rests_until(wanted)) {
-            return Progress::Rests;
+            return Progress::DraftsOrWaits;
         }
         if draft.record.is_none() && !self.may_use_known(wanted, moment) {
             return Progress::Reads;
@@ -280,7 +280,7 @@ impl Local {
             AcquireDecision::HeldUntil(until) if is_over => {
                 end(Ok(Reply::Outside(self.known.clone().into(), Some(until))))
             }
-            AcquireDecision::HeldUntil(_) if draft.record.is_some() => Progress::Rests,
+            AcquireDecision::HeldUntil(_) if draft.record.is_some() => Progress::DraftsOrWaits,
             AcquireDecision::HeldUntil(until) => self.wait(index, until, draft, moment),
         }
     }
@@ -365,7 +365,7 @@ impl Local {
         let is_known =
             self.known.record.as_ref().is_some_and(|it| it.lease(wanted.call.id).is_some());
         let Some(found) = draft.on(&self.known).filter(|_| is_known) else {
-            return Progress::Rests;
+            return Progress::DraftsOrWaits;
         };
         let mut intent = self.intent(wanted, moment);
         intent.want.session.take_if(|_| wanted.needs_own_lease());
@@ -386,7 +386,7 @@ impl Local {
         sent.get_or_insert(moment.now);
         let until = call.wait.cut(moment.after(call.terms.ttl / 2));
         draft.add(record, call.id, intent, until.max(moment.after(call.terms.usual_request())));
-        Progress::Rests
+        Progress::DraftsOrWaits
     }
 
     pub(super) fn calls_wrote(

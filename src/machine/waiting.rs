@@ -210,7 +210,7 @@ impl Local {
         };
         let end = known.since.plus(time);
         (known.received < end)
-            .then(|| if moment.has_come(end) { Progress::Reads } else { Progress::Rests })
+            .then(|| if moment.has_come(end) { Progress::Reads } else { Progress::DraftsOrWaits })
     }
 
     /// Notes that another process wrote first. The second time, calls take a ticket, or pause if they wanted one.

@@ -65,7 +65,7 @@ impl LockGuard {
     /// ```
     ///
     /// # Errors
-    /// - [`Lost`](ErrorKind::Lost): the lease is lost. [`ShutDown`](ErrorKind::ShutDown): a shutdown released it.
+    /// - [`Lost`](ErrorKind::Lost): the lease has ended. [`ShutDown`](ErrorKind::ShutDown): a shutdown came meanwhile.
     /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the lease is shared in this process, or under a
     ///   session. The lock is released.
     ///
