@@ -108,7 +108,7 @@ def log_level(level: int) -> None:
     """Pass messages of the library to the logger `leaselock`.
 
     Messages below `level` are dropped. The default is `logging.WARNING`.
-    Each message costs a switch to a Python thread.
+    If gevent or eventlet has patched `threading`, they go to stderr.
     """
     _leaselock.log_to_python(max(0, min(level, 50)))
 

@@ -1,7 +1,6 @@
 //! Log messages of the library, for `logging`.
 
 use std::fmt::Debug;
-use std::io::{self, Write};
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use pyo3::prelude::*;
@@ -9,7 +8,8 @@ use tracing::field::Field;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
-use crate::{callbacks, gil, greenlets};
+use crate::greenlets::{are_locks_patched, loaded};
+use crate::{callbacks, gil};
 
 /// The lowest level that is passed on, as a number of `logging`.
 static LOWEST: AtomicU8 = AtomicU8::new(30);
@@ -41,8 +41,10 @@ impl Subscriber for Forward {
         });
         callbacks::log(move || {
             gil::attach(|py| {
-                if greenlets::are_locks_patched(py) {
-                    return drop(py.detach(|| writeln!(io::stderr(), "leaselock: {text}")));
+                if are_locks_patched(py) {
+                    // One write without a lock: a forked child would inherit that of Rust's `stderr`.
+                    let line = format!("leaselock: {text}\n").into_bytes();
+                    return drop(loaded(py, "posix", "write").map(|write| write.call1((2, line))));
                 }
                 let logger = py
                     .import("logging")
