@@ -88,8 +88,8 @@ def leave(self: Any, *exception: object) -> Awaitable[None]:
 async def run_async(self: _leaselock.Leased, work: Awaitable[T]) -> T:
     """Await `work` and return its result.
 
-    If the lease ends, cancel `work` and raise `Lost`. The program's own
-    release of this guard does not cancel it, but a shutdown does.
+    If the lease ends, cancel `work` and raise `Lost`. A shutdown ends it
+    too. Work goes on unwatched after `release`, `detach` or `downgrade`.
     """
     import asyncio
 
@@ -100,7 +100,14 @@ async def run_async(self: _leaselock.Leased, work: Awaitable[T]) -> T:
         if asyncio.iscoroutine(work):
             work.close()  # Otherwise Python warns that it was never awaited.
         raise
-    working = asyncio.ensure_future(work)
+
+    async def checked() -> T:
+        result = await work
+        if not getattr(self, "_is_given_up", False):  # Work that never awaits can outlive the lease.
+            self.check()
+        return result
+
+    working = asyncio.ensure_future(checked())
     try:
         await asyncio.wait({working, lost}, return_when=asyncio.FIRST_COMPLETED)
         if not working.done() and lost.result() is None and getattr(self, "_is_given_up", False):
@@ -119,11 +126,7 @@ async def run_async(self: _leaselock.Leased, work: Awaitable[T]) -> T:
             self.check()
         except Lost as reason:
             raise reason from (None if working.cancelled() else working.exception())
-    result = working.result()
-    # Work that never awaits can outlive the lease.
-    if self.loss is not None or not getattr(self, "_is_given_up", False):
-        self.check()
-    return result
+    return working.result()
 
 
 async def _cancel(working: asyncio.Future[Any]) -> None:

@@ -16,11 +16,6 @@ pub(crate) fn lost(reason: &LossReason) -> PyErr {
     exception("Lost", &format!("the lease is lost: {reason}"))
 }
 
-/// A lease that was released, or another use of it that has ended.
-pub(crate) fn ended(what: &str) -> PyErr {
-    exception("Lost", &format!("{what} has ended"))
-}
-
 pub(crate) fn timeout(name: &str, state: &str) -> PyErr {
     exception("Timeout", &format!("timed out waiting for {name}: {state}"))
 }

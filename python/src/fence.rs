@@ -218,7 +218,7 @@ impl Objects {
     fn update_async(&self, py: Python<'_>, path: String, change: Py<PyAny>) -> PyResult<Py<PyAny>> {
         let work = callbacks::on_own_thread(self.change(py, path, change)?);
         let convert = |py: Python<'_>, output: Option<Updated>| {
-            updated(py, output.ok_or_else(|| errors::ended("the interpreter"))?)
+            updated(py, output.ok_or_else(|| errors::exception("Lost", "the interpreter ends"))?)
         };
         Call::raw(work, convert).coroutine(py)
     }

@@ -169,7 +169,8 @@ impl Guard {
         &self,
     ) -> PyResult<impl Future<Output = leaselock::Result<ReleaseOutcome>> + use<>> {
         let phase = self.lease.phase().ok_or_else(|| self.lease.over())?;
-        let held = self.held.lock().take();
+        // After a shutdown the guard stays, because the program has not given it up.
+        let held = if phase == LeasePhase::Released { None } else { self.held.lock().take() };
         let is_released = Arc::clone(&self.is_released);
         Ok(async move {
             let mut is_released = is_released.write().await;

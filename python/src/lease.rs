@@ -132,7 +132,7 @@ impl Lease {
     pub(crate) fn over(&self) -> PyErr {
         match self.phase() {
             Some(LeasePhase::Lost(reason)) => errors::lost(&reason),
-            Some(_) => errors::ended(&self.what),
+            Some(_) => errors::exception("Lost", &format!("{} has ended", self.what)),
             None => errors::forked(&self.what),
         }
     }

@@ -409,7 +409,7 @@ def test_work_under_a_held_lease_is_not_cancelled(store):
     run(main())
 
 
-@pytest.mark.parametrize("end", ["shutdown", "session", "once", "decorator", "blocking"])
+@pytest.mark.parametrize("end", ["shutdown", "session", "once", "decorator", "blocking", "late release"])
 def test_work_is_cancelled_when_a_shutdown_or_its_session_releases_the_lock(store, end):
     async def main():
         session = await store.session_async()
@@ -418,6 +418,9 @@ def test_work_is_cancelled_when_a_shutdown_or_its_session_releases_the_lock(stor
         async def work():
             if end == "blocking":
                 return store.shutdown()
+            if end == "late release":
+                store.shutdown()
+                guard.release()
             ended.append(asyncio.ensure_future(session.close_async() if end == "session" else store.shutdown_async()))
             await asyncio.sleep(PATIENCE)
             pytest.fail("the work went on without the lock")
@@ -431,6 +434,29 @@ def test_work_is_cancelled_when_a_shutdown_or_its_session_releases_the_lock(stor
                 guard = await (session if end == "session" else store).lock("x").acquire_async()
                 await guard.run_async(work())
         await asyncio.gather(*ended)
+
+    run(main())
+
+
+def test_worker_leaves_after_a_shutdown_although_its_shard_lives_on(store):
+    with store.shards("s", 1).join() as worker, next(worker) as shard:
+        store.shutdown()
+    assert not shard.is_held and not worker.is_member
+
+
+def test_work_that_ends_just_before_its_session_has_a_result(store):
+    async def main():
+        done = asyncio.Event()
+
+        async def work():
+            done.set()
+            return 7
+
+        with store.session() as session:
+            guard = session.lock("x").acquire()
+            working = asyncio.ensure_future(guard.run_async(work()))
+            await done.wait()
+        assert await working == 7
 
     run(main())
 
