@@ -56,6 +56,8 @@ struct KnownRecord {
 pub(crate) struct LeftLease {
     next: Arc<File>,
     holder: Arc<File>,
+    /// Each offer has another one. The first byte cannot tell: the next process may have left too.
+    header: Vec<u8>,
 }
 
 /// The holder lock of a line, until it is dropped.
@@ -105,10 +107,7 @@ impl HostLine {
 
     /// Removes lines that killed processes have left.
     fn sweep(lines: &HostLines, now: SystemTime) {
-        for folder in lines.folders() {
-            let Some(line) = Self::open(&folder, false) else {
-                continue;
-            };
+        for line in lines.folders().filter_map(|folder| Self::open(&folder, false)) {
             let age = line.modified().and_then(|at| now.duration_since(at).ok());
             if age > Some(ABANDONED)
                 && let Ok(Some(lock)) = line.try_lock()
@@ -209,10 +208,9 @@ impl HolderLock {
         let mut known = files.record.lock();
         // Another process may have written another record since.
         let before = known.take();
-        let mut text = [0; RECORD as usize];
-        files.holder.read_exact_at(&mut text, 0).ok()?;
-        let mut header = serde_json::Deserializer::from_slice(text.strip_prefix(&[LEFT])?);
-        let (mut saved, length) = <(SavedState, usize)>::deserialize(&mut header).ok()?;
+        let text = header(&files.holder)?;
+        let mut json = serde_json::Deserializer::from_slice(text.strip_prefix(&[LEFT])?);
+        let (mut saved, length) = <(SavedState, usize)>::deserialize(&mut json).ok()?;
         let record = match before.filter(|before| before.version == saved.version) {
             Some(before) => before.record,
             None => {
@@ -260,8 +258,10 @@ impl HolderLock {
     /// deleted.
     pub(crate) fn offer(&self) -> Option<LeftLease> {
         let files = self.files().filter(|files| files.exists())?;
+        let header = [&[LEFT], &header(&files.holder)?[1..]].concat();
         files.holder.write_all_at(&[LEFT], 0).ok()?;
-        Some(LeftLease { next: Arc::clone(&files.next), holder: Arc::clone(&files.holder) })
+        let (next, holder) = (Arc::clone(&files.next), Arc::clone(&files.holder));
+        Some(LeftLease { next, holder, header })
     }
 
     /// Notes that the lease `holder` is now the one of this line.
@@ -284,7 +284,7 @@ impl HolderLock {
 impl LeftLease {
     /// Whether another process has taken the lease.
     pub(crate) fn is_taken(&self) -> bool {
-        mark(&self.holder) == Some(HELD)
+        header(&self.holder).is_some_and(|header| header != self.header)
     }
 
     /// The holder lock, unless another process has it. The next process may be suspended, so it does not count.
@@ -304,7 +304,7 @@ impl Drop for HolderLock {
     fn drop(&mut self) {
         let Some(files) = self.files() else { return };
         if try_lock(&files.next) {
-            if mark(&files.holder) == Some(HELD)
+            if header(&files.holder).is_some_and(|header| header[0] == HELD)
                 && let Some(folder) = folder::of(&files.holder)
             {
                 remove(folder);
@@ -322,11 +322,10 @@ fn remove(folder: PathBuf) {
     let _ = std::fs::remove_dir(folder);
 }
 
-/// The first byte of the holder's file.
-fn mark(holder: &File) -> Option<u8> {
-    let mut mark = [HELD];
-    holder.read_at(&mut mark, 0).ok()?;
-    Some(mark[0])
+/// The holder's file before the record. An empty file counts as held.
+fn header(holder: &File) -> Option<Vec<u8>> {
+    let mut text = vec![HELD; RECORD.into()];
+    holder.read_at(&mut text, 0).ok().map(|_| text)
 }
 
 fn try_lock(file: &File) -> bool {
@@ -391,8 +390,9 @@ mod tests {
         let next = { next }.unlock().unwrap().try_lock().unwrap().unwrap();
         assert!(!left.is_taken());
         assert_eq!(tokens(next.take()), (6, Some(6)));
-        assert!(left.is_taken());
-        assert!(next.take().is_none());
+        assert!(left.is_taken() && next.take().is_none());
+        next.save(&state(7)).unwrap();
+        assert!(!next.offer().unwrap().is_taken() && left.is_taken(), "this is another offer");
     }
 
     #[test]
