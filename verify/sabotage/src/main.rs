@@ -22,8 +22,16 @@ use catalogue::{ALL, Edit, How, Sabotage};
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 /// The files and folders to copy.
-const COPIED: &[&str] =
-    &["Cargo.toml", "Cargo.lock", "clippy.toml", "rust-toolchain.toml", "src", "tests", "fuzz/src"];
+const COPIED: &[&str] = &[
+    "Cargo.toml",
+    "Cargo.lock",
+    "clippy.toml",
+    "rust-toolchain.toml",
+    "src",
+    "tests",
+    "examples",
+    "fuzz/src",
+];
 /// The members of the workspace to copy. The copied manifest has no others.
 const MEMBERS: &[&str] =
     &["crates/check", "crates/directory", "tests/support", "verify/history", "verify/sim"];
