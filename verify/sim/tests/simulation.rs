@@ -5,10 +5,11 @@ use std::process::Command;
 
 use leaselock_sim::{Counts, Options, Outcome, Sabotage, draw, missing, run, shrink};
 
-/// Seeds that once showed a fault of the library. 10,108: a loss was reported late. 8,560: a
+/// Seeds that once showed a fault of the library or the referee. 10,108: a loss was reported late. 8,560: a
 /// session was opened too late. 259: the store's time was carried forward too long. 18: the last worker of a
 /// group never slept.
 const REGRESSIONS: &[u64] = &[
+    12_310_013_701,
     12_280_048_960,
     12_280_027_565,
     12_280_019_852,

@@ -47,6 +47,8 @@ struct GroupMember {
     process: usize,
     session: HolderId,
     joined: Time,
+    /// Whether its process has died since. The next start of that process does not continue it.
+    is_dead: bool,
     /// The member before it on record, which watches it, and since when.
     watcher: HolderId,
     watched_since: Time,
@@ -81,7 +83,14 @@ impl Referee {
             self.sessions.mark_named(session);
             let known = self.shards.members.get(&lease.id).copied();
             let watcher = last.replace(lease.id).unwrap_or(lease.id);
-            let new = GroupMember { process, session, joined: now, watcher, watched_since: now };
+            let new = GroupMember {
+                process,
+                session,
+                joined: now,
+                is_dead: false,
+                watcher,
+                watched_since: now,
+            };
             let member = known.filter(|known| known.watcher == watcher);
             let moved = known.map(|known| GroupMember { watcher, watched_since: now, ..known });
             members.insert(lease.id, member.or(moved).unwrap_or(new));
@@ -173,6 +182,9 @@ impl Referee {
         for guard in self.shards.guards.iter_mut().filter(|guard| guard.process == process) {
             guard.over = true;
         }
+        for member in self.shards.members.values_mut().filter(|member| member.process == process) {
+            member.is_dead = true;
+        }
     }
 
     /// Whether each shard has a worker that may trust its guard.
@@ -262,7 +274,7 @@ impl Referee {
             !disturbed.is_zero() && now >= renewed + self.ttl && disturbed + self.ttl >= renewed
         };
         let has_session = self.sessions.renewed(member.session).is_some_and(|at| !is_lost(at));
-        let works = machine.state == State::Running && has_session;
+        let works = !member.is_dead && machine.state == State::Running && has_session;
         let due = since.max(if works { disturbed } else { now }) + self.until_shards_move();
         if now < due {
             return events.add(due, Event::Check(Check::Shards { member: id, died }));
