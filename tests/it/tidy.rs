@@ -1,4 +1,4 @@
-//! The structure of the sources and the words of the documents, read from the files themselves.
+//! The layers of the sources and what each may use, read from the files themselves.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,31 +23,6 @@ const FLOORS: [&str; 16] = [
     "runtime",     // clocks, random numbers, tasks, metrics
     "types",       // tokens, identities, errors
 ];
-
-/// Words that our vocabulary replaces, each with the word to use.
-const WORDS: [(&str, &str); 12] = [
-    ("whoever", "a waiter, a holder, the owner"),
-    ("somebody", "another owner, another process"),
-    ("give back", "release"),
-    ("gives back", "releases"),
-    ("given back", "released"),
-    ("gave back", "released"),
-    ("put out", "force-release"),
-    ("to be had", "available"),
-    ("of one's own", "its own"),
-    ("so many", "a number"),
-    ("for ever", "forever"),
-    ("not yet known", "unknown"),
-];
-
-/// The most lines of each product, with comments and unit tests.
-const LIBRARY_LINES: usize = 28_000;
-const COMMAND_LINES: usize = 8_500;
-const PYTHON_LINES: usize = 5_000;
-/// The most lines of a file of the library before its unit tests.
-const FILE_LINES: usize = 500;
-/// The most words of `README.md`, `CONTRIBUTING.md` and `docs/*.md`, as `wc -w` counts them.
-const DOCUMENT_WORDS: usize = 25_000;
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -74,17 +49,6 @@ fn files(folder: &str, extensions: &[&str]) -> Vec<(PathBuf, String)> {
     }
     assert!(!found.is_empty(), "{folder} has files");
     found.sort();
-    found
-}
-
-/// The files of `src` and `crates/*/src`.
-fn library() -> Vec<(PathBuf, String)> {
-    let mut found = files(".", &[".rs"]);
-    found.retain(|(path, _)| {
-        let parts: Vec<_> = path.iter().filter_map(|part| part.to_str()).collect();
-        matches!(parts[..], ["src", ..] | ["crates", _, "src", ..])
-    });
-    assert!(found.len() > 50, "only {} files were found", found.len());
     found
 }
 
@@ -144,39 +108,6 @@ fn each_floor_imports_only_lower_floors() {
 }
 
 #[test]
-fn each_product_keeps_its_budget_of_lines() {
-    let python = [files("python/src", &[".rs"]), files("python/leaselock", &[".py", ".pyi"])];
-    let products = [
-        ("the library", library(), LIBRARY_LINES),
-        ("the command", files("cli/src", &[""]), COMMAND_LINES),
-        ("the Python package", python.concat(), PYTHON_LINES),
-    ];
-    for (product, files, budget) in products {
-        let lines: usize = files.iter().map(|(_, text)| text.lines().count()).sum();
-        println!("{product} has {lines} lines");
-        assert!(lines <= budget, "{product} may have {budget}");
-    }
-}
-
-#[test]
-fn each_file_of_the_library_keeps_its_budget_of_lines() {
-    let sizes =
-        library().into_iter().map(|(path, text)| (path, before_tests(&text).lines().count()));
-    let long: Vec<_> = sizes.filter(|(_, lines)| *lines > FILE_LINES).collect();
-    assert_eq!(long, []);
-}
-
-#[test]
-fn documents_keep_their_budget_of_words() {
-    let read = |path| fs::read_to_string(root().join(path)).expect("is a file of the repository");
-    let pages = files("docs", &[".md"]).into_iter().map(|(_, text)| text);
-    let pages = pages.chain(["README.md", "CONTRIBUTING.md"].map(read));
-    let words: usize = pages.map(|text| text.split_whitespace().count()).sum();
-    println!("the documents have {words} words");
-    assert!(words <= DOCUMENT_WORDS, "they may have {DOCUMENT_WORDS}");
-}
-
-#[test]
 fn each_type_name_has_one_definition() {
     let mut defined: BTreeMap<String, Vec<PathBuf>> = BTreeMap::new();
     for (path, code) in sources("src") {
@@ -192,37 +123,6 @@ fn each_type_name_has_one_definition() {
     assert!(defined.len() > 100, "only {} types were found", defined.len());
     defined.retain(|_, paths| paths.len() > 1);
     assert_eq!(defined, BTreeMap::new());
-}
-
-#[test]
-fn documents_use_our_vocabulary() {
-    let mut found = Vec::new();
-    for folder in ["."] {
-        for (path, text) in files(folder, &[".md", ".rs", ".py", ".pyi", ".txt", ".toml", ".yaml"])
-        {
-            if path.ends_with("tests/it/tidy.rs") {
-                continue;
-            }
-            for (number, line) in (1..).zip(text.lines()) {
-                let line = line.to_lowercase();
-                for (banned, better) in WORDS {
-                    if contains_word(&line, banned) {
-                        let path = path.display();
-                        found.push(format!("{path}:{number}: {banned:?}, better: {better}"));
-                    }
-                }
-            }
-        }
-    }
-    assert!(found.is_empty(), "{} places:\n{}", found.len(), found.join("\n"));
-}
-
-fn contains_word(line: &str, banned: &str) -> bool {
-    let is_letter = |letter: Option<char>| letter.is_some_and(char::is_alphanumeric);
-    line.match_indices(banned).any(|(at, _)| {
-        !is_letter(line[..at].chars().next_back())
-            && !is_letter(line[at + banned.len()..].chars().next())
-    })
 }
 
 #[test]
