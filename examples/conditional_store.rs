@@ -56,8 +56,8 @@ pub(crate) fn main() -> leaselock::Result<()> {
     let process = || LeaseStore::new(Arc::clone(&objects), "locks");
     let (first, second) = (process(), process());
     for (holder, other) in [(&first, &second), (&second, &first)] {
-        let lease = block_on(holder.acquire(&request))?.acquired().expect("it is free");
-        assert!(block_on(other.acquire(&request))?.acquired().is_none());
+        let lease = block_on(holder.acquire(&request))?;
+        println!("the other process: {}", block_on(other.acquire(&request)).expect_err("is held"));
         block_on(lease.fence(&holder.objects()).put_fenced("manifest", "compacted"))?;
         println!("compacts with token {}", lease.token());
         block_on(holder.release(&lease))?;

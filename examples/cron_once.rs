@@ -51,7 +51,7 @@ async fn cron(
             println!("  {host} did not run it, as it was done: {receipt}")
         }
         Outcome::Failed(error) => println!("  {host} failed, and another host may try: {error}"),
-        other => println!("  {host}: {other:?}"),
+        Outcome::Unstored { value, error } => println!("  {host} ran it: {value}, but {error}"),
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leaselock::{Attempt, ReleaseOutcome};
+use leaselock::{ErrorKind, ReleaseOutcome};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -15,8 +15,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("first worker: token {}, held for at least {:?}", guard.token(), guard.remaining());
 
     let second = lock.clone().owner("second worker");
-    if let Attempt::Held(info) = second.try_acquire().await? {
-        println!("second worker: busy, held by {}", info.holders[0].owner);
+    match second.try_acquire().await {
+        Err(busy) if busy.kind() == ErrorKind::Busy => println!("second worker: {busy}"),
+        other => return Err(format!("the lock should be busy: {other:?}").into()),
     }
     let waiting = tokio::spawn(async move { second.acquire().await });
 

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use leaselock::{Attempt, ReleaseOutcome, Store};
+use leaselock::{ErrorKind, ReleaseOutcome, Store};
 
 /// For calls of up to 60 s: a lease is safe to use for 0.9 × TTL.
 const TTL: Duration = Duration::from_secs(70);
@@ -44,9 +44,10 @@ async fn handle(store: &Store, event: Event) -> Result<&'static str, Failure> {
     let lock = store.lock(format!("tables/{}", event.table));
     // If the platform kills this call, the lease expires.
     let lock = lock.ttl(TTL).auto_renew(false);
-    let Attempt::Acquired(guard) = lock.try_acquire().await? else {
-        // A real handler returns an error here, and the platform retries later.
-        return Ok("busy");
+    let guard = match lock.try_acquire().await {
+        // A real handler returns the error, and the platform retries later.
+        Err(error) if error.kind() == ErrorKind::Busy => return Ok("busy"),
+        attempt => attempt?,
     };
     // If this call freezes now, another call may claim the table. The store then refuses this one's write.
     let mut table = guard.fence(&store.objects()).claim(event.table).await?;

@@ -69,10 +69,12 @@ async fn call(
             if let Some(guard) = lost {
                 println!("  token {} expired during the freeze", guard.token());
             }
-            let Some(guard) = lock.acquire_timeout(Duration::from_secs(10)).await?.acquired()
-            else {
-                println!("  busy: another call does the work");
-                return Ok(None);
+            let guard = match lock.acquire_timeout(Duration::from_secs(10)).await {
+                Err(error) if error.kind() == leaselock::ErrorKind::Busy => {
+                    println!("  busy: another call does the work");
+                    return Ok(None);
+                }
+                attempt => attempt?,
             };
             println!("  acquired: token {}", guard.token());
             guard

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leaselock::fencing::Claimed;
-use leaselock::{Attempt, ErrorKind, LeaseGrant, LeaseRequest, LeaseStore, Result};
+use leaselock::{ErrorKind, LeaseGrant, LeaseRequest, LeaseStore, Result};
 use object_store::memory::InMemory;
 use tokio::time::sleep;
 
@@ -55,9 +55,11 @@ async fn apply(leases: &LeaseStore, resource: &str) -> Result<()> {
 async fn lock(leases: &LeaseStore, resource: &str) -> Result<LeaseGrant> {
     let request = LeaseRequest::lock("state").ttl(Duration::from_secs(3)).note(resource);
     loop {
-        match leases.acquire(&request).await? {
-            Attempt::Acquired(lease) => return Ok(lease),
-            Attempt::Held(_) => sleep(Duration::from_millis(200)).await,
+        match leases.acquire(&request).await {
+            Err(error) if error.kind() == ErrorKind::Busy => {
+                sleep(Duration::from_millis(200)).await
+            }
+            attempt => return attempt,
         }
     }
 }

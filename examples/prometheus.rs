@@ -7,7 +7,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
-use leaselock::{Attempt, Break};
+use leaselock::Break;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder};
 
 #[tokio::main]
@@ -28,7 +28,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let store = leaselock::open(format!("file://{}", directory.path().display())).await?;
     let lock = store.lock("examples/prometheus").ttl(Duration::from_secs(10));
     let guard = lock.acquire().await?;
-    assert!(matches!(lock.try_acquire().await?, Attempt::Held(_)));
+    println!("busy: {}", lock.try_acquire().await.expect_err("is held"));
     guard.renew().await?;
     guard.release().await?;
 

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use leaselock::directory::DirectoryStore;
-use leaselock::{Attempt, FencingToken, Quorum, QuorumLock, ReleaseOutcome, Store};
+use leaselock::{FencingToken, Quorum, QuorumLock, ReleaseOutcome, Store};
 use leaselock_test_support::exclusion::ExclusionChecker;
 use leaselock_test_support::remote::{Line, RemoteStore};
 use tokio::process::Command;
@@ -108,7 +108,7 @@ async fn run(stores: &Stores, time: Duration) -> Result<Vec<String>> {
 async fn work(lock: QuorumLock, referee: ExclusionChecker, shared: Arc<Shared>) {
     while !shared.stopped.load(Ordering::SeqCst) {
         let guard = match lock.acquire_timeout(ACQUIRE_TIMEOUT).await {
-            Ok(Attempt::Acquired(guard)) => guard,
+            Ok(guard) => guard,
             other => {
                 println!("not acquired: {other:?}");
                 shared.failed.fetch_add(1, Ordering::SeqCst);

@@ -7,10 +7,12 @@ use serde::Serialize;
 
 use crate::protocol::expiry::{StoreTime, is_past};
 use crate::record::{
-    self, Kind, Mode, PastHolder, Payload, Record, ms, rfc3339_or_null, to_pretty_json,
+    self, Kind, Mode, PastHolder, Payload, Record, StoredResult, ms, rfc3339_or_null,
+    to_pretty_json,
 };
 use crate::runtime::clock::WallTime;
 use crate::storage::{RecordStore, StoreNow};
+use crate::types::error::{Error, ErrorKind};
 use crate::types::holder::{HolderId, Owner};
 use crate::types::token::FencingToken;
 
@@ -155,8 +157,14 @@ pub struct WaiterInfo {
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct Completed {
-    /// The result.
-    pub result: Payload,
+    /// The result. `None` if the work was done, but its result could not be stored.
+    pub result: Option<Payload>,
+    /// Why the result could not be stored, if it is missing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub result_missing: Option<String>,
+    /// The SHA-256 digest of the run's [fingerprint](crate::Once::fingerprint) in hexadecimal, if it had one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fingerprint: Option<String>,
     /// The time of the result, by the runner's wall clock.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub at: SystemTime,
@@ -235,10 +243,50 @@ impl LockInfo {
     }
 }
 
+impl Error {
+    /// The error of a call that has stopped waiting for this lock.
+    pub(crate) fn busy(info: LockInfo) -> Self {
+        let name = &info.name;
+        let message = match info.holders.as_slice() {
+            [] => format!("{name:?} is busy: other callers came first"),
+            [holder] if holder.released_at.is_some() => {
+                format!("{name:?} stays taken for the minimum hold of {}", holder.owner)
+            }
+            [holder] if info.kind == Some(Kind::Once) => {
+                format!("{name:?} is being run by {}", holder.owner)
+            }
+            [holder] => format!("{name:?} is held by {}", holder.owner),
+            [first, others @ ..] => {
+                format!("{name:?} is held by {} and {} more", first.owner, others.len())
+            }
+        };
+        Self::new(ErrorKind::Busy, message).with_detail(info)
+    }
+
+    /// Who holds the lock, if this error is [`Busy`](ErrorKind::Busy). Of several holders, this is the one that
+    /// came first.
+    ///
+    /// A lock can be busy without a holder, for example while earlier waiters are about to enter.
+    pub fn holder(&self) -> Option<&HolderInfo> {
+        self.lock_info()?.holders.first()
+    }
+
+    /// The record of the lock as the call last saw it, if this error is [`Busy`](ErrorKind::Busy).
+    pub fn lock_info(&self) -> Option<&LockInfo> {
+        self.detail()
+    }
+}
+
 impl From<record::Done> for Completed {
     fn from(done: record::Done) -> Self {
+        let (result, result_missing) = match done.result {
+            StoredResult::Value(value) => (Some(value), None),
+            StoredResult::Missing(why) => (None, Some(why)),
+        };
         Self {
-            result: done.result,
+            result,
+            result_missing,
+            fingerprint: done.fingerprint,
             at: done.at.into(),
             token: done.token,
             owner: done.owner.known,

@@ -1,5 +1,6 @@
 //! [`Store`] and [`StoreBuilder`]: the entry to everything else in the library.
 
+use std::fmt;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -54,13 +55,18 @@ pub async fn open(url: impl AsRef<str>) -> Result<Store> {
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A store for locks: a prefix in a bucket, or a directory. Cheap to clone.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Store {
     pub(crate) client: Arc<Client>,
 }
 
+impl fmt::Debug for Store {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Store").field("url", &self.url()).finish_non_exhaustive()
+    }
+}
+
 /// Options for opening a [`Store`].
-#[derive(Debug)]
 #[must_use = "`open` opens the store"]
 pub struct StoreBuilder {
     location: StoreLocation,
@@ -70,10 +76,27 @@ pub struct StoreBuilder {
     host_handoff: bool,
 }
 
-#[derive(Debug)]
+impl fmt::Debug for StoreBuilder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("StoreBuilder")
+            .field("store", &self.location.without_secrets())
+            .finish_non_exhaustive()
+    }
+}
+
 enum StoreLocation {
     Url(String),
     Objects(Arc<dyn ObjectStore>),
+}
+
+impl StoreLocation {
+    /// The location for logs. The options of a URL may contain keys.
+    fn without_secrets(&self) -> String {
+        match self {
+            Self::Url(url) => open::redacted(url),
+            Self::Objects(objects) => objects.to_string(),
+        }
+    }
 }
 
 impl Store {

@@ -12,6 +12,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use leaselock::Store;
+use leaselock_test_support::busy::BusyResult;
 use rustix::process::{Pid, Signal, kill_process};
 
 const ROLE: &str = "HOST_TEST_ROLE";
@@ -83,7 +84,7 @@ fn contend() {
         let end = Instant::now() + Duration::from_secs(variable(SECONDS).unwrap());
         let mut acquisitions = 0;
         while let Some(left) = end.checked_duration_since(Instant::now()) {
-            let Some(guard) = lock.acquire_timeout(left).await.unwrap().acquired() else { break };
+            let Some(guard) = lock.acquire_timeout(left).await.acquired() else { break };
             let token = guard.token().get();
             let before = last();
             assert!(before < token || !guard.is_held(), "token {token} after {before}");

@@ -4,7 +4,8 @@
 
 use std::time::Duration;
 
-use leaselock::{Attempt, ReleaseOutcome};
+use leaselock::ReleaseOutcome;
+use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::load::fitted;
 
 const TTL: Duration = Duration::from_secs(2);
@@ -31,7 +32,7 @@ fn lease_survives_a_runtime_that_is_blocked_for_three_ttls() {
     // A second store acts like another process. It cannot acquire the lock.
     let other = tokio::runtime::Runtime::new().expect("starts");
     let trying = async { leaselock::open(&url).await?.lock("x").try_acquire().await };
-    assert!(matches!(other.block_on(trying).expect("is answered"), Attempt::Held(_)));
+    assert!(other.block_on(trying).is_busy());
     assert_eq!(other.block_on(guard.release()).expect("releases"), ReleaseOutcome::Released);
 }
 

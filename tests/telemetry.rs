@@ -39,8 +39,8 @@ async fn every_step_of_a_lock_is_counted() {
     let crashed = lock.clone().auto_renew(false).acquire().await.expect("acquires");
     tokio::time::timeout(Duration::from_secs(60), crashed.at_risk()).await.expect("is at risk");
     std::mem::forget(crashed);
-    let waited = lock.acquire_timeout(Duration::from_secs(60)).await.expect("waits");
-    let release = waited.acquired().expect("takes over").release().await;
+    let waited = lock.acquire_timeout(Duration::from_secs(60)).await;
+    let release = waited.expect("takes over").release().await;
     release.expect("releases");
 
     let recorded = recorded(&snapshotter);

@@ -36,7 +36,7 @@ pub(crate) async fn break_lock(global: &GlobalArgs, args: &BreakArgs) -> Result<
         false => 0,
     };
     let broken = match args.once {
-        true => store.once(&args.lock).forget(order).await,
+        true => store.once(&args.lock).break_lease(order).await,
         false => store.lock(&args.lock).break_lease(order).await,
     };
     let broken = broken.map_err(|error| match error.kind() {

@@ -1,6 +1,6 @@
 //! `leaselock latch` and `leaselock barrier`.
 
-use leaselock::{LatchInfo, LatchWaitResult};
+use leaselock::LatchInfo;
 
 use crate::args::{BarrierCommand, GlobalArgs, LatchCommand};
 use crate::display::{field, printable, time_and_age};
@@ -41,17 +41,20 @@ pub(crate) async fn barrier(global: &GlobalArgs, command: &BarrierCommand) -> Re
 async fn wait_for(
     global: &GlobalArgs,
     json: bool,
-    waiting: impl Future<Output = leaselock::Result<LatchWaitResult>>,
+    waiting: impl Future<Output = leaselock::Result<LatchInfo>>,
 ) -> Result<u8, Failure> {
     let mut signals = Signals::listen()?;
     let waited = tokio::select! {
         biased;
         signal = signals.request() => return Ok(exit::of_signal(signal)),
-        waited = waiting => waited?,
+        waited = waiting => waited,
     };
     match waited {
-        LatchWaitResult::Open(info) => print(global, &info, json).map(|()| 0),
-        LatchWaitResult::TimedOut(info) => print(global, &info, json).map(|()| exit::BUSY),
+        Ok(info) => print(global, &info, json).map(|()| 0),
+        Err(error) => match error.latch_info() {
+            Some(closed) => print(global, closed, json).map(|()| exit::BUSY),
+            None => Err(error.into()),
+        },
     }
 }
 

@@ -6,8 +6,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use leaselock::once::{Completed, Start};
 use leaselock::{
-    Attempt, Lock, LockInfo, LockState, MultiLock, Once, Quorum, QuorumLock, RwLock,
-    RwLockWriteGuard, Semaphore, Store,
+    Lock, LockInfo, LockState, MultiLock, Once, Quorum, QuorumLock, RwLock, Semaphore, Store,
 };
 
 use crate::args::RunArgs;
@@ -217,41 +216,38 @@ impl AcquireRequest {
         &self,
         limit: Option<Duration>,
     ) -> leaselock::Result<AcquireOutcome> {
-        let attempt = match self {
-            Self::Lock(lock) | Self::FairLock(lock) => lock.acquire_timeout(limit).await?,
-            Self::Shared(lock) => lock.read_timeout(limit).await?,
-            Self::Exclusive(lock) => match lock.write_timeout(limit).await? {
-                Attempt::Acquired(guard) => Attempt::Acquired(RwLockWriteGuard::into_guard(guard)),
-                Attempt::Held(info) => Attempt::Held(info),
+        match self.acquire_or_fail(limit).await {
+            Err(error) => match error.lock_info() {
+                Some(busy) => Ok(AcquireOutcome::Busy(Box::new(busy.clone()))),
+                None => Err(error),
             },
+            outcome => outcome,
+        }
+    }
+
+    /// As [`acquire`](Self::acquire), but a busy lock is the library's error.
+    async fn acquire_or_fail(&self, limit: Option<Duration>) -> leaselock::Result<AcquireOutcome> {
+        let held = match self {
+            Self::Lock(lock) | Self::FairLock(lock) => {
+                HeldGuard::Lock(lock.acquire_timeout(limit).await?)
+            }
+            Self::Shared(lock) => HeldGuard::Lock(lock.read_timeout(limit).await?),
+            Self::Exclusive(lock) => HeldGuard::Lock(lock.write_timeout(limit).await?.into_guard()),
             Self::Permits(semaphore, permits) => {
-                semaphore.acquire_many_timeout(*permits, limit).await?
+                HeldGuard::Lock(semaphore.acquire_many_timeout(*permits, limit).await?)
             }
-            Self::Quorum(lock) => lock.acquire_timeout(limit).await?,
-            Self::Once(once) => {
-                return Ok(match once.start_timeout(limit).await? {
-                    Start::Run(run) => AcquireOutcome::Acquired(HeldGuard::Run(run)),
-                    Start::Done(done) => AcquireOutcome::Done(done),
-                    Start::Running(info) => AcquireOutcome::Busy(info),
-                });
-            }
-            Self::Shards(group) => {
-                return Ok(match group.next_set(limit).await? {
-                    Some(set) => AcquireOutcome::Acquired(HeldGuard::Shards(set)),
-                    None => AcquireOutcome::Busy(Box::new(group.inspect().await?)),
-                });
-            }
-            Self::Locks(locks, _) => {
-                return Ok(match locks.acquire_timeout(limit).await? {
-                    Attempt::Acquired(guard) => AcquireOutcome::Acquired(HeldGuard::Locks(guard)),
-                    Attempt::Held(info) => AcquireOutcome::Busy(info),
-                });
-            }
+            Self::Quorum(lock) => HeldGuard::Lock(lock.acquire_timeout(limit).await?),
+            Self::Locks(locks, _) => HeldGuard::Locks(locks.acquire_timeout(limit).await?),
+            Self::Once(once) => match once.start_timeout(limit).await? {
+                Start::Run(run) => HeldGuard::Run(run),
+                Start::Done(done) => return Ok(AcquireOutcome::Done(done)),
+            },
+            Self::Shards(group) => match group.next_set(limit).await? {
+                Some(set) => HeldGuard::Shards(set),
+                None => return Ok(AcquireOutcome::Busy(Box::new(group.inspect().await?))),
+            },
         };
-        Ok(match attempt {
-            Attempt::Acquired(guard) => AcquireOutcome::Acquired(HeldGuard::Lock(guard)),
-            Attempt::Held(info) => AcquireOutcome::Busy(info),
-        })
+        Ok(AcquireOutcome::Acquired(held))
     }
 
     /// One line about the holder that blocks this request.

@@ -136,11 +136,15 @@ fn waiter_line(place: usize, waiter: &WaiterInfo, kind: Kind) -> String {
 
 fn done_lines(done: &Completed) -> Vec<String> {
     let kept = done.retention.map_or_else(|| "forever".to_owned(), display::exact_duration);
+    let result = match &done.result {
+        Some(result) => result.to_json(),
+        None => format!("missing: {}", done.result_missing.as_deref().unwrap_or_default()),
+    };
     vec![
         field("done", &time_and_age(done.at)),
         field("  by", &display::owner(&done.owner)),
         field("  token", &done.token.to_string()),
-        field("  result", &display::printable(&done.result.to_json())),
+        field("  result", &display::printable(&result)),
         field("  kept", &kept),
     ]
 }

@@ -49,12 +49,13 @@ from ._leaselock import (
     Store as Store,
     __version__ as __version__,
 )
+from ._names import escape as escape
 from ._once import Once as Once
 from .errors import *  # noqa: F403
 
 if not TYPE_CHECKING:  # Type checkers take the names from the imports.
     __all__ = [name for name, value in list(globals().items()) if isinstance(value, type)]
-    __all__ += ["__version__", "log_level", "open"]
+    __all__ += ["__version__", "escape", "log_level", "open"]
 
 
 def open(  # noqa: A001 (leaselock.open)

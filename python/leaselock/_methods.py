@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from . import _asyncio
+from . import _asyncio, _decorators
 from . import _leaselock as native
 
 TYPE_CHECKING = False
@@ -19,9 +19,9 @@ CALLS = {
     native.Guard: "renew confirm set_payload release downgrade detach",
     native.Latch: "arrive wait inspect",
     native.Lock: "release locked inspect resize release_detached break_lease",
-    native.NativeOnce: "start inspect forget",
+    native.NativeOnce: "start inspect break_lease forget",
     native.Objects: "read put_new",
-    native.Run: "finish abandon",
+    native.Run: "finish fail abandon",
     native.Session: "close",
     native.Shards: "join members",
     native.ShardWorker: "set_payload leave",
@@ -30,48 +30,6 @@ CALLS = {
 
 # The same, but the lock keeps the guard that these return.
 ACQUISITIONS = "acquire try_acquire resume"
-
-
-def locked(self: native.Lock, work: Callable[..., Any]) -> Callable[..., Any]:
-    """Decorate a function or a coroutine function: it runs under the lock.
-
-    If `work` has an argument `guard`, it gets the `Guard` there. The
-    decorated function does not have that argument. If the lease is lost, a
-    coroutine is cancelled, and a function raises `Lost` at its end.
-    """
-    import functools
-    import inspect
-
-    if inspect.isgeneratorfunction(work) or inspect.isasyncgenfunction(work):
-        raise TypeError("a generator runs after its call, without the lock: use a with block in it")
-    signature = inspect.signature(work)
-    shown = signature.replace(parameters=[each for name, each in signature.parameters.items() if name != "guard"])
-
-    def call(guard: native.Guard, arguments: Any, named: Any) -> Any:
-        if shown == signature:
-            return work(*arguments, **named)
-        bound = shown.bind(*arguments, **named)
-        both = inspect.BoundArguments(signature, {**bound.arguments, "guard": guard})
-        return work(*both.args, **both.kwargs)
-
-    if inspect.iscoroutinefunction(work):
-
-        @functools.wraps(work)
-        async def under_lock(*arguments: Any, **named: Any) -> Any:
-            async with self as guard:
-                return await guard.run_async(call(guard, arguments, named))
-
-    else:
-
-        @functools.wraps(work)
-        def under_lock(*arguments: Any, **named: Any) -> Any:
-            with self as guard:
-                return call(guard, arguments, named)
-
-    if shown != signature:
-        under_lock.__signature__ = shown  # type: ignore[attr-defined]
-        under_lock.__annotations__ = {name: kind for name, kind in work.__annotations__.items() if name != "guard"}
-    return under_lock
 
 
 def add_two_forms(
@@ -104,7 +62,7 @@ for kind, name, method in [
     (native.Guard, "run_async", _asyncio.run_async),
     (native.Election, "lead_async", _asyncio.lead_async),
     (native.Lock, "__aenter__", _asyncio.enter_lock),
-    (native.Lock, "__call__", locked),
+    (native.Lock, "__call__", _decorators.locked),
     (native.Leased, "__aenter__", _asyncio.enter),
     (native.Leased, "__aexit__", _asyncio.leave),
 ]:

@@ -2,19 +2,31 @@
 
 from __future__ import annotations
 
+from contextvars import ContextVar
+
+from ._decorators import Decorated, refuse_generator
 from ._leaselock import NativeOnce
+from ._names import fields_of
+from .errors import Deadlock, InvalidName
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, Callable, Coroutine, TypeVar
+    from typing import Any, Awaitable, Callable, Coroutine, Protocol, TypeVar, overload
 
     from typing_extensions import ParamSpec
 
-    from ._leaselock import Store
+    from ._leaselock import Run, Store
 
     P = ParamSpec("P")
-
     T = TypeVar("T")
+    R = TypeVar("R", covariant=True)
+
+    class TakesGuard(Protocol[R]):
+        def __call__(self, *arguments: Any, guard: Run, **named: Any) -> R: ...
+
+
+#: The runs whose work has called the present code, each with the thread or task that does the work.
+ENCLOSING_RUNS: ContextVar[tuple[tuple[Once, Run, object], ...]] = ContextVar("leaselock runs", default=())
 
 
 class Once(NativeOnce):
@@ -24,100 +36,212 @@ class Once(NativeOnce):
     """
 
     def __init__(self, store: Store, key: str, **options: Any) -> None:
-        self._store, self._options = store, options
+        self._store = store
+        self._options = options
 
     def __reduce__(self) -> tuple[Any, ...]:
         import functools
 
         return functools.partial(self._store.once, self.key, **self._options), ()
 
-    def run(self, work: Callable[..., T], *arguments: Any, **named: Any) -> T:
-        """Run `work` and return its result, or the recorded one.
+    def run(self, work: Callable[..., T], /, *arguments: Any, **named: Any) -> T:
+        """Run `work(*arguments, **named)` and return its result, or the recorded one.
 
-        A recorded result has passed through JSON, so tuples are lists. If
-        `work` raises an exception, it can run again. The same holds if JSON
-        cannot represent its result, or needs more than 64 KiB.
+        If `work` raises an exception, the next caller runs it again. If it
+        returns, it is done, even if its result cannot be stored. A result is
+        stored if it comes back equal from at most 64 KiB of JSON; the options
+        `encode` and `decode` serve other types.
 
-        Raises `Lost` if the lease was lost before the result was recorded, and
-        `Unconfirmed` if the store has not confirmed the record. Raises
-        `Timeout` if another process runs the work for more than `timeout`
-        seconds.
+        If this process dies between the work and its record, the next caller
+        runs the work again. So pass the key to a payment provider as the
+        idempotency key.
+
+        Raises:
+        - `ResultMissing`: the work is done, but its result was not stored.
+        - `FingerprintMismatch`: the work was done for another request.
+        - `Timeout`: another process runs it for more than `timeout` seconds.
+        - `Lost`: the lease was lost before the result was recorded.
+        - `Unconfirmed`: the store has not confirmed the record.
+        - `Deadlock`: the call comes from the work of this same key.
+
+        If the work had returned in this call, the exception has `has_result`
+        set, and the value in `result`.
         """
-        started = self.start()
-        if isinstance(started, dict):
-            recorded: T = started["result"]
-            return recorded
-        with started:
-            result = work(*arguments, **named)
-            started.finish(result)
-        return result
+        self._check_work(work)
+        return self._for_call(self.key, arguments, named)._run(lambda _: work(*arguments, **named))
 
-    async def run_async(self, work: Callable[..., Coroutine[Any, Any, T]], *arguments: Any, **named: Any) -> T:
+    async def run_async(
+        self, work: Callable[..., Coroutine[Any, Any, T]], /, *arguments: Any, **named: Any
+    ) -> T:
         """`run` for a coroutine function.
 
         If the lease is lost, cancel `work` and raise `Lost`.
         """
-        import asyncio
+        self._check_work(work)
+        return await self._for_call(self.key, arguments, named)._run_async(lambda _: work(*arguments, **named))
 
+    if TYPE_CHECKING:  # The decorated function keeps its signature, unless it loses the argument `guard`.
+
+        @overload
+        def __call__(self, work: TakesGuard[T]) -> Callable[..., T]: ...
+        @overload
+        def __call__(self, work: Callable[P, T]) -> Callable[P, T]: ...
+
+    def __call__(self, work: Callable[..., T]) -> Callable[..., T]:
+        """Decorate a function or a coroutine function: it runs as in `run`.
+
+        `{order}` in the key is the argument `order` of the call. It must be
+        text, an integer, a date, a UUID, a path or a member of an enum. None,
+        empty text and other objects raise `InvalidName` before the work runs,
+        because different calls could share their key. `{order.id}` takes an
+        attribute, `{order!s}` trusts `str(order)`, and `{url:escape}` applies
+        `leaselock.escape`.
+
+        Arguments that the key does not name are not compared, unless the
+        option `fingerprint` returns them. If `work` has an argument `guard`,
+        it gets the `Run` there, with its `key`, its `token` and `check()`.
+        """
+        decorated = Decorated(work)
+        template = decorated.template(self.key)
+        fingerprint = self._options.get("fingerprint")
+        if fingerprint is not None and not callable(fingerprint):
+            raise TypeError(
+                "the fingerprint of a decorator is a function of the arguments, "
+                "such as fingerprint=lambda order, amount: amount"
+            )
+
+        def once_for(arguments: Any, named: Any) -> Once:
+            return self._for_call(template.fill(decorated.values(arguments, named)), arguments, named)
+
+        def once(*arguments: Any, **named: Any) -> Any:
+            return once_for(arguments, named)._run(lambda run: decorated.call(run, arguments, named))
+
+        async def once_async(*arguments: Any, **named: Any) -> Any:
+            return await once_for(arguments, named)._run_async(lambda run: decorated.call(run, arguments, named))
+
+        wrapper: Callable[..., T] = decorated.disguise(once_async if decorated.is_async else once)
+        return wrapper
+
+    def _for_call(self, key: str, arguments: Any, named: Any) -> Once:
+        """The same with this key, and with the fingerprint of these arguments."""
+        options = dict(self._options)
+        if callable(options.get("fingerprint")):
+            request = options["fingerprint"](*arguments, **named)
+            # As an option, None would mean that there is no fingerprint, and match every request.
+            options["fingerprint"] = "null" if request is None else request
+        return Once(self._store, key, **options)
+
+    def _check_work(self, work: Callable[..., Any]) -> None:
+        import inspect
+
+        refuse_generator(work)
+        if "{" not in self.key:
+            return
+        try:
+            unfilled = set(fields_of(self.key)) & set(inspect.signature(work).parameters)
+        except ValueError:  # The braces are plain text, or the function has no signature.
+            return
+        if unfilled:
+            raise InvalidName(
+                f"only a decorator fills in {self.key!r}, so all calls of run() would share one result: "
+                "use an f-string"
+            )
+
+    def _check_for_own_wait(self) -> None:
+        import warnings
+
+        for once, run, worker in ENCLOSING_RUNS.get():
+            if not (self._is_same_work(once) and run.is_held):
+                continue
+            if worker == present_worker():
+                raise Deadlock(
+                    f"the work of {self.key!r} calls that key again, and would wait for itself: "
+                    "give the inner work a key of its own"
+                )
+            # The work has started this task or thread. We cannot know whether it also waits for it.
+            message = f"a task that the work of {self.key!r} has started waits for that key, and so perhaps for itself"
+            warnings.warn(message, RuntimeWarning, stacklevel=4)
+
+    def _run(self, work: Callable[[Run], T]) -> T:
+        self._check_for_own_wait()
+        run = self.start()
+        if isinstance(run, dict):
+            recorded: T = run["result"]
+            return recorded
+
+        with run:
+            entered = ENCLOSING_RUNS.set((*ENCLOSING_RUNS.get(), (self, run, present_worker())))
+            try:
+                result = refuse_coroutine(work(run))
+            except BaseException as error:
+                run._raised(type(error).__name__).wait()
+                raise
+            finally:
+                ENCLOSING_RUNS.reset(entered)
+            run.finish(result)
+        return result
+
+    async def _run_async(self, work: Callable[[Run], Awaitable[T]]) -> T:
         from ._asyncio import run_async
 
+        self._check_for_own_wait()
         started = await self.start_async()
         if isinstance(started, dict):
             recorded: T = started["result"]
             return recorded
+        run = started
         results: list[T] = []
+        caller = present_worker()
 
         async def working() -> None:
-            results.append(await work(*arguments, **named))
+            # This is a task of its own, so the variable ends with it. The caller waits for this task, so the runs
+            # whose work the caller does are now ours too.
+            task = present_worker()
+            enclosing = [(once, its, task if worker == caller else worker) for once, its, worker in ENCLOSING_RUNS.get()]
+            ENCLOSING_RUNS.set((*enclosing, (self, run, task)))
+            answer = work(run)
+            # A plain function has done its work by now. Failing to await its value would repeat that work.
+            results.append(refuse_coroutine(await answer) if hasattr(answer, "__await__") else answer)
 
         try:
-            try:
-                await run_async(started, working())
-            except asyncio.CancelledError:
-                if results:  # The work has ended in spite of that, and must not run again.
-                    await started.finish_async(results[0])
-                raise
-            await started.finish_async(results[0])
+            await run_async(run, working())
         except GeneratorExit:  # The event loop has ended. The dropped run releases its lease.
             raise
-        except BaseException:
-            await started._leave(True).start()
-            raise
+        except BaseException as error:
+            if not results:
+                await run._raised(type(error).__name__).start()
+                raise
+            # The work has returned although this task was cancelled or its lease has ended. It must not run again,
+            # so we record it if that is still possible. A cancellation goes on afterwards, whatever came of that.
+            if not isinstance(error, Exception):
+                try:
+                    await run.finish_async(results[0])
+                except Exception as failure:
+                    raise error from failure
+                raise
+        await run.finish_async(results[0])
         return results[0]
 
-    def __call__(self, work: Callable[P, T]) -> Callable[P, T]:
-        """Decorate a function or a coroutine function.
 
-        `{name}` in the key is its argument `name`.
-        """
-        import functools
-        import inspect
-        import string
+def present_worker() -> object:
+    """The asyncio task that is running, or else the thread."""
+    import sys
+    import threading
 
-        signature = inspect.signature(work)
-        for _, field, _, _ in string.Formatter().parse(self.key):
-            name = (field or "").replace("[", ".").split(".")[0]
-            if field is not None and name not in signature.parameters:
-                raise ValueError(f"the key {self.key!r} names {name!r}, which is not an argument of {work.__name__}")
+    asyncio = sys.modules.get("asyncio")
+    if asyncio is not None and asyncio._get_running_loop() is not None:
+        return asyncio.current_task() or threading.get_ident()
+    return threading.get_ident()
 
-        def keyed(arguments: Any, named: Any) -> Once:
-            bound = signature.bind(*arguments, **named)
-            bound.apply_defaults()
-            return Once(self._store, self.key.format_map(bound.arguments), **self._options)
 
-        if inspect.iscoroutinefunction(work):
+def refuse_coroutine(result: T) -> T:
+    """A coroutine has not done its work yet. Recording it as done would skip that work forever."""
+    import types
 
-            @functools.wraps(work)
-            async def once_async(*arguments: Any, **named: Any) -> Any:
-                return await keyed(arguments, named).run_async(work, *arguments, **named)
-
-            return once_async  # type: ignore[return-value]  # A coroutine function, like `work`.
-
-        @functools.wraps(work)
-        def once(*arguments: P.args, **named: P.kwargs) -> T:
-            return keyed(arguments, named).run(work, *arguments, **named)
-
-        return once
+    if isinstance(result, types.CoroutineType):
+        result.close()
+        raise TypeError("the work returned a coroutine that nobody awaits: use run_async, or await it")
+    return result
 
 
 for _method in (Once.__init__, Once.run, Once.run_async, Once.__call__, Once.__reduce__):

@@ -8,6 +8,11 @@ Python if there is one.
 class LeaselockError(Exception):
     """The base of all errors of leaselock."""
 
+    #: Whether the work of a `Once` had returned in this call before the error came. It is then safe to use `result`.
+    has_result: bool = False
+    #: What that work returned, such as the receipt of a payment.
+    result: object = None
+
 
 class Timeout(LeaselockError, TimeoutError):
     """The lock stayed busy until the timeout. The message names the holder."""
@@ -15,6 +20,21 @@ class Timeout(LeaselockError, TimeoutError):
 
 class Lost(LeaselockError):
     """The lease has expired, or was taken over, force-released or released."""
+
+
+class ResultMissing(LeaselockError):
+    """The work of a `Once` is done, but its result could not be stored.
+
+    It will not run again. The caller that ran it finds the value in `result`.
+    """
+
+
+class FingerprintMismatch(LeaselockError, ValueError):
+    """The key of a `Once` was already used for another request."""
+
+
+class Deadlock(LeaselockError, RuntimeError):
+    """The work of a `Once` calls its own key, and would wait for itself."""
 
 
 class Forked(LeaselockError, RuntimeError):
@@ -74,7 +94,7 @@ class TokenMismatch(LeaselockError):
 
 
 class NotHeld(LeaselockError, RuntimeError):
-    """The lock is free, or another object holds it."""
+    """The lock is free, another object holds it, or there is no result."""
 
 
 class Fenced(LeaselockError):

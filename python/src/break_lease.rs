@@ -1,6 +1,6 @@
 //! Forced release, for operators.
 
-use leaselock::{Break, BreakOutcome, FencingToken};
+use leaselock::{Break, BreakOutcome, FencingToken, Forget};
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
@@ -18,6 +18,18 @@ pub(crate) fn order(options: Option<&Keywords<'_>>) -> PyResult<Break> {
         _ => return Err(PyValueError::new_err("pass expect=TOKEN of the holder, or force=True")),
     };
     Ok(with!(if options.now == Some(true) { order.now() } else { order }, options; ; reason by))
+}
+
+/// # Errors
+/// Neither a token nor `force` selects the result.
+pub(crate) fn order_to_forget(options: Option<&Keywords<'_>>) -> PyResult<Forget> {
+    let options = Options::parse(options, "expect force reason by")?;
+    let order = match (options.expect.map(FencingToken::new), options.force) {
+        (Some(Some(token)), _) => Forget::expecting(token),
+        (None, Some(true)) => Forget::force(),
+        _ => return Err(PyValueError::new_err("pass expect=TOKEN of the result, or force=True")),
+    };
+    Ok(with!(order, options; ; reason by))
 }
 
 pub(crate) fn outcome(py: Python<'_>, outcome: BreakOutcome) -> PyResult<Py<PyAny>> {

@@ -8,7 +8,6 @@ use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyBytes, PyDict};
 use serde::Serialize;
-use serde_json::value::RawValue;
 
 /// A time: seconds as a number, or a `datetime.timedelta`.
 #[derive(Clone, Copy, Debug)]
@@ -53,17 +52,9 @@ impl<'py> FromPyObject<'_, 'py> for Json {
     }
 }
 
-/// The result of work as JSON. It can be longer than a payload.
-///
-/// # Errors
-/// JSON cannot represent the value.
-pub(crate) fn result(value: &Bound<'_, PyAny>) -> PyResult<Box<RawValue>> {
-    RawValue::from_string(to_json(value)?).map_err(|error| PyValueError::new_err(error.to_string()))
-}
-
 /// # Errors
 /// JSON cannot represent the value. It has no NaN and no infinity.
-fn to_json(value: &Bound<'_, PyAny>) -> PyResult<String> {
+pub(crate) fn to_json(value: &Bound<'_, PyAny>) -> PyResult<String> {
     let options = PyDict::new(value.py());
     options.set_item("allow_nan", false)?;
     let dumps = value.py().import("json")?.getattr("dumps")?;
@@ -83,6 +74,12 @@ pub(crate) fn value(py: Python<'_>, value: impl Serialize) -> PyResult<Py<PyAny>
 /// Seconds since 1970.
 pub(crate) fn timestamp(at: SystemTime) -> f64 {
     at.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64()
+}
+
+/// Escapes these bytes into a part of a name. `leaselock.escape` also takes text.
+#[pyfunction]
+pub(crate) fn escape(text: &[u8]) -> String {
+    leaselock::escape(text)
 }
 
 /// The content of `bytes`, or of another buffer.

@@ -6,10 +6,14 @@ use pyo3::prelude::*;
 /// The exception for an error of the library, with its hint.
 pub(crate) fn raise(error: Error) -> PyErr {
     let hint = error.hint().map(|hint| format!(" (hint: {hint})")).unwrap_or_default();
-    // Each exception has the name of its kind.
     let kind = format!("{:?}", error.kind());
-    let class = kind.split(' ').next().filter(|_| error.kind() != ErrorKind::Internal);
-    exception(class.unwrap_or("LeaselockError"), &format!("{error:#}{hint}"))
+    let class = match error.kind() {
+        ErrorKind::Busy => "Timeout",
+        ErrorKind::Internal => "LeaselockError",
+        // Every other exception has the name of its kind.
+        _ => kind.split(' ').next().unwrap_or_default(),
+    };
+    exception(class, &format!("{error:#}{hint}"))
 }
 
 pub(crate) fn lost(reason: &LossReason) -> PyErr {

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use futures::future::{BoxFuture, FutureExt};
 use leaselock::{
-    Attempt, Leadership, LeaseWatch, LockGuard, MultiLockGuard, PastHolder, ReleaseOutcome,
+    Leadership, LeaseWatch, LockGuard, MultiLockGuard, PastHolder, ReleaseOutcome,
     RwLockWriteGuard, Shard,
 };
 
@@ -22,13 +22,19 @@ pub(crate) enum Held {
 pub(crate) type Acquired = Result<Held, String>;
 
 impl Held {
-    pub(crate) fn of<G>(attempt: Attempt<G>, held: fn(G) -> Self) -> Acquired {
-        match attempt {
-            Attempt::Acquired(guard) => Ok(held(guard)),
-            Attempt::Held(info) => Err(match info.holders.first() {
-                Some(holder) => format!("it is held by {}", holder.owner),
-                None => format!("it is {}", info.state),
-            }),
+    /// Tells a busy lock from the other errors of an acquisition.
+    pub(crate) fn of<G>(
+        attempt: leaselock::Result<G>,
+        held: fn(G) -> Self,
+    ) -> leaselock::Result<Acquired> {
+        let error = match attempt {
+            Ok(guard) => return Ok(Ok(held(guard))),
+            Err(error) => error,
+        };
+        match (error.holder(), error.lock_info()) {
+            (Some(holder), _) => Ok(Err(format!("it is held by {}", holder.owner))),
+            (None, Some(info)) => Ok(Err(format!("it is {}", info.state))),
+            (None, None) => Err(error),
         }
     }
 

@@ -2,12 +2,10 @@
 
 use std::sync::Arc;
 
-use leaselock::{LatchInfo, LatchWaitResult};
 use pyo3::prelude::*;
 
 use crate::call::Call;
 use crate::convert::{self, Seconds};
-use crate::errors;
 use crate::origin::SharedStore;
 use crate::pickle::{self, Recipe};
 
@@ -37,14 +35,9 @@ impl Latch {
             if let Some(member) = member {
                 latch.arrive(member).await?;
             }
-            latch.wait_timeout(limit.map(|time| time.0)).await
+            latch.wait_timeout(limit.map(|time| time.0)).await.map(drop)
         };
-        Ok(Call::new(work, |py, waited| match waited {
-            LatchWaitResult::Open(_) => Ok(py.None()),
-            LatchWaitResult::TimedOut(LatchInfo { name, arrived, needed, .. }) => {
-                Err(errors::timeout(&name, &format!("{arrived} of {needed} have arrived")))
-            }
-        }))
+        Ok(Call::done(work))
     }
 }
 

@@ -43,6 +43,7 @@ mod _leaselock {
     #[pymodule_export]
     use crate::{
         call::Call,
+        convert::escape,
         fence::{Claimed, Fence, Objects},
         forks::forked,
         guard::Guard,

@@ -119,6 +119,20 @@ impl Lock {
         &self.request.name
     }
 
+    /// The names of the locks, for the decorator.
+    fn _names(&self) -> Vec<String> {
+        self.request.names().to_vec()
+    }
+
+    /// The same kind of lock with the same options, and with these in place of `_names`.
+    fn _renamed(&self, names: Vec<String>) -> Self {
+        let mut request = Request { name: names.join(", "), ..Request::clone(&self.request) };
+        if let Kind::All(all) = &mut request.kind {
+            *all = names;
+        }
+        Self::new(request)
+    }
+
     /// Whether a guard of this object is held now, by the clocks of this
     /// process. This sends no request.
     #[getter]

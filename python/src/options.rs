@@ -30,8 +30,10 @@ macro_rules! options {
             fn set(&mut self, name: &str, value: &Bound<'_, PyAny>) -> PyResult<()> {
                 match name {
                     $($(stringify!($name) => self.$name = value.extract()?,)+)+
-                    "dead_if" if value.is_callable() || value.is_none() => {} // It stays in `given`.
-                    "dead_if" => return Err(PyTypeError::new_err("expected a function")),
+                    // These stay Python objects, in `given`.
+                    "fingerprint" => {}
+                    "dead_if" | "encode" | "decode" if value.is_callable() || value.is_none() => {}
+                    "dead_if" | "encode" | "decode" => return Err(PyTypeError::new_err("expected a function")),
                     _ => return Err(PyTypeError::new_err(format!("unknown option {name:?}"))),
                 }
                 Ok(())
@@ -80,13 +82,21 @@ impl Options {
         self.given.as_ref().map_or_else(|| Ok(PyDict::new(py)), |given| given.bind(py).copy())
     }
 
+    /// A keyword argument that stays a Python object, unless it is absent or None.
+    pub(crate) fn object<'py>(
+        &self,
+        py: Python<'py>,
+        name: &str,
+    ) -> PyResult<Option<Bound<'py, PyAny>>> {
+        Ok(self.given(py)?.get_item(name)?.filter(|given| !given.is_none()))
+    }
+
     /// The function `dead_if`, for the library. Each question has a thread of its own.
     pub(crate) fn dead_if(
         &self,
         py: Python<'_>,
     ) -> PyResult<Option<impl Fn(HolderInfo) -> BoxFuture<'static, bool> + use<>>> {
-        let function = self.given(py)?.get_item("dead_if")?.filter(|given| !given.is_none());
-        let Some(function) = function else { return Ok(None) };
+        let Some(function) = self.object(py, "dead_if")? else { return Ok(None) };
         let ask = py.import("leaselock._asyncio")?.call_method1("blocking_check", (function,))?;
         let ask = Arc::new(ask.unbind());
         Ok(Some(move |holder: HolderInfo| {

@@ -18,7 +18,7 @@ use crate::store::{Quorum, Store};
 use crate::{convert, errors};
 
 /// A lock as plain data. Each call builds the library's lock again, so that it also works in a forked child.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Request {
     pub(crate) store: Arc<SharedStore>,
     pub(crate) session: Option<Session>,
@@ -27,7 +27,7 @@ pub(crate) struct Request {
     pub(crate) options: Options,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Kind {
     Lock,
     Read,
@@ -137,19 +137,19 @@ impl Request {
 impl Primitive {
     /// Acquires the lock. A limit of zero does not wait. Without a limit, the wait has no end.
     pub(crate) async fn acquire(self, limit: Option<Duration>) -> Result<Acquired> {
-        Ok(match self {
-            Self::Lock(lock) => Held::of(lock.acquire_timeout(limit).await?, Held::Lock),
-            Self::Read(lock) => Held::of(lock.read_timeout(limit).await?, Held::Lock),
-            Self::Write(lock) => Held::of(lock.write_timeout(limit).await?, Held::Write),
+        match self {
+            Self::Lock(lock) => Held::of(lock.acquire_timeout(limit).await, Held::Lock),
+            Self::Read(lock) => Held::of(lock.read_timeout(limit).await, Held::Lock),
+            Self::Write(lock) => Held::of(lock.write_timeout(limit).await, Held::Write),
             Self::Semaphore(semaphore, permits) => {
-                Held::of(semaphore.acquire_many_timeout(permits, limit).await?, Held::Lock)
+                Held::of(semaphore.acquire_many_timeout(permits, limit).await, Held::Lock)
             }
-            Self::All(locks) => Held::of(locks.acquire_timeout(limit).await?, Held::All),
-            Self::Quorum(lock) => Held::of(lock.acquire_timeout(limit).await?, Held::Lock),
+            Self::All(locks) => Held::of(locks.acquire_timeout(limit).await, Held::All),
+            Self::Quorum(lock) => Held::of(lock.acquire_timeout(limit).await, Held::Lock),
             Self::Election(election) => {
-                Held::of(election.campaign_timeout(limit).await?, Held::Leadership)
+                Held::of(election.campaign_timeout(limit).await, Held::Leadership)
             }
-        })
+        }
     }
 }
 

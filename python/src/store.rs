@@ -185,12 +185,19 @@ impl Store {
 
     /// Work that runs once per `key`, on all machines:
     /// `store.once("pay/42").run(pay)`. It also decorates functions; the key
-    /// can name their arguments: `@store.once("pay/{order}")`. The options ttl,
-    /// timeout, owner, note and max_hold are those of `lock`. After `retention`
-    /// seconds the work can run again; None means never.
+    /// can name their arguments: `@store.once("pay/{order}")`.
+    ///
+    /// - fingerprint: what was asked for, such as the amount. The same key with
+    ///   another fingerprint raises `FingerprintMismatch`. It is a value, or a
+    ///   function that gets the arguments of the work and returns one.
+    /// - encode, decode: two functions for results that are not plain JSON.
+    ///   `decode(encode(result))` must equal the result.
+    /// - retention: seconds after which the work can run again. None means
+    ///   never. This deletes nothing.
+    /// - The other options are those of `lock`.
     #[pyo3(
         signature = (key, **options),
-        text_signature = "($self, key, *, ttl=None, timeout=None, retention=None, owner=None, note=None, max_hold=None, dead_if=None)",
+        text_signature = "($self, key, *, ttl=None, timeout=None, fingerprint=None, encode=None, decode=None, retention=None, owner=None, note=None, max_hold=None, dead_if=None)",
     )]
     fn once(
         slf: &Bound<'_, Self>,
@@ -248,10 +255,19 @@ impl Store {
     }
 
     /// All locks whose name starts with `prefix`, for `for` and `async for`.
-    /// Each is a dict with the fields of `leaselock show --json`.
+    /// Each is a dict with the fields of `leaselock show --json`. The keys of
+    /// `once` are no locks: see `list_once`.
     #[pyo3(signature = (prefix = ""))]
     fn list(&self, py: Python<'_>, prefix: &str) -> PyResult<Items> {
         let found = self.0.live(py)?.list(prefix).boxed();
+        Ok(Items::new(found, convert::value))
+    }
+
+    /// All keys of `once` that start with `prefix`, for `for` and `async for`.
+    /// Each is a dict with the fields of `leaselock show --once --json`.
+    #[pyo3(signature = (prefix = ""))]
+    fn list_once(&self, py: Python<'_>, prefix: &str) -> PyResult<Items> {
+        let found = self.0.live(py)?.list_once(prefix).boxed();
         Ok(Items::new(found, convert::value))
     }
 

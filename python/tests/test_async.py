@@ -217,7 +217,7 @@ def test_each_waiting_method_has_a_coroutine():
         leaselock.ShardWorker: {"check", "on_lost", "lost_async"},
         leaselock.Store: {
             *("lock", "read_lock", "write_lock", "semaphore", "lock_all", "election", "once", "shards"),
-            *("latch", "barrier", "list", "names", "objects"),
+            *("latch", "barrier", "list", "list_once", "names", "objects"),
         },
     }
     for kind, known in plain.items():

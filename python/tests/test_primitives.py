@@ -210,15 +210,6 @@ def test_contradictory_polling_is_refused(store):
         store.lock("x", polling=leaselock.Polling(shortest=2, longest=1)).acquire()
 
 
-def test_forgotten_work_runs_again(store):
-    once = store.once("x")
-    assert once.run(lambda: 1) == 1
-    with pytest.raises(ValueError, match="force"):
-        once.forget()
-    assert once.forget(force=True, reason="test")["holder"] is None
-    assert once.run(lambda: 2) == 2
-
-
 def test_lost_session_raises_and_calls_back(store, tmp_path):
     def delete_sessions():
         shutil.rmtree((tmp_path / "locks/.leaselock/sessions").rename(tmp_path / "gone"))
@@ -241,21 +232,6 @@ def test_lost_session_raises_and_calls_back(store, tmp_path):
             delete_sessions()
             eventually("the loss is noticed", lambda: not session.is_held)
             raise KeyError("own")
-
-
-def test_result_that_cannot_be_recorded_releases_the_key(store):
-    assert store.once("long").run(lambda: "x" * 60_000) == store.once("long").run(lambda: "") == "x" * 60_000
-    failed = []
-    for result, error in [
-        (object(), TypeError),
-        (float("nan"), ValueError),
-        ("x" * 70_000, leaselock.InvalidOptions),
-    ]:
-        with pytest.raises(error) as raised:
-            store.once("x").run(lambda: result)
-        failed.append(raised.value)
-    # Stored exceptions do not keep the key.
-    assert store.once("x", timeout=PATIENCE).run(lambda: 1) == 1 and len(failed) == 3
 
 
 def test_once_checks_its_options_and_key_at_once(store):

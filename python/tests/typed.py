@@ -100,6 +100,14 @@ def pay_once(store: leaselock.Store) -> str:
     return pay(7)
 
 
+def pay_with_key(store: leaselock.Store, url: str) -> str:
+    @store.once("pay/{order}", fingerprint=lambda order, cents: cents)
+    def pay(order: str, cents: int, *, guard: leaselock.Run) -> str:
+        return guard.key
+
+    return pay(leaselock.escape(url), 5)
+
+
 def several(stores: list[leaselock.Store]) -> dict[str, int]:
     with leaselock.Quorum(stores).lock("x", ttl=10) as guard:
         return guard.tokens

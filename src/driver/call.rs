@@ -49,9 +49,9 @@ impl Client {
 }
 
 impl AcquireRequest {
-    /// As [`acquire`](Self::acquire), for a primitive without results.
-    pub(crate) async fn attempt(&self, options: &LockOptions, wait: Wait) -> Result<Attempt> {
-        self.acquire(options, wait).await?.attempt(&self.name)
+    /// As [`acquire`](Self::acquire), for a primitive without results. A busy lock is an error.
+    pub(crate) async fn guard(&self, options: &LockOptions, wait: Wait) -> Result<LockGuard> {
+        self.acquire(options, wait).await?.into_guard(&self.name)
     }
 
     /// # Errors
@@ -180,39 +180,6 @@ impl Wait {
     }
 }
 
-/// The result of a call that does not wait forever.
-#[derive(Debug)]
-#[must_use = "another owner may hold the lock"]
-pub enum Attempt<G = LockGuard> {
-    /// The lock is acquired.
-    Acquired(G),
-    /// Another owner holds the lock. This is the lock's record.
-    Held(Box<LockInfo>),
-}
-
-impl<G> Attempt<G> {
-    /// The guard, if the lock was acquired.
-    pub fn acquired(self) -> Option<G> {
-        match self {
-            Self::Acquired(guard) => Some(guard),
-            Self::Held(_) => None,
-        }
-    }
-
-    pub(crate) fn map<H>(self, change: impl FnOnce(G) -> H) -> Attempt<H> {
-        match self {
-            Self::Acquired(guard) => Attempt::Acquired(change(guard)),
-            Self::Held(info) => Attempt::Held(info),
-        }
-    }
-
-    /// The guard of a call that waits forever.
-    pub(crate) fn certain(self) -> Result<G> {
-        self.acquired()
-            .ok_or_else(|| Error::new(ErrorKind::Internal, "a wait without a limit has ended"))
-    }
-}
-
 /// The result of an acquisition of any kind.
 #[derive(Debug)]
 pub(crate) enum AcquireOutcome {
@@ -224,11 +191,11 @@ pub(crate) enum AcquireOutcome {
 }
 
 impl AcquireOutcome {
-    /// The same for a primitive without results.
-    pub(crate) fn attempt(self, name: &str) -> Result<Attempt> {
+    /// The guard, for a primitive without results. A busy lock is an error.
+    pub(crate) fn into_guard(self, name: &str) -> Result<LockGuard> {
         match self {
-            Self::Acquired(guard) => Ok(Attempt::Acquired(guard)),
-            Self::Outside(known, _) => Ok(Attempt::Held(known.info(name))),
+            Self::Acquired(guard) => Ok(guard),
+            Self::Outside(known, _) => Err(Error::busy(*known.info(name))),
             Self::Done(_) => Err(Error::new(ErrorKind::Internal, "a lock has a result")),
         }
     }
@@ -251,18 +218,20 @@ macro_rules! waiting_methods {
     ) => {
         $(#[$said])+
         pub async fn $name(&self, $($argument: $kind),*) -> Result<$guard> {
-            self.$contend($($argument,)* $crate::machine::Wait::Forever).await?.certain()
+            self.$contend($($argument,)* $crate::machine::Wait::Forever).await
         }
 
         #[doc = concat!("As [`", stringify!($name), "`](Self::", stringify!($name), "), without waiting.")]
         ///
         /// # Errors
-        #[doc = concat!("As [`", stringify!($name), "`](Self::", stringify!($name), "), but after four")]
+        /// [`Busy`](crate::ErrorKind::Busy) if another owner is in the way; the error names the
+        /// [holder](crate::Error::holder).
+        #[doc = concat!("Otherwise as [`", stringify!($name), "`](Self::", stringify!($name), "), but after four")]
         /// failures of the store.
         ///
         /// # Cancel safety
         #[doc = concat!("As [`", stringify!($name), "`](Self::", stringify!($name), ").")]
-        pub async fn $try_name(&self, $($argument: $kind),*) -> Result<$crate::driver::Attempt<$guard>> {
+        pub async fn $try_name(&self, $($argument: $kind),*) -> Result<$guard> {
             self.$contend($($argument,)* $crate::machine::Wait::No).await
         }
 
@@ -270,7 +239,9 @@ macro_rules! waiting_methods {
         /// most `limit`. A limit of zero does not wait; `None` waits forever.
         ///
         /// # Errors
-        #[doc = concat!("As [`", stringify!($name), "`](Self::", stringify!($name), "), but a store that")]
+        /// [`Busy`](crate::ErrorKind::Busy) if another owner is still in the way at the limit; the error names
+        /// the [holder](crate::Error::holder).
+        #[doc = concat!("Otherwise as [`", stringify!($name), "`](Self::", stringify!($name), "), but a store that")]
         /// does not answer is retried until the limit.
         ///
         /// # Cancel safety
@@ -279,7 +250,7 @@ macro_rules! waiting_methods {
             &self,
             $($argument: $kind,)*
             limit: impl Into<Option<std::time::Duration>>,
-        ) -> Result<$crate::driver::Attempt<$guard>> {
+        ) -> Result<$guard> {
             let wait = $crate::machine::Wait::of(limit.into(), &**self.clock());
             self.$contend($($argument,)* wait).await
         }

@@ -24,7 +24,6 @@ use std::time::Duration;
 use object_store::path::Path;
 use tokio::sync::{oneshot, watch};
 
-pub use crate::driver::call::Attempt;
 pub(crate) use crate::driver::call::{AcquireOutcome, AcquireRequest, waiting_methods};
 use crate::driver::client::Client;
 use crate::driver::host::{HostTurns, Listener};

@@ -71,7 +71,7 @@ pub(crate) async fn open_session(
 ) -> Result<Arc<SessionHandle>> {
     let id = HolderId::from_random(client.store.rng.bits());
     let request = client.target(Kind::Session, id.to_string());
-    let guard = request.attempt(options, wait).await?.certain()?;
+    let guard = request.guard(options, wait).await?;
     let (state, mut states) = (Arc::clone(&guard.state), client.sessions.states.lock());
     states.retain(|_, state| state.is_live());
     states.insert(id, Arc::clone(&state));

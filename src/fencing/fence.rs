@@ -1,5 +1,7 @@
 //! Writes under a fencing token.
 
+use std::fmt;
+
 use bytes::Bytes;
 use object_store::path::Path;
 use object_store::{Attributes, UpdateVersion};
@@ -19,13 +21,22 @@ use crate::types::token::FencingToken;
 ///
 /// It outlives its guard: the store alone judges its writes. Until a later holder claims an object, a write
 /// can only replace content that this holder knows, even without a lease.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Fence {
     objects: Objects,
     token: FencingToken,
     /// Only a guard has one.
     lease: Option<LeaseWatch>,
     attributes: Attributes,
+}
+
+impl fmt::Debug for Fence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Fence")
+            .field("token", &self.token.get())
+            .field("objects", &self.objects)
+            .finish_non_exhaustive()
+    }
 }
 
 impl LockGuard {
@@ -135,13 +146,21 @@ impl Fence {
 }
 
 /// An object with a holder's token on it: see [`Fence::claim`].
-#[derive(Debug)]
 pub struct Claimed {
     fence: Fence,
     path: Path,
     stored: FencedObject,
     /// Writes of this claim with an unknown outcome.
     unresolved: Vec<WriteId>,
+}
+
+impl fmt::Debug for Claimed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Claimed")
+            .field("path", &self.path.as_ref())
+            .field("token", &self.token().get())
+            .finish_non_exhaustive()
+    }
 }
 
 impl Claimed {

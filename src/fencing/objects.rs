@@ -1,5 +1,6 @@
 //! Objects on a store, changed by compare-and-swap.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,13 +39,21 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 /// readers ignore blanks at the end, and [`read`](Self::read) removes them. For files that end in a footer,
 /// such as Parquet, use [`put_new`](crate::fencing::Fence::put_new): it adds none. See also
 /// [`etags_are_unique`](Self::etags_are_unique).
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Objects {
     /// Runs the requests. A `LeaseStore` has no tasks.
     client: Option<Arc<Client>>,
     store: Arc<RecordStore>,
     timeout: Duration,
     etags_are_unique: bool,
+}
+
+impl fmt::Debug for Objects {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Objects")
+            .field("prefix", &self.store.prefix.as_ref())
+            .finish_non_exhaustive()
+    }
 }
 
 impl Objects {
@@ -181,8 +190,17 @@ impl Objects {
 }
 
 /// An object as it was read.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Object(FencedObject);
+
+impl fmt::Debug for Object {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Object")
+            .field("bytes", &self.bytes().len())
+            .field("token", &self.token())
+            .finish_non_exhaustive()
+    }
+}
 
 impl Object {
     /// The content.

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 use crate::lease::state::{LeasePhase, LeaseState, LeaseWatch, LossReason};
 use crate::protocol::once::Finish;
-use crate::record::{PastHolder, Payload};
+use crate::record::{Explanation, PastHolder, Payload};
 use crate::types::error::{Error, ErrorKind, Result, shut_down};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
@@ -32,11 +32,20 @@ use crate::types::token::FencingToken;
 /// Dropping the guard releases the lock in the background, in and outside a runtime. A process that exits at
 /// once may leave the lock to expire. To be sure, call [`release`](Self::release), or
 /// [`Store::shutdown`](crate::Store::shutdown) before the exit.
-#[derive(Debug)]
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct LockGuard {
     pub(crate) state: Arc<LeaseState>,
     pub(crate) writer: Arc<dyn LeaseWriter>,
+}
+
+impl fmt::Debug for LockGuard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LockGuard")
+            .field("name", &self.name())
+            .field("token", &self.token().get())
+            .field("held", &self.is_held())
+            .finish_non_exhaustive()
+    }
 }
 
 /// How a release ended.
@@ -70,10 +79,22 @@ pub enum Order {
 pub enum Exit {
     #[default]
     Release,
+    /// A release that tells the history why it happened.
+    Explained(Box<Explanation>),
     /// A release of a guard that no work has used.
     Abandon,
     /// The result of the work replaces the holder.
     Finish(Box<Finish>),
+}
+
+impl Exit {
+    pub(crate) fn explained(explanation: Explanation) -> Self {
+        Self::Explained(Box::new(explanation))
+    }
+
+    pub(crate) fn records_result(&self) -> bool {
+        matches!(self, Self::Finish(_))
+    }
 }
 
 /// An order of a guard, with the receiver of its result.
@@ -334,6 +355,19 @@ impl LockGuard {
         self.exit(Exit::Release).await
     }
 
+    /// As [`release`](Self::release), and notes in the lock's [history](crate::LockInfo::history) why the hold
+    /// ended, for example that the job was stopped because it took too long. A reason of more than 1,024 bytes is
+    /// cut.
+    ///
+    /// # Errors
+    /// As [`release`](Self::release).
+    ///
+    /// # Cancel safety
+    /// As [`release`](Self::release).
+    pub async fn release_with_reason(self, reason: impl Into<String>) -> Result<ReleaseOutcome> {
+        self.exit(Exit::explained(Explanation::released(reason.into()))).await
+    }
+
     /// Releases a lock that no work has used. The next holder learns how the hold before this one ended.
     pub(crate) fn abandon(self) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
         self.exit(Exit::Abandon)
@@ -360,12 +394,17 @@ impl LockGuard {
         exit: Exit,
     ) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
         let (begun, (done, answer)) = (self.state.begin_release(), oneshot::channel());
+        let records_result = exit.records_result();
         if begun.is_ok() || self.state.stop_broken() {
             Arc::clone(&self.writer).submit(Command::Exit(exit, Some(done)), true);
         }
         async move {
-            let outcome = answer.await.unwrap_or(Ok(ReleaseOutcome::Unconfirmed));
-            begun.map_or_else(|reason| Ok(ReleaseOutcome::AlreadyLost(reason)), |_| outcome)
+            match (begun, answer.await) {
+                (Ok(_), answer) => answer.unwrap_or(Ok(ReleaseOutcome::Unconfirmed)),
+                // A broken run may have recorded its result all the same (hazard H55).
+                (Err(_), Ok(outcome)) if records_result => outcome,
+                (Err(reason), _) => Ok(ReleaseOutcome::AlreadyLost(reason)),
+            }
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The request for a plain lease, and the lease.
 
+use std::fmt;
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
@@ -20,12 +21,21 @@ use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
 
 /// The options of one [acquisition](crate::LeaseStore::acquire).
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct LeaseRequest {
     pub(super) name: String,
     /// Only for a read-write lock.
     pub(super) mode: Option<Mode>,
     pub(super) options: LockOptions,
+}
+
+impl fmt::Debug for LeaseRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LeaseRequest")
+            .field("name", &self.name)
+            .field("mode", &self.mode)
+            .finish_non_exhaustive()
+    }
 }
 
 impl LeaseRequest {
@@ -57,13 +67,22 @@ impl LeaseRequest {
 /// Store it after each renewal, and restore it once. Call [`confirm`](crate::LeaseStore::confirm) before you trust a
 /// restored lease: it may have been released since. Of two copies, one is lost at its next renewal. Until then,
 /// both hold the lock.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 pub struct LeaseGrant {
     name: String,
     holder: HolderId,
     token: FencingToken,
     pub(super) ttl: Duration,
     pub(super) state: Mutex<GrantState>,
+}
+
+impl fmt::Debug for LeaseGrant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LeaseGrant")
+            .field("name", &self.name)
+            .field("token", &self.token.get())
+            .finish_non_exhaustive()
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -19,7 +19,7 @@ use object_store::path::Path;
 use crate::driver::client::IDLE_RECORDS;
 use crate::driver::edit::RecordAccess;
 use crate::driver::list;
-use crate::driver::{Attempt, ask_time, token_start};
+use crate::driver::{ask_time, token_start};
 use crate::fencing::Objects;
 use crate::inspect::LockInfo;
 use crate::lease::guard::{ReleaseOutcome, lost};
@@ -46,28 +46,34 @@ use crate::types::holder::{HolderId, Nonce};
 /// No call has a timeout: use your runtime's. You may drop any future.
 ///
 /// ```
-/// # use leaselock::{Attempt, LeaseRequest, LeaseStore};
+/// # use leaselock::{LeaseRequest, LeaseStore};
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> leaselock::Result<()> {
 /// # let (bucket, compact) = (std::sync::Arc::new(object_store::memory::InMemory::new()), async || ());
 /// let leases = LeaseStore::new(bucket, "locks");
-/// if let Attempt::Acquired(lease) = leases.acquire(&LeaseRequest::lock("compactor")).await? {
-///     tokio::select! {
-///         biased; // after a pause, the loss comes first
-///         lost = leases.keep(&lease, tokio::time::sleep) => lost?,
-///         () = compact() => {}
-///     }
-///     leases.release(&lease).await?;
+/// let lease = leases.acquire(&LeaseRequest::lock("compactor")).await?; // fails if the lock is busy
+/// tokio::select! {
+///     biased; // after a pause, the loss comes first
+///     lost = leases.keep(&lease, tokio::time::sleep) => lost?,
+///     () = compact() => {}
 /// }
+/// leases.release(&lease).await?;
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Debug)]
 pub struct LeaseStore {
     records: Arc<RecordStore>,
     known: Mutex<HashMap<Path, Known>>,
     /// The identities of acquisitions whose write may still land. The next call with equal terms continues one.
     in_doubt: Mutex<HashMap<EntryTerms, HolderId>>,
+}
+
+impl fmt::Debug for LeaseStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LeaseStore")
+            .field("prefix", &self.records.prefix.as_ref())
+            .finish_non_exhaustive()
+    }
 }
 
 /// The parts of an entry that no renewal changes: its record, mode and TTL.
@@ -110,13 +116,14 @@ impl LeaseStore {
     /// acquisition of a new name needs more requests, for the store's time.
     ///
     /// # Errors
+    /// - [`Busy`](ErrorKind::Busy): another owner holds the lock. The error names the [holder](Error::holder).
     /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the write may have landed, or may still land. Repeat the
     ///   request: the next call recognises the write. If you do not, the lock is free after its TTL.
     /// - Other kinds: as for [`Lock::acquire`](crate::Lock::acquire).
     ///
     /// # Cancel safety
     /// Dropping the future is like `Unconfirmed`.
-    pub async fn acquire(&self, request: &LeaseRequest) -> Result<Attempt<LeaseGrant>> {
+    pub async fn acquire(&self, request: &LeaseRequest) -> Result<LeaseGrant> {
         let (store, name, config) = (&self.records, &request.name, request.options.check()?);
         let record = self.record(Kind::Lock, name)?;
         let kind = if request.mode.is_some() { Kind::RwLock } else { Kind::Lock };
@@ -165,13 +172,13 @@ impl LeaseStore {
                 }
                 _ => {
                     call.id = None;
-                    return Ok(Attempt::Held(seen.info(name)));
+                    return Err(Error::busy(*seen.info(name)));
                 }
             };
             if record.save(&seen, &next).await? {
                 call.id = None;
                 let entry = next.lease(intent.id).expect("an acquisition writes its entry");
-                return Ok(Attempt::Acquired(LeaseGrant::new(name.clone(), entry, now)));
+                return Ok(LeaseGrant::new(name.clone(), entry, now));
             }
         }
     }

@@ -375,6 +375,10 @@ impl Held {
     /// An unused first guard is not handed on: the next holder has to learn how the hold before it ended.
     fn may_pass(&self, moment: &Moment<'_>) -> bool {
         let is_used = self.leaving.as_ref().is_some_and(|leaving| leaving.exit == Exit::Release);
+        // A hand-off writes nothing, so the history would never get the holder's reason.
+        if self.leaving.as_ref().is_some_and(|leaving| matches!(leaving.exit, Exit::Explained(_))) {
+            return false;
+        }
         (is_used || self.was_handed_off()) && !self.own.unresolved && self.is_sound(moment)
     }
 

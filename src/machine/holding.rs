@@ -332,7 +332,10 @@ impl Local {
     /// Forgets an entry, and answers all orders of its guard.
     pub(super) fn remove(&mut self, place: usize, mut outcome: Result<ReleaseOutcome>) {
         let held = self.held.remove(place);
-        if let Some(BreakMark { by, reason, .. }) = held.broken.map(|mark| *mark) {
+        // A broken run can still record its result, so its caller needs the true outcome of that write.
+        let records_result = held.leaving.as_ref().is_some_and(|it| it.exit.records_result());
+        if let (Some(mark), false) = (held.broken, records_result) {
+            let BreakMark { by, reason, .. } = *mark;
             outcome = Ok(ReleaseOutcome::AlreadyLost(LossReason::Broken { by, reason }));
         }
         let mut reason = LossReason::Expired;
@@ -441,7 +444,7 @@ impl Held {
 
 impl Leaving {
     fn reply(self, outcome: Result<ReleaseOutcome>) -> Result<Reply> {
-        if !matches!(self.exit, Exit::Finish(_)) {
+        if !self.exit.records_result() {
             return outcome.map(Reply::Released);
         }
         match (outcome, self.failure) {

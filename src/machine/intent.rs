@@ -115,10 +115,15 @@ impl Held {
             let own = found.to_mut().holders.iter_mut().filter(|lease| lease.id == self.own.id);
             own.for_each(|lease| lease.acquired_at = at);
         }
-        match exit {
-            Exit::Finish(result) if self.broken.is_none() => {
-                finish(&found, self.own, result, now.wall)
+        if let Exit::Explained(explanation) = exit {
+            for lease in &mut found.to_mut().holders {
+                if lease.id == self.own.id {
+                    lease.explanation = Some(explanation.clone());
+                }
             }
+        }
+        match exit {
+            Exit::Finish(result) => finish(&found, self.own, result, now.wall),
             Exit::Abandon if !self.was_handed_off() => {
                 Ok(remove(&found, self.own.id, Ended::Abandoned, now.wall))
             }

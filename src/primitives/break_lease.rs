@@ -1,4 +1,4 @@
-//! Force-release: an operator or a witness ends the lease of another process, or forgets a result.
+//! Force-release: an operator or a witness ends the lease of another process.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::primitives::lock::Lock;
 use crate::primitives::once::Once;
 use crate::protocol::expiry::{LeaseVerdict, Sessions, judge, session};
 use crate::protocol::lock::{Gone, break_lease, reason_gone, remove};
-use crate::record::{BreakMark, Ended, Kind, Lease, Record, key};
+use crate::record::{BreakMark, Ended, Kind, Lease, MAX_TEXT, Record, key};
 use crate::storage::{RecordStore, check_counter};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::{HolderId, Owner};
@@ -58,9 +58,6 @@ pub struct BreakOutcome {
 }
 
 impl Break {
-    /// Longest reason or name, in bytes.
-    const MAX_TEXT: usize = 1024;
-
     /// Breaks only the holder with this token. A holder that came later is safe.
     pub fn expecting(token: FencingToken) -> Self {
         Self { expected: Some(token), ..Self::force() }
@@ -133,19 +130,22 @@ impl Lock {
 }
 
 impl Once {
-    /// Ends a run, or forgets a result: the next caller runs the work. The expected token is that of the run,
-    /// also for its result.
+    /// Stops a run that hangs, as [`Lock::break_lease`] stops a holder. Once the run has stopped, the next caller
+    /// runs the work.
     ///
-    /// The token counter stays. The history shows the end of a run; only the log shows a forgotten result.
+    /// A break never erases a success, so it is safe if the run finishes just as you decide to stop it. If the run
+    /// was first, this call fails. If the break was first and the work returns before the run has stopped, its
+    /// result is still recorded. The exception is [`Break::now`], which lets another run begin at once. To run
+    /// finished work again, use [`forget`](Self::forget).
     ///
     /// # Errors
-    /// - [`NotHeld`](ErrorKind::NotHeld): there is no run and no result.
-    /// - [`TokenMismatch`](ErrorKind::TokenMismatch): they are another run's.
+    /// - [`NotHeld`](ErrorKind::NotHeld): nothing is running, for example because the run has finished.
+    /// - [`TokenMismatch`](ErrorKind::TokenMismatch): another run is under way.
     /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord): as for [`Lock::break_lease`].
     ///
     /// # Cancel safety
     /// Dropping the future does not stop a break that has begun.
-    pub async fn forget(&self, order: Break) -> Result<BreakOutcome> {
+    pub async fn break_lease(&self, order: Break) -> Result<BreakOutcome> {
         run(&self.target, order, true).await
     }
 
@@ -217,13 +217,8 @@ enum SessionFate {
 impl<R: RecordAccess> Breaker<'_, R> {
     pub(crate) async fn execute(&self, kind: Kind) -> Result<BreakOutcome> {
         let Self { store, handle, name, order, .. } = self;
-        if order.reason.iter().chain(&order.by).any(|text| text.len() > Break::MAX_TEXT) {
-            let message = format!("the reason or name has more than {} bytes", Break::MAX_TEXT);
-            return Err(Error::new(ErrorKind::InvalidOptions, message));
-        }
+        let by = Some(author(order.by.as_deref(), order.reason.as_deref())?);
         store.ensure_rewritable().await?;
-        let this_process = || Some(Owner::of_this_process(String::new(), None).to_string());
-        let by = order.by.clone().or_else(this_process);
         let mark = |holder: &HolderInfo| BreakMark {
             id: holder.id,
             by: by.clone(),
@@ -355,10 +350,28 @@ impl<R: RecordAccess> Breaker<'_, R> {
     }
 }
 
+/// The name of an operator for the history: `by`, or else this process and its host.
+///
+/// # Errors
+/// The name or the operator's reason is too long for a record.
+pub(super) fn author(by: Option<&str>, reason: Option<&str>) -> Result<String> {
+    if by.into_iter().chain(reason).any(|text| text.len() > MAX_TEXT) {
+        let message = format!("the reason or name has more than {MAX_TEXT} bytes");
+        return Err(Error::new(ErrorKind::InvalidOptions, message));
+    }
+    let this_process = || Owner::of_this_process(String::new(), None).to_string();
+    Ok(by.map_or_else(this_process, str::to_owned))
+}
+
 /// Refuses a record without a holder, or without the expected one.
 fn check_expected(name: &str, record: &Record, expected: Option<FencingToken>) -> Result<()> {
-    let holders = record.holders.iter().map(|lease| lease.token);
-    let present: Vec<_> = holders.chain(record.done.as_ref().map(|done| done.token)).collect();
+    if let Some(done) = &record.done {
+        let why = format!("its run with token {} has finished", done.token);
+        return Err(not_held(name, &why).with_hint(
+            "nothing was changed; `forget` erases the result, so that the work runs again",
+        ));
+    }
+    let present: Vec<_> = record.holders.iter().map(|lease| lease.token).collect();
     let Some(&found) = present.first() else {
         let why = match record.kind == Kind::Latch {
             true => format!("it is {}, which nobody holds", record.kind.described()),

@@ -1,5 +1,6 @@
 //! [`Latch`] opens when enough members have arrived. [`Barrier`] names a latch for each round.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,11 +38,21 @@ use crate::types::error::{Error, ErrorKind, Result};
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Latch {
     client: Arc<Client>,
     name: String,
     needed: u32,
+}
+
+impl fmt::Debug for Latch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Latch")
+            .field("name", &self.name)
+            .field("store", &self.client.url)
+            .field("needed", &self.needed)
+            .finish_non_exhaustive()
+    }
 }
 
 /// A latch at the time of a read.
@@ -61,14 +72,11 @@ pub struct LatchInfo {
     pub members: Vec<Arrival>,
 }
 
-/// The result of a wait with a limit.
-#[derive(Clone, Debug)]
-#[must_use = "the wait may have timed out"]
-pub enum LatchWaitResult {
-    /// All members have arrived.
-    Open(LatchInfo),
-    /// Members were missing at the limit.
-    TimedOut(LatchInfo),
+impl Error {
+    /// Who had arrived at a latch, if this error is the [`Busy`](ErrorKind::Busy) of [`Latch::wait_timeout`].
+    pub fn latch_info(&self) -> Option<&LatchInfo> {
+        self.detail()
+    }
 }
 
 impl LatchInfo {
@@ -121,17 +129,15 @@ impl Latch {
         self.wait_timeout(None).await.map(drop)
     }
 
-    /// As [`wait`](Self::wait), for at most `limit`.
+    /// As [`wait`](Self::wait), for at most `limit`. Returns the open latch with its members.
     ///
     /// # Errors
-    /// As [`wait`](Self::wait), but a store that does not answer is retried until the limit.
+    /// [`Busy`](ErrorKind::Busy) if members are missing at the limit; [`Error::latch_info`] says who has arrived.
+    /// Otherwise as [`wait`](Self::wait), but a store that does not answer is retried until the limit.
     ///
     /// # Cancel safety
     /// Cancel safe.
-    pub async fn wait_timeout(
-        &self,
-        limit: impl Into<Option<Duration>>,
-    ) -> Result<LatchWaitResult> {
+    pub async fn wait_timeout(&self, limit: impl Into<Option<Duration>>) -> Result<LatchInfo> {
         let wait = Wait::of(limit.into(), &*self.client.store.clock);
         self.client.call_cancellable(Box::pin(self.clone().poll(self.record()?, wait))).await
     }
@@ -204,7 +210,7 @@ impl Latch {
         Ok(edited.await?.known)
     }
 
-    async fn poll(self, record: RecordHandle, wait: Wait) -> Result<LatchWaitResult> {
+    async fn poll(self, record: RecordHandle, wait: Wait) -> Result<LatchInfo> {
         let clock = &self.client.store.clock;
         let mut pauses = Backoff::new(POLLING, Arc::clone(&self.client.store.rng));
         let (mut outage, mut known, mut arrived) = (StoreOutage::default(), Known::default(), 0);
@@ -214,8 +220,13 @@ impl Latch {
             let polled = record.poll(&mut known, limit).await.and_then(|()| self.matching(&known));
             let now = clock.now().boot;
             match polled {
-                Ok(info) if info.is_open => return Ok(LatchWaitResult::Open(info)),
-                Ok(info) if wait.is_over(now) => return Ok(LatchWaitResult::TimedOut(info)),
+                Ok(info) if info.is_open => return Ok(info),
+                Ok(info) if wait.is_over(now) => {
+                    let LatchInfo { name, arrived, needed, .. } = &info;
+                    let message =
+                        format!("{name:?} is not open yet: {arrived} of {needed} have arrived");
+                    return Err(Error::new(ErrorKind::Busy, message).with_detail(info));
+                }
                 Ok(info) => {
                     outage.end();
                     if std::mem::replace(&mut arrived, info.arrived) != info.arrived {

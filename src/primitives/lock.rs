@@ -1,8 +1,9 @@
 //! [`Lock`]: one holder at a time.
 
+use std::fmt;
 use std::time::Duration;
 
-use crate::driver::{AcquireRequest, Attempt};
+use crate::driver::AcquireRequest;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
 use crate::machine::Wait;
@@ -24,10 +25,19 @@ use crate::types::error::Result;
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Lock {
     pub(super) target: AcquireRequest,
     pub(super) options: LockOptions,
+}
+
+impl fmt::Debug for Lock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Lock")
+            .field("name", &self.target.name)
+            .field("store", &self.target.client.url)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Lock {
@@ -106,32 +116,54 @@ impl Lock {
     /// the lock released. A future that was polled once, and is then neither polled nor dropped, may
     /// receive the lock from another task of this process, and keeps it.
     pub async fn acquire(&self) -> Result<LockGuard> {
-        self.target.attempt(&self.options, Wait::Forever).await?.certain()
+        self.target.guard(&self.options, Wait::Forever).await
     }
 
     /// As [`acquire`](Self::acquire), without waiting.
     ///
+    /// A busy lock is an error, as with tokio's `try_lock`, so `?` never lets your code go on without the lock.
+    ///
+    /// ```
+    /// use leaselock::ErrorKind;
+    ///
+    /// # async fn nightly(lock: leaselock::Lock) -> leaselock::Result<()> {
+    /// match lock.try_acquire().await {
+    ///     Ok(guard) => println!("working with token {}", guard.token()),
+    ///     Err(error) if error.kind() == ErrorKind::Busy => println!("skipped, because {error}"),
+    ///     Err(error) => return Err(error),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
-    /// As [`acquire`](Self::acquire), but after four failures of the store.
+    /// [`Busy`](ErrorKind::Busy) if another owner holds the lock; the error names the
+    /// [holder](crate::Error::holder). Otherwise as [`acquire`](Self::acquire), but after four failures of the
+    /// store.
     ///
     /// # Cancel safety
     /// As [`acquire`](Self::acquire).
-    pub async fn try_acquire(&self) -> Result<Attempt> {
-        self.target.attempt(&self.options, Wait::No).await
+    pub async fn try_acquire(&self) -> Result<LockGuard> {
+        self.target.guard(&self.options, Wait::No).await
     }
 
     /// As [`acquire`](Self::acquire), waiting for at most `limit`. A limit of zero does not wait; `None` waits forever.
     ///
     /// # Errors
-    /// As [`acquire`](Self::acquire), but a store that does not answer is retried until the limit.
+    /// [`Busy`](ErrorKind::Busy) if another owner still holds the lock at the limit; the error names the
+    /// [holder](crate::Error::holder). Otherwise as [`acquire`](Self::acquire), but a store that does not answer
+    /// is retried until the limit.
     ///
     /// # Cancel safety
     /// As [`acquire`](Self::acquire).
-    pub async fn acquire_timeout(&self, limit: impl Into<Option<Duration>>) -> Result<Attempt> {
-        self.target.attempt(&self.options, Wait::of(limit.into(), &**self.clock())).await
+    pub async fn acquire_timeout(&self, limit: impl Into<Option<Duration>>) -> Result<LockGuard> {
+        self.target.guard(&self.options, Wait::of(limit.into(), &**self.clock())).await
     }
 
     /// Acquires the lock, runs `work`, and releases the lock. A loss of the lease drops the work at once.
+    ///
+    /// Write the work as `async |guard| { … }`. The older form `|guard| async move { … }` does not compile,
+    /// because its future cannot borrow the guard.
     ///
     /// # Errors
     /// As [`acquire`](Self::acquire); also as [`LockGuard::run`], until the release.

@@ -8,19 +8,21 @@
 //! acquisition.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures::future::{FutureExt, join_all, select_all, try_join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
 
-use crate::driver::{AcquireRequest, Attempt, waiting_methods};
+use crate::driver::{AcquireRequest, waiting_methods};
 use crate::fencing::{Fence, Objects};
-use crate::lease::guard::{LockGuard, ReleaseOutcome};
+use crate::lease::guard::{Exit, LockGuard, ReleaseOutcome};
 use crate::lease::options::{LeaseConfig, LockOptions};
 use crate::lease::state::{LeaseWatch, LossReason};
 use crate::machine::Wait;
 use crate::primitives::methods::common_setters;
+use crate::record::Explanation;
 use crate::record::{Kind, PastHolder, key};
 use crate::runtime::clock::{Clock, timeout};
 use crate::types::error::{Error, ErrorKind, Result};
@@ -46,12 +48,21 @@ use crate::types::token::FencingToken;
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct MultiLock {
     /// Each lock has this request, with its name.
     target: AcquireRequest,
     names: BTreeSet<String>,
     options: LockOptions,
+}
+
+impl fmt::Debug for MultiLock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MultiLock")
+            .field("names", &self.names)
+            .field("store", &self.target.client.url)
+            .finish_non_exhaustive()
+    }
 }
 
 impl MultiLock {
@@ -86,14 +97,14 @@ impl MultiLock {
         &self.target.client.store.clock
     }
 
-    async fn contend(&self, limit: Wait) -> Result<Attempt<MultiLockGuard>> {
+    async fn contend(&self, limit: Wait) -> Result<MultiLockGuard> {
         let terms = self.check()?;
         loop {
             let mut guards = Vec::with_capacity(self.names.len());
             let answer = self.acquire_each(limit, &mut guards).await;
             self.release(guards, terms.usual_request()).await;
-            if let Some(attempt) = answer? {
-                return Ok(attempt);
+            if let Some(all) = answer? {
+                return Ok(all);
             }
         }
     }
@@ -116,20 +127,17 @@ impl MultiLock {
         &self,
         limit: Wait,
         guards: &mut Vec<LockGuard>,
-    ) -> Result<Option<Attempt<MultiLockGuard>>> {
+    ) -> Result<Option<MultiLockGuard>> {
         let options =
             LockOptions { no_local_handoff: true, no_queue: true, ..self.options.clone() };
         let mut losses = FuturesUnordered::new();
         for name in &self.names {
             let request = AcquireRequest { name: name.clone(), ..self.target.clone() };
-            let contending = request.attempt(&options, limit);
+            let contending = request.guard(&options, limit);
             let guard = tokio::select! {
                 biased;
                 Some(_) = losses.next() => return Ok(None),
-                contended = contending => match contended? {
-                    Attempt::Acquired(guard) => guard,
-                    Attempt::Held(info) => return Ok(Some(Attempt::Held(info))),
-                },
+                contended = contending => contended?,
             };
             // The wait for the other locks is not part of the hold.
             guard.state.delay_max_hold(Duration::MAX);
@@ -142,7 +150,7 @@ impl MultiLock {
         for LockGuard { state, .. } in guards.iter() {
             state.delay_max_hold(state.held_for());
         }
-        Ok(Some(Attempt::Acquired(MultiLockGuard { guards: std::mem::take(guards) })))
+        Ok(Some(MultiLockGuard { guards: std::mem::take(guards) }))
     }
 
     /// Releases the locks, and waits up to `limit`. Late releases complete in the background.
@@ -274,7 +282,20 @@ impl MultiLockGuard {
     /// Dropping the future does not stop the release.
     pub async fn release(self) -> Result<ReleaseOutcome> {
         let all = self.guards.len();
-        release_all(self.guards, all).await
+        release_all(self.guards, all, Exit::Release).await
+    }
+
+    /// As [`release`](Self::release), with a reason for the history of each lock: see
+    /// [`LockGuard::release_with_reason`].
+    ///
+    /// # Errors
+    /// As [`release`](Self::release).
+    ///
+    /// # Cancel safety
+    /// As [`release`](Self::release).
+    pub async fn release_with_reason(self, reason: impl Into<String>) -> Result<ReleaseOutcome> {
+        let all = self.guards.len();
+        release_all(self.guards, all, Exit::explained(Explanation::released(reason.into()))).await
     }
 }
 
@@ -282,11 +303,16 @@ impl MultiLockGuard {
 ///
 /// The whole had been lost before if too few guards can have had an entry. Otherwise too few confirmations
 /// leave the outcome unknown.
-pub(crate) async fn release_all(guards: Vec<LockGuard>, needed: usize) -> Result<ReleaseOutcome> {
+pub(crate) async fn release_all(
+    guards: Vec<LockGuard>,
+    needed: usize,
+    exit: Exit,
+) -> Result<ReleaseOutcome> {
     let (mut released, mut not_lost) = (0, guards.len());
     let (mut loss, mut failure) = (None, None);
     // A dropped future stops no release.
-    let mut answers: FuturesUnordered<_> = guards.into_iter().map(LockGuard::release).collect();
+    let mut answers: FuturesUnordered<_> =
+        guards.into_iter().map(|guard| guard.exit(exit.clone())).collect();
     while let Some(answer) = answers.next().await {
         match answer {
             Ok(ReleaseOutcome::Released) => released += 1,

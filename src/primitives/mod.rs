@@ -3,6 +3,7 @@
 pub(crate) mod break_lease;
 pub(crate) mod detached;
 pub mod election;
+pub(crate) mod forget;
 pub(crate) mod latch;
 pub(crate) mod lock;
 pub(crate) mod lock_all;

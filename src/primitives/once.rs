@@ -1,5 +1,7 @@
 //! Work that runs once: the first caller runs it, and all others get its result.
 
+use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -10,22 +12,29 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::driver::{AcquireOutcome, AcquireRequest};
 pub use crate::inspect::Completed;
 use crate::inspect::LockInfo;
-use crate::lease::guard::{LockGuard, ReleaseOutcome};
+use crate::lease::guard::{Exit, LockGuard, ReleaseOutcome};
 use crate::lease::options::{LockOptions, check_retention};
 use crate::machine::Wait;
 use crate::primitives::methods::{common_setters, setters};
 use crate::protocol::once::Finish;
-use crate::record::{Kind, Payload};
+use crate::record::escape::sha256_hex;
+use crate::record::{Explanation, Kind, Payload, StoredResult, cut_to_fit};
 use crate::types::error::{Error, ErrorKind, Result};
+
+tokio::task_local! {
+    /// The runs whose work is being polled right now, outermost first. It needs no tokio runtime.
+    static ENCLOSING_RUNS: Vec<AcquireRequest>;
+}
 
 /// Work that runs once under a key. Cheap to clone. Nothing is sent before the first run.
 ///
-/// The first caller runs the work under a lease, and records the result. All other callers get that result. A
-/// run that fails, crashes or loses its lease records nothing, and the next caller runs the work.
+/// The first caller runs the work under a lease, and then records that it is done, with its result. All other
+/// callers wait for that and get the same result. If the work fails, the next caller runs it again.
 ///
-/// **A crash can repeat the work.** A run may crash after its effect, but before its result is recorded. Pass
-/// [`LockGuard::token`] to the receiver, or make the effect repeatable. At most one result is ever recorded,
-/// by a run that still held its lease.
+/// **A crash can repeat the work.** If the process dies or loses its lease between the work and the record, nobody
+/// knows that the work happened, and the next caller runs it again. No lock can close this gap. For a payment,
+/// close it at the provider: send the *key* as the idempotency key, so that the provider recognises the second
+/// attempt. The fencing token is of no use there, because every attempt gets a new one.
 ///
 /// ```
 /// use leaselock::once::Outcome;
@@ -33,37 +42,54 @@ use crate::types::error::{Error, ErrorKind, Result};
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> leaselock::Result<()> {
 /// # let store = leaselock::open("memory:///").await?;
-/// # async fn pay(fence: u64) -> Result<String, std::io::Error> { Ok(format!("receipt {fence}")) }
-/// let once = store.once("payments/42/2026-11").owner("payroll");
-/// match once.run(async |guard| pay(guard.token().get()).await).await? {
+/// # async fn charge(idempotency_key: &str, _: u32) -> std::io::Result<String> { Ok(idempotency_key.to_owned()) }
+/// let cents = 999;
+/// let once = store.once("payments/42/2026-11").fingerprint(format!("{cents} cents"));
+/// match once.run(async |_guard| charge(once.key(), cents).await).await? {
 ///     Outcome::Ran(receipt) => println!("paid: {receipt}"),
 ///     Outcome::AlreadyDone(receipt) => println!("paid before: {receipt}"),
+///     Outcome::Unstored { value, error } => println!("paid: {value}, but {error}"),
 ///     Outcome::Failed(error) => println!("not paid, the next call tries again: {error}"),
-///     _ => unreachable!("only try_run and run_timeout stop waiting for another run"),
 /// }
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Once {
     pub(super) target: AcquireRequest,
     retention: Option<Duration>,
+    /// The digest of the caller's fingerprint.
+    fingerprint: Option<String>,
     options: LockOptions,
+}
+
+impl fmt::Debug for Once {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Once")
+            .field("key", &self.target.name)
+            .field("store", &self.target.client.url)
+            .finish_non_exhaustive()
+    }
 }
 
 /// The result of [`Once::run`].
 #[derive(Debug)]
 #[must_use = "the work may have failed"]
-#[non_exhaustive]
 pub enum Outcome<T, E> {
     /// The work ran here. This is its result, now on record.
     Ran(T),
     /// The work ran before. This is the result on record.
     AlreadyDone(T),
-    /// The work ran here and failed. Nothing is on record, and it may run again.
+    /// The work ran here and will not run again, but its result could not be stored. Only this caller has it.
+    /// Later callers get the error [`ResultMissing`](ErrorKind::ResultMissing).
+    Unstored {
+        /// What the work returned.
+        value: T,
+        /// Why it could not be stored.
+        error: Error,
+    },
+    /// The work ran here and failed, so the next caller runs it again.
     Failed(E),
-    /// Another process is running it. Only from `try_run` and `run_timeout`.
-    Running(Box<LockInfo>),
 }
 
 /// The result of [`Once::start`].
@@ -74,23 +100,27 @@ pub enum Start {
     Run(Run),
     /// The work ran before.
     Done(Box<Completed>),
-    /// Another process is running it. Only from `try_start` and `start_timeout`.
-    Running(Box<LockInfo>),
 }
 
-/// A run whose work is not a closure. End it with [`finish`](Self::finish) or [`abandon`](Self::abandon).
+/// A run whose work is not a closure. End it with [`finish`](Self::finish) or [`fail`](Self::fail).
 ///
 /// Dropping it releases the lease in the background, without a result: the next caller runs the work.
-#[derive(Debug)]
 #[must_use = "the lease is released when the run is dropped"]
 pub struct Run {
     guard: LockGuard,
     retention: Option<Duration>,
+    fingerprint: Option<String>,
+}
+
+impl fmt::Debug for Run {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Run").field("guard", &self.guard).finish_non_exhaustive()
+    }
 }
 
 impl Once {
     pub(crate) fn new(target: AcquireRequest) -> Self {
-        Self { target, retention: None, options: LockOptions::default() }
+        Self { target, retention: None, fingerprint: None, options: LockOptions::default() }
     }
 
     /// The key.
@@ -109,26 +139,46 @@ impl Once {
     /// years, in whole milliseconds. Default: forever. All callers use the retention on record.
     ///
     /// The store's clock decides, with a margin of 3 s if its times are coarse. The wall clock must agree.
-    /// If the store's time is unknown, results stay forever.
+    /// If the store's time is unknown, results stay forever. An expired result is not deleted: it stays in the
+    /// record until the next run replaces it, or you [`forget`](Self::forget) it.
     #[must_use]
     pub fn retention(mut self, time: Duration) -> Self {
         self.retention = Some(time);
         self
     }
 
+    /// Ties the key to one request, as Stripe does with its idempotency keys.
+    ///
+    /// `request` is any text or bytes that describe what was asked for, such as the customer and the amount. Its
+    /// SHA-256 digest is recorded with the result. A later caller with the same key and another fingerprint gets
+    /// [`FingerprintMismatch`](ErrorKind::FingerprintMismatch) instead of a receipt for something else.
+    ///
+    /// Nothing is compared if only one of the two callers has a fingerprint. A run that fails records none, so
+    /// the key can then be used for a corrected request.
+    #[must_use = "it returns the changed value"]
+    pub fn fingerprint(mut self, request: impl AsRef<[u8]>) -> Self {
+        self.fingerprint = Some(sha256_hex(request.as_ref()));
+        self
+    }
+
     /// Runs `work` unless it has run. Waits while another process runs it. A loss of the lease drops the work
     /// at once.
     ///
-    /// The result has at most 64 KiB as compact JSON; see [`Bytes`] for binary data. The call costs one read
-    /// if the work has run, and one read and two writes otherwise.
+    /// Work that returns `Ok` is done, whether or not its result can be stored. A result is stored if it has at
+    /// most 64 KiB as compact JSON, and if reading that JSON gives an equal value, which is why `T` needs
+    /// `PartialEq`. Otherwise the outcome is [`Unstored`](Outcome::Unstored). Serde's attributes choose how richer
+    /// types are encoded; see [`Bytes`] for binary data.
+    ///
+    /// The call costs one read if the work has run, and one read and two writes otherwise.
     ///
     /// # Errors
-    /// Before the work: as [`Lock::acquire`](crate::Lock::acquire). After it:
+    /// If the work has not run in this call: as [`start`](Self::start), and also
+    /// - [`ResultMissing`](ErrorKind::ResultMissing): the work was done before, but its result was not stored.
+    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the work was done before, and its result does not fit `T`.
+    ///
+    /// Once the work has begun:
     /// - [`Lost`](ErrorKind::Lost): the lease was lost, and the result is not on record. Another process may
     ///   have recorded its own.
-    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the result is too large or has no JSON form. **The
-    ///   work is done**, but counts as failed, and the next caller runs it again. Or a result on record does
-    ///   not fit `T`.
     /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the result may be on record. Call again to find out.
     /// - [`ShutDown`](ErrorKind::ShutDown): the lease was released, and the work may have been dropped midway.
     /// - Any other error says that the work was done. Its result is not on record, and the lease expires.
@@ -136,47 +186,52 @@ impl Once {
     /// # Cancel safety
     /// Dropping the future drops the work and releases the lease in the background. If the result was being
     /// recorded, it may be on record.
-    pub async fn run<T: Serialize + DeserializeOwned, E>(
+    pub async fn run<T: Serialize + DeserializeOwned + PartialEq, E>(
         &self,
         work: impl AsyncFnOnce(&LockGuard) -> Result<T, E>,
     ) -> Result<Outcome<T, E>> {
-        self.start().await?.run_and_record(work).await
+        self.run_and_record(self.start().await?, work).await
     }
 
     /// As [`run`](Self::run), without waiting for another run.
     ///
     /// # Errors
-    /// As [`run`](Self::run), but after four failures of the store.
+    /// [`Busy`](ErrorKind::Busy) if another run is under way. Otherwise as [`run`](Self::run), but after four
+    /// failures of the store.
     ///
     /// # Cancel safety
     /// As [`run`](Self::run).
-    pub async fn try_run<T: Serialize + DeserializeOwned, E>(
+    pub async fn try_run<T: Serialize + DeserializeOwned + PartialEq, E>(
         &self,
         work: impl AsyncFnOnce(&LockGuard) -> Result<T, E>,
     ) -> Result<Outcome<T, E>> {
-        self.try_start().await?.run_and_record(work).await
+        self.run_and_record(self.try_start().await?, work).await
     }
 
     /// As [`run`](Self::run), waiting for at most `limit` for another run. `limit` does not limit the work.
     ///
     /// # Errors
-    /// As [`run`](Self::run), but a store that does not answer is retried until the limit.
+    /// [`Busy`](ErrorKind::Busy) if another run is still under way at the limit. Otherwise as
+    /// [`run`](Self::run), but a store that does not answer is retried until the limit.
     ///
     /// # Cancel safety
     /// As [`run`](Self::run).
-    pub async fn run_timeout<T: Serialize + DeserializeOwned, E>(
+    pub async fn run_timeout<T: Serialize + DeserializeOwned + PartialEq, E>(
         &self,
         limit: impl Into<Option<Duration>>,
         work: impl AsyncFnOnce(&LockGuard) -> Result<T, E>,
     ) -> Result<Outcome<T, E>> {
-        self.start_timeout(limit).await?.run_and_record(work).await
+        self.run_and_record(self.start_timeout(limit).await?, work).await
     }
 
     /// Starts a run for work that is not a closure, unless the work has run. Waits while another process runs
     /// it.
     ///
     /// # Errors
-    /// As [`Lock::acquire`](crate::Lock::acquire); also for a retention out of bounds.
+    /// - [`FingerprintMismatch`](ErrorKind::FingerprintMismatch): the work was done for another request.
+    /// - [`Deadlock`](ErrorKind::Deadlock): the call comes from the work of a [`run`](Self::run) of this key. A
+    ///   task that the work has spawned is not recognised, and waits.
+    /// - Others as [`Lock::acquire`](crate::Lock::acquire); also for a retention out of bounds.
     ///
     /// # Cancel safety
     /// As [`Lock::acquire`](crate::Lock::acquire).
@@ -187,7 +242,8 @@ impl Once {
     /// As [`start`](Self::start), without waiting.
     ///
     /// # Errors
-    /// As [`start`](Self::start), but after four failures of the store.
+    /// [`Busy`](ErrorKind::Busy) if another run is under way. Otherwise as [`start`](Self::start), but after four
+    /// failures of the store.
     ///
     /// # Cancel safety
     /// As [`start`](Self::start).
@@ -199,7 +255,8 @@ impl Once {
     /// forever.
     ///
     /// # Errors
-    /// As [`start`](Self::start), but a store that does not answer is retried until the limit.
+    /// [`Busy`](ErrorKind::Busy) if another run is still under way at the limit. Otherwise as
+    /// [`start`](Self::start), but a store that does not answer is retried until the limit.
     ///
     /// # Cancel safety
     /// As [`start`](Self::start).
@@ -222,42 +279,117 @@ impl Once {
 
     async fn contend(&self, limit: Wait) -> Result<Start> {
         self.retention.map_or(Ok(()), check_retention)?;
-        Ok(match self.target.acquire(&self.options, limit).await? {
-            AcquireOutcome::Acquired(guard) => Start::Run(Run { guard, retention: self.retention }),
-            AcquireOutcome::Done(done) => Start::Done(Box::new((*done).into())),
-            AcquireOutcome::Outside(known, _) => Start::Running(known.info(self.key())),
+        if self.is_called_by_own_work() {
+            let message = format!(
+                "the work of {:?} calls that key again, and would wait for itself",
+                self.key()
+            );
+            return Err(Error::new(ErrorKind::Deadlock, message)
+                .with_hint("give the inner work a key of its own"));
+        }
+
+        match self.target.acquire(&self.options, limit).await? {
+            AcquireOutcome::Acquired(guard) => {
+                let fingerprint = self.fingerprint.clone();
+                Ok(Start::Run(Run { guard, retention: self.retention, fingerprint }))
+            }
+            AcquireOutcome::Done(done) => {
+                let done = Completed::from(*done);
+                self.check_fingerprint(&done)?;
+                Ok(Start::Done(Box::new(done)))
+            }
+            AcquireOutcome::Outside(known, _) => Err(Error::busy(*known.info(self.key()))),
+        }
+    }
+
+    fn is_called_by_own_work(&self) -> bool {
+        let own = &self.target.client;
+        let is_same_record = |run: &AcquireRequest| {
+            // The work may have opened the store again. Each store in memory is a new one, and has no identity.
+            let is_reopened = own.identity.is_some()
+                && own.identity == run.client.identity
+                && own.store.prefix == run.client.store.prefix;
+            run.name == self.key() && (Arc::ptr_eq(own, &run.client) || is_reopened)
+        };
+        ENCLOSING_RUNS.try_with(|runs| runs.iter().any(is_same_record)).unwrap_or(false)
+    }
+
+    fn check_fingerprint(&self, done: &Completed) -> Result<()> {
+        match (&self.fingerprint, &done.fingerprint) {
+            (Some(own), Some(recorded)) if own != recorded => {
+                let message =
+                    format!("the key {:?} was already used for another request", self.key());
+                let hint = "repeat the first request exactly, or give this one a key of its own";
+                Err(Error::new(ErrorKind::FingerprintMismatch, message).with_hint(hint))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn run_and_record<T: Serialize + DeserializeOwned + PartialEq, E>(
+        &self,
+        start: Start,
+        work: impl AsyncFnOnce(&LockGuard) -> Result<T, E>,
+    ) -> Result<Outcome<T, E>> {
+        let run = match start {
+            Start::Run(run) => run,
+            Start::Done(done) => return self.recorded(&done).map(Outcome::AlreadyDone),
+        };
+
+        let mut enclosing = ENCLOSING_RUNS.try_with(Vec::clone).unwrap_or_default();
+        enclosing.push(self.target.clone());
+        // `LockGuard::run` discards the output of work that has outlived its lease. We keep it, because a run that
+        // was told to stop can still record its success.
+        let mut returned = None;
+        let working = async { returned = Some(work(&run.guard).await) };
+        let lease = run.guard.run(ENCLOSING_RUNS.scope(enclosing, working)).await;
+
+        match (returned, lease) {
+            (Some(Ok(value)), _) => match run.finish(&value).await {
+                Ok(()) => Ok(Outcome::Ran(value)),
+                Err(error) if error.kind() == ErrorKind::ResultMissing => {
+                    Ok(Outcome::Unstored { value, error })
+                }
+                Err(error) => Err(error),
+            },
+            (Some(Err(failure)), Ok(())) => {
+                if let Err(error) = run.guard.exit(Exit::explained(Explanation::failed(None))).await
+                {
+                    tracing::warn!(key = self.key(), %error, "the lease of a failed run has to expire");
+                }
+                Ok(Outcome::Failed(failure))
+            }
+            (_, Err(ended)) => Err(ended),
+            (None, Ok(())) => {
+                unreachable!("`LockGuard::run` succeeds only after its work has returned")
+            }
+        }
+    }
+
+    fn recorded<T: DeserializeOwned>(&self, done: &Completed) -> Result<T> {
+        done.require_result(self.key())?.deserialize().map_err(|error| {
+            let message = "the work was done before, but its result has another type";
+            Error::new(ErrorKind::InvalidOptions, message).caused_by(error)
         })
     }
 }
 
-impl Start {
-    async fn run_and_record<T: Serialize + DeserializeOwned, E>(
-        self,
-        work: impl AsyncFnOnce(&LockGuard) -> Result<T, E>,
-    ) -> Result<Outcome<T, E>> {
-        let run = match self {
-            Self::Run(run) => run,
-            Self::Done(done) => return recorded(&done).map(Outcome::AlreadyDone),
-            Self::Running(info) => return Ok(Outcome::Running(info)),
-        };
-        match run.guard.run(work(&run.guard)).await? {
-            Ok(value) => run.finish(&value).await.map(|()| Outcome::Ran(value)),
-            Err(failure) => {
-                let key = run.guard.name().to_owned();
-                if let Err(error) = run.abandon().await {
-                    tracing::warn!(key, %error, "the lease of a failed run has to expire");
-                }
-                Ok(Outcome::Failed(failure))
-            }
-        }
+impl Completed {
+    /// The result of the work with this key.
+    ///
+    /// # Errors
+    /// [`ResultMissing`](ErrorKind::ResultMissing): the work is done, but its result could not be stored.
+    pub fn require_result(&self, key: &str) -> Result<&Payload> {
+        let why = self.result_missing.as_deref().unwrap_or_default();
+        self.result.as_ref().ok_or_else(|| result_missing(key, why))
     }
 }
 
-fn recorded<T: DeserializeOwned>(done: &Completed) -> Result<T> {
-    done.result.deserialize().map_err(|error| {
-        let message = "the work was done before, but its result has another type";
-        Error::new(ErrorKind::InvalidOptions, message).caused_by(error)
-    })
+fn result_missing(key: &str, why: &str) -> Error {
+    let message = format!(
+        "the work of {key:?} is done and will not run again, but its result was not stored: {why}"
+    );
+    Error::new(ErrorKind::ResultMissing, message)
 }
 
 impl Run {
@@ -270,26 +402,58 @@ impl Run {
     /// retries for as long as the lease would have lasted.
     ///
     /// # Errors
-    /// As [`Once::run`] after the work.
+    /// - [`ResultMissing`](ErrorKind::ResultMissing): **the success is on record**, but without the result,
+    ///   which breaks the rules of [`Once::run`].
+    /// - Others as [`Once::run`] once the work has begun.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the write.
-    pub async fn finish(self, result: &impl Serialize) -> Result<()> {
+    pub async fn finish<T: Serialize + DeserializeOwned + PartialEq>(
+        self,
+        result: &T,
+    ) -> Result<()> {
         match Payload::result_of(result) {
-            Ok(result) => self.guard.finish(Finish { result, retention: self.retention }).await,
-            Err(error) => {
-                let key = self.guard.name().to_owned();
-                tracing::warn!(key, %error, "work was done whose result cannot be recorded");
-                // The caller has to know of the result, not of this release.
-                drop(self.abandon().await);
-                let message = "the work was done, but its result cannot be recorded: it counts as \
-                               failed, and the next caller runs it again";
-                Err(Error::new(ErrorKind::InvalidOptions, message).caused_by(error))
-            }
+            Ok(result) => self.record(StoredResult::Value(result)).await,
+            Err(error) => self.finish_without_result(format!("{error:#}")).await,
         }
     }
 
-    /// Releases the lease without a result, as after a failure: the next caller runs the work.
+    /// Records that the work is done, although its result cannot be stored, for example because your encoder has
+    /// failed. Later callers are told `why`, which is cut after 1,024 bytes.
+    ///
+    /// # Errors
+    /// Always fails, so that this caller learns the same as later ones:
+    /// - [`ResultMissing`](ErrorKind::ResultMissing): **the success is on record.**
+    /// - Others as [`Once::run`] once the work has begun.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop the write.
+    pub async fn finish_without_result(self, why: impl Into<String>) -> Result<()> {
+        let why = cut_to_fit(why.into());
+        tracing::warn!(key = self.guard.name(), why, "work was done whose result cannot be stored");
+        let missing = result_missing(self.guard.name(), &why);
+        self.record(StoredResult::Missing(why)).await?;
+        Err(missing)
+    }
+
+    async fn record(self, result: StoredResult) -> Result<()> {
+        let Self { guard, retention, fingerprint } = self;
+        guard.finish(Finish { result, fingerprint, retention }).await
+    }
+
+    /// Ends the run as failed, so that the next caller runs the work. The history says `failed` with this reason,
+    /// such as `exit 3`, which is cut after 1,024 bytes. Everyone who can read the store can read it.
+    ///
+    /// # Errors
+    /// As [`abandon`](Self::abandon).
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop the release.
+    pub async fn fail(self, reason: impl Into<String>) -> Result<ReleaseOutcome> {
+        self.guard.exit(Exit::explained(Explanation::failed(Some(reason.into())))).await
+    }
+
+    /// Releases the lease without a result or a failure, for work that has not begun. The next caller runs it.
     ///
     /// # Errors
     /// The store refused the write, for example because credentials were withdrawn. The lease expires.

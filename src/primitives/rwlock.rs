@@ -1,8 +1,9 @@
 //! [`RwLock`]: one writer, or several readers.
 
+use std::fmt;
 use std::ops::Deref;
 
-use crate::driver::{AcquireRequest, Attempt, waiting_methods};
+use crate::driver::{AcquireRequest, waiting_methods};
 use crate::lease::guard::{LockGuard, Order, ReleaseOutcome};
 use crate::lease::options::LockOptions;
 use crate::machine::Wait;
@@ -40,10 +41,19 @@ use crate::types::error::Result;
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct RwLock {
     target: AcquireRequest,
     options: LockOptions,
+}
+
+impl fmt::Debug for RwLock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RwLock")
+            .field("name", &self.target.name)
+            .field("store", &self.target.client.url)
+            .finish_non_exhaustive()
+    }
 }
 
 /// A writer's guard: a [`LockGuard`] that can become a reader's.
@@ -83,18 +93,18 @@ impl RwLock {
 
     record_methods!();
 
-    async fn contend_to_read(&self, wait: Wait) -> Result<Attempt> {
+    async fn contend_to_read(&self, wait: Wait) -> Result<LockGuard> {
         self.contend(Mode::Shared, wait).await
     }
 
-    async fn contend_to_write(&self, wait: Wait) -> Result<Attempt<RwLockWriteGuard>> {
-        Ok(self.contend(Mode::Exclusive, wait).await?.map(RwLockWriteGuard))
+    async fn contend_to_write(&self, wait: Wait) -> Result<RwLockWriteGuard> {
+        self.contend(Mode::Exclusive, wait).await.map(RwLockWriteGuard)
     }
 
-    async fn contend(&self, mode: Mode, limit: Wait) -> Result<Attempt> {
+    async fn contend(&self, mode: Mode, limit: Wait) -> Result<LockGuard> {
         let want = Share { mode, ..self.target.want };
         let target = AcquireRequest { want, ..self.target.clone() };
-        target.attempt(&self.options, limit).await
+        target.guard(&self.options, limit).await
     }
 }
 

@@ -1,6 +1,8 @@
 //! [`Semaphore`]: a limited number of permits.
 
-use crate::driver::{AcquireRequest, Attempt, waiting_methods};
+use std::fmt;
+
+use crate::driver::{AcquireRequest, waiting_methods};
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
 use crate::machine::{Edit, Wait, other_limit, wrong_kind};
@@ -33,10 +35,20 @@ use crate::types::error::{Error, ErrorKind, Result};
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Semaphore {
     target: AcquireRequest,
     options: LockOptions,
+}
+
+impl fmt::Debug for Semaphore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Semaphore")
+            .field("name", &self.target.name)
+            .field("store", &self.target.client.url)
+            .field("limit", &self.limit())
+            .finish_non_exhaustive()
+    }
 }
 
 impl Semaphore {
@@ -114,11 +126,11 @@ impl Semaphore {
 
     record_methods!();
 
-    async fn contend_for_one(&self, wait: Wait) -> Result<Attempt> {
+    async fn contend_for_one(&self, wait: Wait) -> Result<LockGuard> {
         self.contend(1, wait).await
     }
 
-    async fn contend(&self, permits: u32, limit: Wait) -> Result<Attempt> {
+    async fn contend(&self, permits: u32, limit: Wait) -> Result<LockGuard> {
         let total = self.limit();
         check_limit(total)?;
         if !(1..=total).contains(&permits) {
@@ -128,7 +140,7 @@ impl Semaphore {
         }
         let want = Share { permits, ..self.target.want };
         let target = AcquireRequest { want, ..self.target.clone() };
-        target.attempt(&self.options, limit).await
+        target.guard(&self.options, limit).await
     }
 }
 

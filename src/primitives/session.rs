@@ -3,6 +3,7 @@
 //! **Invariants.** A lock under a session is held exactly as long as the session's lease, and by no other
 //! evidence. A session's name is used once: a session that has ended never comes back (hazard H25).
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,11 +23,17 @@ use crate::types::error::Result;
 use crate::types::holder::HolderId;
 
 /// Options for opening a [`Session`]: see [`Store::session`](crate::Store::session).
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 #[must_use = "`open` opens the session"]
 pub struct SessionBuilder {
     client: Arc<Client>,
     options: LockOptions,
+}
+
+impl fmt::Debug for SessionBuilder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SessionBuilder").field("store", &self.client.url).finish_non_exhaustive()
+    }
 }
 
 /// One lease of this process for any number of locks and permits. Ten thousand of them cost one write per
@@ -49,11 +56,20 @@ pub struct SessionBuilder {
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 #[must_use = "the session ends with its last handle and its last guard"]
 pub struct Session {
     client: Arc<Client>,
     open: Arc<SessionHandle>,
+}
+
+impl fmt::Debug for Session {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Session")
+            .field("id", &self.id())
+            .field("held", &self.is_held())
+            .finish_non_exhaustive()
+    }
 }
 
 impl SessionBuilder {

@@ -320,7 +320,7 @@ pub fn downgrade(found: &Record, own: OwnEntry, now: WallTime) -> Result<Record,
 }
 
 /// A holder's own entry, if it was neither released nor broken.
-pub(super) fn entry(record: &mut Record, own: OwnEntry) -> Result<&mut Lease, Gone> {
+fn entry(record: &mut Record, own: OwnEntry) -> Result<&mut Lease, Gone> {
     let place = confirm(record, own)?;
     Ok(&mut record.holders[place])
 }
@@ -333,7 +333,9 @@ pub(crate) fn reason_gone(found: &Record, id: HolderId) -> Gone {
         return if lease.released_at.is_some() { Gone::Released } else { Gone::Cloned };
     }
     match found.tenure(id) {
-        Some(tenure) if matches!(tenure.ended, Ended::Released | Ended::Abandoned) => {
+        Some(tenure)
+            if matches!(tenure.ended, Ended::Released | Ended::Failed | Ended::Abandoned) =>
+        {
             Gone::Released
         }
         Some(tenure) if tenure.ended == Ended::Finished => Gone::Finished,
@@ -356,7 +358,7 @@ pub fn remove(found: &Record, id: HolderId, ended: Ended, now: WallTime) -> Reco
 }
 
 /// The record after an operator's break. A marked entry stays until its holder releases it or its time is over,
-/// unless it ends `at_once` (hazard H47). Without marks, the break removes the result of finished work.
+/// unless it ends `at_once` (hazard H47).
 ///
 /// The session of an entry must [have the mark](super::expiry::session::tell) before `now`. Its later renewals then
 /// no longer count for the holder, so the entry ends by time (hazard H48).
@@ -381,7 +383,6 @@ pub fn break_lease(
             (lease.renewed_at, lease.expires_at) = (now, now.plus(lease.ttl));
         }
     }
-    record.done.take_if(|_| marks.is_empty());
     grant_waiters(&mut record, now);
     record
 }

@@ -1,39 +1,57 @@
-//! Decisions about work that runs once: when to record a result, and when it expires.
+//! Decisions about work that runs once: when to record a result, and how to erase one.
 //!
 //! A run acquires a record of its own kind. [`acquire`](crate::protocol::lock::acquire), renewal, release and
 //! expiry are those of a lock.
 //!
 //! **Invariants.** Only the holder on record writes a result, over a version on which it still is the holder.
-//! A record with a result has no holder. The next run starts only after the result has certainly expired.
+//! A record with a result has no holder. The next run starts only after the result has certainly expired,
+//! or an operator has asked to forget it. A break never touches a result.
 
 use std::time::Duration;
 
-use crate::protocol::lock::{Gone, OwnEntry, entry};
-use crate::record::{Done, Ended, Payload, Record};
+use crate::protocol::lock::{Gone, OwnEntry, confirm};
+use crate::record::{BreakMark, Done, Ended, Record, StoredResult};
 use crate::types::time::WallTime;
 
 /// The result of a run.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Finish {
     /// The result itself.
-    pub result: Payload,
+    pub result: StoredResult,
+    /// The digest of the request for which the work ran.
+    pub fingerprint: Option<String>,
     /// How long the result is valid. `None` means forever.
     pub retention: Option<Duration>,
 }
 
 /// Decides whether a holder can record the result of its run. One write replaces the holder by the result.
+///
+/// A run that an operator has told to stop may still record, as long as its entry is there. Its work has returned
+/// and no other run has begun, so refusing the result would only make the next caller do the work again (hazard H55).
 pub fn finish(
     found: &Record,
     own: OwnEntry,
     finish: &Finish,
     now: WallTime,
 ) -> Result<Record, Gone> {
+    let is_told_to_stop = found.break_of(own.id).is_some();
+    let lease = match found.lease(own.id) {
+        Some(lease) if is_told_to_stop && lease.released_at.is_none() => lease,
+        _ => &found.holders[confirm(found, own)?],
+    };
+
+    let Finish { result, fingerprint, retention } = finish.clone();
     let mut record = found.clone();
-    let lease = entry(&mut record, own)?;
-    let done = Done::of(lease, finish.result.clone(), finish.retention, now);
-    record.done = Some(done);
+    record.done = Some(Done::of(lease, result, fingerprint, retention, now));
     record.retire(|_| Some(Ended::Finished), now);
     Ok(record)
+}
+
+/// The record without its result. `order` has a new id, by which a retry recognises its own line in the history.
+pub fn forget(found: &Record, order: BreakMark, now: WallTime) -> Record {
+    let mut record = found.clone();
+    record.erase_result(order, now);
+    record
 }
 
 #[cfg(test)]
@@ -42,13 +60,14 @@ mod tests {
     use crate::protocol::expiry::{Evidence, StoreTime, contender_wait};
     use crate::protocol::lock::{AcquireDecision, Renewal, acquire, release, renew};
     use crate::protocol::testing::{NOW, TTL, acquired, decide_after, id, intent, own, wall};
-    use crate::record::Kind;
+    use crate::record::{Kind, Payload};
 
     const HOUR: Duration = Duration::from_secs(3600);
     const MARGIN: Duration = Duration::from_secs(3);
 
     fn left(retention: Option<Duration>) -> Finish {
-        Finish { result: Payload::from_json_str("[42]").unwrap(), retention }
+        let result = StoredResult::Value(Payload::from_json_str("[42]").unwrap());
+        Finish { result, fingerprint: None, retention }
     }
 
     /// Decides `watched` after the read, with the store's clock if it is known.
@@ -94,7 +113,7 @@ mod tests {
         assert_eq!(record.token, running.token);
         assert_eq!(record.tenure(id(1)).unwrap().ended, Ended::Finished);
         let done = record.done.unwrap();
-        assert_eq!((done.result.to_json(), done.at), ("[42]".to_owned(), wall(7)));
+        assert_eq!((done.result.value().unwrap().to_json(), done.at), ("[42]".to_owned(), wall(7)));
         assert_eq!((done.token, done.retention), (running.token, Some(HOUR)));
         assert_eq!(done.owner.label, "1");
     }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use futures::future::{FutureExt, join_all, select_all};
 use tokio::sync::oneshot;
 
-use crate::driver::Attempt;
 use crate::inspect::LockInfo;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LeaseConfig;
@@ -24,7 +23,7 @@ const ROUNDS: u32 = 4;
 
 impl QuorumLock {
     /// Contends for the lock on every member.
-    pub(super) async fn contend(&self, limit: Wait) -> Result<Attempt> {
+    pub(super) async fn contend(&self, limit: Wait) -> Result<LockGuard> {
         let Self { quorum, name, options } = self;
         let terms = options.check()?;
         self.check_name()?;
@@ -77,12 +76,12 @@ struct QuorumAcquire {
 }
 
 impl QuorumAcquire {
-    async fn run(mut self) -> Result<Attempt> {
+    async fn run(mut self) -> Result<LockGuard> {
         loop {
             let mut round = Round::begin(Arc::clone(&self.context));
             if round.run(self.limit).await {
                 match guard_of(round, &self.terms) {
-                    Ok(guard) => return Ok(Attempt::Acquired(guard)),
+                    Ok(guard) => return Ok(guard),
                     Err(guards) => self.release(guards).await,
                 }
                 continue;
@@ -91,7 +90,7 @@ impl QuorumAcquire {
             // Our entries would block the next round.
             self.release(guards).await;
             if let Some(info) = self.pause_after(failure).await? {
-                return Ok(Attempt::Held(info));
+                return Err(Error::busy(*info));
             }
         }
     }

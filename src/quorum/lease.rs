@@ -28,7 +28,7 @@ use futures::future::{BoxFuture, FutureExt};
 use futures::stream::FuturesUnordered;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::lease::guard::{Command, LeaseWriter, LockGuard, Order, ReleaseOutcome, lost};
+use crate::lease::guard::{Command, Exit, LeaseWriter, LockGuard, Order, ReleaseOutcome, lost};
 use crate::lease::options::{LeaseConfig, until_renewal};
 use crate::lease::state::{LeaseState, LossReason};
 use crate::primitives::lock_all::release_all;
@@ -103,8 +103,8 @@ impl CompositeTask {
                 biased;
                 command = self.commands.recv() => match command {
                     Some(Command::Order(order, done)) => commands.push(self.on_members(order, done)),
-                    Some(Command::Exit(_, done)) => {
-                        let result = self.release().await;
+                    Some(Command::Exit(exit, done)) => {
+                        let result = self.release(exit).await;
                         if let Err(error) = &result {
                             tracing::warn!(lock = %self.state.name, %error, "the release failed");
                         }
@@ -184,7 +184,7 @@ impl CompositeTask {
 
     /// Releases the remaining members after a loss or a shutdown.
     async fn release_rest(mut self) {
-        let result = self.release().await;
+        let result = self.release(Exit::Release).await;
         tracing::debug!(lock = %self.state.name, ?result, "released the remaining members");
         if let Ok(Command::Exit(_, Some(done))) = self.commands.try_recv() {
             let _ = done.send(result);
@@ -192,8 +192,8 @@ impl CompositeTask {
     }
 
     /// Releases every member. The composite lease has ended before.
-    async fn release(&mut self) -> Result<ReleaseOutcome> {
-        release_all(self.round.take_guards(), self.round.context.needed).await
+    async fn release(&mut self, exit: Exit) -> Result<ReleaseOutcome> {
+        release_all(self.round.take_guards(), self.round.context.needed, exit).await
     }
 }
 

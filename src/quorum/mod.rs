@@ -18,6 +18,7 @@ mod view;
 mod vote;
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::sync::Arc;
 
 use futures::future::join_all;
@@ -59,9 +60,17 @@ use crate::types::error::{Error, ErrorKind, Result};
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Quorum {
     members: Arc<[Arc<Client>]>,
+}
+
+impl fmt::Debug for Quorum {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Quorum")
+            .field("stores", &self.urls().collect::<Vec<_>>())
+            .finish_non_exhaustive()
+    }
 }
 
 impl Quorum {
@@ -113,11 +122,20 @@ impl Quorum {
 }
 
 /// A lock over a [`Quorum`], by name. Cheap to clone. Nothing is sent before the first acquisition.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct QuorumLock {
     quorum: Quorum,
     name: String,
     options: LockOptions,
+}
+
+impl fmt::Debug for QuorumLock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("QuorumLock")
+            .field("name", &self.name)
+            .field("quorum", &self.quorum)
+            .finish_non_exhaustive()
+    }
 }
 
 impl QuorumLock {

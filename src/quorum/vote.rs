@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use crate::driver::{AcquireOutcome, AcquireRequest, Attempt};
+use crate::driver::{AcquireOutcome, AcquireRequest};
 use crate::lease::options::LeaseConfig;
 use crate::machine::{Role, Wait};
 use crate::quorum::round::MemberReport;
@@ -76,9 +76,13 @@ impl MemberVote {
     }
 
     fn report_of(&self, outcome: Result<AcquireOutcome>) -> MemberReport {
-        match outcome.and_then(|outcome| outcome.attempt(&self.request.name)) {
-            Ok(Attempt::Acquired(guard)) => MemberReport::Landed(guard),
-            Ok(Attempt::Held(info)) => MemberReport::Refused(info),
+        match outcome {
+            Ok(AcquireOutcome::Outside(known, _)) => {
+                MemberReport::Refused(known.info(&self.request.name))
+            }
+            Ok(other) => other
+                .into_guard(&self.request.name)
+                .map_or_else(MemberReport::Failed, MemberReport::Landed),
             Err(error) => MemberReport::Failed(error),
         }
     }

@@ -11,19 +11,16 @@ use serde_json::Value;
 
 use crate::record::error::{out_of_range, too_large, unexpected};
 use crate::record::{
-    Arrival, BreakMark, Done, FORMAT, Kind, Lease, MAX_HISTORY, MAX_HOLDERS, MAX_MEMBER,
-    MAX_MEMBERS, MAX_PERMITS, MAX_RETENTION, MAX_TTL, MAX_WAITERS, MIN_RETENTION, MIN_TTL, Mode,
-    OwnerEntry, Payload, Record, RecordError, SharedTenure, Stamp, TOKENS, Tenure, Ticket,
-    UnknownFields,
+    Arrival, BreakMark, Done, Explanation, FORMAT, Kind, Lease, MAX_HISTORY, MAX_HOLDERS,
+    MAX_MEMBER, MAX_MEMBERS, MAX_PERMITS, MAX_RETENTION, MAX_TEXT, MAX_TTL, MAX_WAITERS,
+    MIN_RETENTION, MIN_TTL, Mode, OwnerEntry, Payload, Record, RecordError, SharedTenure, Stamp,
+    StoredResult, TOKENS, Tenure, Ticket, UnknownFields,
 };
 use crate::types::holder::{HolderId, Identity, Nonce, Owner};
 use crate::types::time::WallTime;
 use crate::types::token::FencingToken;
 
 type Decoded<T> = Result<T, RecordError>;
-
-/// The longest free text in bytes: the reason of a break, or its author.
-const MAX_TEXT: usize = 1024;
 
 impl Record {
     /// Decodes a lock's record.
@@ -140,12 +137,21 @@ fn lease(mut fields: Fields, kind: Kind, highest: FencingToken) -> Decoded<Lease
         renews_at: fields.optional("renews_at", Fields::time)?,
         expires_at: fields.time("expires_at")?,
         released_at: fields.optional("released_at", Fields::time)?,
+        explanation: fields
+            .optional("explanation", |fields, key| explanation(fields.object(key)?))?,
         owner: owner(&mut fields)?,
         identity: fields.lenient("identity", |found| Identity::deserialize(found).ok()),
         stamped: stamped
             .map(|(stamped_renewals, stamped_at)| Stamp { stamped_at, stamped_renewals }),
         unknown: fields.rest,
     })
+}
+
+fn explanation(mut fields: Fields) -> Decoded<Box<Explanation>> {
+    Ok(Box::new(Explanation {
+        failed: fields.lenient("failed", Value::as_bool).unwrap_or(false),
+        reason: fields.optional("reason", |fields, key| fields.text(key, MAX_TEXT))?,
+    }))
 }
 
 fn ticket(mut fields: Fields, kind: Kind) -> Decoded<Ticket> {
@@ -184,8 +190,13 @@ fn share(fields: &mut Fields, kind: Kind) -> Decoded<(Mode, u32)> {
 
 fn done(mut fields: Fields, highest: FencingToken) -> Decoded<Done> {
     let allowed = MIN_RETENTION.as_millis() as u64..=MAX_RETENTION.as_millis() as u64;
+    let missing = fields.optional("result_missing", |fields, key| fields.text(key, MAX_TEXT))?;
     Ok(Done {
-        result: Payload(fields.required("result")?),
+        result: match missing {
+            Some(why) => StoredResult::Missing(why),
+            None => StoredResult::Value(Payload(fields.required("result")?)),
+        },
+        fingerprint: fields.optional("fingerprint", |fields, key| fields.text(key, 64))?,
         at: fields.time("at")?,
         token: fields.token_up_to("token", highest)?,
         owner: owner(&mut fields)?,

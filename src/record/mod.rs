@@ -8,6 +8,7 @@ mod arrival;
 mod decode;
 mod encode;
 mod error;
+pub(crate) mod escape;
 mod fence_metadata;
 pub mod key;
 mod payload;
@@ -24,10 +25,10 @@ pub(crate) use crate::record::encode::{ms, rfc3339_or_null, to_pretty_json};
 pub use crate::record::error::RecordError;
 pub use crate::record::fence_metadata::{FenceMetadata, MAX_WRITE_IDS, WriteId};
 pub(crate) use crate::record::fence_metadata::{content_length, padding};
-pub use crate::record::payload::{Done, Payload};
+pub use crate::record::payload::{Done, Payload, StoredResult};
 pub(crate) use crate::record::remains::Remains;
-pub(crate) use crate::record::tenure::hold_times;
-pub use crate::record::tenure::{Ended, PastHolder, SharedTenure, Tenure};
+pub use crate::record::tenure::{Ended, Explanation, PastHolder, SharedTenure, Tenure};
+pub(crate) use crate::record::tenure::{cut_to_fit, hold_times};
 pub use crate::record::ticket::Ticket;
 pub use crate::types::holder::{Identity, Nonce};
 
@@ -45,6 +46,8 @@ pub const MAX_HOLDERS: usize = 128;
 pub const MAX_WAITERS: usize = 64;
 /// The largest number of permits of a semaphore.
 pub const MAX_PERMITS: u32 = 65_536;
+/// The longest free text in bytes, such as the reason of a break or its author.
+pub(crate) const MAX_TEXT: usize = 1024;
 /// The range of tokens, for error messages.
 const TOKENS: &str = "0 to 2^52";
 /// The shortest TTL in a record.
@@ -230,6 +233,10 @@ pub struct Lease {
     /// The time of the release, if the entry stays for the rest of its minimum hold.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub released_at: Option<WallTime>,
+    /// What the holder said about its release. It waits here while the entry stays for its minimum hold, because
+    /// it is then another process that moves the entry into the history.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub explanation: Option<Box<Explanation>>,
     #[serde(flatten)]
     stamped: Option<Stamp>,
     /// The holder's description.
@@ -378,7 +385,8 @@ impl Record {
         self.retire(|lease| (lease.id == id).then(|| end.clone()), at);
     }
 
-    /// Moves the entries for which `how` returns an end into the history. A marked entry ends as broken.
+    /// Moves the entries for which `how` returns an end into the history. A marked entry ends as broken,
+    /// unless its work has finished.
     pub(crate) fn retire(&mut self, how: impl Fn(&Lease) -> Option<Ended>, at: WallTime) {
         for lease in std::mem::take(&mut self.holders) {
             let Some(end) = how(&lease) else {
@@ -387,8 +395,13 @@ impl Record {
             };
             let mark = self.break_of(lease.id).cloned();
             self.breaks.retain(|mark| mark.id != lease.id);
-            let (ended, by, reason) =
-                mark.map_or((end, None, None), |mark| (Ended::Broken, mark.by, mark.reason));
+            let (ended, by, reason) = match (mark, lease.explanation) {
+                (Some(mark), _) if end == Ended::Finished => (end, mark.by, mark.reason),
+                (Some(mark), _) => (Ended::Broken, mark.by, mark.reason),
+                (None, Some(said)) if said.failed => (Ended::Failed, None, said.reason),
+                (None, Some(said)) => (end, None, said.reason),
+                (None, None) => (end, None, None),
+            };
             let tenure = Tenure {
                 id: lease.id,
                 token: lease.token,
@@ -400,8 +413,28 @@ impl Record {
                 reason,
                 unknown: UnknownFields::new(),
             };
-            self.history.push(tenure.into());
+            self.add_to_history(tenure);
         }
+    }
+
+    /// Erases the result, and leaves a line in the history with the id, the author and the reason of `order`.
+    pub(crate) fn erase_result(&mut self, order: BreakMark, at: WallTime) {
+        let Some(done) = self.done.take() else { return };
+        self.add_to_history(Tenure {
+            id: order.id,
+            token: done.token,
+            owner: done.owner,
+            from: done.at,
+            to: at,
+            ended: Ended::Forgotten,
+            by: order.by,
+            reason: order.reason,
+            unknown: UnknownFields::new(),
+        });
+    }
+
+    fn add_to_history(&mut self, tenure: Tenure) {
+        self.history.push(tenure.into());
         let surplus = self.history.len().saturating_sub(MAX_HISTORY);
         self.history.drain(..surplus);
     }
@@ -439,6 +472,7 @@ impl Lease {
             renews_at: None,
             expires_at: at.plus(ttl),
             released_at: None,
+            explanation: None,
             owner: OwnerEntry::new(owner),
             identity: None,
             stamped: None,

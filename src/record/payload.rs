@@ -41,9 +41,20 @@ impl Payload {
         Self::checked(serde_json::to_value(value), "payload", Self::MAX_BYTES, 1)
     }
 
-    /// The result of `once` work.
-    pub(crate) fn result_of(value: &impl Serialize) -> Result<Self> {
-        Self::checked(serde_json::to_value(value), "result", Self::MAX_RESULT_BYTES, 2)
+    /// The result of `once` work, if later callers will read back an equal value.
+    ///
+    /// JSON changes some values without an error: `Some(f64::NAN)` and `Some(None)` both come back as `None`,
+    /// and a skipped field comes back as its default. A wrong receipt is worse than a missing one.
+    pub(crate) fn result_of<T: Serialize + DeserializeOwned + PartialEq>(
+        value: &T,
+    ) -> Result<Self> {
+        let payload =
+            Self::checked(serde_json::to_value(value), "result", Self::MAX_RESULT_BYTES, 2)?;
+        if !T::deserialize(&payload.0).is_ok_and(|read_back| read_back == *value) {
+            let message = "the result would not come back equal from JSON";
+            return Err(Error::new(ErrorKind::InvalidOptions, message));
+        }
+        Ok(payload)
     }
 
     fn checked(
@@ -85,11 +96,36 @@ impl Payload {
     }
 }
 
-/// The result of work that has run.
+/// What finished work has left for later callers.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub enum StoredResult {
+    /// The value that the work returned.
+    #[serde(rename = "result")]
+    Value(Payload),
+    /// The value could not be stored, for this reason. The work is done all the same.
+    #[serde(rename = "result_missing")]
+    Missing(String),
+}
+
+impl StoredResult {
+    /// The value, unless it is missing.
+    pub fn value(&self) -> Option<&Payload> {
+        match self {
+            Self::Value(value) => Some(value),
+            Self::Missing(_) => None,
+        }
+    }
+}
+
+/// The success of work that has run.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Done {
     /// The result.
-    pub result: Payload,
+    #[serde(flatten)]
+    pub result: StoredResult,
+    /// The digest of the request for which the work ran, if the runner gave one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fingerprint: Option<String>,
     /// The time of the record by the runner's wall clock, for people.
     pub at: WallTime,
     /// The fencing token of the run.
@@ -111,11 +147,12 @@ impl Done {
     /// The result that the holder of `lease` records at `at`.
     pub(crate) fn of(
         lease: &Lease,
-        result: Payload,
+        result: StoredResult,
+        fingerprint: Option<String>,
         retention: Option<Duration>,
         at: WallTime,
     ) -> Self {
         let (token, owner) = (lease.token, lease.owner.clone().without_note());
-        Self { result, at, token, owner, retention, unknown: UnknownFields::new() }
+        Self { result, fingerprint, at, token, owner, retention, unknown: UnknownFields::new() }
     }
 }

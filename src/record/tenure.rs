@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::{RawValue, to_raw_value};
 
-use crate::record::{OwnerEntry, UnknownFields, rfc3339_or_null};
+use crate::record::{MAX_TEXT, OwnerEntry, UnknownFields, rfc3339_or_null};
 use crate::types::holder::{HolderId, Owner};
 use crate::types::time::WallTime;
 use crate::types::token::FencingToken;
@@ -30,7 +30,7 @@ pub struct Tenure {
     /// The author of the break, if there was one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
-    /// The reason of the break, if its author gave one.
+    /// The reason that the author of a break gave, or else the holder itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     #[serde(flatten)]
@@ -50,6 +50,10 @@ pub enum Ended {
     Broken,
     /// The work was done, and its result was recorded.
     Finished,
+    /// The work of a run failed, so it may run again.
+    Failed,
+    /// An operator erased the result of this run. The line follows the one that says `Finished`.
+    Forgotten,
     /// Its caller had stopped waiting, so no work has used the lock.
     Abandoned,
     /// A way that only a newer version knows.
@@ -65,10 +69,41 @@ impl Ended {
             Self::Expired => "expired",
             Self::Broken => "broken",
             Self::Finished => "finished",
+            Self::Failed => "failed",
+            Self::Forgotten => "forgotten",
             Self::Abandoned => "abandoned",
             Self::Other(word) => word,
         }
     }
+}
+
+/// What a holder says about its own release, for the history.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Explanation {
+    /// Whether its work has failed.
+    pub failed: bool,
+    /// Text for people, such as `exit 3`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+}
+
+impl Explanation {
+    pub(crate) fn released(reason: String) -> Self {
+        Self { failed: false, reason: Some(cut_to_fit(reason)) }
+    }
+
+    pub(crate) fn failed(reason: Option<String>) -> Self {
+        Self { failed: true, reason: reason.map(cut_to_fit) }
+    }
+}
+
+/// Shortens free text to what a record may hold. An error would leave the lock held, or the success of work
+/// unrecorded, only because of a remark.
+pub(crate) fn cut_to_fit(mut text: String) -> String {
+    while text.len() > MAX_TEXT {
+        text.pop();
+    }
+    text
 }
 
 /// A past holder.
@@ -87,11 +122,12 @@ pub struct PastHolder {
     /// The time of the end, by the clock of the process that wrote it.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub to: SystemTime,
-    /// How the hold ended: `released`, `expired`, `broken`, `finished` or `abandoned`.
+    /// How the hold ended: `released`, `expired`, `broken` or `abandoned`. A run of [`Once`](crate::Once) can
+    /// also end as `finished` or `failed`, and a line with `forgotten` shows that its result was erased.
     pub ended: String,
-    /// The name of the operator who released the lock by force.
+    /// The name of the operator who broke the lease, or erased the result.
     pub by: Option<String>,
-    /// The operator's reason.
+    /// The operator's reason, or else the holder's own, such as `exit 3`.
     pub reason: Option<String>,
 }
 
@@ -152,7 +188,9 @@ impl PartialEq for SharedTenure {
 
 /// How long former holders held the lock, the shortest time first. A lease that was lost says nothing.
 pub(crate) fn hold_times(history: &[SharedTenure]) -> Vec<Duration> {
-    let done = |tenure: &&SharedTenure| matches!(tenure.ended, Ended::Released | Ended::Finished);
+    let done = |tenure: &&SharedTenure| {
+        matches!(tenure.ended, Ended::Released | Ended::Finished | Ended::Failed)
+    };
     let mut times: Vec<_> =
         history.iter().filter(done).map(|tenure| tenure.to.since(tenure.from)).collect();
     times.sort_unstable();

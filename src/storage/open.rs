@@ -251,7 +251,7 @@ fn invalid_url(url: &str, fault: &str) -> Error {
 
 /// The part of an invalid URL that is safe to show. It has no options. With an `@`, only the scheme is shown,
 /// because a user or a password may be on either side.
-fn redacted(text: &str) -> String {
+pub(crate) fn redacted(text: &str) -> String {
     let location = text.split(['?', '#']).next().unwrap_or_default();
     if !text.contains('@') {
         return location.to_owned();

@@ -1,5 +1,6 @@
 //! The error type of the library.
 
+use std::any::Any;
 use std::error::Error as StdError;
 use std::fmt;
 use std::sync::Arc;
@@ -43,6 +44,17 @@ pub enum ErrorKind {
     },
     /// A symbolic link leads out of the directory of a `file://` store.
     OutsideRoot,
+    /// The call gave up waiting: another owner holds the lock, another process runs the work of a
+    /// [`Once`](crate::Once), or members of a [`Latch`](crate::Latch) are missing. Only calls that do not wait, or
+    /// wait for a limited time, fail in this way. [`Error::holder`] says who was in the way.
+    Busy,
+    /// The work of a [`Once`](crate::Once) has called the same key again, and would wait for itself forever.
+    Deadlock,
+    /// The work of a [`Once`](crate::Once) **is done** and will not run again, but its result could not be stored.
+    ResultMissing,
+    /// The work of a [`Once`](crate::Once) was done for a request with another
+    /// [fingerprint](crate::Once::fingerprint), so its result is not the answer to this one.
+    FingerprintMismatch,
     /// The lease was lost while the work ran.
     Lost,
     /// The store refused a fenced write: a holder with a larger token has claimed the object.
@@ -63,7 +75,7 @@ pub enum ErrorKind {
         /// The token of the oldest holder.
         found: FencingToken,
     },
-    /// There is no holder to break.
+    /// There is no holder to break, or no result to forget.
     NotHeld,
     /// The store handle was shut down.
     ShutDown,
@@ -80,6 +92,9 @@ pub struct Error {
     message: String,
     hint: Option<String>,
     source: Option<Arc<dyn StdError + Send + Sync>>,
+    /// What the call saw, such as the record of a busy lock. Its types belong to higher layers, which also
+    /// define the public methods that return them.
+    detail: Option<Arc<dyn Any + Send + Sync>>,
 }
 
 impl Error {
@@ -103,7 +118,15 @@ impl Error {
     // For the model checker.
     #[doc(hidden)]
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into(), hint: None, source: None }
+        Self { kind, message: message.into(), hint: None, source: None, detail: None }
+    }
+
+    pub(crate) fn with_detail(self, detail: impl Any + Send + Sync) -> Self {
+        Self { detail: Some(Arc::new(detail)), ..self }
+    }
+
+    pub(crate) fn detail<T: Any>(&self) -> Option<&T> {
+        self.detail.as_deref()?.downcast_ref()
     }
 
     pub(crate) fn with_hint(self, hint: impl Into<String>) -> Self {

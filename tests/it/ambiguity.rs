@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use leaselock::once::{Outcome, Start};
-use leaselock::{Attempt, ErrorKind, LossReason, ReleaseOutcome, Store, StoreBuilder};
+use leaselock::{ErrorKind, LossReason, ReleaseOutcome, Store, StoreBuilder};
+use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::counting::CountingStore;
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::exclusion::ExclusionChecker;
@@ -65,7 +66,7 @@ impl ProxiedStore {
 }
 
 async fn is_free(store: &Store, name: &str) -> bool {
-    let attempt = store.lock(name).try_acquire().await.expect("is answered");
+    let attempt = store.lock(name).try_acquire().await;
     let Some(guard) = attempt.acquired() else { return false };
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
     true
@@ -210,7 +211,7 @@ async fn release_without_a_response_is_unconfirmed(proxied: &ProxiedStore) {
     proxied.proxy.refuse(true);
     assert_eq!(guard.release().await.expect("is answered"), ReleaseOutcome::Unconfirmed);
     proxied.proxy.refuse(false);
-    let waited = proxied.observer().await.lock("x").acquire_timeout(LONG).await.expect("waits");
+    let waited = proxied.observer().await.lock("x").acquire_timeout(LONG).await;
     assert!(waited.acquired().is_some(), "the lease expires");
 }
 
@@ -236,7 +237,7 @@ async fn read_without_an_etag_is_repeated(proxied: &ProxiedStore) {
     }
     proxied.proxy.pass();
     assert_eq!(releasing.await.expect("no panic").expect("releases"), ReleaseOutcome::Released);
-    assert!(waiter.await.expect("no panic").expect("waits").acquired().is_some());
+    assert!(waiter.await.expect("no panic").acquired().is_some());
 }
 
 async fn lease_survives_a_shorter_outage(proxied: &ProxiedStore) {
@@ -276,7 +277,7 @@ async fn web_page_confirms_no_write(proxied: &ProxiedStore) {
     // There would be two holders at once if the page confirmed a renewal.
     proxied.proxy.plan(|_| Fault::Page(200));
     tokio::time::timeout(LONG, guard.lost()).await.expect("ends after its last real renewal");
-    let next = observer.lock("x").ttl(TTL).acquire_timeout(LONG).await.expect("waits").acquired();
+    let next = observer.lock("x").ttl(TTL).acquire_timeout(LONG).await.acquired();
     assert!(next.expect("takes over").token() > guard.token());
 }
 
@@ -287,7 +288,7 @@ async fn web_page_ends_no_session(proxied: &ProxiedStore) {
         if request.path.contains("session") { Fault::Page(404) } else { Fault::Pass }
     });
     let attempt = proxied.open().await.lock("x").ttl(TTL).try_acquire().await;
-    assert!(!matches!(attempt, Ok(Attempt::Acquired(_))), "two holders");
+    assert!(attempt.is_err(), "two holders");
     assert!(
         proxied.proxy.log().iter().any(|entry| entry.fault == "Page"),
         "the session was not read"
@@ -340,7 +341,7 @@ async fn missing_record_that_minio_lists_is_not_created_again() {
         false => Fault::Pass,
     });
     let store = proxied.open().await;
-    assert!(store.lock("new").try_acquire().await.expect("is answered").acquired().is_some());
+    assert!(store.lock("new").try_acquire().await.acquired().is_some());
     let denied = store.list("").try_next().await.expect_err("is denied");
     assert_eq!(denied.kind(), ErrorKind::PermissionDenied, "{denied:?}");
 }
@@ -356,8 +357,8 @@ async fn takeover_without_store_dates_is_only_slower(proxied: &ProxiedStore) {
         std::mem::forget(crashed);
         let newcomer = proxied.open().await.lock(&name);
         match newcomer.try_acquire().await {
-            Ok(Attempt::Held(_)) => {}
-            Ok(Attempt::Acquired(_)) => panic!("an absent time proves nothing ({header})"),
+            Err(error) if error.kind() == ErrorKind::Busy => {}
+            Ok(_) => panic!("an absent time proves nothing ({header})"),
             // The clients for Azure and Google refuse a response without `Last-Modified`.
             Err(error) => {
                 assert_eq!(error.kind(), ErrorKind::Unavailable, "{error:?}");
@@ -365,7 +366,7 @@ async fn takeover_without_store_dates_is_only_slower(proxied: &ProxiedStore) {
                 continue;
             }
         }
-        let guard = newcomer.acquire_timeout(LONG).await.expect("waits").acquired();
+        let guard = newcomer.acquire_timeout(LONG).await.acquired();
         assert!(guard.expect("takes over by observation").token() > token);
     }
 }
@@ -375,15 +376,15 @@ async fn cached_responses_and_false_dates_end_no_lease(proxied: &ProxiedStore) {
     for (header, value) in [("Age", "10"), ("Via", "1.1 cache")] {
         proxied.proxy.plan(move |_| Fault::AddResponseHeader(header, value.to_owned()));
         let newcomer = proxied.open().await;
-        assert!(matches!(newcomer.lock("x").try_acquire().await, Ok(Attempt::Held(_))));
+        assert!(newcomer.lock("x").try_acquire().await.is_busy());
     }
     // Two front ends of the store disagree: the first date is true, the second is false.
     let tomorrow = "Fri, 21 Nov 2036 00:00:00 GMT";
     let store = proxied.open().await;
     proxied.proxy.pass();
-    assert!(matches!(store.lock("x").try_acquire().await, Ok(Attempt::Held(_))));
+    assert!(store.lock("x").try_acquire().await.is_busy());
     proxied.proxy.plan(move |_| Fault::AddResponseHeader("date", tomorrow.to_owned()));
-    assert!(matches!(store.lock("x").try_acquire().await, Ok(Attempt::Held(_))));
+    assert!(store.lock("x").try_acquire().await.is_busy());
     assert!(holder.is_held());
 }
 

@@ -7,6 +7,7 @@ use leaselock::{
     Break, BreakOutcome, ErrorKind, LeasePhase, LeaseWatch, LockInfo, LossReason, Quorum,
     ReleaseOutcome, Store,
 };
+use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::CountingStore;
 
@@ -158,8 +159,7 @@ async fn h48_other_locks_of_the_session_stay_held() {
         assert!(!guard.is_held());
         assert_eq!(world.info().await.holders.len(), stays);
         assert_eq!(guard.release().await.expect("ends"), ReleaseOutcome::AlreadyLost(broken()));
-        let again =
-            session.lock("x").try_acquire().await.expect("reads").acquired().expect("is free");
+        let again = session.lock("x").try_acquire().await.expect("is free");
         world.clock.pass(TTL).await;
         other.confirm().await.expect("is held");
         again.confirm().await.expect("is held");
@@ -176,19 +176,22 @@ async fn release_before_the_next_renewal_reports_the_break_and_keeps_no_minimum_
 }
 
 #[tokio::test]
-async fn h47_broken_run_keeps_its_key_until_it_ends_and_records_no_result() {
+async fn h47_broken_run_keeps_its_key_until_it_ends() {
     for noticed_after in [Duration::ZERO, RENEWAL] {
         let world = World::new();
         let once = world.process().await.once("x");
         let leaselock::once::Start::Run(run) = once.start().await.expect("starts") else {
             panic!("is new")
         };
-        once.forget(Break::force()).await.expect("breaks");
+        once.break_lease(Break::force()).await.expect("breaks");
         world.clock.pass(noticed_after).await;
         assert!(once.inspect().await.expect("reads").holders[0].broken);
-        assert_eq!(run.finish(&1).await.expect_err("is broken").kind(), ErrorKind::Lost);
+        assert!(once.try_start().await.is_busy());
+        let outcome = run.fail("stopped").await.expect("ends");
+        assert!(matches!(outcome, ReleaseOutcome::AlreadyLost(LossReason::Broken { .. })));
         let info = once.inspect().await.expect("reads");
         assert!(info.holders.is_empty() && info.done.is_none(), "{info:?}");
+        assert_eq!(info.history[0].ended, "broken");
     }
 }
 

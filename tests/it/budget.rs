@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use leaselock::clock::Clock as _;
 use leaselock::once::Outcome;
-use leaselock::{Attempt, ReleaseOutcome, Store};
+use leaselock::{ReleaseOutcome, Store};
+use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually};
 use leaselock_test_support::counting::{CountingStore, Counts};
 use leaselock_test_support::emulators::Backend;
@@ -43,7 +44,7 @@ async fn each_step_of_a_lock_costs_one_or_two_requests() {
     let guard = second.lock("x").ttl(TTL).acquire().await.expect("acquires");
     assert_eq!(objects.counts(), counts(1, 0, 1), "cold, on a free record");
     objects.reset();
-    assert!(matches!(first.lock("x").try_acquire().await, Ok(Attempt::Held(_))));
+    assert!(first.lock("x").try_acquire().await.is_busy());
     let refused = objects.counts();
     assert!(refused.reads() == 1, "a refused attempt: {refused:?}");
     drop(guard);
@@ -224,7 +225,7 @@ async fn check_http_requests(backend: Backend) {
     assert_eq!(methods(&proxy), ["PUT"], "a release");
     let guard = lock.acquire().await.expect("acquires");
     assert_eq!(methods(&proxy), ["PUT"], "warm");
-    assert!(matches!(open().await.lock("x").try_acquire().await, Ok(Attempt::Held(_))));
+    assert!(open().await.lock("x").try_acquire().await.is_busy());
     assert_eq!(methods(&proxy), ["GET"], "a refused attempt");
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
     methods(&proxy);

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
 use leaselock::{
-    Attempt, Break, ErrorKind, LockGuard, LockState, LossReason, Payload, ReleaseOutcome, Store,
+    Break, ErrorKind, LockGuard, LockState, LossReason, Payload, ReleaseOutcome, Store,
 };
+use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::exclusion::ExclusionChecker;
 use leaselock_test_support::load::{fitted, fitted_seconds};
 use leaselock_test_support::on_every_store;
@@ -45,9 +46,9 @@ async fn acquire(store: &Store, name: &str) -> LockGuard {
 }
 
 async fn is_busy(store: &Store, name: &str) -> bool {
-    match store.lock(name).ttl(fitted(TTL)).try_acquire().await.expect("is answered") {
-        Attempt::Held(_) => true,
-        Attempt::Acquired(guard) => {
+    match store.lock(name).ttl(fitted(TTL)).try_acquire().await.acquired() {
+        None => true,
+        Some(guard) => {
             assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
             false
         }
@@ -99,11 +100,9 @@ async fn crashed_holder_is_replaced_by_a_waiter(test_store: TestStore) {
     let token = crashed.token();
     crash(crashed);
     let lock = test_store.open().await.lock("x").ttl(fitted(TTL)).store_clock(false);
-    let Attempt::Held(info) = lock.try_acquire().await.expect("is answered") else {
-        panic!("the lease has ended too early")
-    };
+    let info = lock.try_acquire().await.expect_busy();
     assert_eq!(info.holders[0].token, token);
-    let guard = lock.acquire_timeout(LONG).await.expect("waits").acquired().expect("takes over");
+    let guard = lock.acquire_timeout(LONG).await.expect("takes over");
     assert!(guard.token() > token);
     let info = lock.inspect().await.expect("reads");
     assert_eq!(info.history.last().expect("has a history").ended, "expired");
@@ -125,9 +124,9 @@ async fn crashed_holder_is_replaced_by_the_stores_clock(test_store: TestStore) {
     let mut refused = 0;
     let guard = loop {
         let newcomer = test_store.open().await;
-        match newcomer.lock("x").ttl(fitted(TTL)).try_acquire().await.expect("is answered") {
-            Attempt::Acquired(guard) => break guard,
-            Attempt::Held(_) => refused += 1,
+        match newcomer.lock("x").ttl(fitted(TTL)).try_acquire().await.acquired() {
+            Some(guard) => break guard,
+            None => refused += 1,
         }
         assert!(refused < 1000, "no new store acquires the lock");
         pause(Duration::from_millis(100)).await;
@@ -139,8 +138,8 @@ async fn crashed_holder_is_replaced_by_the_stores_clock(test_store: TestStore) {
 async fn renewal_keeps_a_lease_beyond_its_ttl(test_store: TestStore) {
     let guard = acquire(&test_store.open().await, "x").await;
     let lock = test_store.open().await.lock("x").ttl(fitted(TTL));
-    let waited = lock.acquire_timeout(fitted(TTL) * 2).await.expect("waits");
-    let Attempt::Held(info) = waited else { panic!("two holders") };
+    let waited = lock.acquire_timeout(fitted(TTL) * 2).await;
+    let info = waited.expect_busy();
     assert!(guard.is_held());
     assert_eq!(info.holders[0].id, guard.id());
     assert!(guard.watch().status().renewals >= 2);
@@ -152,15 +151,15 @@ async fn released_lock_is_free_at_once_with_a_larger_token(test_store: TestStore
     let token = first.token();
     assert!(is_busy(&test_store.open().await, "x").await);
     assert_eq!(first.release().await.expect("releases"), ReleaseOutcome::Released);
-    let second = test_store.open().await.lock("x").try_acquire().await.expect("is answered");
-    assert!(second.acquired().expect("free at once").token() > token);
+    let second = test_store.open().await.lock("x").try_acquire().await;
+    assert!(second.expect("free at once").token() > token);
 }
 
 async fn a_dropped_guard_frees_the_lock(test_store: TestStore) {
     let store = test_store.open().await;
     drop(acquire(&store, "x").await);
     let lock = test_store.open().await.lock("x").store_clock(false).ttl(fitted(TTL));
-    let guard = lock.acquire_timeout(LONG).await.expect("waits").acquired().expect("acquires");
+    let guard = lock.acquire_timeout(LONG).await.expect("acquires");
     let history = lock.inspect().await.expect("reads").history;
     assert_eq!(history.last().expect("has a history").ended, "released");
     drop(guard);
@@ -169,8 +168,8 @@ async fn a_dropped_guard_frees_the_lock(test_store: TestStore) {
 async fn acquire_timeout_ends_after_its_limit(test_store: TestStore) {
     let guard = acquire(&test_store.open().await, "x").await;
     let lock = test_store.open().await.lock("x");
-    let waited = lock.acquire_timeout(Duration::from_millis(300)).await.expect("waits");
-    let Attempt::Held(info) = waited else { panic!("two holders") };
+    let waited = lock.acquire_timeout(Duration::from_millis(300)).await;
+    let info = waited.expect_busy();
     assert_eq!(info.holders[0].id, guard.id());
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
 }
@@ -182,7 +181,7 @@ async fn waiter_acquires_a_released_lock(test_store: TestStore) {
     let waiter = tokio::spawn(async move { lock.acquire_timeout(LONG).await });
     pause(Duration::from_millis(200)).await;
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
-    let guard = waiter.await.expect("no panic").expect("waits").acquired().expect("acquires");
+    let guard = waiter.await.expect("no panic").expect("acquires");
     assert!(guard.token() > token);
 }
 
@@ -225,7 +224,7 @@ async fn forced_release_notifies_the_holder(test_store: TestStore) {
     let (by, text) = (Some("ops".to_owned()), Some("stuck".to_owned()));
     assert_eq!(reason, LossReason::Broken { by, reason: text });
     assert!(matches!(guard.release().await, Ok(ReleaseOutcome::AlreadyLost(_))));
-    let next = operator.try_acquire().await.expect("is answered").acquired().expect("free");
+    let next = operator.try_acquire().await.expect("free");
     assert!(next.token() > broken.token);
 }
 
@@ -267,8 +266,8 @@ async fn deleted_record_ends_the_lease_and_tokens_still_rise(test_store: TestSto
     let reason = tokio::time::timeout(LONG, guard.lost()).await.expect("is notified");
     assert_eq!(reason, LossReason::RecordDeleted);
     assert!(!guard.is_held());
-    let next = test_store.open().await.lock("x").try_acquire().await.expect("is answered");
-    assert!(next.acquired().expect("free").token() > guard.token());
+    let next = test_store.open().await.lock("x").try_acquire().await;
+    assert!(next.expect("free").token() > guard.token());
 }
 
 async fn unreadable_record_ends_the_lease(test_store: TestStore) {
@@ -304,7 +303,7 @@ async fn minimum_hold_time_outlives_the_release(test_store: TestStore) {
     assert!(is_busy(&test_store.open().await, "cron").await, "a short job must not run twice");
     let info = lock.inspect().await.expect("reads");
     assert!(info.holders[0].released_at.is_some());
-    let later = test_store.open().await.lock("cron").acquire_timeout(LONG).await.expect("waits");
+    let later = test_store.open().await.lock("cron").acquire_timeout(LONG).await;
     assert!(later.acquired().is_some());
     let info = lock.inspect().await.expect("reads");
     assert_eq!(info.history.last().expect("has a history").ended, "released");

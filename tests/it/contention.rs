@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use leaselock::clock::Clock as _;
 use leaselock::{LockGuard, Store};
+use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::counting::{CountingStore, Counts};
 use leaselock_test_support::emulators::Backend;
@@ -90,7 +91,7 @@ impl Contention {
                     let limit = patience.filter(|_| call % 2 == 0);
                     let lock = store.lock("x").queue_after_lost_race(queues);
                     let began = clock.now().boot;
-                    let lock = lock.acquire_timeout(limit).await.expect("is asked");
+                    let lock = lock.acquire_timeout(limit).await;
                     {
                         let mut longest = longest_wait.lock().expect("no panic");
                         *longest = clock.now().boot.since(began).max(*longest);
@@ -388,7 +389,7 @@ async fn lock_is_free_again_after_its_first_renewal_was_confirmed_too_late() {
     slow.release_puts();
     let soon = Duration::from_secs(6);
     let next = clock.passing(other.lock("x").fair().acquire_timeout(soon)).await;
-    assert!(next.expect("is asked").acquired().is_some(), "the lock is still held");
+    assert!(next.acquired().is_some(), "the lock is still held");
 }
 
 #[tokio::test]
@@ -405,7 +406,7 @@ async fn waiters_that_give_up_do_not_stop_the_queue() {
     // An entry may stay whose session has ended.
     let soon = Duration::from_secs(20);
     let next = contention.clock.passing(lock.acquire_timeout(soon)).await;
-    let guard = next.expect("is asked").acquired().expect("nobody uses the lock");
+    let guard = next.expect("nobody uses the lock");
     contention.clock.passing(guard.release()).await.expect("releases");
     let last = contention.clock.passing(lock.inspect()).await.expect("reads");
     assert!(last.waiters.is_empty() && last.holders.is_empty(), "{last:?}");

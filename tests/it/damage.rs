@@ -41,8 +41,8 @@ async fn release(guard: LockGuard) {
 
 /// Acquires the lock without waiting.
 async fn acquire_at_once(store: &Store, name: &str) -> LockGuard {
-    let attempt = store.lock(name).try_acquire().await.expect("is answered");
-    attempt.acquired().expect("is free")
+    let attempt = store.lock(name).try_acquire().await;
+    attempt.expect("is free")
 }
 
 async fn locks_of_a_damaged_session_are_taken_over(test_store: TestStore) {
@@ -122,14 +122,8 @@ async fn forced_release_replaces_damaged_sessions_of_waiters(test_store: TestSto
     assert_eq!(attempt.expect_err("is unreadable").kind(), ErrorKind::UnreadableRecord);
     assert!(store.lock("x").break_lease(Break::force().now()).await.expect("repairs").repaired);
     // The break may have admitted the failed acquisition, which removes its entry in the background.
-    let next = test_store
-        .open()
-        .await
-        .lock("x")
-        .acquire_timeout(fitted(TTL) * 5)
-        .await
-        .expect("is answered");
-    release(next.acquired().expect("is free")).await;
+    let next = test_store.open().await.lock("x").acquire_timeout(fitted(TTL) * 5).await;
+    release(next.expect("is free")).await;
     drop(holder);
 }
 

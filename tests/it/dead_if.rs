@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use leaselock::once::Start;
 use leaselock::{HolderInfo, LockInfo, LossReason, Store};
+use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
 
@@ -45,7 +46,7 @@ impl World {
 
     async fn gets_the_lock(&self) -> bool {
         let lock = self.process().await.lock("x").dead_if(self.by_label());
-        lock.try_acquire().await.expect("answers").acquired().is_some()
+        lock.try_acquire().await.acquired().is_some()
     }
 
     /// Says that the holder is dead, but only after `meanwhile`. The lock must stay busy.
@@ -58,7 +59,7 @@ impl World {
                 true
             }
         });
-        assert!(lock.try_acquire().await.expect("answers").acquired().is_none());
+        assert!(lock.try_acquire().await.is_busy());
         assert!(!self.info().await.holders[0].broken);
     }
 }
@@ -68,7 +69,7 @@ async fn hold(world: &World, kind: &str, owner: &str, limit: Duration) -> Option
     macro_rules! call {
         ($lock:expr, $method:ident) => {{
             let lock = $lock.ttl(DAY).owner(owner).dead_if(world.by_label());
-            world.clock.passing(lock.$method(limit)).await.expect("answers")
+            world.clock.passing(lock.$method(limit)).await
         }};
     }
     Some(match kind {
@@ -78,9 +79,9 @@ async fn hold(world: &World, kind: &str, owner: &str, limit: Duration) -> Option
         "permit" => Box::new(call!(store.semaphore("x", 1), acquire_timeout).acquired()?),
         "several" => Box::new(call!(store.lock_all(["w", "x"]), acquire_timeout).acquired()?),
         "leader" => Box::new(call!(store.election("x"), campaign_timeout).acquired()?),
-        _ => match call!(store.once("x"), start_timeout) {
+        _ => match call!(store.once("x"), start_timeout).acquired()? {
             Start::Run(run) => Box::new(run),
-            _ => return None,
+            Start::Done(_) => return None,
         },
     })
 }
@@ -131,7 +132,7 @@ async fn callback_that_hangs_frees_nothing_and_delays_no_waiter() {
     let world = World::new();
     let holder = world.process().await.lock("x").acquire().await.unwrap();
     let lock = world.process().await.lock("x").dead_if(|_| pending());
-    assert!(world.clock.passing(lock.try_acquire()).await.unwrap().acquired().is_none());
+    assert!(world.clock.passing(lock.try_acquire()).await.is_busy());
     let waiter = tokio::spawn(async move { lock.acquire().await });
     world.clock.pass(SECOND).await;
     assert!(!waiter.is_finished());

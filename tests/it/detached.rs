@@ -6,9 +6,10 @@ use std::time::Duration;
 use futures::FutureExt;
 use leaselock::record::Record;
 use leaselock::{
-    Attempt, Break, DetachedLease, Error, ErrorKind, HolderId, Lock, LockState, LossReason,
-    Payload, ReleaseOutcome,
+    Break, DetachedLease, Error, ErrorKind, HolderId, Lock, LockState, LossReason, Payload,
+    ReleaseOutcome,
 };
+use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, Counts, FailKind};
 use leaselock_test_support::on_every_store;
@@ -30,7 +31,7 @@ async fn detached_lease_passes_from_process_to_process(test_store: TestStore) {
     let lock = test_store.open().await.lock("x").auto_renew(false);
     let detached = lock.acquire().await.expect("free").detach().await.expect("is held");
     let second = test_store.open().await.lock("x");
-    assert!(matches!(second.try_acquire().await, Ok(Attempt::Held(_))), "it is still held");
+    assert!(second.try_acquire().await.is_busy(), "it is still held");
     let guard = second.resume(detached.holder).await.expect("is on record");
     assert_eq!((guard.token(), guard.id()), (detached.token, detached.holder));
     assert!(guard.is_held());
@@ -58,8 +59,8 @@ async fn resumed_lease_excludes_others_beyond_its_first_ttl(test_store: TestStor
         test_store.open().await.lock("x").resume(detached.holder).await.expect("is on record");
     let other = test_store.open().await.lock("x").ttl(ttl);
     // The wait is twice the TTL. The renewal task renews a resumed lease.
-    let waited = other.acquire_timeout(2 * ttl).await.expect("waits");
-    assert!(matches!(waited, Attempt::Held(_)), "two holders");
+    let waited = other.acquire_timeout(2 * ttl).await;
+    assert!(waited.is_busy(), "two holders");
     assert!(guard.is_held());
     guard.release().await.expect("releases");
 }

@@ -9,9 +9,10 @@ use std::time::Duration;
 use futures::{FutureExt, Stream, StreamExt};
 use leaselock::election::CandidateHealth;
 use leaselock::{
-    Attempt, Break, Election, ErrorKind, FencingToken, Leader, Leadership, LockState, LossReason,
-    Payload, ReleaseOutcome, Result,
+    Break, Election, ErrorKind, FencingToken, Leader, Leadership, LockState, LossReason, Payload,
+    ReleaseOutcome, Result,
 };
+use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::emulators::Backend;
@@ -109,15 +110,13 @@ async fn one_candidate_leads_at_a_time_and_terms_rise(test_store: TestStore) {
 async fn resigned_or_dropped_leadership_passes_to_the_next_candidate(test_store: TestStore) {
     let (first, second) = (election(&test_store).await, election(&test_store).await);
     let leading = win_election(&first.clone().owner("first")).await;
-    let Attempt::Held(info) = second.try_campaign().await.expect("is answered") else {
-        panic!("two leaders")
-    };
+    let info = second.try_campaign().await.expect_busy();
     assert_eq!(
         (info.holders[0].token, info.holders[0].owner.label.as_str()),
         (leading.term(), "first")
     );
-    let waited = second.campaign_timeout(Duration::from_millis(50)).await.expect("waits");
-    assert!(waited.acquired().is_none());
+    let waited = second.campaign_timeout(Duration::from_millis(50)).await;
+    assert!(waited.is_busy());
     let candidate = second.clone();
     let campaign = tokio::spawn(async move { win_election(&candidate).await });
     let before = leading.term();

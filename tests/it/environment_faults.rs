@@ -182,7 +182,8 @@ async fn unanswered_writes_do_not_extend_the_limit_of_an_inspection() {
     let store = clock.process(objects.as_store()).open().await.expect("opens");
     objects.hold_puts();
     let lock = store.lock("x").ttl(Duration::from_secs(600));
-    clock.passing(lock.try_acquire()).await.expect_err("nothing is written");
+    let error = clock.passing(lock.try_acquire()).await.expect_err("nothing is written");
+    assert_ne!(error.kind(), leaselock::ErrorKind::Busy);
     objects.answer_after(&clock, Duration::from_secs(3600));
     let asked = clock.now().boot;
     clock.passing(store.lock("x").inspect()).await.expect_err("nothing is read");
@@ -198,7 +199,8 @@ async fn acquire_timeout_holds_while_the_store_hangs() {
         objects.answer_after(&clock, Duration::from_secs(3600));
         let lock = store.lock("x").ttl(Duration::from_secs(600));
         let asked = clock.now().boot;
-        clock.passing(lock.acquire_timeout(limit)).await.expect_err("gets no answer");
+        let error = clock.passing(lock.acquire_timeout(limit)).await.expect_err("gets no answer");
+        assert_ne!(error.kind(), leaselock::ErrorKind::Busy);
         let waited = clock.now().boot.since(asked);
         assert!(waited <= limit + Duration::from_secs(5), "{waited:?} of {limit:?}");
     }

@@ -5,9 +5,10 @@ use std::time::Duration;
 use futures::FutureExt;
 use leaselock::clock::Clock as _;
 use leaselock::{
-    Attempt, Break, ErrorKind, FencingToken, LeasePhase, Lock, LockGuard, LossReason, Payload,
+    Break, ErrorKind, FencingToken, LeasePhase, Lock, LockGuard, LossReason, Payload,
     ReleaseOutcome, Store, StoreBuilder, TaskRuntime,
 };
+use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
 use tokio::task::JoinHandle;
@@ -183,9 +184,7 @@ async fn timeout_in_the_queue_reports_the_holder() {
     world.clock.pass(SECOND).await;
     assert!(!waiting.is_finished());
     world.clock.pass(SECOND).await;
-    let Attempt::Held(info) = waiting.await.expect("no panic").expect("reads") else {
-        panic!("is held")
-    };
+    let info = waiting.await.expect("no panic").expect_busy();
     assert_eq!(info.holders[0].id, guard.id());
     // The timed-out waiter left nothing in the queue.
     world.objects.reset();
@@ -201,8 +200,8 @@ async fn try_acquire_does_not_wait_in_the_queue() {
     let guard = acquire(&store).await;
     let next = waiter(&store).await;
     world.objects.reset();
-    let tried = lock(&store).try_acquire().await.expect("reads");
-    assert!(matches!(tried, Attempt::Held(_)));
+    let tried = lock(&store).try_acquire().await;
+    assert!(tried.is_busy());
     assert_eq!(world.objects.counts().total(), 1);
     release(guard).await;
     assert!(next.await.expect("no panic").is_held());

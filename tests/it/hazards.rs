@@ -8,9 +8,10 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use leaselock::clock::{BootTime, Clock, ClockReading, SystemClock};
 use leaselock::{
-    Attempt, ErrorKind, LeasePhase, Lock, LockGuard, LockState, LossReason, ReleaseOutcome, Store,
+    ErrorKind, LeasePhase, Lock, LockGuard, LockState, LossReason, ReleaseOutcome, Store,
     TaskRuntime,
 };
+use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
 
@@ -63,7 +64,7 @@ impl World {
 }
 
 async fn is_held(lock: &Lock) -> bool {
-    matches!(lock.try_acquire().await.expect("reads"), Attempt::Held(_))
+    lock.try_acquire().await.is_busy()
 }
 
 // ----------------------------------------------------- H1: own write mistaken for another holder's
@@ -511,8 +512,8 @@ async fn renewal_at_the_last_moment_keeps_the_lock() {
     assert!(guard.is_held() && !waiting.is_finished());
     guard.renew().await.expect("renews");
     world.pass(Duration::from_secs(10)).await;
-    let waited = waiting.await.expect("no panic").expect("waits");
-    assert!(matches!(waited, Attempt::Held(_)));
+    let waited = waiting.await.expect("no panic");
+    assert!(waited.is_busy());
 }
 
 #[tokio::test]
@@ -525,8 +526,7 @@ async fn acquisition_that_outlasts_its_lease_is_renewed_before_its_guard() {
     // The process is frozen for longer than the lease that it has just written.
     world.clock.advance(TTL + SECOND);
     world.objects.release_puts();
-    let guard =
-        world.clock.passing(acquiring).await.expect("no panic").expect("acquires").acquired();
+    let guard = world.clock.passing(acquiring).await.expect("no panic").acquired();
     let guard = guard.expect("is free");
     assert!(guard.remaining() > Duration::from_secs(20), "not the stale lease");
     let holders = world.lock().await.inspect().await.expect("reads").holders;

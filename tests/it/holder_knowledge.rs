@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use leaselock::{Break, ErrorKind, LockGuard};
+use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually_async};
 use leaselock_test_support::counting::CountingStore;
 use leaselock_test_support::on_every_store;
@@ -73,7 +74,7 @@ async fn holder_learns_that_a_waiter_has_given_up() {
     clock.pass(Duration::from_secs(40)).await;
     assert!(guard.wanted_since().is_some());
     clock.pass(Duration::from_secs(20)).await;
-    assert!(waits.await.expect("no panic").expect("is asked").acquired().is_none());
+    assert!(waits.await.expect("no panic").is_busy());
     assert_eq!(guard.wanted_since(), None);
 }
 

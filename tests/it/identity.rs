@@ -4,7 +4,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use leaselock::record::Record;
-use leaselock::{Attempt, Break, HolderId, Lock, LockGuard, Result, Store};
+use leaselock::{Break, HolderId, Lock, LockGuard, Result, Store};
+use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::counting::{CountingStore, FailKind};
 use object_store::ObjectStore;
@@ -33,7 +34,7 @@ impl Process {
     }
 
     async fn finds_it_held(&self) -> bool {
-        matches!(self.lock.try_acquire().await.expect("reads"), Attempt::Held(_))
+        self.lock.try_acquire().await.is_busy()
     }
 
     fn acquiring(&self) -> JoinHandle<Result<LockGuard>> {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::{FutureExt, TryStreamExt};
-use leaselock::{Break, Error, ErrorKind, Latch, LatchInfo, LatchWaitResult, LockState, Store};
+use leaselock::{Break, Error, ErrorKind, Latch, LatchInfo, LockState, Store};
 use leaselock_test_support::clock::{ManualClock, eventually, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::on_every_store;
@@ -108,14 +108,14 @@ async fn open_latch_stays_open(test_store: TestStore) {
     assert_arrival(info, 0, 2);
     assert_arrival(here.arrive("a").await.expect("arrives"), 1, 2);
     assert_arrival(here.arrive("a").await.expect("arrives again"), 1, 2);
-    let late = here.wait_timeout(Duration::from_millis(200)).await.expect("waits");
-    let LatchWaitResult::TimedOut(status) = late else { panic!("one is not enough: {late:?}") };
-    assert_arrival(status, 1, 2);
+    let late = here.wait_timeout(Duration::from_millis(200)).await.expect_err("one is not enough");
+    assert_eq!(late.kind(), ErrorKind::Busy);
+    assert_arrival(late.latch_info().expect("says who has arrived").clone(), 1, 2);
     in_time(here.arrive_and_wait("b")).await.expect("opens it");
     for handle in [here.clone(), latch(&test_store, 2).await] {
         handle.wait().await.expect("is open");
         let waited = handle.wait_timeout(Duration::ZERO).await.expect("is open");
-        assert!(matches!(waited, LatchWaitResult::Open(_)));
+        assert!(waited.is_open);
         for member in ["a", "another"] {
             assert_arrival(handle.arrive(member).await.expect("is open"), 2, 2);
         }
@@ -311,11 +311,8 @@ async fn wait_ends_at_its_timeout_and_costs_conditional_reads() {
         clock.advance(Duration::from_millis(100));
         run_ready_tasks().await;
     }
-    let waited = waiting.await.expect("no panic").expect("waits");
-    assert!(
-        matches!(waited, LatchWaitResult::TimedOut(LatchInfo { arrived: 1, .. })),
-        "{waited:?}"
-    );
+    let waited = waiting.await.expect("no panic").expect_err("times out");
+    assert!(matches!(waited.latch_info(), Some(LatchInfo { arrived: 1, .. })), "{waited:?}");
     let counts = world.0.counts();
     assert_eq!((counts.gets, counts.writes()), (1, 0), "{counts:?}");
     assert!(counts.conditional_gets >= 3 && counts.not_modified == counts.conditional_gets);

@@ -11,9 +11,10 @@ use leaselock::clock::Clock;
 use leaselock::protocol::expiry::contender_wait;
 use leaselock::record::Record;
 use leaselock::{
-    Attempt, Break, ConditionalStore, ErrorKind, LeaseGrant, LeaseRequest, LeaseStore, LockState,
+    Break, ConditionalStore, ErrorKind, LeaseGrant, LeaseRequest, LeaseStore, LockState,
     LossReason, Payload, ReleaseOutcome, Store, StoredObject, TaskRuntime,
 };
+use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually_async};
 use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::on_every_store;
@@ -52,7 +53,7 @@ fn request() -> LeaseRequest {
 }
 
 async fn try_acquire(leases: &LeaseStore) -> Option<LeaseGrant> {
-    leases.acquire(&request()).await.expect("is answered").acquired()
+    leases.acquire(&request()).await.acquired()
 }
 
 async fn leases_and_locks_exclude_each_other(test_store: TestStore) {
@@ -61,15 +62,13 @@ async fn leases_and_locks_exclude_each_other(test_store: TestStore) {
     let lock = store.lock("x").ttl(TTL);
 
     let lease = try_acquire(&leases).await.expect("is free");
-    let Attempt::Held(info) = lock.try_acquire().await.expect("is answered") else {
-        panic!("two holders")
-    };
+    let info = lock.try_acquire().await.expect_busy();
     assert_eq!((info.holders[0].token, &*info.holders[0].owner.label), (lease.token(), "engine"));
     leases.renew(&lease).await.expect("renews");
     assert_eq!(lock.inspect().await.expect("reads").holders[0].renewals, 1);
     leases.release(&lease).await.expect("releases");
 
-    let guard = lock.try_acquire().await.expect("is answered").acquired().expect("is free");
+    let guard = lock.try_acquire().await.expect("is free");
     assert!(guard.token() > lease.token());
     assert!(try_acquire(&leases).await.is_none());
     let info = leases.current("x").await.expect("reads");
@@ -99,12 +98,12 @@ async fn abandoned_lease_is_replaced_by_a_lock(test_store: TestStore) {
     let builder = test_store.builder().clock(Arc::new(clock.clone()));
     let store = builder.runtime(TaskRuntime::Current).open().await.expect("opens");
     let lock = store.lock("x").ttl(TTL).store_clock(false);
-    assert!(lock.try_acquire().await.expect("is answered").acquired().is_none());
+    assert!(lock.try_acquire().await.is_busy());
     clock.advance(contender_wait(TTL) - TICK);
     assert!(lease.remaining(clock.now()).is_zero());
-    assert!(lock.try_acquire().await.expect("is answered").acquired().is_none());
+    assert!(lock.try_acquire().await.is_busy());
     clock.advance(TICK);
-    let guard = lock.try_acquire().await.expect("is answered").acquired().expect("has expired");
+    let guard = lock.try_acquire().await.expect("has expired");
     assert!(guard.token() > lease.token());
 }
 
@@ -295,7 +294,7 @@ proptest! {
             });
             match (step, held.as_ref()) {
                 (Step::Acquire, None) => {
-                    if let Ok(Attempt::Acquired(lease)) = block_on(process.acquire(&request())) {
+                    if let Ok(lease) = block_on(process.acquire(&request())) {
                         prop_assert!(Some(lease.token()) > highest, "tokens rise");
                         highest = Some(lease.token());
                         *held = Some(lease);
@@ -467,12 +466,12 @@ async fn readers_share_a_lock_that_a_writer_holds_alone(test_store: TestStore) {
     let clock = ManualClock::new();
     let leases = on(&test_store, &clock);
     let (backup, prune) = (LeaseRequest::read("x"), LeaseRequest::write("x"));
-    let acquire = async |request| leases.acquire(request).await.expect("is answered").acquired();
+    let acquire = async |request| leases.acquire(request).await.acquired();
     let crashed = acquire(&backup).await.expect("is free");
     let live = acquire(&backup).await.expect("is shared");
     let rwlock = test_store.open().await.rwlock("x");
     rwlock.read().await.expect("is shared").release().await.expect("releases");
-    assert!(rwlock.try_write().await.expect("is answered").acquired().is_none());
+    assert!(rwlock.try_write().await.is_busy());
     for _ in 0..4 {
         clock.advance(TTL / 3);
         leases.renew(&live).await.expect("renews");
@@ -482,7 +481,7 @@ async fn readers_share_a_lock_that_a_writer_holds_alone(test_store: TestStore) {
     assert!(acquire(&prune).await.expect("the other has expired").token() > live.token());
     assert_eq!(leases.renew(&crashed).await.expect_err("is lost").kind(), ErrorKind::Lost);
     assert!(acquire(&backup).await.is_none());
-    assert!(rwlock.try_read().await.expect("is answered").acquired().is_none());
+    assert!(rwlock.try_read().await.is_busy());
     assert_eq!(
         leases.acquire(&request()).await.expect_err("is no lock").kind(),
         ErrorKind::WrongKind
@@ -496,7 +495,7 @@ fn only_a_request_with_equal_terms_continues_a_dropped_call() {
     store.hold_put_answers();
     assert!(leases.acquire(&read).now_or_never().is_none(), "the answer is held");
     store.release_puts();
-    let acquire = |request| at_once(leases.acquire(&request)).expect("is answered").acquired();
+    let acquire = |request| at_once(leases.acquire(&request)).acquired();
     assert!(acquire(LeaseRequest::write("x")).is_none(), "the entry is a reader's");
     let longer = acquire(read.clone().ttl(TTL * 2)).expect("is shared");
     assert!(acquire(read).expect("its own").token() < longer.token());
@@ -507,8 +506,7 @@ fn lease_has_its_own_label_note_and_payload() {
     let (_, clock, leases) = world();
     let payload = Payload::from_serialize(&[1, 2]).expect("is small");
     let request = request().owner("ada").note("apply").payload(payload.clone());
-    let lease =
-        at_once(leases.acquire(&request)).expect("is answered").acquired().expect("is free");
+    let lease = at_once(leases.acquire(&request)).expect("is free");
     let info = at_once(leases.current("x")).expect("reads");
     let holder = &info.holders[0];
     assert_eq!((&*holder.owner.label, holder.owner.note.as_deref()), ("ada", Some("apply")));

@@ -10,9 +10,9 @@ use futures::FutureExt;
 use futures::future::join_all;
 use leaselock::record::Record;
 use leaselock::{
-    Attempt, Break, ErrorKind, LeasePhase, LockState, LossReason, MultiLockGuard, ReleaseOutcome,
-    Store,
+    Break, ErrorKind, LeasePhase, LockState, LossReason, MultiLockGuard, ReleaseOutcome, Store,
 };
+use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually};
 use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::exclusion::ExclusionChecker;
@@ -50,8 +50,8 @@ async fn opposite_orders_do_not_deadlock(test_store: TestStore) {
         async move {
             let store = test_store.open().await;
             for _ in 0..3 {
-                let all = store.lock_all(names).acquire_timeout(LONG).await.expect("waits");
-                let all = all.acquired().expect("does not deadlock");
+                let all = store.lock_all(names).acquire_timeout(LONG).await;
+                let all = all.expect("does not deadlock");
                 let inside = (
                     a.enter(all.token("a").expect("is among them").get()),
                     b.enter(all.token("b").expect("is among them").get()),
@@ -71,22 +71,18 @@ async fn busy_lock_leaves_the_others_free(test_store: TestStore) {
     let (here, elsewhere) = (test_store.open().await, test_store.open().await);
     let other = elsewhere.lock("b").owner("them").acquire().await.expect("acquires");
     let all = here.lock_all(["c", "b", "a"]).owner("us").note("together");
-    let Attempt::Held(info) = all.try_acquire().await.expect("reads") else {
-        panic!("one of them is held")
-    };
+    let info = all.try_acquire().await.expect_busy();
     assert_eq!((info.name.as_str(), info.holders[0].id), ("b", other.id()));
     assert_eq!(info.holders[0].owner.label, "them");
     // "a" was acquired and released again. "c" comes after "b", and was never touched.
     assert_eq!(state(&elsewhere, "a").await, LockState::Free);
     assert_eq!(state(&elsewhere, "c").await, LockState::Absent);
     let earlier = elsewhere.lock("a").inspect().await.expect("reads").token.expect("was taken");
-    let Attempt::Held(_) = all.acquire_timeout(SECOND / 2).await.expect("waits") else {
-        panic!("one of them is still held")
-    };
+    all.acquire_timeout(SECOND / 2).await.expect_busy();
     assert_eq!(state(&elsewhere, "a").await, LockState::Free);
 
     other.release().await.expect("releases");
-    let guard = all.try_acquire().await.expect("reads").acquired().expect("all are free");
+    let guard = all.try_acquire().await.expect("all are free");
     assert!(guard.token("a").expect("is among them") > earlier);
     assert_eq!(guard.token("d"), None);
     let tokens = guard.tokens();
@@ -118,7 +114,7 @@ async fn loss_of_one_lock_ends_the_whole_guard(test_store: TestStore) {
     // The caller's work may still be ending, so that "a" stays held until the guard is released.
     assert_eq!(state(&elsewhere, "a").await, LockState::Held);
     assert_eq!(guard.release().await.expect("answers"), ReleaseOutcome::AlreadyLost(reason));
-    let free = elsewhere.lock_all(["a", "b", "c"]).acquire_timeout(LONG).await.expect("waits");
+    let free = elsewhere.lock_all(["a", "b", "c"]).acquire_timeout(LONG).await;
     assert!(free.acquired().is_some());
 }
 
@@ -237,7 +233,7 @@ async fn acquired_locks_are_released_if_a_later_one_is_held() {
     let other = world.open().await.lock("c").acquire().await.expect("acquires");
     let writes = world.writes();
     let all = world.open().await.lock_all(["a", "b", "c", "d"]);
-    let Attempt::Held(info) = all.try_acquire().await.expect("reads") else { panic!("held") };
+    let info = all.try_acquire().await.expect_busy();
     assert_eq!(info.name, "c");
     assert_eq!(written(&writes), ["+a.lock", "+b.lock", "-a.lock", "-b.lock"]);
     drop(other);
@@ -273,9 +269,7 @@ async fn timeout_covers_all_locks_together() {
         });
         waited
     };
-    let Attempt::Held(info) = world.passing(waiting).await.expect("waits") else {
-        panic!("one of them is held")
-    };
+    let info = world.passing(waiting).await.expect_busy();
     assert_eq!(info.name, "b");
     let took = leaselock::clock::Clock::now(&world.clock).since(begun);
     assert!((10 * SECOND..12 * SECOND).contains(&took), "{took:?}");
@@ -391,7 +385,7 @@ async fn guard_dropped_outside_any_runtime_is_released() {
     let objects = world.objects.clone();
     eventually("both are released", || objects.counts().writes() >= 4).await;
     for name in ["a", "b"] {
-        let attempt = world.open().await.lock(name).try_acquire().await.expect("reads");
-        assert!(matches!(attempt, Attempt::Acquired(_)), "{name}");
+        let attempt = world.open().await.lock(name).try_acquire().await;
+        assert!(!attempt.is_busy(), "{name}");
     }
 }

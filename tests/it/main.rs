@@ -10,6 +10,7 @@ mod bad_input;
 mod blocking;
 mod breaks;
 mod budget;
+mod busy_and_debug;
 mod conformance;
 mod connections;
 mod contention;

@@ -8,8 +8,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures::{FutureExt, TryStreamExt};
-use leaselock::once::{Bytes, Outcome, Run, Start};
-use leaselock::{Break, ErrorKind, LockState, LossReason, Once, ReleaseOutcome, Store};
+use leaselock::once::{Bytes, Completed, Outcome, Run, Start};
+use leaselock::{Break, ErrorKind, Forget, LockState, LossReason, Once, ReleaseOutcome, Store};
+use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::load::fitted;
@@ -29,12 +30,12 @@ on_every_store!(
     failed_work_can_run_again_at_once,
     work_that_panics_or_is_dropped_can_run_again,
     expired_run_is_taken_over_and_cannot_record_its_result,
-    result_that_is_too_large_is_an_error,
+    work_is_done_even_if_its_result_is_too_large,
     large_results_and_bytes_are_stored,
     lock_and_once_records_are_not_interchangeable,
     once_keys_are_not_listed_as_locks,
     expired_result_allows_another_run,
-    forget_ends_a_run_or_removes_a_result,
+    break_stops_only_a_run_and_forget_erases_only_a_result,
 );
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -61,6 +62,10 @@ async fn start_run(once: &Once) -> Run {
         Start::Run(run) => run,
         other => panic!("has run before: {other:?}"),
     }
+}
+
+fn stored(done: &Completed) -> String {
+    done.result.as_ref().expect("is stored").to_json()
 }
 
 async fn state(once: &Once) -> LockState {
@@ -95,7 +100,10 @@ async fn first_caller_runs_the_work_and_later_callers_get_its_result(test_store:
     let info = first.inspect().await.expect("reads");
     assert_eq!((info.state, info.holders.len()), (LockState::Done, 0));
     let done = info.done.expect("is done");
-    assert_eq!(done.result.deserialize::<Receipt>().expect("is one"), receipt(1));
+    assert_eq!(
+        done.result.expect("is stored").deserialize::<Receipt>().expect("is one"),
+        receipt(1)
+    );
     assert_eq!((done.owner.label.as_str(), done.retention), ("payroll", None));
     assert_eq!(Some(done.token), info.token);
     assert_eq!(info.history.last().expect("remembers").ended, "finished");
@@ -133,12 +141,12 @@ async fn one_of_many_concurrent_callers_runs_the_work(test_store: TestStore) {
 async fn waiter_gets_the_result_of_the_running_work(test_store: TestStore) {
     let run = start_run(&once(&test_store, "x").await).await;
     let other = once(&test_store, "x").await;
-    let busy = other.try_run(async |_| Ok::<_, Infallible>(receipt(2))).await.expect("reads");
-    let Outcome::Running(info) = busy else { panic!("it is running: {busy:?}") };
+    let busy = other.try_run(async |_| Ok::<_, Infallible>(receipt(2))).await;
+    let info = busy.expect_busy();
     assert_eq!(info.holders[0].id, run.guard().id());
     let limit = Duration::from_millis(200);
     let late = other.run_timeout(limit, async |_| Ok::<_, Infallible>(receipt(2))).await;
-    assert!(matches!(late, Ok(Outcome::Running(_))), "{late:?}");
+    assert!(late.is_busy(), "{late:?}");
     let waiting = tokio::spawn(async move { run_work(&other, 2).await });
     tokio::time::sleep(Duration::from_millis(200)).await;
     run.finish(&receipt(1)).await.expect("records");
@@ -171,8 +179,8 @@ async fn failed_work_can_run_again_at_once(test_store: TestStore) {
     let failed = patient.run(async |_| Err::<Receipt, _>(())).await.expect("runs");
     assert!(matches!(failed, Outcome::Failed(())), "{failed:?}");
     let other = once(&test_store, "patient").await;
-    let busy = other.try_run(async |_| Ok::<_, Infallible>(receipt(4))).await.expect("reads");
-    assert!(matches!(busy, Outcome::Running(_)), "{busy:?}");
+    let busy = other.try_run(async |_| Ok::<_, Infallible>(receipt(4))).await;
+    assert!(busy.is_busy(), "{busy:?}");
 }
 
 async fn work_that_panics_or_is_dropped_can_run_again(test_store: TestStore) {
@@ -218,21 +226,29 @@ async fn expired_run_is_taken_over_and_cannot_record_its_result(test_store: Test
     assert_eq!(error.kind(), ErrorKind::Lost);
     let info = other.inspect().await.expect("reads");
     let done = info.done.expect("is done");
-    assert_eq!(done.result.deserialize::<Receipt>().expect("is one"), receipt(2));
+    assert_eq!(
+        done.result.expect("is stored").deserialize::<Receipt>().expect("is one"),
+        receipt(2)
+    );
     assert!(done.token > token);
     assert_eq!(info.history[0].ended, "expired");
 }
 
-async fn result_that_is_too_large_is_an_error(test_store: TestStore) {
+async fn work_is_done_even_if_its_result_is_too_large(test_store: TestStore) {
     let large = once(&test_store, "x").await;
     let result = "r".repeat(65_535);
-    let error = large.run(async |_| Ok::<_, Infallible>(result)).await.expect_err("too large");
-    assert_eq!(error.kind(), ErrorKind::InvalidOptions);
-    assert!(error.to_string().contains("the work was done"), "{error}");
-    assert!(format!("{error:?}").contains("65537 bytes is over the 65536"), "{error:?}");
-    assert_eq!(state(&large).await, LockState::Free, "released");
-    let outcome = run_work(&large, 1).await;
-    assert!(matches!(outcome, Outcome::Ran(_)), "{outcome:?}");
+    let outcome = large.run(async |_| Ok::<_, Infallible>(result.clone())).await.expect("runs");
+    let Outcome::Unstored { value, error } = outcome else { panic!("it is too large") };
+    assert_eq!((value, error.kind()), (result, ErrorKind::ResultMissing));
+    assert_eq!(state(&large).await, LockState::Done);
+
+    let again = async |_: &_| -> Result<String, Infallible> { panic!("the work ran twice") };
+    let later = once(&test_store, "x").await.run(again).await.expect_err("has no result");
+    assert_eq!(later.kind(), ErrorKind::ResultMissing);
+    for error in [error, later] {
+        assert!(error.to_string().contains("is done and will not run again"), "{error}");
+        assert!(error.to_string().contains("65537 bytes is over the 65536"), "{error}");
+    }
 }
 
 async fn large_results_and_bytes_are_stored(test_store: TestStore) {
@@ -319,37 +335,135 @@ async fn expired_result_allows_another_run(test_store: TestStore) {
     );
 }
 
-async fn forget_ends_a_run_or_removes_a_result(test_store: TestStore) {
+async fn break_stops_only_a_run_and_forget_erases_only_a_result(test_store: TestStore) {
     let once = once(&test_store, "x").await;
-    let nothing = once.forget(Break::force()).await.expect_err("has no record");
+    let operator = test_store.open().await.once("x");
+    let nothing = operator.forget(Forget::force()).await.expect_err("has no record");
     assert_eq!(nothing.kind(), ErrorKind::NotHeld);
+
     let run = start_run(&once).await;
     let first = run.guard().token();
-    let operator = test_store.open().await.once("x");
-    let order = Break::expecting(first).reason("stuck").by("ops");
-    assert_eq!(operator.forget(order).await.expect("ends it").holder.expect("who").token, first);
+    for order in [Forget::force(), Forget::expecting(first)] {
+        let running = operator.forget(order).await.expect_err("has no result");
+        assert_eq!(running.kind(), ErrorKind::NotHeld);
+    }
+    run.guard().confirm().await.expect("was not touched");
+    let order = Break::expecting(first).now().reason("stuck").by("ops");
+    let broken = operator.break_lease(order).await.expect("ends it");
+    assert_eq!(broken.holder.expect("who").token, first);
     let error = run.finish(&1).await.expect_err("was ended");
     assert_eq!(error.kind(), ErrorKind::Lost);
     assert!(error.to_string().contains("broken by ops: stuck"), "{error}");
+
+    // The operator has read the token, and the run finishes before the break arrives.
     let second = start_run(&once).await;
     let token = second.guard().token();
     second.finish(&2).await.expect("records");
-    let wrong = operator.forget(Break::expecting(first)).await.expect_err("has another token");
-    assert!(matches!(wrong.kind(), ErrorKind::TokenMismatch { .. }));
+    for order in [Break::expecting(token), Break::force(), Break::force().now()] {
+        let late = operator.break_lease(order).await.expect_err("has finished");
+        assert_eq!(late.kind(), ErrorKind::NotHeld);
+        assert!(late.to_string().contains("has finished"), "{late}");
+    }
+    let wrong = operator.forget(Forget::expecting(first)).await.expect_err("has another token");
+    assert_eq!(wrong.kind(), ErrorKind::TokenMismatch { found: token });
     assert_eq!(state(&once).await, LockState::Done);
-    let forgotten = operator.forget(Break::expecting(token)).await.expect("forgets it");
-    assert_eq!((forgotten.token, forgotten.holder.is_none()), (token, true));
-    assert_eq!(state(&once).await, LockState::Free);
-    let third = start_run(&once).await;
-    assert!(third.guard().token() > token);
+
+    let order = Forget::expecting(token).by("ops").reason("refunded");
+    assert_eq!(stored(&operator.forget(order).await.expect("forgets it")), "2");
+    let info = once.inspect().await.expect("reads");
+    assert_eq!((info.state, info.done.is_none()), (LockState::Free, true));
+    let ends: Vec<_> = info.history.iter().map(|line| line.ended.as_str()).collect();
+    assert_eq!(ends, ["broken", "finished", "forgotten"]);
+    let line = &info.history[2];
+    assert_eq!(
+        (line.token, line.by.as_deref(), line.reason.as_deref()),
+        (token, Some("ops"), Some("refunded"))
+    );
+    assert!(start_run(&once).await.guard().token() > token);
+
     // Only `Break::force` replaces an unreadable record.
     test_store.put("y.once", b"nonsense").await;
     let damaged = test_store.open().await.once("y");
-    let order = Break::expecting(token);
-    let error = damaged.forget(order).await.expect_err("needs force");
+    let error = damaged.forget(Forget::force()).await.expect_err("cannot read it");
     assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
-    assert!(damaged.forget(Break::force()).await.expect("repairs").repaired);
+    let error = damaged.break_lease(Break::expecting(token)).await.expect_err("needs force");
+    assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
+    assert!(damaged.break_lease(Break::force()).await.expect("repairs").repaired);
     drop(start_run(&damaged).await);
+}
+
+#[tokio::test]
+async fn result_that_json_would_change_is_refused_and_the_work_stays_done() {
+    async fn is_stored<T>(value: T) -> bool
+    where
+        T: Serialize + serde::de::DeserializeOwned + PartialEq,
+    {
+        let once = leaselock::open("memory:///").await.expect("opens").once("x");
+        let outcome = once.run(async |_| Ok::<_, Infallible>(value)).await.expect("runs");
+        assert_eq!(state(&once).await, LockState::Done);
+        let is_stored = matches!(outcome, Outcome::Ran(_));
+        assert_eq!(
+            once.inspect().await.expect("reads").done.expect("is done").result.is_some(),
+            is_stored
+        );
+        is_stored
+    }
+
+    #[derive(PartialEq, Serialize, Deserialize)]
+    struct Partial {
+        #[serde(skip)]
+        cents: u32,
+    }
+
+    assert!(
+        is_stored(()).await
+            && is_stored(None::<u8>).await
+            && is_stored((u64::MAX, 0.1 + 0.2)).await
+    );
+    assert!(!is_stored(f64::NAN).await);
+    assert!(!is_stored(Some(f64::INFINITY)).await);
+    assert!(!is_stored(Some(None::<u8>)).await);
+    assert!(!is_stored(1_u128 << 70).await);
+    assert!(!is_stored(Partial { cents: 5 }).await);
+    assert!(!is_stored(std::collections::BTreeMap::from([((1, 2), 3)])).await);
+}
+
+#[tokio::test]
+async fn key_with_another_fingerprint_is_an_error() {
+    let once = leaselock::open("memory:///").await.expect("opens").once("pay/7");
+    let asking = |request: &str| once.clone().fingerprint(request);
+
+    // A failed attempt does not tie the key to its request.
+    start_run(&asking("-5 cents")).await.fail("declined").await.expect("ends");
+    assert!(matches!(run_work(&asking("5 cents"), 1).await, Outcome::Ran(_)));
+    for same in [asking("5 cents"), once.clone()] {
+        assert!(matches!(run_work(&same, 2).await, Outcome::AlreadyDone(it) if it == receipt(1)));
+    }
+    let other = asking("500 cents").start().await.expect_err("is another request");
+    assert_eq!(other.kind(), ErrorKind::FingerprintMismatch);
+    let record = once.inspect().await.expect("reads").to_json();
+    assert!(!record.contains("5 cents"), "the request may be personal: {record}");
+}
+
+#[tokio::test]
+async fn work_that_calls_its_own_key_is_told_so() {
+    let directory = tempfile::tempdir().expect("is made");
+    let url = format!("file://{}", directory.path().display());
+    let store = leaselock::open(&url).await.expect("opens");
+    let reopened = leaselock::open(&url).await.expect("opens");
+    let elsewhere = Store::builder(&url).prefix("other").open().await.expect("opens");
+
+    let inner = async |_: &_| {
+        for store in [&store, &reopened] {
+            let error = store.once("outer").start_timeout(LONG).await.expect_err("is running");
+            assert_eq!(error.kind(), ErrorKind::Deadlock);
+        }
+        assert!(matches!(run_work(&elsewhere.once("outer"), 1).await, Outcome::Ran(_)));
+        Ok::<_, Infallible>(())
+    };
+    let outer = async |_: &_| store.once("inner").run(inner).await.map(drop);
+    assert!(matches!(store.once("outer").run(outer).await, Ok(Outcome::Ran(()))));
+    assert!(matches!(store.once("outer").start().await, Ok(Start::Done(_))));
 }
 
 // ------------------------------------------------------------------------------ with manual clocks
@@ -384,7 +498,87 @@ async fn run_with_a_stopped_clock_cannot_record_after_a_takeover() {
     assert_eq!(state(&other).await, LockState::Held);
     second.finish(&2).await.expect("records");
     let done = other.inspect().await.expect("reads").done.expect("is done");
-    assert_eq!((done.result.to_json(), done.token), ("2".to_owned(), token));
+    assert_eq!((stored(&done), done.token), ("2".to_owned(), token));
+}
+
+#[tokio::test]
+async fn h55_run_that_was_told_to_stop_still_records_its_success() {
+    for (has_noticed, loses_answer) in [(false, false), (false, true), (true, false), (true, true)]
+    {
+        let (world, clock) = (World::new(), ManualClock::new());
+        let once = world.process(&clock).await.once("x");
+        let operator = world.process(&clock).await.once("x");
+        let work = async |guard: &leaselock::LockGuard| {
+            let order = Break::expecting(guard.token()).reason("hangs");
+            operator.break_lease(order).await.expect("breaks");
+            Ok::<_, Infallible>(7)
+        };
+
+        let run = start_run(&once).await;
+        let result = work(run.guard()).await.expect("cannot fail");
+        if has_noticed {
+            clock.passing(run.guard().lost()).await;
+        }
+        if loses_answer {
+            world.0.fail_next_puts(1, FailKind::AfterGeneric);
+        }
+        clock.passing(run.finish(&result)).await.expect("records");
+
+        let again = clock.passing(operator.run(work)).await;
+        assert!(matches!(again, Ok(Outcome::AlreadyDone(7))), "{again:?}");
+        let line = operator.inspect().await.expect("reads").history.remove(0);
+        assert_eq!((line.ended.as_str(), line.reason.as_deref()), ("finished", Some("hangs")));
+    }
+}
+
+#[tokio::test]
+async fn forget_whose_answer_is_lost_leaves_one_line() {
+    for kind in [FailKind::AfterGeneric, FailKind::AfterPrecondition, FailKind::BeforeGeneric] {
+        let (world, clock) = (World::new(), ManualClock::new());
+        let once = world.process(&clock).await.once("x");
+        start_run(&once).await.finish(&1).await.expect("records");
+        world.0.fail_next_puts(1, kind);
+        let forgotten = clock.passing(once.forget(Forget::force())).await.expect("forgets");
+        assert_eq!(stored(&forgotten), "1");
+        assert_eq!(once.inspect().await.expect("reads").history.len(), 2, "{kind:?}");
+    }
+}
+
+#[tokio::test]
+async fn forced_forget_spares_the_result_of_a_later_run() {
+    let (world, clock) = (World::new(), ManualClock::new());
+    let once = world.process(&clock).await.once("x");
+    start_run(&once).await.finish(&1).await.expect("records");
+    let slow = CountingStore::new(world.0.as_store()).ignoring(".leaselock");
+    let operator = clock.process(slow.as_store()).open().await.expect("opens").once("x");
+
+    slow.hold_puts();
+    let forgetting = tokio::spawn(async move { operator.forget(Forget::force()).await });
+    slow.wait_for_held(1).await;
+    once.forget(Forget::force()).await.expect("a colleague is faster");
+    start_run(&once).await.finish(&2).await.expect("records");
+    slow.release_puts();
+
+    let error = clock.passing(forgetting).await.expect("no panic").expect_err("meant the first");
+    assert!(matches!(error.kind(), ErrorKind::TokenMismatch { .. }), "{error:?}");
+    assert_eq!(state(&once).await, LockState::Done);
+}
+
+#[tokio::test]
+async fn history_says_why_a_run_failed_also_after_a_minimum_hold() {
+    let (world, clock) = (World::new(), ManualClock::new());
+    let once = world.process(&clock).await.once("x");
+    let other = world.process(&clock).await.once("x");
+
+    start_run(&once).await.fail("exit 3").await.expect("ends");
+    start_run(&once.clone().min_hold(LONG)).await.fail("é".repeat(600)).await.expect("ends");
+    let failed = clock.passing(other.run(async |_| Err::<(), _>(()))).await;
+    assert!(matches!(failed, Ok(Outcome::Failed(()))), "{failed:?}");
+
+    let history = other.inspect().await.expect("reads").history;
+    assert!(history.iter().all(|line| line.ended == "failed"), "{history:?}");
+    let reasons: Vec<_> = history.into_iter().map(|line| line.reason).collect();
+    assert_eq!(reasons, [Some("exit 3".to_owned()), Some("é".repeat(512)), None]);
 }
 
 #[tokio::test]
@@ -449,7 +643,7 @@ async fn result_in_doubt_is_reported_as_unconfirmed() {
     assert_eq!(error.kind(), ErrorKind::Unconfirmed, "{error:?}");
     world.0.fail_gets(false);
     let start = once.try_start().await.expect("reads");
-    assert!(matches!(&start, Start::Done(done) if done.result.to_json() == "1"), "{start:?}");
+    assert!(matches!(&start, Start::Done(done) if stored(done) == "1"), "{start:?}");
 }
 
 #[tokio::test]
@@ -475,7 +669,7 @@ async fn result_that_arrives_after_another_run_is_refused() {
     let landed = world.0.land_abandoned().await;
     assert!(!landed.is_empty() && landed.iter().all(Result::is_err), "{landed:?}");
     let done = once.inspect().await.expect("reads").done.expect("is done");
-    assert_eq!(done.result.to_json(), "2");
+    assert_eq!(stored(&done), "2");
 }
 
 #[tokio::test]

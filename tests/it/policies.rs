@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use leaselock::{Break, ErrorKind, Store};
+use leaselock_test_support::busy::BusyResult;
 use object_store::memory::InMemory;
 use object_store::{ObjectStore, ObjectStoreExt, PutPayload};
 use serde_json::Value;
@@ -68,14 +69,14 @@ async fn work_as_holder(store: &Store) -> leaselock::Result<()> {
     let lock = store.lock("APP/nightly");
     let guard = lock.acquire().await?;
     guard.renew().await?;
-    assert!(lock.try_acquire().await?.acquired().is_none(), "it is held");
+    assert!(lock.try_acquire().await.unless_busy()?.is_none(), "it is held");
     lock.inspect().await?;
     guard.release().await?;
     store.lock_all(["APP/a", "APP/b"]).acquire().await?.release().await?;
     let fair = store.lock("APP/fair").fair();
     let guard = fair.acquire().await?;
-    let waits = fair.acquire_timeout(Duration::from_millis(200)).await?;
-    assert!(waits.acquired().is_none(), "a ticket was written and withdrawn");
+    let waits = fair.acquire_timeout(Duration::from_millis(200)).await;
+    assert!(waits.is_busy(), "a ticket was written and withdrawn");
     guard.release().await?;
     store.rwlock("APP/table").read().await?.release().await?;
     store.semaphore("APP/licences", 2).acquire().await?.release().await?;
@@ -115,7 +116,7 @@ async fn work_as_operator(store: &Store, holder: &Store) -> leaselock::Result<()
     let held = holder.rwlock("APP/table").read().await?;
     store.lock("APP/table").break_lease(Break::force()).await?;
     drop(held);
-    store.once("APP/close").forget(Break::force()).await?;
+    store.once("APP/close").forget(leaselock::Forget::force()).await?;
     assert!(store.diagnose().await?.is_fit());
     store.shutdown().await;
     Ok(())

@@ -14,6 +14,7 @@ use leaselock::{
     Break, ErrorKind, LeasePhase, LockGuard, LockState, LossReason, ReleaseOutcome, Store,
     TaskRuntime,
 };
+use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::eventually_async;
 use leaselock_test_support::counting::CountingStore;
 use leaselock_test_support::load::fitted;
@@ -69,15 +70,15 @@ async fn readers_share_the_lock_and_a_writer_excludes_them(test_store: TestStore
     let readers: Vec<_> = readers.into_iter().map(|guard| guard.expect("reads")).collect();
     let tokens: BTreeSet<_> = readers.iter().map(LockGuard::token).collect();
     assert_eq!(tokens.len(), 3, "each reader has its own token");
-    assert!(elsewhere.try_write().await.expect("is answered").acquired().is_none());
+    assert!(elsewhere.try_write().await.is_busy());
     let info = table.inspect().await.expect("reads");
     assert_eq!((info.holders.len(), info.state), (3, LockState::Held));
     for reader in readers {
         release(reader).await;
     }
-    let writer = elsewhere.try_write().await.expect("is answered").acquired().expect("is free");
-    assert!(table.try_read().await.expect("is answered").acquired().is_none());
-    assert!(table.try_write().await.expect("is answered").acquired().is_none());
+    let writer = elsewhere.try_write().await.expect("is free");
+    assert!(table.try_read().await.is_busy());
+    assert!(table.try_write().await.is_busy());
     assert_eq!(writer.release().await.expect("releases"), ReleaseOutcome::Released);
 }
 
@@ -90,8 +91,8 @@ async fn waiting_writer_keeps_new_readers_out(test_store: TestStore) {
         async move { table.write().await.expect("writes") }
     });
     wait_for_queue(&store, "table", 1).await;
-    let refused = table.try_read().await.expect("is answered");
-    assert!(refused.acquired().is_none(), "a writer is ahead in the queue");
+    let refused = table.try_read().await;
+    assert!(refused.is_busy(), "a writer is ahead in the queue");
     let late = tokio::spawn({
         let table = table.clone();
         async move { table.read().await.expect("reads") }
@@ -180,8 +181,8 @@ async fn permits_are_acquired_together_or_not_at_all(test_store: TestStore) {
     let store = test_store.open().await;
     let licences = store.semaphore("licences", 4);
     let one = licences.acquire().await.expect("acquires");
-    assert!(licences.try_acquire_many(4).await.expect("is answered").acquired().is_none());
-    let three = licences.try_acquire_many(3).await.expect("is answered").acquired();
+    assert!(licences.try_acquire_many(4).await.is_busy());
+    let three = licences.try_acquire_many(3).await.acquired();
     let three = three.expect("are free");
     // Later requests for fewer permits do not overtake a request for many.
     let many = tokio::spawn({
@@ -190,7 +191,7 @@ async fn permits_are_acquired_together_or_not_at_all(test_store: TestStore) {
     });
     wait_for_queue(&store, "licences", 1).await;
     release(three).await;
-    assert!(licences.try_acquire().await.expect("is answered").acquired().is_none());
+    assert!(licences.try_acquire().await.is_busy());
     assert!(!many.is_finished());
     release(one).await;
     release(many.await.expect("no panic")).await;
@@ -214,12 +215,12 @@ async fn another_limit_is_refused_until_the_semaphore_is_resized(test_store: Tes
     // granted.
     let one = two.resize(1).await.expect("resizes");
     assert!(guards.iter().all(LockGuard::is_held));
-    assert!(one.try_acquire().await.expect("is answered").acquired().is_none());
+    assert!(one.try_acquire().await.is_busy());
     let [first, second] = guards;
     release(first).await;
-    assert!(one.try_acquire().await.expect("is answered").acquired().is_none());
+    assert!(one.try_acquire().await.is_busy());
     release(second).await;
-    release(one.try_acquire().await.expect("is answered").acquired().expect("is free")).await;
+    release(one.try_acquire().await.expect("is free")).await;
     let error = two.acquire().await.expect_err("has one permit");
     assert_eq!(error.kind(), ErrorKind::LimitMismatch { stored: 1 });
     // A larger limit grants permits to the waiters.
@@ -324,8 +325,8 @@ async fn cancelled_waiter_leaves_the_queue(test_store: TestStore) {
     let store = test_store.open().await;
     let holder = store.lock("x").acquire().await.expect("acquires");
     let lock = test_store.open().await.lock("x").fair();
-    let attempt = lock.acquire_timeout(Duration::from_millis(300)).await.expect("is answered");
-    assert!(attempt.acquired().is_none());
+    let attempt = lock.acquire_timeout(Duration::from_millis(300)).await;
+    assert!(attempt.is_busy());
     wait_for_queue(&store, "x", 0).await;
     let waiting = tokio::spawn(async move { lock.acquire().await.map(drop) });
     wait_for_queue(&store, "x", 1).await;
@@ -345,7 +346,7 @@ async fn new_reader_does_not_overtake_the_queue(test_store: TestStore) {
     });
     wait_for_queue(&store, "table", 1).await;
     let reader = writer.downgrade().await.expect("downgrades");
-    assert!(table.try_read().await.expect("is answered").acquired().is_none());
+    assert!(table.try_read().await.is_busy());
     release(reader).await;
     waiting.await.expect("no panic").release().await.expect("releases");
 }
@@ -381,18 +382,18 @@ async fn session_holds_many_locks(test_store: TestStore) {
     }
     let info = other.lock("shards/0").inspect().await.expect("reads");
     assert_eq!(info.holders[0].session, Some(session.id()));
-    assert!(other.lock("shards/0").try_acquire().await.expect("is answered").acquired().is_none());
+    assert!(other.lock("shards/0").try_acquire().await.is_busy());
     let remaining: Vec<_> = guards.iter().map(LockGuard::remaining).collect();
     assert!(remaining.iter().all(|time| *time > Duration::from_secs(20)), "{remaining:?}");
     release(guards.remove(0)).await;
-    let attempt = other.lock("shards/0").try_acquire().await.expect("is answered");
-    release(attempt.acquired().expect("is free")).await;
+    let attempt = other.lock("shards/0").try_acquire().await;
+    release(attempt.expect("is free")).await;
     let permit = session.semaphore("licences", 1).acquire().await.expect("acquires");
     let reader = session.rwlock("table").read().await.expect("reads");
     assert!(guards.iter().chain([&permit, &reader]).all(LockGuard::is_held));
     drop(guards);
-    let again = other.lock("shards/4").acquire_timeout(LONG).await.expect("is answered");
-    release(again.acquired().expect("was dropped")).await;
+    let again = other.lock("shards/4").acquire_timeout(LONG).await;
+    release(again.expect("was dropped")).await;
     let another = session.lock("x").ttl(fitted(TTL)).acquire().await.expect_err("has another TTL");
     assert_eq!(another.kind(), ErrorKind::InvalidOptions);
 }
@@ -413,7 +414,7 @@ async fn closed_session_releases_everything(test_store: TestStore) {
     assert!(!session.is_held() && guards.iter().all(|guard| !guard.is_held()));
     for number in 0..5 {
         let attempt = other.lock(format!("shards/{number}")).try_acquire().await;
-        release(attempt.expect("is answered").acquired().expect("is free")).await;
+        release(attempt.expect("is free")).await;
     }
     let error = session.lock("late").acquire().await.expect_err("is closed");
     assert_eq!(error.kind(), ErrorKind::Lost);
@@ -429,8 +430,8 @@ async fn break_of_a_lock_under_a_session_leaves_the_others_held(test_store: Test
     let reason = tokio::time::timeout(LONG, broken.lost()).await.expect("is lost");
     assert!(matches!(reason, LossReason::Broken { .. }), "{reason:?}");
     broken.release().await.expect("is answered");
-    let attempt = operator.lock("a").try_acquire().await.expect("is answered");
-    release(attempt.acquired().expect("is free")).await;
+    let attempt = operator.lock("a").try_acquire().await;
+    release(attempt.expect("is free")).await;
     second.confirm().await.expect("is held");
 }
 
@@ -474,8 +475,8 @@ async fn locks_of_a_crashed_session_are_taken_over(test_store: TestStore) {
     let guard = tokio::time::timeout(LONG, store.lock("a").acquire()).await.expect("in time");
     release(guard.expect("acquires")).await;
     // The first takeover has ended the session, so the second lock is free without a wait.
-    let attempt = store.lock("b").try_acquire().await.expect("is answered");
-    release(attempt.acquired().expect("is free")).await;
+    let attempt = store.lock("b").try_acquire().await;
+    release(attempt.expect("is free")).await;
 }
 
 async fn crashed_waiter_does_not_block_the_queue(test_store: TestStore) {
@@ -513,7 +514,7 @@ async fn shutdown_releases_everything(test_store: TestStore) {
     let report = store.shutdown().await;
     assert_eq!((report.released, report.unconfirmed), (4, 0));
     assert!(guards.iter().all(|guard| !guard.is_held()));
-    let free = other.semaphore("c", 1).try_acquire().await.expect("is answered").acquired();
+    let free = other.semaphore("c", 1).try_acquire().await.acquired();
     release(free.expect("is free")).await;
     for name in ["a", "b", "d"] {
         assert_eq!(other.lock(name).inspect().await.expect("reads").state, LockState::Free);

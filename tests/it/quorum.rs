@@ -12,9 +12,10 @@ use futures::future::join_all;
 use leaselock::clock::Clock;
 use leaselock::record::Record;
 use leaselock::{
-    Attempt, Break, ErrorKind, FencingToken, LockGuard, LockState, LossReason, Payload, Quorum,
-    QuorumLock, ReleaseOutcome, Store,
+    Break, ErrorKind, FencingToken, LockGuard, LockState, LossReason, Payload, Quorum, QuorumLock,
+    ReleaseOutcome, Store,
 };
+use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::emulators::Backend;
@@ -185,10 +186,10 @@ async fn waiter_learns_the_holder_and_acquires_after_it() {
     let guard = world.acquire().await;
     run_ready_tasks().await;
     let other = world.lock().await;
-    let Attempt::Held(info) = other.try_acquire().await.expect("reads") else { panic!("held") };
+    let info = other.try_acquire().await.expect_busy();
     assert_eq!((info.name.as_str(), info.holders[0].token), ("x", guard.token()));
     let (waited, took) = world.timed(other.acquire_timeout(5 * SECOND)).await;
-    assert!(matches!(waited.expect("waits"), Attempt::Held(_)));
+    assert!(waited.is_busy());
     assert!((5 * SECOND..6 * SECOND).contains(&took), "{took:?}");
     let waiting = tokio::spawn(async move { other.acquire().await });
     world.pass(40 * SECOND).await;

@@ -47,7 +47,10 @@ fn golden_once_files_survive_a_rewrite() {
         assert_eq!(decode_once(&written).expect("is a record"), record);
     }
     let done = decode_once(ONCE_DONE).expect("is a record").done.expect("is done");
-    assert_eq!(done.result.to_json(), "{\"cents\":129900,\"receipt\":\"A-17\"}");
+    assert_eq!(
+        done.result.value().expect("is stored").to_json(),
+        "{\"cents\":129900,\"receipt\":\"A-17\"}"
+    );
     assert_eq!(done.token.get(), 1_795_227_959_644_001);
     assert_eq!(done.retention.expect("is kept for 30 days").as_secs(), 30 * 24 * 60 * 60);
     assert_eq!(decode_once(ONCE_RUNNING).expect("is a record").done, None);
@@ -215,7 +218,11 @@ fn invalid_results_are_refused_with_the_path() {
     let mut nothing = value(ONCE_DONE);
     nothing["done"]["result"] = serde_json::Value::Null;
     let done = decode_once(&nothing.to_string()).expect("is a record").done.expect("is done");
-    assert_eq!(done.result.to_json(), "null", "a result may be nothing");
+    assert_eq!(
+        done.result.value().expect("is stored").to_json(),
+        "null",
+        "a result may be nothing"
+    );
 }
 
 #[test]

@@ -13,6 +13,7 @@ use leaselock::{
     ErrorKind, Lock, LockGuard, LockState, LossReason, Payload, ReleaseOutcome, Store,
     StoreBuilder, TaskRuntime,
 };
+use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually, eventually_async};
 use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::load::fitted_seconds;
@@ -174,8 +175,8 @@ async fn waiter_for_a_lock_under_a_session_does_not_probe_the_store_clock() {
     let _held = store.rwlock("x").ttl(ttl).write().await.expect("writes");
     tokio::time::sleep(ttl * 5).await;
     objects.reset();
-    let waited = other.rwlock("x").ttl(ttl).write_timeout(ttl * 2).await.expect("is answered");
-    assert!(waited.acquired().is_none());
+    let waited = other.rwlock("x").ttl(ttl).write_timeout(ttl * 2).await;
+    assert!(waited.is_busy());
     let counts = objects.counts();
     assert_eq!((counts.creates, counts.deletes), (0, 0), "probes: {counts:?}");
 }
@@ -196,7 +197,7 @@ async fn waiter_whose_wall_clock_is_ahead_rarely_probes_the_store_clock() {
         clock.advance(Duration::from_millis(100));
         ahead.pass(Duration::from_millis(100)).await;
     }
-    assert!(waited.await.expect("no panic").expect("is answered").acquired().is_none());
+    assert!(waited.await.expect("no panic").is_busy());
     assert_eq!(objects.counts().deletes, 2, "one probe in 30 s: {:?}", objects.counts());
 }
 
@@ -326,8 +327,8 @@ async fn minimum_hold_does_not_start_in_the_queue() {
     let lock = store.lock("x").fair().min_hold(Duration::from_secs(1));
     let guard = acquired_after_a_wait(&store, lock).await;
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
-    let tried = store.lock("x").try_acquire().await.expect("is answered");
-    assert!(tried.acquired().is_none(), "it stays for a second");
+    let tried = store.lock("x").try_acquire().await;
+    assert!(tried.is_busy(), "it stays for a second");
 }
 
 #[tokio::test]
@@ -346,7 +347,7 @@ async fn semaphore_can_be_acquired_after_a_resize() {
     let four = store.semaphore("x", 4);
     four.acquire().await.expect("acquires").release().await.expect("releases");
     let eight = four.resize(8).await.expect("resizes");
-    let tried = eight.try_acquire().await.expect("is not refused");
+    let tried = eight.try_acquire().await;
     assert!(tried.acquired().is_some_and(|guard| guard.is_held()));
 }
 

@@ -7,9 +7,9 @@ use futures::FutureExt;
 use leaselock::clock::{Clock, ClockReading};
 use leaselock::record::Record;
 use leaselock::{
-    Attempt, ErrorKind, LeasePhase, Lock, LockGuard, LockState, LossReason, Payload,
-    ReleaseOutcome, Store,
+    ErrorKind, LeasePhase, Lock, LockGuard, LockState, LossReason, Payload, ReleaseOutcome, Store,
 };
+use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::record::record_in;
@@ -389,7 +389,7 @@ async fn minimum_hold_continues_after_an_early_release() {
     let record = world.record();
     assert_eq!(record.holders[0].ttl, TTL * 2 - Duration::from_secs(10));
     assert!(record.holders[0].released_at.is_some());
-    assert!(matches!(lock.try_acquire().await.expect("reads"), Attempt::Held(_)));
+    assert!(lock.try_acquire().await.is_busy());
     let world = World::new();
     let late = world.lock().await.min_hold(TTL).acquire().await.expect("acquires");
     world.pass(TTL).await;
@@ -576,8 +576,8 @@ async fn loser_of_a_race_reads_the_winner_and_writes_no_more() {
         let second = tokio::spawn(async move { second.try_acquire().await });
         world.objects.wait_for_held(2).await;
         world.objects.release_puts();
-        let first = first.await.expect("no panic").expect("is answered").acquired();
-        let second = second.await.expect("no panic").expect("is answered").acquired();
+        let first = first.await.expect("no panic").acquired();
+        let second = second.await.expect("no panic").acquired();
         assert_eq!(u8::from(first.is_some()) + u8::from(second.is_some()), 1);
         let counts = world.objects.counts();
         assert_eq!((counts.writes(), counts.gets), (2, 3), "one read each, and one of the winner");
@@ -595,7 +595,7 @@ async fn acquisition_that_lost_a_race_is_not_sent_again() {
     });
     world.objects.fail_next_puts(1, FailKind::BeforeGeneric);
     let lock = world.lock().await;
-    assert!(matches!(lock.try_acquire().await.expect("is answered"), Attempt::Held(_)));
+    assert!(lock.try_acquire().await.is_busy());
     assert_eq!(world.objects.counts().writes(), 1);
 }
 

@@ -7,9 +7,8 @@ use async_trait::async_trait;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use leaselock::clock::{Clock, SystemClock};
-use leaselock::{
-    Attempt, ErrorKind, Lock, LockState, ReleaseOutcome, Store, StoreBuilder, TaskRuntime,
-};
+use leaselock::{ErrorKind, Lock, LockState, ReleaseOutcome, Store, StoreBuilder, TaskRuntime};
+use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::counting::CountingStore;
 use object_store::memory::InMemory;
@@ -36,7 +35,7 @@ fn clock_like_the_stores() -> ManualClock {
 }
 
 async fn is_held(lock: &Lock) -> bool {
-    matches!(lock.try_acquire().await.expect("reads"), Attempt::Held(_))
+    lock.try_acquire().await.is_busy()
 }
 
 #[tokio::test]

@@ -211,8 +211,8 @@ fn each_error_kind_has_an_exception_in_python() {
     let kinds: Vec<_> = kinds.filter(|word| word.starts_with(char::is_uppercase)).collect();
     assert!(kinds.len() > 15, "only {kinds:?} were found");
     let missing = kinds.iter().filter(|kind| !raised.contains(&format!("class {kind}(")));
-    // What should never happen is no kind of its own.
-    assert_eq!(missing.collect::<Vec<_>>(), [&"Internal"]);
+    // A busy lock raises `Timeout`, as in filelock. What should never happen is no kind of its own.
+    assert_eq!(missing.collect::<Vec<_>>(), [&"Busy", &"Internal"]);
 }
 
 #[test]

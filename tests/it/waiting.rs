@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use leaselock::{Lock, LockGuard, PollPolicy, Store};
+use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
 use tokio::task::JoinHandle;
@@ -70,7 +71,7 @@ async fn waiter_that_loses_a_race_takes_a_ticket() {
     assert_eq!(world.tickets().await, 1);
     // From now on no contender can pass the ticket.
     guard.release().await.expect("releases");
-    assert!(world.lock().await.try_acquire().await.expect("reads").acquired().is_none());
+    assert!(world.lock().await.try_acquire().await.is_busy());
     let guard = world.clock.passing(waiting).await.expect("no panic");
     assert!(guard.is_held());
     guard.release().await.expect("releases");
@@ -161,8 +162,8 @@ async fn waiter_at_its_timeout_takes_no_ticket() {
     let second = others.acquire().await.expect("acquires");
     world.objects.reset();
     world.clock.pass(SECOND / 2).await;
-    let attempt = waiting.await.expect("no panic").expect("reads");
-    assert!(attempt.acquired().is_none());
+    let attempt = waiting.await.expect("no panic");
+    assert!(attempt.is_busy());
     assert_eq!(world.objects.counts().writes(), 0);
     assert!(second.is_held());
 }
@@ -180,7 +181,7 @@ async fn waiter_keeps_to_its_reads_per_minute() {
         world.clock.pass(SECOND / 2).await;
         guard.release().await.expect("releases");
         // A call that waits would make way.
-        guard = world.lock().await.try_acquire().await.expect("reads").acquired().expect("is free");
+        guard = world.lock().await.try_acquire().await.expect("is free");
     }
     world.clock.advance(Duration::from_millis(499));
     run_ready_tasks().await;

@@ -80,8 +80,14 @@ const COARSE_TICK: Duration = Duration::from_secs(2);
 ///
 /// A running operation completes on a thread of the store even if its future is dropped. So a dropped write
 /// may take effect later, but never in part. An operation that still waits for a thread is cancelled.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct DirectoryStore(Arc<Directory>);
+
+impl fmt::Debug for DirectoryStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("DirectoryStore").field("root", &self.0.root.0).finish_non_exhaustive()
+    }
+}
 
 #[derive(Debug)]
 struct Directory {

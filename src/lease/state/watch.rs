@@ -1,5 +1,6 @@
 //! [`LeaseWatch`]: the changes of a lease, or of several that are only useful together.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -10,10 +11,16 @@ use crate::lease::state::{LeasePhase, LeaseState, LeaseStatus, LossReason};
 use crate::types::error::Error;
 
 /// Follows a lease: see [`LockGuard::watch`](crate::LockGuard::watch). A clone continues at the same change.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct LeaseWatch {
     /// Never empty.
     leases: Vec<(Arc<LeaseState>, SeenChanges)>,
+}
+
+impl fmt::Debug for LeaseWatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LeaseWatch").field("phase", &self.status().phase).finish_non_exhaustive()
+    }
 }
 
 /// The numbers of changes that a watcher has seen: of the state, and of the state of its session.

@@ -1,11 +1,12 @@
 //! Leader election: the holder of a lock leads.
 
+use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
 use futures::Stream;
 
-use crate::driver::{AcquireRequest, Attempt, waiting_methods};
+use crate::driver::{AcquireRequest, waiting_methods};
 use crate::lease::guard::{LockGuard, ReleaseOutcome};
 use crate::lease::options::LockOptions;
 use crate::machine::Wait;
@@ -47,11 +48,20 @@ pub use crate::primitives::election::observe::Leader;
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Election {
     target: AcquireRequest,
     options: LockOptions,
     terms: Arc<ActiveTerms>,
+}
+
+impl fmt::Debug for Election {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Election")
+            .field("name", &self.target.name)
+            .field("store", &self.target.client.url)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Election {
@@ -157,9 +167,9 @@ impl Election {
 
     record_methods!();
 
-    async fn contend(&self, wait: Wait) -> Result<Attempt<Leadership>> {
-        let attempt = self.target.attempt(&self.options, wait).await?;
-        Ok(attempt.map(|guard| Leadership { _active: self.terms.add(&guard), guard }))
+    async fn contend(&self, wait: Wait) -> Result<Leadership> {
+        let guard = self.target.guard(&self.options, wait).await?;
+        Ok(Leadership { _active: self.terms.add(&guard), guard })
     }
 }
 
@@ -171,11 +181,16 @@ impl Election {
 ///
 /// Dropping it resigns in the background. [`Store::shutdown`](crate::Store::shutdown) also resigns, and waits
 /// for it.
-#[derive(Debug)]
 #[must_use = "dropping it resigns"]
 pub struct Leadership {
     guard: LockGuard,
     _active: Arc<ActiveTerm>,
+}
+
+impl fmt::Debug for Leadership {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Leadership").field("guard", &self.guard).finish_non_exhaustive()
+    }
 }
 
 impl Leadership {

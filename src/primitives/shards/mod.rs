@@ -5,6 +5,7 @@ mod worker;
 mod writer;
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -53,12 +54,22 @@ use crate::types::holder::{HolderId, Owner};
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Shards {
     client: Arc<Client>,
     name: String,
     count: u32,
     options: LockOptions,
+}
+
+impl fmt::Debug for Shards {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Shards")
+            .field("name", &self.name)
+            .field("store", &self.client.url)
+            .field("count", &self.count)
+            .finish_non_exhaustive()
+    }
 }
 
 /// A live worker of a group.
@@ -142,13 +153,21 @@ impl Shards {
 }
 
 /// A worker of a group. Dropping it leaves the group in the background, once all its shards are dropped.
-#[derive(Debug)]
 #[must_use = "the worker leaves the group when it is dropped"]
 pub struct ShardWorker {
     shards: mpsc::UnboundedReceiver<Shard>,
     commands: mpsc::UnboundedSender<WorkerCommand>,
     session: Arc<SessionHandle>,
     changed: watch::Receiver<()>,
+}
+
+impl fmt::Debug for ShardWorker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ShardWorker")
+            .field("session", &self.session.id)
+            .field("member", &self.is_member())
+            .finish_non_exhaustive()
+    }
 }
 
 impl ShardWorker {
@@ -223,12 +242,20 @@ impl Drop for ShardWorker {
 
 /// A shard that this worker has, as the guard of a lock. Dropping or releasing it gives the shard up: then it may go
 /// to any worker, also to this one again.
-#[derive(Debug)]
 #[must_use = "the shard is given up when the guard is dropped"]
 pub struct Shard {
     guard: LockGuard,
     number: u32,
     revoked: watch::Receiver<bool>,
+}
+
+impl fmt::Debug for Shard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Shard")
+            .field("number", &self.number)
+            .field("guard", &self.guard)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Shard {

@@ -16,7 +16,7 @@ use leaselock::protocol::lock::{
     renew, resize,
 };
 use leaselock::protocol::once::{Finish, finish};
-use leaselock::record::{BreakMark, Ended, Kind, Mode, Record};
+use leaselock::record::{BreakMark, Ended, Kind, Mode, Record, StoredResult};
 use leaselock::{FencingToken, HolderId, Owner, Payload};
 use serde_json::Value;
 
@@ -178,7 +178,11 @@ fn results_of_all_operations(found: &Record) -> Vec<(&'static str, Record)> {
         let own = OwnEntry::on_record(found, lease.id);
         let next_in = Some(Duration::MAX);
         let all = Renewal { reserve: RESERVE, next_in, ..Renewal::default() };
-        let result = Finish { result: payload(), retention: Some(Duration::from_secs(1)) };
+        let result = Finish {
+            result: StoredResult::Value(payload()),
+            fingerprint: Some("f".repeat(64)),
+            retention: Some(Duration::from_secs(1)),
+        };
         let decisions = [
             ("renew", renew(found, own, all, wall)),
             ("release", release(found, own, None, wall)),

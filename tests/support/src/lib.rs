@@ -1,6 +1,7 @@
 //! Helpers that the tests of leaselock share: stores to test against, stores and a proxy that fail on
 //! command, a clock that tests move, and a checker of mutual exclusion.
 
+pub mod busy;
 pub mod clock;
 pub mod counting;
 pub mod directory_object;

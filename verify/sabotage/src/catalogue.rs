@@ -253,8 +253,8 @@ pub(crate) const ALL: &[Sabotage] = &[
         &[
             edit(
                 "src/protocol/once.rs",
-                "entry(&mut record, own)?;",
-                "record.holders.first().ok_or_else(|| entry(&mut found.clone(), own).unwrap_err())?;",
+                "&found.holders[confirm(found, own)?],",
+                "found.holders.first().ok_or_else(|| confirm(found, own).unwrap_err())?,",
             ),
             edit(
                 "src/machine/holding.rs",

@@ -330,7 +330,8 @@ pub(crate) fn summary(body: &Bytes) -> String {
         }
         Some(record) => match (record.holders.first(), &record.done) {
             (None, Some(done)) => {
-                format!("done, {} of token {}", done.result.to_json(), done.token)
+                let result = done.result.value().map(leaselock::Payload::to_json);
+                format!("done, {} of token {}", result.unwrap_or_default(), done.token)
             }
             (None, None) => format!("free, token {}", record.token),
             (Some(lease), _) => {

@@ -223,28 +223,27 @@ impl User {
         };
         let limit = self.draw_timeout();
         let clock = self.clock.clone();
-        let result: Option<Result<Option<AnyGuard>>> = match mode {
-            Mode::Forever => Some(wanted.acquire().await.map(Some)),
+        let result: Option<Result<AnyGuard>> = match mode {
+            Mode::Forever => Some(wanted.acquire().await),
             Mode::Once => Some(wanted.try_acquire().await),
             Mode::Until => Some(wanted.acquire_timeout(limit).await),
             Mode::Dropped => {
                 let mut acquiring = pin!(wanted.acquire());
                 tokio::select! {
                     biased;
-                    result = &mut acquiring => Some(result.map(Some)),
+                    result = &mut acquiring => Some(result),
                     () = clock.sleep(limit) => None,
                 }
             }
         };
         let outcome = match result {
-            Some(Ok(Some(guard))) => {
+            Some(Ok(guard)) => {
                 if options.campaigns {
                     self.with_world(|world| world.count("elections won"));
                 }
                 return Some(self.receive(call, guard, options.ttl));
             }
-            Some(Ok(None)) => Outcome::Held,
-            Some(Err(error)) => Outcome::Failed(error.kind()),
+            Some(Err(error)) => Outcome::of_error(&error),
             None => Outcome::Dropped,
         };
         self.with_world(|world| world.call_ends(call, outcome));

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use async_trait::async_trait;
-use leaselock::{Attempt, Lock, LockGuard, ReleaseOutcome, Store};
+use leaselock::{ErrorKind, Lock, LockGuard, ReleaseOutcome, Store};
 use metrics::{
     Counter, Gauge, Histogram, Key, KeyName, Label, Metadata, Recorder, SharedString, Unit,
 };
@@ -56,9 +56,11 @@ impl Leaselock {
         match self.waiting {
             Waiting::Fair => Ok(lock.fair().acquire().await?),
             Waiting::TryAgain => loop {
-                match lock.try_acquire().await? {
-                    Attempt::Acquired(guard) => return Ok(guard),
-                    Attempt::Held(_) => tokio::time::sleep(RETRY_INTERVAL).await,
+                match lock.try_acquire().await {
+                    Err(error) if error.kind() == ErrorKind::Busy => {
+                        tokio::time::sleep(RETRY_INTERVAL).await;
+                    }
+                    attempt => return Ok(attempt?),
                 }
             },
             Waiting::Default => Ok(lock.acquire().await?),

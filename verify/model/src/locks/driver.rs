@@ -14,7 +14,7 @@ use leaselock::protocol::admission::Share;
 use leaselock::protocol::expiry::session;
 use leaselock::protocol::expiry::{LeaseVerdict, SessionStatus, Sessions, holder_validity};
 use leaselock::protocol::once::Finish;
-use leaselock::record::{Ended, Kind, Mode, Record};
+use leaselock::record::{Ended, Kind, Mode, Record, StoredResult};
 use leaselock::{Error, ErrorKind, HolderId, LossReason, Payload, ReleaseOutcome, Result};
 
 use crate::locks::config::Config;
@@ -199,8 +199,10 @@ impl Driver<'_> {
             Ending::Release => Exit::Release,
             Ending::Abandon => Exit::Abandon,
             Ending::Finish => {
-                let result = Payload::from_json_str("1").expect("is JSON");
-                Exit::Finish(Finish { result, retention: self.config.retention }.into())
+                let result = StoredResult::Value(Payload::from_json_str("1").expect("is JSON"));
+                Exit::Finish(
+                    Finish { result, fingerprint: None, retention: self.config.retention }.into(),
+                )
             }
         };
         let number = self.node.local.exit(guard.number, exit);

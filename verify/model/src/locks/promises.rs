@@ -234,10 +234,12 @@ fn check_removals(state: &mut State, writer: Option<u8>, before: &Body, new: &Re
     let old = &before.record;
     for lease in old.holders.iter().filter(|lease| new.lease(lease.id).is_none()) {
         state.past.add(Note::Left(lease.id));
-        let is_broken = new.tenure(lease.id).is_some_and(|it| it.ended == Ended::Broken);
+        // A run that was told to stop may still record that its work has finished.
+        let ended = new.tenure(lease.id).map(|it| &it.ended);
+        let shows_break = matches!(ended, Some(Ended::Broken | Ended::Finished));
         state
             .past
-            .check(is_broken || old.break_of(lease.id).is_none(), Promise::MarkedEndsAsBroken);
+            .check(shows_break || old.break_of(lease.id).is_none(), Promise::MarkedEndsAsBroken);
     }
     let holders =
         old.holders.iter().map(|it| (it.id, it.session.is_some() && it.first_ttl.is_none()));

@@ -36,6 +36,15 @@ pub(crate) enum Outcome {
     Failed(ErrorKind),
 }
 
+impl Outcome {
+    pub(crate) fn of_error(error: &leaselock::Error) -> Self {
+        match error.kind() {
+            ErrorKind::Busy => Self::Held,
+            kind => Self::Failed(kind),
+        }
+    }
+}
+
 impl Referee {
     pub(crate) fn call_begins(
         &mut self,

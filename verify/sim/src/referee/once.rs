@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use leaselock::record::Record;
+use leaselock::record::{Payload, Record};
 
 use super::Referee;
 use crate::clock::Time;
@@ -49,7 +49,7 @@ impl Referee {
         let refused = results.refused.contains(&token);
         results.recorded.push(Recorded {
             token,
-            result: done.result.to_json(),
+            result: done.result.value().map(Payload::to_json).unwrap_or_default(),
             retention: done.retention,
             from: now,
             until: None,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leaselock::{LatchInfo, LatchWaitResult, Result};
+use leaselock::{LatchInfo, Result};
 
 use super::User;
 use crate::referee::{LatchCall, Latches};
@@ -62,8 +62,9 @@ impl User {
             Ok(Some(match &member {
                 Some(member) => latch.arrive(member).await?,
                 None if choice == 9 => latch.inspect().await?,
-                None => match latch.wait_timeout(time).await? {
-                    LatchWaitResult::Open(info) | LatchWaitResult::TimedOut(info) => info,
+                None => match latch.wait_timeout(time).await {
+                    Ok(info) => info,
+                    Err(error) => error.latch_info().cloned().ok_or(error)?,
                 },
             }))
         };

@@ -25,22 +25,20 @@ impl LockOrElection {
         }
     }
 
-    pub(super) async fn try_acquire(&self) -> Result<Option<AnyGuard>> {
-        Ok(match self {
-            Self::Lock(lock) => lock.try_acquire().await?.acquired().map(AnyGuard::Lock),
-            Self::Election(election) => {
-                election.try_campaign().await?.acquired().map(AnyGuard::Leadership)
-            }
-        })
+    pub(super) async fn try_acquire(&self) -> Result<AnyGuard> {
+        match self {
+            Self::Lock(lock) => lock.try_acquire().await.map(AnyGuard::Lock),
+            Self::Election(election) => election.try_campaign().await.map(AnyGuard::Leadership),
+        }
     }
 
-    pub(super) async fn acquire_timeout(&self, limit: Duration) -> Result<Option<AnyGuard>> {
-        Ok(match self {
-            Self::Lock(lock) => lock.acquire_timeout(limit).await?.acquired().map(AnyGuard::Lock),
+    pub(super) async fn acquire_timeout(&self, limit: Duration) -> Result<AnyGuard> {
+        match self {
+            Self::Lock(lock) => lock.acquire_timeout(limit).await.map(AnyGuard::Lock),
             Self::Election(election) => {
-                election.campaign_timeout(limit).await?.acquired().map(AnyGuard::Leadership)
+                election.campaign_timeout(limit).await.map(AnyGuard::Leadership)
             }
-        })
+        }
     }
 }
 

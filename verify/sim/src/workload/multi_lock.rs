@@ -3,9 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use leaselock::{
-    Attempt, LeasePhase, LossReason, MultiLock, MultiLockGuard, ReleaseOutcome, Result,
-};
+use leaselock::{LeasePhase, LossReason, MultiLock, MultiLockGuard, ReleaseOutcome, Result};
 
 use super::User;
 use crate::plan::Plan;
@@ -79,25 +77,24 @@ impl User {
         let all = self.both().owner(format!("c{call}"));
         let all = longest.map(|longest| all.clone().max_hold(longest)).unwrap_or(all);
         let (limit, clock) = (self.draw_timeout(), self.clock.clone());
-        let attempt: Option<Result<Attempt<MultiLockGuard>>> = match mode {
-            Mode::Forever => Some(all.acquire().await.map(Attempt::Acquired)),
+        let attempt: Option<Result<MultiLockGuard>> = match mode {
+            Mode::Forever => Some(all.acquire().await),
             Mode::Once => Some(all.try_acquire().await),
             Mode::Until => Some(all.acquire_timeout(limit).await),
             Mode::Dropped => {
                 let mut acquiring = pin!(all.acquire());
                 tokio::select! {
                     biased;
-                    attempt = &mut acquiring => Some(attempt.map(Attempt::Acquired)),
+                    attempt = &mut acquiring => Some(attempt),
                     () = clock.sleep(limit) => None,
                 }
             }
         };
         let outcome = match attempt {
-            Some(Ok(Attempt::Acquired(guard))) => {
+            Some(Ok(guard)) => {
                 return Some(self.register_pair(call, guard));
             }
-            Some(Ok(Attempt::Held(_))) => Outcome::Held,
-            Some(Err(error)) => Outcome::Failed(error.kind()),
+            Some(Err(error)) => Outcome::of_error(&error),
             None => Outcome::Dropped,
         };
         for call in [call, call + 1] {

@@ -70,12 +70,12 @@ impl User {
                 return Some((run, number, format!("r{call}")));
             }
             Some(Ok(Start::Done(done))) => {
-                let (token, result) = (done.token.get(), done.result.to_json());
+                let token = done.token.get();
+                let result = done.result.map(|result| result.to_json()).unwrap_or_default();
                 self.with_world(|world| world.reported_done(call, token, &result));
                 Outcome::Done
             }
-            Some(Ok(_)) => Outcome::Held,
-            Some(Err(error)) => Outcome::Failed(error.kind()),
+            Some(Err(error)) => Outcome::of_error(&error),
             None => Outcome::Dropped,
         };
         self.with_world(|world| world.call_ends(call, outcome));
@@ -113,8 +113,9 @@ impl User {
                 drop(run);
                 self.with_world(|world| world.guard_released(number, None));
             }
-            1 | 2 => {
-                let release = run.abandon().await;
+            choice @ (1 | 2) => {
+                let release =
+                    if choice == 1 { run.abandon().await } else { run.fail("on purpose").await };
                 self.with_world(|world| world.guard_released(number, Some(&release)));
             }
             3 => {
@@ -154,7 +155,7 @@ impl User {
                 });
             }
         }
-        let finished = run.finish(&"too late").await;
+        let finished = run.finish(&"too late".to_owned()).await;
         let kind = finished.as_ref().err().map(leaselock::Error::kind);
         let refused = matches!(kind, Some(ErrorKind::Lost | ErrorKind::ShutDown));
         self.with_world(|world| {

@@ -254,15 +254,14 @@ impl User {
             () = clock.sleep(limit), if mode == Mode::Dropped => None,
         };
         let outcome = match result {
-            Some(Ok(Some(guard))) => {
+            Some(Ok(guard)) => {
                 return Ok(Some(self.register_watched(call, guard, request.claim())));
             }
-            Some(Ok(None)) => Outcome::Held,
             Some(Err(error)) => {
                 if let ErrorKind::LimitMismatch { stored } = error.kind() {
                     self.permits = stored;
                 }
-                Outcome::Failed(error.kind())
+                Outcome::of_error(&error)
             }
             None => Outcome::Dropped,
         };
@@ -531,44 +530,32 @@ impl LockRequest {
         }
     }
 
-    fn acquire(
-        self,
-        mode: Mode,
-        limit: Duration,
-    ) -> BoxFuture<'static, Result<Option<SessionGuard>>> {
-        let plain = |guard: Option<LockGuard>| guard.map(SessionGuard::Shared);
+    fn acquire(self, mode: Mode, limit: Duration) -> BoxFuture<'static, Result<SessionGuard>> {
+        let plain = SessionGuard::Shared;
         Box::pin(async move {
             Ok(match (self, mode) {
-                (Self::Lock(lock), Mode::Once) => plain(lock.try_acquire().await?.acquired()),
-                (Self::Lock(lock), Mode::Until) => {
-                    plain(lock.acquire_timeout(limit).await?.acquired())
-                }
-                (Self::Lock(lock), _) => plain(Some(lock.acquire().await?)),
-                (Self::Quorum(lock), Mode::Once) => plain(lock.try_acquire().await?.acquired()),
-                (Self::Quorum(lock), Mode::Until) => {
-                    plain(lock.acquire_timeout(limit).await?.acquired())
-                }
-                (Self::Quorum(lock), _) => plain(Some(lock.acquire().await?)),
-                (Self::Read(lock), Mode::Once) => plain(lock.try_read().await?.acquired()),
-                (Self::Read(lock), Mode::Until) => {
-                    plain(lock.read_timeout(limit).await?.acquired())
-                }
-                (Self::Read(lock), _) => plain(Some(lock.read().await?)),
-                (Self::Write(lock), Mode::Once) => {
-                    lock.try_write().await?.acquired().map(SessionGuard::Writer)
-                }
+                (Self::Lock(lock), Mode::Once) => plain(lock.try_acquire().await?),
+                (Self::Lock(lock), Mode::Until) => plain(lock.acquire_timeout(limit).await?),
+                (Self::Lock(lock), _) => plain(lock.acquire().await?),
+                (Self::Quorum(lock), Mode::Once) => plain(lock.try_acquire().await?),
+                (Self::Quorum(lock), Mode::Until) => plain(lock.acquire_timeout(limit).await?),
+                (Self::Quorum(lock), _) => plain(lock.acquire().await?),
+                (Self::Read(lock), Mode::Once) => plain(lock.try_read().await?),
+                (Self::Read(lock), Mode::Until) => plain(lock.read_timeout(limit).await?),
+                (Self::Read(lock), _) => plain(lock.read().await?),
+                (Self::Write(lock), Mode::Once) => SessionGuard::Writer(lock.try_write().await?),
                 (Self::Write(lock), Mode::Until) => {
-                    lock.write_timeout(limit).await?.acquired().map(SessionGuard::Writer)
+                    SessionGuard::Writer(lock.write_timeout(limit).await?)
                 }
-                (Self::Write(lock), _) => Some(SessionGuard::Writer(lock.write().await?)),
+                (Self::Write(lock), _) => SessionGuard::Writer(lock.write().await?),
                 (Self::Permits(semaphore, permits), Mode::Once) => {
-                    plain(semaphore.try_acquire_many(permits).await?.acquired())
+                    plain(semaphore.try_acquire_many(permits).await?)
                 }
                 (Self::Permits(semaphore, permits), Mode::Until) => {
-                    plain(semaphore.acquire_many_timeout(permits, limit).await?.acquired())
+                    plain(semaphore.acquire_many_timeout(permits, limit).await?)
                 }
                 (Self::Permits(semaphore, permits), _) => {
-                    plain(Some(semaphore.acquire_many(permits).await?))
+                    plain(semaphore.acquire_many(permits).await?)
                 }
             })
         })

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
+use leaselock_test_support::busy::BusyResult;
+
 use crate::store::{Fate, Object, Verb};
 use crate::world::{World, ms, run, seconds};
 use crate::{Verdict, promise};
@@ -70,7 +72,7 @@ fn abandoned_tickets(count: u32) -> Verdict {
         });
         for _ in 0..count {
             let attempt = leaver.lock("x").fair().acquire_timeout(seconds(1)).await;
-            assert!(attempt.expect("is answered").acquired().is_none());
+            assert!(attempt.is_busy());
         }
         world.hold(1, held, seconds(1)).await;
         world.pass(seconds(60)).await;

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use leaselock::clock::{Clock, WallTime};
 use leaselock::once::Outcome;
 use leaselock::{LockGuard, LockState, Store, block_on};
+use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
 
 use crate::world::seconds;
@@ -24,7 +25,7 @@ pub(crate) fn date_ahead_of_the_stamps_ends_no_lease() -> Verdict {
             let held = site.holder().await;
             site.clock.advance(seconds(4));
             let lock = site.process().await.lock("x");
-            let second = lock.try_acquire().await.expect("is answered").acquired();
+            let second = lock.try_acquire().await.acquired();
             assert!(held.is_held());
             promise(second.is_none(), format!("two holders with the errors {errors:?}"))?;
             let state = lock.inspect().await.expect("reads").state;
@@ -111,7 +112,7 @@ impl Site {
     }
 
     async fn newcomer_enters(&self) -> Verdict {
-        let attempt = self.process().await.lock("x").try_acquire().await.expect("is answered");
+        let attempt = self.process().await.lock("x").try_acquire().await;
         let guard = attempt.acquired().ok_or(format!("still held, with {:?}", self.headers))?;
         assert_eq!(guard.previous().expect("there was a holder").ended, "expired");
         Ok(())

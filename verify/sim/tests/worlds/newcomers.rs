@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use leaselock::{Break, LockGuard};
+use leaselock_test_support::busy::BusyResult;
 
 use crate::store::{Fate, Object, Verb};
 use crate::world::{World, ms, run, seconds};
@@ -24,7 +25,7 @@ async fn enters_at_once(world: &World, limit: Option<Duration>) -> Verdict {
         Some(Duration::ZERO) => lock.try_acquire().await,
         limit => lock.acquire_timeout(limit).await,
     };
-    let guard = attempt.expect("is answered").acquired();
+    let guard = attempt.acquired();
     let guard = guard.ok_or(format!("a newcomer with the limit {limit:?} found the lock held"))?;
     assert_eq!(guard.previous().expect("there was a holder").ended, "expired");
     let took = world.now() - came;
@@ -46,7 +47,7 @@ pub(crate) fn store_clock_that_is_set_ends_no_lease() -> Verdict {
                     before >= 0 || world.writers(Object::Scratch, "").contains(&1),
                     "did not ask"
                 );
-                let is_refused = second.expect("is answered").acquired().is_none();
+                let is_refused = second.is_busy();
                 promise(
                     is_refused,
                     format!("two holders: the clock went from {before} to {after} s"),
@@ -95,7 +96,7 @@ pub(crate) fn newcomers_that_queue_and_give_up_keep_no_lease_young() -> Verdict 
             while world.now() < seconds(300) {
                 let store = world.process().await;
                 let attempt = store.lock("x").fair().acquire_timeout(seconds(limit)).await;
-                if attempt.expect("is answered").acquired().is_some() {
+                if attempt.acquired().is_some() {
                     break;
                 }
                 store.shutdown().await;
@@ -113,7 +114,7 @@ pub(crate) fn announcement_keeps_no_lease_young() -> Verdict {
             let _dead = dead_holder(world).await;
             world.until(seconds(5)).await;
             let attempt = world.process().await.lock("x").acquire_timeout(seconds(25)).await;
-            assert!(attempt.expect("is answered").acquired().is_none());
+            assert!(attempt.is_busy());
             assert_eq!(world.writers(Object::Record, "wanted_since"), [1]);
             world.until(seconds(37)).await;
             enters_at_once(world, limit).await
@@ -134,7 +135,7 @@ pub(crate) fn break_keeps_no_lease_young() -> Verdict {
             assert!(broken.expect("breaks").pending.is_some(), "the entry has only a mark");
             world.until(seconds(37)).await;
             let attempt = world.process().await.lock("x").try_acquire().await;
-            let enters = attempt.expect("is answered").acquired().is_some();
+            let enters = attempt.acquired().is_some();
             promise(enters, format!("still held; under a session: {under_session}"))
         })
     })
@@ -146,8 +147,8 @@ pub(crate) fn stamp_in_an_entry_ends_no_renewed_lease() -> Verdict {
         let held = world.process().await.lock("x").acquire().await.expect("acquires");
         for _ in 0..12 {
             let lock = world.process_ahead(3600).await.lock("x").fair();
-            let attempt = lock.acquire_timeout(seconds(7)).await.expect("is answered");
-            promise(attempt.acquired().is_none(), format!("two holders at {:?}", world.now()))?;
+            let attempt = lock.acquire_timeout(seconds(7)).await;
+            promise(attempt.is_busy(), format!("two holders at {:?}", world.now()))?;
         }
         assert!(held.is_held() && world.writers(Object::Record, "stamped_at").len() >= 12);
         Ok(())

@@ -3,6 +3,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use leaselock_test_support::busy::BusyResult;
+
 use crate::store::{Fate, Object, Verb, WriteLimit};
 use crate::world::{World, ms, run, seconds};
 use crate::{Verdict, promise};
@@ -144,7 +146,7 @@ fn lone_turns(listings: Fate) -> Result<Duration, String> {
             _ => Fate::Plain,
         });
         for turn in 0..20 {
-            let attempt = lock.try_acquire().await.expect("is answered");
+            let attempt = lock.try_acquire().await;
             promise(attempt.acquired().is_some(), format!("turn {turn} finds its own guard"))?;
         }
         has_listed.try_recv().expect("has listed");

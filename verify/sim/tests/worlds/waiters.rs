@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 
 use leaselock::{LockGuard, Store};
+use leaselock_test_support::busy::BusyResult;
 
 use crate::store::{Fate, Object, Verb};
 use crate::world::{ROUND_TRIP, World, ms, run, seconds};
@@ -22,7 +23,7 @@ fn third_beside_two_busy_processes(queues: bool) -> Verdict {
         assert!(turns.contains(&0) && turns.contains(&1));
         let lock = world.process().await.lock("x").queue_after_lost_race(queues);
         for turn in 0..3 {
-            let guard = lock.acquire_timeout(seconds(60)).await.expect("is answered").acquired();
+            let guard = lock.acquire_timeout(seconds(60)).await.acquired();
             world.hold(2, guard.ok_or(format!("turn {turn} did not come in 60 s"))?, ms(50)).await;
             world.pass(seconds(3)).await;
         }
@@ -67,7 +68,7 @@ pub(crate) fn try_acquire_does_not_wait() -> Verdict {
         // After a release, beside a holder in the process, and in a new process.
         for store in [store.clone(), store, world.process().await] {
             let began = world.now();
-            attempts.push(store.lock("x").try_acquire().await.expect("is answered"));
+            attempts.push(store.lock("x").try_acquire().await.acquired());
             let took = world.now() - began;
             promise(took <= ROUND_TRIP * 4, format!("try_acquire took {took:?}"))?;
         }

@@ -131,8 +131,8 @@ impl World {
         let world = self.clone();
         tokio::spawn(async move {
             loop {
-                match lock.acquire_timeout(limit).await.map(|attempt| attempt.acquired()) {
-                    Ok(Some(guard)) => world.hold(user, guard, hold).await,
+                match lock.acquire_timeout(limit).await {
+                    Ok(guard) => world.hold(user, guard, hold).await,
                     _ => world.pass(seconds(1)).await,
                 }
             }

@@ -1,0 +1,89 @@
+"""A payment service that charges once for each idempotency key, however many processes serve it.
+
+    pip install ./python fastapi httpx uvicorn
+    export LEASELOCK_STORE=s3://my-bucket/locks PROVIDER_URL=https://provider.example
+    uvicorn --app-dir python/examples payment_service:app --workers 4
+
+    curl localhost:8000/payments -H 'Idempotency-Key: order-7' --json '{"user": "ana@example.com", "amount": "9.99"}'
+
+Three things work together:
+
+1. `once` sends duplicates of a request to the provider only once, and gives all of them the same receipt.
+2. The provider gets the *key* of the `once` as its own idempotency key. If a process dies after the charge, but
+   before it has recorded the receipt, the next attempt calls the provider again. No lock can prevent that, but
+   the provider recognises the key and does not charge again.
+3. A lock for each user keeps two different payments of one user apart, for example for a check of their limit.
+   It is *outside* the `once`. If it were inside and its lease were lost after the charge, the end of its block
+   would raise `Lost`, and the successful charge would count as failed.
+
+`python/tests/test_payment_service.py` runs this file on MinIO, with duplicates, kills and lost leases.
+"""
+
+import os
+from decimal import Decimal
+from typing import Annotated
+
+import httpx
+from fastapi import FastAPI, Header, HTTPException, Request
+from fastapi.responses import JSONResponse
+from pydantic import BaseModel, Field
+
+import leaselock
+
+#: Seconds. After a crash, the retry of a payment waits about this long.
+TTL = float(os.environ.get("LEASE_TTL", 30))
+
+app = FastAPI()
+store = leaselock.open(os.environ["LEASELOCK_STORE"])
+provider = httpx.AsyncClient(base_url=os.environ["PROVIDER_URL"], timeout=20)
+
+
+class Payment(BaseModel):
+    user: str = Field(pattern=r"\S")
+    amount: Decimal = Field(gt=0)
+
+
+class Receipt(BaseModel):
+    charge: str
+    amount: Decimal
+
+
+@store.once(
+    # Clients choose their keys, so two users may choose the same one.
+    "payments/user-{payment.user:escape}/key-{key:escape}",
+    fingerprint=lambda key, payment: payment,
+    encode=lambda receipt: receipt.model_dump(mode="json"),
+    decode=Receipt.model_validate,
+    ttl=TTL,
+    timeout=10,
+)
+async def charge(key: str, payment: Payment, *, guard: leaselock.Run) -> Receipt:
+    # The key is the same in every attempt. `guard.token` is not, so the provider would charge again for that.
+    answer = await provider.post(
+        "/charges", json=payment.model_dump(mode="json"), headers={"Idempotency-Key": guard.key}
+    )
+    if answer.is_client_error:
+        # An exception records nothing, so the client can try again, for example with another card.
+        raise HTTPException(402, f"the provider refused the payment: {answer.text}")
+    return Receipt.model_validate(answer.raise_for_status().json())
+
+
+@app.post("/payments")
+async def pay(payment: Payment, idempotency_key: Annotated[str, Header(min_length=1)]) -> Receipt:
+    async with store.lock(f"users/{leaselock.escape(payment.user)}", ttl=TTL, timeout=10):
+        return await charge(idempotency_key, payment)
+
+
+@app.exception_handler(leaselock.LeaselockError)
+@app.exception_handler(httpx.HTTPError)
+async def answer_to_error(request: Request, error: Exception) -> JSONResponse:
+    if isinstance(error, leaselock.FingerprintMismatch):
+        return JSONResponse({"detail": "this key was already used for another payment"}, 422)
+    if isinstance(error, leaselock.ResultMissing):
+        return JSONResponse({"detail": "this payment was made, but its receipt was not stored"}, 410)
+    if isinstance(error, leaselock.Timeout):
+        return JSONResponse({"detail": "a payment of this user is still under way"}, 409, {"Retry-After": "1"})
+    if isinstance(error, (leaselock.Lost, leaselock.Unconfirmed, leaselock.Unavailable, httpx.HTTPError)):
+        # The charge may or may not have happened. A retry with the same key is safe, and finds out.
+        return JSONResponse({"detail": "please try again with the same key"}, 503, {"Retry-After": "1"})
+    raise error  # A fault of the set-up, such as missing credentials. It belongs in the log.

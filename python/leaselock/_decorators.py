@@ -1,0 +1,93 @@
+"""The lock as a decorator, and what it shares with the decorator of `Once`."""
+
+from __future__ import annotations
+
+from ._names import Template
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any, Callable
+
+    from . import _leaselock
+
+
+class Decorated:
+    """A function that runs under a lease. If it has an argument `guard`, it gets the lease there."""
+
+    def __init__(self, work: Callable[..., Any]) -> None:
+        import inspect
+
+        refuse_generator(work)
+        self._work = work
+        self._signature = inspect.signature(work)
+        # Airflow, Prefect, Dagster and FastAPI pass every argument that they find, so they must not find `guard`.
+        others = [each for name, each in self._signature.parameters.items() if name != "guard"]
+        self._shown = self._signature.replace(parameters=others)
+        self._wants_guard = "guard" in self._signature.parameters
+        self.is_async = inspect.iscoroutinefunction(work)
+
+    def template(self, text: str) -> Template:
+        """A name whose fields are arguments of this function."""
+        return Template(text, self._shown.parameters, getattr(self._work, "__name__", repr(self._work)))
+
+    def values(self, arguments: Any, named: Any) -> dict[str, Any]:
+        """The arguments of a call by their names, with the defaults."""
+        bound = self._shown.bind(*arguments, **named)
+        bound.apply_defaults()
+        return bound.arguments
+
+    def call(self, guard: _leaselock.Leased, arguments: Any, named: Any) -> Any:
+        import inspect
+
+        if not self._wants_guard:
+            return self._work(*arguments, **named)
+        bound = inspect.BoundArguments(self._signature, {**self.values(arguments, named), "guard": guard})
+        return self._work(*bound.args, **bound.kwargs)
+
+    def disguise(self, wrapper: Any) -> Any:
+        """Give `wrapper` the name, the docstring and the signature of the function, without `guard`."""
+        import functools
+
+        functools.update_wrapper(wrapper, self._work)
+        if self._wants_guard:
+            wrapper.__signature__ = self._shown
+            annotations = getattr(self._work, "__annotations__", {})
+            wrapper.__annotations__ = {name: kind for name, kind in annotations.items() if name != "guard"}
+        return wrapper
+
+
+def refuse_generator(work: Callable[..., Any]) -> None:
+    import inspect
+
+    if inspect.isgeneratorfunction(work) or inspect.isasyncgenfunction(work):
+        raise TypeError("a generator runs after its call, without the lease: use a with block in it")
+
+
+def locked(self: _leaselock.Lock, work: Callable[..., Any]) -> Callable[..., Any]:
+    """Decorate a function or a coroutine function: it runs under the lock.
+
+    `{user}` in the name of the lock is the argument `user` of the call, with
+    the rules of `Once.__call__`. If `work` has an argument `guard`, it gets
+    the `Guard` there, and the decorated function does not have that argument.
+    If the lease is lost, a coroutine is cancelled, and a function raises
+    `Lost` at its end.
+    """
+    decorated = Decorated(work)
+    templates = [decorated.template(name) for name in self._names()]
+
+    def lock_for(arguments: Any, named: Any) -> _leaselock.Lock:
+        if not any(template.has_fields for template in templates):
+            return self
+        values = decorated.values(arguments, named)
+        return self._renamed([template.fill(values) for template in templates])
+
+    def under_lock(*arguments: Any, **named: Any) -> Any:
+        with lock_for(arguments, named) as guard:
+            return decorated.call(guard, arguments, named)
+
+    async def under_lock_async(*arguments: Any, **named: Any) -> Any:
+        async with lock_for(arguments, named) as guard:
+            return await guard.run_async(decorated.call(guard, arguments, named))
+
+    wrapper: Callable[..., Any] = decorated.disguise(under_lock_async if decorated.is_async else under_lock)
+    return wrapper

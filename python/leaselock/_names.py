@@ -1,0 +1,171 @@
+"""Names, keys and fingerprints that are made from the values of a program."""
+
+from __future__ import annotations
+
+from . import _leaselock
+from .errors import InvalidName
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any, Collection, Mapping, Optional, Union
+
+#: How Python prints an object that has no text of its own: `<shop.Order object at 0x7f3a…>`.
+MEMORY_ADDRESS = r"<.* at 0x[0-9a-fA-F]+.*>"
+
+
+def escape(text: Union[str, bytes]) -> str:
+    """Escape any text into a valid part of a lock's name or a key.
+
+    Different texts never give the same part. Use it for names that are made
+    from users' data, such as an email address or a URL:
+
+    >>> "pages/" + escape("https://example.com/a b")
+    'pages/https=3A=2F=2Fexample.com=2Fa=20b'
+
+    Rust and the command give the same part. It has at most 150 bytes; a longer
+    text is replaced by its beginning and its SHA-256 digest. Put a slash
+    between two parts. In a decorator, write `{url:escape}`.
+    """
+    if isinstance(text, str):
+        text = text.encode("utf-8", "surrogatepass")
+    if not isinstance(text, bytes):
+        raise TypeError(f"expected str or bytes, not {type(text).__name__}")
+    return _leaselock.escape(text)
+
+
+escape.__annotations__ = {}  # help() would show them as quoted texts.
+
+
+def check_key(key: str) -> None:
+    """Refuse a key into which an f-string has put a value that identifies nothing."""
+    import re
+
+    if "None" in key.split("/"):
+        raise InvalidName(
+            f"the key {key!r} has the part 'None', so all callers that lack this value would share one result: "
+            "check for the missing value first"
+        )
+    if re.search(MEMORY_ADDRESS, key):
+        raise InvalidName(f"the key {key!r} contains the memory address of an object: use the object's id instead")
+
+
+class Template:
+    """A name or key with fields such as `{order}`, which the arguments of a decorated function fill in.
+
+    It is stricter than `str.format`, because two different calls must never get the same key by accident.
+    """
+
+    def __init__(self, text: str, parameters: Collection[str], function: str) -> None:
+        import string
+
+        self.text = text
+        self._pieces = list(string.Formatter().parse(text))
+        fields = fields_of(text)
+        self.has_fields = bool(fields)
+        for name in fields:
+            if name not in parameters:
+                raise ValueError(f"{text!r} names {name!r}, which is not an argument of {function}")
+        for (_, before, _, _), (between, after, _, _) in zip(self._pieces, self._pieces[1:]):
+            if before is not None and after is not None and not between:
+                raise ValueError(f"{text!r} needs a '/' between its fields: 1 and 23 would be the same as 12 and 3")
+
+    def fill(self, arguments: Mapping[str, Any]) -> str:
+        """The name for one call. Raises `InvalidName` if a value does not identify the work."""
+        import string
+
+        filled = ""
+        for place, (literal, field, spec, conversion) in enumerate(self._pieces):
+            filled += literal
+            if field is None:
+                continue
+            value, _ = string.Formatter().get_field(field, (), arguments)
+            text = self._text_of(field, value, spec or "", conversion)
+
+            # In "{a}/{b}", the values ("x/y", "z") and ("x", "y/z") would give the same key. That cannot happen
+            # if each text ends where its separator first occurs. Numbers, dates and UUIDs end by their own form.
+            later = self._pieces[place + 1 :]
+            is_free_text = conversion or spec == "escape" or not has_fixed_form(value)
+            if is_free_text and any(piece[1] is not None for piece in later):
+                separator = later[0][0]
+                if (text + separator).index(separator) < len(text):
+                    advice = f"separate the fields with '/', and write {{{field}:escape}}"
+                    raise self._refusal(field, f"is {text!r}, which contains the separator {separator!r}", advice)
+            filled += text
+        return filled
+
+    def _text_of(self, field: str, value: Any, spec: str, conversion: Optional[str]) -> str:
+        import enum
+        import pathlib
+        import re
+        import string
+
+        if isinstance(value, enum.Enum) and not conversion:
+            value = value.value  # The text of a member differs between versions of Python.
+        if value is None:
+            raise self._refusal(field, "is None", "check for the missing value before the call")
+        if conversion:
+            value = string.Formatter().convert_field(value, conversion)
+        elif not (has_fixed_form(value) or isinstance(value, (str, pathlib.PurePath))):
+            # Such a text may differ for equal values, as with sets and floats, or be equal for different ones.
+            advice = f"name its id, as in {{{field}.id}}, or write {{{field}!s}} if its str() is its id"
+            raise self._refusal(field, f"is a {type(value).__name__}, whose text may not identify it", advice)
+
+        text = format(value, "" if spec == "escape" else spec)
+        if not text.strip():
+            raise self._refusal(field, "is empty", "check for the missing value before the call")
+        if re.search(MEMORY_ADDRESS, text):
+            raise self._refusal(field, "contains a memory address", f"name its id, as in {{{field}.id}}")
+        return escape(text) if spec == "escape" else text
+
+    def _refusal(self, field: str, fault: str, advice: str) -> InvalidName:
+        return InvalidName(f"{field} in {self.text!r} {fault}, so different calls could share one name: {advice}")
+
+
+def fields_of(text: str) -> list[str]:
+    """The arguments that a template names: `order` for `pay/{order.id}`."""
+    import string
+
+    fields = [field for _, field, _, _ in string.Formatter().parse(text) if field is not None]
+    return [field.replace("[", ".").split(".")[0] for field in fields]
+
+
+def has_fixed_form(value: Any) -> bool:
+    """Whether it is an integer, a date or a UUID."""
+    import datetime
+    import numbers
+    import uuid
+
+    return isinstance(value, (numbers.Integral, datetime.date, uuid.UUID))
+
+
+def fingerprint_of(request: Any) -> bytes:
+    """The bytes that describe a request, equal in every process. Text and bytes stay as they are, as in Rust."""
+    import json
+
+    if isinstance(request, bytes):
+        return request
+    if not isinstance(request, str):
+        request = json.dumps(request, sort_keys=True, separators=(",", ":"), default=_plain)
+    return str.encode(request, "utf-8", "surrogatepass")
+
+
+def _plain(value: Any) -> Any:
+    """What stands in a fingerprint for a value that JSON lacks."""
+    import dataclasses
+    import decimal
+    import enum
+
+    if isinstance(value, decimal.Decimal):
+        return {"decimal": value.as_integer_ratio()}  # 5.1 and 5.10 are the same amount.
+    if isinstance(value, enum.Enum):
+        return value.value
+    if has_fixed_form(value):
+        return str(value)
+    if dataclasses.is_dataclass(value) and not isinstance(value, type):
+        return dataclasses.asdict(value)
+    if hasattr(value, "model_dump"):  # A model of pydantic.
+        return value.model_dump()
+    raise TypeError(
+        f"a fingerprint cannot contain a {type(value).__name__}: use text, numbers, dates, UUIDs, "
+        "and lists, dicts or dataclasses of them"
+    )

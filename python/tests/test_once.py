@@ -1,0 +1,308 @@
+"""Work that runs once is not repeated, not skipped, and not mistaken for other work."""
+
+import asyncio
+import dataclasses
+import datetime
+import enum
+import inspect
+import pickle
+import uuid
+from decimal import Decimal
+
+import pytest
+
+import leaselock
+from conftest import PATIENCE, SHORT_TTL, eventually
+
+
+@dataclasses.dataclass
+class Receipt:
+    amount: Decimal
+
+
+class Plan(enum.Enum):
+    BASIC = "basic"
+
+
+def never(*arguments, **named):
+    raise AssertionError("the work must not run")
+
+
+def circle():
+    loop = []
+    loop.append(loop)
+    return loop
+
+
+UNSTORABLE = {
+    "Decimal": {"amount": Decimal("9.99")},
+    "datetime": datetime.datetime(2026, 11, 22),
+    "UUID": uuid.UUID(int=7),
+    "dataclass": Receipt(Decimal(5)),
+    "bytes": b"x",
+    "NaN": float("nan"),
+    "too large": "x" * 70_000,
+    "over 64 bits": [2**70],
+    "tuple": (1, 2),
+    "numbers as keys": {1: "a"},
+    "half a character": "\ud800",
+    "contains itself": circle(),
+}
+
+
+@pytest.mark.parametrize("kind", UNSTORABLE)
+@pytest.mark.parametrize("in_asyncio", [False, True])
+def test_work_is_done_even_if_its_result_cannot_be_stored(store, kind, in_asyncio):
+    once, value = store.once("pay/1"), UNSTORABLE[kind]
+
+    with pytest.raises(leaselock.ResultMissing, match="is done and will not run again") as first:
+        asyncio.run(once.run_async(asyncio.sleep, 0, value)) if in_asyncio else once.run(lambda: value)
+    with pytest.raises(leaselock.ResultMissing, match="is done and will not run again") as later:
+        once.run(never)
+
+    assert first.value.has_result and first.value.result is value
+    assert not later.value.has_result
+    assert once.inspect()["state"] == "done" and once.inspect()["done"]["result_missing"]
+
+
+@pytest.mark.parametrize(
+    "value", [None, True, 1.0, -0.0, 0.1 + 0.2, 1e300, 2**64 - 1, -(2**63), "x" * 60_000, {"b": ["ä"], "a": {}}], ids=type
+)
+def test_stored_result_comes_back_equal(store, value):
+    assert store.once("x").run(lambda: value) is value
+    later = store.once("x").run(never)
+    assert later == value and type(later) is type(value)
+
+
+def test_encoder_stores_richer_types(store):
+    codec = {"encode": lambda receipt: str(receipt.amount), "decode": lambda text: Receipt(Decimal(text))}
+    receipt = Receipt(Decimal("9.99"))
+    assert store.once("x", **codec).run(lambda: receipt) == store.once("x", **codec).run(never) == receipt
+    with pytest.raises(TypeError, match="both"):
+        store.once("x", encode=str)
+
+
+@pytest.mark.parametrize("codec", [(str, float), (lambda _: 1 / 0, Decimal), (str, lambda _: 1 / 0)])
+def test_encoder_that_fails_or_changes_the_result_does_not_repeat_the_work(store, codec):
+    once = store.once("x", encode=codec[0], decode=codec[1])
+    for work in [lambda: Decimal("0.1"), never]:
+        with pytest.raises(leaselock.ResultMissing):
+            once.run(work)
+
+
+def test_interrupt_during_the_encoding_waits_for_the_record(store):
+    def interrupted(_):
+        raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        store.once("x", encode=interrupted, decode=str).run(lambda: 1)
+    assert store.once("x").inspect()["state"] == "done"
+
+
+def test_task_that_is_cancelled_as_its_work_returns_records_it(store):
+    async def main(key):
+        run = await store.once(key).start_async()
+        finishing = asyncio.ensure_future(run.finish_async(7))
+        finishing.cancel()
+        await asyncio.gather(finishing, return_exceptions=True)
+
+    asyncio.run(main("x"))
+    assert store.once("x", timeout=PATIENCE).run(never) == 7
+
+
+def test_work_that_has_not_run_is_not_recorded_as_done(store):
+    async def pay():
+        raise AssertionError("nobody awaits it")
+
+    async def forgets_to_await():
+        return pay()
+
+    def generate():
+        yield
+
+    once = store.once("x")
+    for call in [
+        lambda: once.run(pay),
+        lambda: once.run(generate),
+        lambda: once(generate),
+        lambda: asyncio.run(once.run_async(forgets_to_await)),
+    ]:
+        with pytest.raises(TypeError, match="coroutine|generator"):
+            call()
+    assert once.inspect()["state"] == "free"
+
+
+def test_plain_function_in_run_async_is_not_repeated(store):
+    assert asyncio.run(store.once("x").run_async(lambda: 7)) == store.once("x").run(never) == 7
+
+
+def test_break_stops_only_a_run_and_forget_erases_only_a_result(store):
+    once = store.once("x")
+    run = once.start()
+    with pytest.raises(leaselock.NotHeld, match="is running it"):
+        once.forget(expect=run.token)
+    run.finish(1)
+    for order in [{"expect": run.token}, {"force": True}]:
+        with pytest.raises(leaselock.NotHeld, match="has finished"):
+            once.break_lease(**order)
+    with pytest.raises(ValueError, match="force"):
+        once.forget()
+    assert once.run(never) == 1
+
+    assert once.forget(expect=run.token, reason="refunded")["result"] == 1
+    line = once.inspect()["history"][-1]
+    assert (line["ended"], line["reason"]) == ("forgotten", "refunded")
+    assert once.run(lambda: 2) == 2
+
+
+def test_work_that_returns_after_a_break_is_done(store):
+    @store.once("x", ttl=SHORT_TTL)
+    def pay(guard):
+        store.once("x").break_lease(expect=guard.token)
+        eventually("the run hears of it", lambda: not guard.is_held)
+        return "receipt"
+
+    assert pay() == store.once("x").run(never) == "receipt"
+
+
+def test_receipt_survives_a_lost_lease(store):
+    def pay():
+        store.once("x").break_lease(force=True, now=True)
+        return "receipt"
+
+    with pytest.raises(leaselock.Lost) as raised:
+        store.once("x").run(pay)
+    for error in [raised.value, pickle.loads(pickle.dumps(raised.value))]:
+        assert error.has_result and error.result == "receipt"
+
+
+def test_history_names_the_exception_without_its_message(store):
+    async def declined():
+        raise ValueError("card 4242")
+
+    with pytest.raises(ZeroDivisionError):
+        store.once("x").run(lambda: 1 / 0)
+    with pytest.raises(ValueError):
+        asyncio.run(store.once("x").run_async(declined))
+    store.once("x").start().fail("exit 3")
+    history = [(line["ended"], line["reason"]) for line in store.once("x").inspect()["history"]]
+    assert history == [("failed", "ZeroDivisionError"), ("failed", "ValueError"), ("failed", "exit 3")]
+
+
+@pytest.mark.parametrize("key", ["pay/{key}", "pay/{key!s}", "pay/id-{key!r}", "pay/{key:escape}", "pay/{key!s:>9}"])
+@pytest.mark.parametrize("value", [None, object(), never, [object()]], ids=type)
+def test_value_that_identifies_nothing_is_refused_before_the_work(store, key, value):
+    with pytest.raises(leaselock.InvalidName, match="could share"):
+        store.once(key)(lambda key: never())(value)
+    assert list(store.list_once()) == []
+
+
+@pytest.mark.parametrize("value", ["", " ", 1.0, {"a", "b"}, Decimal(5), Receipt(Decimal(5)), b"x"], ids=type)
+def test_value_without_a_dependable_text_is_refused(store, value):
+    with pytest.raises(leaselock.InvalidName, match="could share"):
+        store.once("pay/id-{key}")(lambda key: never())(value)
+
+
+def test_key_that_was_filled_in_wrongly_or_not_at_all_is_refused(store):
+    for key in [f"pay/{None}", f"pay/{object()}/7", "pay/{order}"]:
+        with pytest.raises(leaselock.InvalidName):
+            store.once(key).run(lambda order: never(), 7)
+
+
+def test_values_that_identify_the_work_are_filled_in(store):
+    day = datetime.date(2026, 11, 22)
+    for key, value, expected in [
+        ("a/{key}", 7, "a/7"),
+        ("a/{key}", "tables/orders", "a/tables/orders"),
+        ("a/{key}", uuid.UUID(int=7), "a/00000000-0000-0000-0000-000000000007"),
+        ("a/{key}-{part}", day, "a/2026-11-22-1"),
+        ("a/{key:%Y-%m}", day, "a/2026-11"),
+        ("a/{key}", Plan.BASIC, "a/basic"),
+        ("a/{key[id]}", {"id": "x"}, "a/x"),
+        ("a/{key.amount!s}", Receipt(Decimal("5.10")), "a/5.10"),
+        ("a/{key:escape}/{part}", "../b c", "a/=2E.=2Fb=20c/1"),
+    ]:
+        assert store.once(key)(lambda key, part=1, *, guard: guard.key)(value) == expected
+
+
+def test_two_calls_cannot_split_one_key_differently(store):
+    pay = store.once("pay/{shop}/{order}")(lambda shop, order: [shop, order])
+    assert pay("x", "y/z") == ["x", "y/z"]
+    with pytest.raises(leaselock.InvalidName, match="separator"):
+        pay("x/y", "z")
+    with pytest.raises(ValueError, match="between its fields"):
+        store.once("pay/{shop}{order}")(lambda shop, order: None)
+
+
+def test_escaped_texts_get_locks_of_their_own(url):
+    store = leaselock.open(url)
+    texts = ["", ".", "a/b", "a=2Fb", "a b+c", "é", "e\u0301", "\ud800", "x.lock", "ü" * 900, "ü" * 901]
+    for number, text in enumerate(texts):
+        assert store.once(f"users/{leaselock.escape(text)}/welcome").run(lambda: number) == number
+    assert len(list(store.list_once("users/"))) == len(texts)
+    with pytest.raises(TypeError, match="NoneType"):
+        leaselock.escape(None)
+
+
+def test_same_key_with_another_amount_is_an_error(store):
+    @store.once("pay/{key}", fingerprint=lambda key, who, amount: {"who": who, "amount": amount})
+    def pay(key, who, amount):
+        return str(amount)
+
+    assert pay(7, "cy", Decimal("5.1")) == pay(7, amount=Decimal("5.10"), who="cy") == "5.1"
+    for other in [("cy", Decimal(500)), ("cy", None), ("di", Decimal("5.1"))]:
+        with pytest.raises(leaselock.FingerprintMismatch):
+            pay(7, *other)
+    with pytest.raises(TypeError, match="fingerprint cannot contain"):
+        pay(8, object(), 5)
+    with pytest.raises(TypeError, match="function of the arguments"):
+        store.once("pay/{key}", fingerprint="{amount}")(lambda key, amount: None)
+
+    assert store.once("x", fingerprint="5").run(lambda: 1) == store.once("x", fingerprint=b"5").run(never) == 1
+    with pytest.raises(leaselock.FingerprintMismatch):
+        store.once("x", fingerprint=lambda: None).run(never)
+
+
+def test_work_gets_its_run_as_guard(store):
+    @store.once("pay/{order}")
+    async def pay(order, *, guard):
+        guard.check()
+        return [guard.key, guard.token]
+
+    assert list(inspect.signature(pay).parameters) == ["order"]
+    assert asyncio.run(pay(7)) == ["pay/7", store.once("pay/7").inspect()["token"]]
+
+
+def test_work_that_waits_for_itself_says_so(store):
+    @store.once("a/{key}", timeout=PATIENCE)
+    def work(key, *inner):
+        return work(*inner) if inner else key
+
+    @store.once("b/{key}", timeout=PATIENCE)
+    async def work_async(key, *inner):
+        return await work_async(*inner) if inner else key
+
+    for call in [work, lambda *keys: asyncio.run(work_async(*keys))]:
+        with pytest.raises(leaselock.Deadlock, match="wait for itself"):
+            call(1, 2, 1)
+        assert call(1, 2) == 2
+
+    other = leaselock.open("memory:///").once("x")
+    assert leaselock.open("memory:///").once("x").run(other.run, lambda: 7) == 7
+
+
+def test_task_of_the_work_that_waits_for_its_key_is_warned(store):
+    once = store.once("x", timeout=0)
+
+    async def work():
+        await asyncio.ensure_future(once.run_async(never))
+
+    with pytest.warns(RuntimeWarning, match="perhaps for itself"), pytest.raises(leaselock.Timeout):
+        asyncio.run(once.run_async(work))
+
+
+def test_keys_are_listed(store):
+    store.once("payments/1").run(lambda: 1)
+    with store.once("payments/2").start(), store.lock("payments/3"):
+        found = {info["name"]: info["state"] for info in store.list_once("payments/")}
+    assert found == {"payments/1": "done", "payments/2": "held"}

@@ -1,0 +1,142 @@
+//! What a program meets at the surface of the library: `?` on a busy lock, `{:?}` in a log, and reasons in the history.
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use leaselock::once::Start;
+use leaselock::{Error, ErrorKind, LeaseRequest, LeaseStore, Quorum, Store};
+use leaselock_test_support::clock::run_ready_tasks;
+use object_store::memory::InMemory;
+
+async fn memory() -> Store {
+    leaselock::open("memory:///").await.expect("opens")
+}
+
+#[track_caller]
+fn assert_names_the_holder<G: Debug>(attempt: Result<G, Error>) {
+    let error = attempt.expect_err("`?` must not go on without the lock");
+    assert_eq!(error.kind(), ErrorKind::Busy);
+    assert_eq!(error.holder().expect("has one").owner.label, "first");
+    assert!(error.to_string().contains("by first on "), "{error}");
+}
+
+#[tokio::test]
+async fn busy_lock_of_every_kind_is_an_error_that_carries_the_holder() {
+    let (store, soon) = (memory().await, Duration::from_millis(200));
+    let quorum = Quorum::new([memory().await, memory().await, memory().await]).expect("are three");
+    let _held = (
+        store.lock("x").owner("first").acquire().await.expect("is free"),
+        store.rwlock("rw").owner("first").write().await.expect("is free"),
+        store.semaphore("s", 1).owner("first").acquire().await.expect("is free"),
+        store.once("o").owner("first").start().await.expect("is new"),
+        quorum.lock("q").owner("first").acquire().await.expect("is free"),
+    );
+
+    assert_names_the_holder(store.lock("x").try_acquire().await);
+    assert_names_the_holder(store.lock("x").acquire_timeout(soon).await);
+    assert_names_the_holder(store.election("x").try_campaign().await);
+    assert_names_the_holder(store.lock_all(["w", "x"]).try_acquire().await);
+    assert_names_the_holder(store.rwlock("rw").try_read().await);
+    assert_names_the_holder(store.rwlock("rw").try_write().await);
+    assert_names_the_holder(store.semaphore("s", 1).try_acquire().await);
+    assert_names_the_holder(store.once("o").try_start().await);
+    assert_names_the_holder(quorum.lock("q").try_acquire().await);
+
+    let leases = LeaseStore::new(std::sync::Arc::new(InMemory::new()), "");
+    let _lease = leases.acquire(&LeaseRequest::lock("x").owner("first")).await.expect("is free");
+    assert_names_the_holder(leases.acquire(&LeaseRequest::lock("x")).await);
+}
+
+#[tokio::test]
+async fn debug_of_a_handle_is_one_short_line_without_secrets() {
+    let store = memory().await;
+    let guard = store.lock("held").acquire().await.expect("is free");
+    let fence = guard.fence(&store.objects());
+    let mut claimed = fence.claim("manifest").await.expect("claims");
+    claimed.put("content ".repeat(100)).await.expect("writes");
+    let session = store.session().open().await.expect("opens");
+    let mut worker = store.shards("group", 1).join().await.expect("joins");
+    let shard = worker.next().await.expect("is assigned");
+    let Start::Run(run) = store.once("key").start().await.expect("starts") else {
+        panic!("is new")
+    };
+    let quorum = Quorum::new([memory().await, memory().await, memory().await]).expect("are three");
+    let leases = LeaseStore::new(std::sync::Arc::new(InMemory::new()), "locks");
+    let request = LeaseRequest::lock("x");
+    let directory = tempfile::tempdir().expect("is made");
+
+    let handles: [&dyn Debug; 30] = [
+        &store,
+        &Store::builder("s3://bucket/locks?aws_secret_access_key=hunter2")
+            .option("aws_token", "hunter2"),
+        &store.lock("x"),
+        &store.rwlock("x"),
+        &store.semaphore("x", 2),
+        &store.lock_all(["a", "b"]),
+        &store.election("x"),
+        &store.once("x"),
+        &store.latch("x", 2),
+        &store.barrier("x", 2),
+        &store.shards("x", 2),
+        &store.session(),
+        &store.objects().read("manifest").await.expect("reads"),
+        &store.rwlock("rw").write().await.expect("is free"),
+        &store.lock_all(["a", "b"]).acquire().await.expect("are free"),
+        &store.election("leader").campaign().await.expect("is free"),
+        &guard,
+        &guard.watch(),
+        &fence,
+        &claimed,
+        &session,
+        &worker,
+        &shard,
+        &run,
+        &quorum,
+        &quorum.lock("x"),
+        &leases,
+        &request,
+        &leases.acquire(&request).await.expect("is free"),
+        &leaselock::directory::DirectoryStore::open(directory.path()).expect("opens"),
+    ];
+    for handle in handles {
+        let line = format!("{handle:?}");
+        assert!(line.len() <= 200 && !line.contains('\n') && !line.contains("hunter2"), "{line}");
+    }
+    let expected =
+        format!("LockGuard {{ name: \"held\", token: {}, held: true, .. }}", guard.token());
+    assert_eq!(format!("{guard:?}"), expected);
+}
+
+#[tokio::test]
+async fn reason_of_a_release_reaches_the_history_of_every_record() {
+    let stores = [memory().await, memory().await, memory().await];
+    let store = &stores[0];
+
+    // A waiter in this process would otherwise get the lock without a write.
+    let guard = store.lock("one").acquire().await.expect("is free");
+    let lock = store.lock("one");
+    let waiting = tokio::spawn(async move { lock.acquire().await });
+    run_ready_tasks().await;
+    guard.release_with_reason("too slow").await.expect("releases");
+    let _next = waiting.await.expect("no panic").expect("is next");
+
+    let all = store.lock_all(["a", "b"]).acquire().await.expect("are free");
+    all.release_with_reason("too slow").await.expect("releases");
+    let quorum = Quorum::new(stores.clone()).expect("are three");
+    quorum
+        .lock("q")
+        .acquire()
+        .await
+        .expect("is free")
+        .release_with_reason("too slow")
+        .await
+        .expect("releases");
+
+    for name in ["one", "a", "b"] {
+        let line = store.lock(name).inspect().await.expect("reads").history.remove(0);
+        assert_eq!((line.ended.as_str(), line.reason.as_deref()), ("released", Some("too slow")));
+    }
+    let members = quorum.lock("q").inspect().await.expect("reads").members;
+    let lines = members.into_iter().flat_map(|member| member.answer.expect("answers").history);
+    assert!(lines.filter(|line| line.reason.as_deref() == Some("too slow")).count() >= 2);
+}
