@@ -66,11 +66,11 @@ def refuse_generator(work: Callable[..., Any]) -> None:
 def locked(self: _leaselock.Lock, work: Callable[..., Any]) -> Callable[..., Any]:
     """Decorate a function or a coroutine function: it runs under the lock.
 
-    `{user}` in the name of the lock is the argument `user` of the call, with
-    the rules of `Once.__call__`. If `work` has an argument `guard`, it gets
-    the `Guard` there, and the decorated function does not have that argument.
-    If the lease is lost, a coroutine is cancelled, and a function raises
-    `Lost` at its end.
+    `{user}` in the name of the lock is the argument `user` of the call,
+    with the rules of `Once.__call__`. If `work` has an argument `guard`, it
+    gets the `Guard` there, and the decorated function does not have that
+    argument. If the lease is lost, a coroutine is cancelled, and a function
+    raises `Lost` at its end.
     """
     decorated = Decorated(work)
     templates = [decorated.template(name) for name in self._names()]

@@ -11,19 +11,11 @@ from .errors import Deadlock, InvalidName
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, Awaitable, Callable, Coroutine, Protocol, TypeVar, overload
-
-    from typing_extensions import ParamSpec
+    from typing import Any, Awaitable, Callable, Coroutine, TypeVar
 
     from ._leaselock import Run, Store
 
-    P = ParamSpec("P")
     T = TypeVar("T")
-    R = TypeVar("R", covariant=True)
-
-    class TakesGuard(Protocol[R]):
-        def __call__(self, *arguments: Any, guard: Run, **named: Any) -> R: ...
-
 
 #: The runs whose work has called the present code, each with the thread or task that does the work.
 ENCLOSING_RUNS: ContextVar[tuple[tuple[Once, Run, object], ...]] = ContextVar("leaselock runs", default=())
@@ -45,7 +37,7 @@ class Once(NativeOnce):
         return functools.partial(self._store.once, self.key, **self._options), ()
 
     def run(self, work: Callable[..., T], /, *arguments: Any, **named: Any) -> T:
-        """Run `work(*arguments, **named)` and return its result, or the recorded one.
+        """Call `work` with the arguments. Return its result, or the recorded one.
 
         If `work` raises an exception, the next caller runs it again. If it
         returns, it is done, even if its result cannot be stored. A result is
@@ -79,13 +71,6 @@ class Once(NativeOnce):
         """
         self._check_work(work)
         return await self._for_call(self.key, arguments, named)._run_async(lambda _: work(*arguments, **named))
-
-    if TYPE_CHECKING:  # The decorated function keeps its signature, unless it loses the argument `guard`.
-
-        @overload
-        def __call__(self, work: TakesGuard[T]) -> Callable[..., T]: ...
-        @overload
-        def __call__(self, work: Callable[P, T]) -> Callable[P, T]: ...
 
     def __call__(self, work: Callable[..., T]) -> Callable[..., T]:
         """Decorate a function or a coroutine function: it runs as in `run`.
@@ -199,7 +184,7 @@ class Once(NativeOnce):
             task = present_worker()
             enclosing = [(once, its, task if worker == caller else worker) for once, its, worker in ENCLOSING_RUNS.get()]
             ENCLOSING_RUNS.set((*enclosing, (self, run, task)))
-            answer = work(run)
+            answer: Any = work(run)
             # A plain function has done its work by now. Failing to await its value would repeat that work.
             results.append(refuse_coroutine(await answer) if hasattr(answer, "__await__") else answer)
 
