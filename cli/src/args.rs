@@ -11,7 +11,9 @@ mod inspect;
 mod latch;
 mod values;
 
-pub(crate) use acquire::{AcquireArgs, ElectArgs, HandleArgs, HoldArgs, OnLost, RunArgs};
+pub(crate) use acquire::{
+    AcquireArgs, ElectArgs, HandleArgs, HoldArgs, OnLost, RenewArgs, RunArgs,
+};
 pub(crate) use inspect::{
     BreakArgs, CompletionsArgs, DoctorArgs, HistoryArgs, LsArgs, ManualArgs, ShowArgs,
 };
@@ -134,7 +136,7 @@ pub(crate) enum Command {
     Acquire(AcquireArgs),
     /// Renew a lock from `acquire` for another TTL
     #[command(after_help = EXIT_CODES, after_long_help = help!("acquire"))]
-    Renew(HandleArgs),
+    Renew(RenewArgs),
     /// Release a lock from `acquire`; safe to repeat
     #[command(after_help = EXIT_CODES, after_long_help = help!("acquire"))]
     Release(HandleArgs),

@@ -120,6 +120,7 @@ impl Settings {
                 args.owner.owner = owner;
                 args.busy.wait = self.duration("wait").filter(|_| !args.busy.no_wait);
             }
+            Command::Renew(args) => args.owner = owner,
             // `latch` and `barrier` wait for work, not for a lock.
             _ => {}
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use leaselock::{DetachedLease, ErrorKind, HolderId, LockGuard, Store};
 use serde_json::json;
 
-use crate::args::{AcquireArgs, GlobalArgs, HandleArgs};
+use crate::args::{AcquireArgs, GlobalArgs, HandleArgs, RenewArgs};
 use crate::dead_if;
 use crate::display;
 use crate::exit::{self, Failure};
@@ -89,10 +89,18 @@ fn write(handle: &Handle, args: &AcquireArgs, draft: Option<Draft<'_>>) -> Resul
     printed
 }
 
-pub(crate) async fn renew(global: &GlobalArgs, args: &HandleArgs) -> Result<u8, Failure> {
+pub(crate) async fn renew(global: &GlobalArgs, args: &RenewArgs) -> Result<u8, Failure> {
+    let RenewArgs { lease: args, owner, note } = args;
     let (store, name, holder) = find(global, args).await?;
     metrics::start(global, &name);
-    let guard = store.lock(name).auto_renew(false).resume(holder).await?;
+
+    let label = owner.clone().unwrap_or_else(display::user);
+    let mut lock = store.lock(name).owner(label).auto_renew(false);
+    if let Some(note) = note {
+        lock = lock.note(note);
+    }
+    let guard = lock.resume(holder).await?;
+
     let handle = Handle::of_lease(&store, guard.detach().await?);
     if let Some(Err(failure)) = args.handle.as_ref().map(|path| handle.replace(path)) {
         // The lease was renewed, and the old file still works.

@@ -22,7 +22,7 @@ jobs:
         run: exec ./migrate production
       # 20 more minutes. If the lock was lost, this fails with 120, and the deployment does not run.
       - name: Renew the lease
-        run: leaselock renew --handle lease.json
+        run: leaselock renew --handle lease.json --owner "run $GITHUB_RUN_ID"
       - name: Deploy
         run: exec ./deploy production
       # Also runs after a failure and in a cancelled run. Fails with 121 if the lock was lost before.

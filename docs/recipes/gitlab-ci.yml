@@ -16,7 +16,7 @@ release:
   script:
     - leaselock acquire --wait 15m --ttl 20m --handle lease.json --owner "job $CI_JOB_ID" deploy/production
     - ./migrate production
-    - leaselock renew --handle lease.json
+    - leaselock renew --handle lease.json --owner "job $CI_JOB_ID"
     - ./deploy production
     - leaselock release --handle lease.json
   # Also runs after a failure. GitLab ignores its exit code, so `script` needs its own release.

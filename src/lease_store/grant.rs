@@ -17,7 +17,7 @@ use crate::record::{Lease, Mode, Payload, Record};
 use crate::runtime::clock::ClockReading;
 use crate::runtime::mutex::Mutex;
 use crate::types::error::Result;
-use crate::types::holder::HolderId;
+use crate::types::holder::{HolderId, Owner};
 use crate::types::token::FencingToken;
 
 /// The options of one [acquisition](crate::LeaseStore::acquire).
@@ -67,6 +67,10 @@ impl LeaseRequest {
 /// Store it after each renewal, and restore it once. Call [`confirm`](crate::LeaseStore::confirm) before you trust a
 /// restored lease: it may have been released since. Of two copies, one is lost at its next renewal. Until then,
 /// both hold the lock.
+///
+/// The stored data does not say who holds the lease, because another job may restore it. Name that job with
+/// [`owner`](Self::owner). Its first `confirm` or `renew` then puts it on record in place of the former holder, whose end
+/// could otherwise be taken for the end of the lease.
 #[derive(Serialize, Deserialize)]
 pub struct LeaseGrant {
     name: String,
@@ -74,6 +78,9 @@ pub struct LeaseGrant {
     token: FencingToken,
     pub(super) ttl: Duration,
     pub(super) state: Mutex<GrantState>,
+    /// Only the owner and the note are used.
+    #[serde(skip)]
+    options: LockOptions,
 }
 
 impl fmt::Debug for LeaseGrant {
@@ -102,7 +109,19 @@ impl LeaseGrant {
         let (confirmed, attempted) = (entry.renewals, entry.renewals);
         let state = GrantState { confirmed, sent, attempted, is_released: false, loss: None };
         let Lease { id, token, ttl, .. } = *entry;
-        Self { name, holder: id, token, ttl, state: Mutex::new(state) }
+        let options = LockOptions {
+            owner: Some(entry.owner.label.clone()),
+            note: entry.owner.note.clone(),
+            ..LockOptions::default()
+        };
+        Self { name, holder: id, token, ttl, state: Mutex::new(state), options }
+    }
+
+    common_setters!(owner note);
+
+    /// How the record has to describe the holder: this process, with the owner and the note of this grant.
+    pub(super) fn description(&self) -> Result<Owner> {
+        Ok(self.options.check()?.owner)
     }
 
     /// The lock's name.

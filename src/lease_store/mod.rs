@@ -36,7 +36,7 @@ use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL, Clock, ClockReading,
 use crate::runtime::mutex::Mutex;
 use crate::storage::{RecordStore, RetryPolicy, WriteOutcome, open};
 use crate::types::error::{Error, ErrorKind, Result};
-use crate::types::holder::{HolderId, Nonce};
+use crate::types::holder::{HolderId, Nonce, Owner};
 
 /// Leases without guards, threads, timers or a runtime. The example `lease_store` saves a state file with them.
 ///
@@ -234,20 +234,32 @@ impl LeaseStore {
     /// Dropping the future is like `Unconfirmed`.
     pub async fn renew(&self, lease: &LeaseGrant) -> Result<()> {
         lease.check()?;
-        let with = Renewal { next_in: Some(lease.ttl / 3), ..Renewal::default() };
-        let renew = |found: &Record, own| lock::renew(found, own, with, self.now().wall).ok();
+        let owner = lease.description()?;
+        let renew = |found: &Record, own| self.renewed(found, own, lease.ttl, &owner);
         self.rewrite(lease, renew).await.and_then(|()| lease.check())
     }
 
     /// Proves with one read that the lease is on record: see [`LockGuard::confirm`](crate::LockGuard::confirm).
     ///
+    /// If the record still describes the process that stored a restored lease, this also renews the lease, and so puts
+    /// this process on record. Store the lease again afterwards, as after each renewal.
+    ///
     /// # Errors
     /// [`Lost`](ErrorKind::Lost) if it is not. After any other error, it is unknown.
     ///
     /// # Cancel safety
-    /// Cancel safe.
+    /// Cancel safe. If it renews the lease, dropping the future is as for [`renew`](Self::renew).
     pub async fn confirm(&self, lease: &LeaseGrant) -> Result<()> {
-        self.rewrite(lease, |_, _| None).await.and_then(|()| lease.check())
+        let owner = lease.description()?;
+        let renew_if_moved = |found: &Record, own: OwnEntry| {
+            let has_moved = found.lease(own.id)?.owner.known != owner;
+            if has_moved && lease.check().is_ok() {
+                self.renewed(found, own, lease.ttl, &owner)
+            } else {
+                None
+            }
+        };
+        self.rewrite(lease, renew_if_moved).await.and_then(|()| lease.check())
     }
 
     /// Releases a lease, which is invalid at once. After a [break](Break), this lets the next holder in.
@@ -287,6 +299,20 @@ impl LeaseStore {
     pub async fn current(&self, name: &str) -> Result<LockInfo> {
         let key = key::key_of(Kind::Lock, &self.records.prefix, name)?;
         list::read(Arc::clone(&self.records), Ok((name.to_owned(), key))).await
+    }
+
+    /// The record after a renewal by `owner`. `None` if the lease is no longer on record.
+    fn renewed(
+        &self,
+        found: &Record,
+        own: OwnEntry,
+        ttl: Duration,
+        owner: &Owner,
+    ) -> Option<Record> {
+        let with = Renewal { next_in: Some(ttl / 3), ..Renewal::default() };
+        let mut record = lock::renew(found, own, with, self.now().wall).ok()?;
+        record.set_holder(own.id, owner, None);
+        Some(record)
     }
 
     fn record(&self, kind: Kind, name: &str) -> Result<PlainRecord<'_>> {

@@ -96,8 +96,11 @@ impl Lock {
     /// Continues a [detached](LockGuard::detach) lease, with one read and one write that renews it. It works
     /// after the deadline too, unless another holder has taken over.
     ///
-    /// The lease keeps its TTL. All other options are those of this lock. Resume a lease in one process only:
-    /// a second one also gets a guard. The first reports its [loss](LossReason::Cloned) at its next renewal,
+    /// The lease keeps its TTL. All other options are those of this lock. So the record then shows this process, with
+    /// this lock's [`owner`](Self::owner), [`note`](Self::note) and [`identity`](Self::identity), or without them if
+    /// they are not set. Otherwise the end of the former process could be taken for the end of the lease.
+    ///
+    /// Resume a lease in one process only: a second one also gets a guard. The first reports its [loss](LossReason::Cloned) at its next renewal,
     /// and until then both hold the lock.
     ///
     /// # Errors
@@ -127,10 +130,15 @@ impl Lock {
             let found = on_record(&target, known, holder)?;
             let lease = found.lease(holder);
             let terms = lease.map(|lease| terms_of(&options, lease)).transpose()?;
-            let next_in = terms.and_then(|terms| terms.until_renewal(&*rng));
+            let next_in = terms.as_ref().and_then(|terms| terms.until_renewal(&*rng));
             let payload = options.payload.as_ref();
             let with = Renewal { payload, next_in, ..Renewal::default() };
-            renew(found, OwnEntry::on_record(found, holder), with, now).map(Some).map_err(ended)
+            let mut renewed =
+                renew(found, OwnEntry::on_record(found, holder), with, now).map_err(ended)?;
+            if let Some(terms) = &terms {
+                renewed.set_holder(holder, &terms.owner, terms.identity.as_ref());
+            }
+            Ok(Some(renewed))
         });
         let (record, decided) = written.await?.written().expect("the caller has waited");
         let lease = record.lease(holder).expect("a renewal keeps its entry");

@@ -338,6 +338,15 @@ impl Record {
         self.kind == Kind::Lock && self.token > lease.token
     }
 
+    /// Describes the process to which the lease of `id` has moved. Nothing of the former holder may stay: a waiter that
+    /// finds it dead, or its successor with the same identity, would end the lease (hazard H54).
+    pub(crate) fn set_holder(&mut self, id: HolderId, owner: &Owner, identity: Option<&Identity>) {
+        if let Some(lease) = self.holders.iter_mut().find(|lease| lease.id == id) {
+            lease.owner.known = owner.clone();
+            lease.identity = identity.cloned();
+        }
+    }
+
     /// Since when another process has waited, by its wall clock. `None` if none has said so.
     pub(crate) fn waited_for_since(&self) -> Option<WallTime> {
         self.waiters.iter().map(|ticket| ticket.since).chain(self.wanted_since).min()

@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use leaselock::clock::Clock as _;
 use leaselock::once::Start;
-use leaselock::{HolderInfo, LockInfo, LossReason, Store};
+use leaselock::{HolderInfo, LeaseGrant, LeaseRequest, LeaseStore, LockInfo, LossReason, Store};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
@@ -187,6 +188,72 @@ async fn h54_late_answer_spares_a_resumed_lease() {
     };
     world.answers_after(meanwhile).await;
     assert_eq!(world.info().await.holders[0].renewals, 1);
+}
+
+#[tokio::test]
+async fn h54_resumed_lease_outlives_the_job_that_detached_it() {
+    for label in [Some("alive"), None] {
+        let world = World::new();
+        let first = world.process().await.lock("x").owner("dead").note("step 1").auto_renew(false);
+        let lease = first.acquire().await.unwrap().detach().await.unwrap();
+
+        let mut second = world.process().await.lock("x");
+        if let Some(label) = label {
+            second = second.owner(label);
+        }
+        let guard = second.resume(lease.holder).await.unwrap();
+
+        assert!(!world.gets_the_lock().await, "{label:?}");
+        guard.confirm().await.unwrap();
+        let owner = world.info().await.holders.remove(0).owner;
+        assert_eq!((&*owner.label, owner.note), (label.unwrap_or_default(), None));
+    }
+}
+
+/// The next process with the former identity would take the lock at once.
+#[tokio::test]
+async fn h54_resumed_lease_has_the_identity_of_its_new_holder() {
+    for identity in [Some("pod-2"), None] {
+        let world = World::new();
+        let first = world.process().await.lock("x").identity("pod-1");
+        let lease = first.acquire().await.unwrap().detach().await.unwrap();
+
+        let mut second = world.process().await.lock("x");
+        if let Some(identity) = identity {
+            second = second.identity(identity);
+        }
+        let _guard = second.resume(lease.holder).await.unwrap();
+
+        assert_eq!(world.info().await.holders[0].identity.as_deref(), identity);
+    }
+}
+
+#[tokio::test]
+async fn h54_restored_grant_outlives_the_job_that_stored_it() {
+    for begins_with in ["confirm", "renew"] {
+        let world = World::new();
+        let process = || {
+            let clock = world.clock.clone();
+            LeaseStore::with_clock(world.objects.as_store(), "", move || clock.now())
+        };
+        let request = LeaseRequest::lock("x").owner("dead");
+        let grant = process().acquire(&request).await.unwrap();
+        let stored = serde_json::to_string(&grant).unwrap();
+
+        let restored: LeaseGrant = serde_json::from_str(&stored).unwrap();
+        match begins_with {
+            "confirm" => process().confirm(&restored).await.unwrap(),
+            _ => process().renew(&restored).await.unwrap(),
+        }
+        assert!(!world.gets_the_lock().await, "{begins_with}");
+
+        let named = restored.owner("alive");
+        process().confirm(&named).await.unwrap();
+        assert_eq!(world.info().await.holders[0].owner.label, "alive");
+        world.objects.reset();
+        process().confirm(&named).await.unwrap();
+        assert_eq!(world.objects.counts().writes(), 0, "the record describes it already");
+    }
 }
 
 #[tokio::test]

@@ -54,8 +54,8 @@ pub(crate) struct OwnerArgs {
     ///
     /// CHECK reads the holder as JSON: owner.label, owner.host, owner.note, identity, token. It runs after 0.25s,
     /// and then at pauses that double up to 30s; with --no-wait once. Its process group is killed after 30s, or
-    /// at the end of the wait. A wrong `gone` makes two holders. Pass the option to the holders too: a lease that
-    /// others may have handed off only expires. Example:
+    /// at the end of the wait. A wrong `gone` makes two holders. With LEASELOCK_HOST_HANDOFF=true, pass the
+    /// option to the holders too: a lease that they may have handed off only expires. Example:
     ///
     /// --owner "$JOB" --dead-if './job-has-ended && echo gone'
     #[arg(long, value_name = "CHECK")]
@@ -249,6 +249,24 @@ pub(crate) struct HandleArgs {
     /// lost)
     #[arg(long)]
     pub(crate) json: bool,
+}
+
+/// A lock from `acquire`, and the job that has it now.
+#[derive(Args, Debug)]
+pub(crate) struct RenewArgs {
+    #[command(flatten)]
+    pub(crate) lease: HandleArgs,
+
+    /// The name that other users see as the holder from now on [default: the user's name] [env: LEASELOCK_OWNER]
+    ///
+    /// Another job may have taken the handle over, so the name from `acquire` is not kept: a --dead-if that found the
+    /// former job ended would free the lock. Pass the same name again if it is the same job.
+    #[arg(long, value_name = "LABEL")]
+    pub(crate) owner: Option<String>,
+
+    /// The purpose that other users see from now on [default: none]
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) note: Option<String>,
 }
 
 #[derive(Args, Debug)]

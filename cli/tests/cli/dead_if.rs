@@ -130,3 +130,22 @@ fn quorums_and_shards_refuse_the_option() {
         assert!(stderr(&output).contains("--dead-if"));
     }
 }
+
+#[test]
+fn renewal_by_another_job_puts_that_job_on_record() {
+    let sandbox = Sandbox::new();
+    let acquire = ["acquire", "--ttl", "1h", "--owner", "job-1", "--handle", "lease", "x"];
+    assert_code(&sandbox.output(&acquire), 0);
+
+    let mut renew = sandbox.leaselock(&["renew", "--handle", "lease"]);
+    assert_code(&Running::start(renew.env("LEASELOCK_OWNER", "job-2")).output(), 0);
+    let check = "grep -q job-1 && echo gone";
+    assert_code(&sandbox.output(&["run", "-n", "--dead-if", check, "x", "--", "true"]), 75);
+    assert_eq!(sandbox.show("x")["holders"][0]["owner"]["label"], "job-2");
+
+    let renew = ["renew", "--handle", "lease", "--owner", "job-3", "--note", "the last step"];
+    assert_code(&sandbox.output(&renew), 0);
+    let owner = &sandbox.show("x")["holders"][0]["owner"];
+    assert_eq!(owner["label"], "job-3");
+    assert_eq!(owner["note"], "the last step");
+}
