@@ -130,7 +130,8 @@ pub struct HolderInfo {
     pub remaining: Option<Duration>,
     /// The name from [`identity`](crate::Lock::identity).
     pub identity: Option<String>,
-    /// The owner. It has no `pid` if another process of its host may have the lease by a hand-off.
+    /// The owner. It has no `pid` if another process of its host may have the lease by a
+    /// [hand-off between processes](crate::StoreBuilder::host_handoff), which is off by default.
     pub owner: Owner,
 }
 
@@ -296,7 +297,6 @@ impl From<record::Done> for Completed {
 }
 
 fn holder(record: &Record, lease: &record::Lease, age: Option<Duration>) -> HolderInfo {
-    let pid = lease.owner.pid.filter(|_| !record.may_have_handed_off(lease));
     HolderInfo {
         id: lease.id,
         token: lease.token,
@@ -309,7 +309,7 @@ fn holder(record: &Record, lease: &record::Lease, age: Option<Duration>) -> Hold
         renewed_at: lease.renewed_at.into(),
         expires_at: lease.expires_at.into(),
         released_at: lease.released_at.map(Into::into),
-        owner: Owner { pid, ..lease.owner.known.clone() },
+        owner: lease.owner.known.clone(),
         identity: lease.identity.as_ref().map(|identity| identity.name.clone()),
         renewing: lease.is_renewed(),
         broken: record.break_of(lease.id).is_some(),

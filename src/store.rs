@@ -12,7 +12,6 @@ use object_store::path::Path;
 use tokio::sync::oneshot;
 
 use crate::driver::client::{Client, ShutdownReport};
-use crate::driver::host::HostLines;
 use crate::fencing::Objects;
 use crate::inspect::LockInfo;
 use crate::primitives::election::Election;
@@ -30,7 +29,7 @@ use crate::runtime::rng::SeededRandomness;
 use crate::runtime::tasks::TaskRuntime;
 use crate::storage::RecordStore;
 use crate::storage::diagnosis::Diagnosis;
-use crate::storage::open::{self, OpenOptions, store_identity};
+use crate::storage::open::{self, OpenOptions};
 use crate::types::error::{Error, ErrorKind, Result};
 
 /// Opens the store at `url`.
@@ -73,7 +72,8 @@ pub struct StoreBuilder {
     options: OpenOptions,
     has_own_clock: bool,
     runtime: TaskRuntime,
-    host_handoff: bool,
+    /// `None` leaves it to the environment.
+    host_handoff: Option<bool>,
 }
 
 impl fmt::Debug for StoreBuilder {
@@ -314,7 +314,7 @@ impl StoreBuilder {
             options: OpenOptions::default(),
             has_own_clock: false,
             runtime: TaskRuntime::default(),
-            host_handoff: true,
+            host_handoff: None,
         }
     }
 
@@ -396,13 +396,22 @@ impl StoreBuilder {
         self
     }
 
-    /// Whether processes of this machine hand a lock on without a request, if all of them allow it. On by
-    /// default, on Linux. `LEASELOCK_HOST_HANDOFF=false` turns it off for a process.
+    /// Whether processes of this machine hand a lock to each other without a request. Off by default, unless the
+    /// variable `LEASELOCK_HOST_HANDOFF` is `true`. This method overrides the variable.
     ///
-    /// The processes must run as the same user, and share `XDG_RUNTIME_DIR` or else the temporary directory. It
-    /// is never used with [`TaskRuntime::Current`], or with a [clock](Self::clock) of your own.
+    /// You do not need it for short waits: on Linux, a release wakes the waiters of the same machine anyway. Turn it on
+    /// if several processes take one lock hundreds of times a second, so that the requests are the bottleneck.
+    ///
+    /// The price is that the record no longer says which process holds the lock. Once a lease may be handed off,
+    /// - its [owner](crate::HolderInfo::owner) has no `pid`,
+    /// - [`dead_if`](Lock::dead_if) does not ask about it, so it only expires, and
+    /// - a [`Break`](crate::Break) that expects a token cannot free it [`now`](crate::Break::now).
+    ///
+    /// Only processes on Linux take part that have all turned it on. They must run as the same user, with the same
+    /// settings of the store and options of the lock, and share `XDG_RUNTIME_DIR` or else the temporary directory. It is
+    /// never used with [`TaskRuntime::Current`], or with a [clock](Self::clock) of your own.
     pub fn host_handoff(mut self, on: bool) -> Self {
-        self.host_handoff = on;
+        self.host_handoff = Some(on);
         self
     }
 
@@ -416,22 +425,35 @@ impl StoreBuilder {
     /// Cancel safe.
     pub async fn open(self) -> Result<Store> {
         let tasks = self.runtime.start()?;
-        let identity = match &self.location {
-            StoreLocation::Url(url) => store_identity(url, &self.options.store_options),
-            StoreLocation::Objects(_) => None,
+        let wants_handoff = match self.host_handoff {
+            Some(on) => on,
+            None => host_handoff_from_environment()?,
         };
-        // No other process has this clock, or a store in memory.
-        let is_common = !self.has_own_clock && identity.is_some();
-        // In the program's runtime, a lease that was left could miss its release: the runtime may be blocked or
-        // end.
-        let shared = is_common
-            && self.runtime == TaskRuntime::Dedicated
-            && self.host_handoff
-            && HostLines::are_enabled();
         let (store, url) = match self.location {
             StoreLocation::Url(url) => open_with_timeout(url, self.options).await?,
             StoreLocation::Objects(objects) => open::object_store(objects, self.options)?,
         };
-        Ok(Store { client: Arc::new(Client::new(store, url, identity, tasks, shared)) })
+
+        // No other process has this clock, or a store in memory.
+        let is_common = !self.has_own_clock && store.identity.is_some();
+        // The program's runtime may have no I/O driver for a bell. It may also be blocked or end, and a lease that was
+        // left to another process would then miss its release.
+        let has_bell = is_common && self.runtime == TaskRuntime::Dedicated;
+        let client = Client::new(store, url, tasks, has_bell, has_bell && wants_handoff);
+        Ok(Store { client: Arc::new(client) })
+    }
+}
+
+fn host_handoff_from_environment() -> Result<bool> {
+    const VARIABLE: &str = "LEASELOCK_HOST_HANDOFF";
+    let value = std::env::var_os(VARIABLE).unwrap_or_default();
+    match value.to_string_lossy().trim().to_ascii_lowercase().as_str() {
+        "true" | "yes" | "on" | "1" => Ok(true),
+        "false" | "no" | "off" | "0" | "" => Ok(false),
+        _ => {
+            let message =
+                format!("the variable {VARIABLE} is {value:?}, but must be true or false");
+            Err(Error::new(ErrorKind::InvalidOptions, message))
+        }
     }
 }

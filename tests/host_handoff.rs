@@ -77,7 +77,7 @@ fn contend() {
             u64::from_le_bytes(bytes)
         };
         let url = url::Url::from_directory_path(folder.join("store")).unwrap().to_string();
-        let store = Store::builder(url).open().await.unwrap();
+        let store = Store::builder(url).host_handoff(true).open().await.unwrap();
         let lock = store.lock("shared").owner(variable(OWNER).unwrap_or(String::new()));
         let lock = lock.ttl(Duration::from_millis(variable(TTL).unwrap_or(30_000)));
         let hold = variable(HOLD).map(Duration::from_micros);

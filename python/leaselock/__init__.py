@@ -66,6 +66,7 @@ def open(  # noqa: A001 (leaselock.open)
     prefix: Optional[str] = None,
     create: bool = False,
     check: bool = True,
+    host_handoff: Optional[bool] = None,
     **options: object,
 ) -> Store:
     """Open the store at `url`. This sends no request.
@@ -90,6 +91,10 @@ def open(  # noqa: A001 (leaselock.open)
       if it is not mounted, each machine would get its own locks.
     - check: check once in 30 days that the store supports conditional
       writes. Without them, two holders could get the same lock.
+    - host_handoff: let processes of this machine hand a lock to each other
+      without a request. Off unless `LEASELOCK_HOST_HANDOFF=true`. The record
+      then names no process, so `dead_if` cannot end such a lease. A release
+      wakes the waiters of this machine without it too.
 
     Raises `InvalidUrl`, `InvalidOptions` and `MissingCredentials`. For a
     directory, also `StoreAbsent` and `PermissionDenied`.
@@ -102,7 +107,7 @@ def open(  # noqa: A001 (leaselock.open)
         given, credential_provider = {**own, **given}, credential_provider or provider
     if create:
         given["create"] = True
-    return _leaselock.open(url, normalised(url, given), prefix, check, credential_provider)
+    return _leaselock.open(url, normalised(url, given), prefix, check, host_handoff, credential_provider)
 
 
 def log_level(level: int) -> None:

@@ -406,6 +406,7 @@ def open(
     options: Mapping[str, str],
     prefix: Optional[str],
     check: bool,
+    host_handoff: Optional[bool],
     credential_provider: Optional[Callable[[], Any]],
 ) -> Store: ...
 def forked() -> None: ...

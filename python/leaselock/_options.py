@@ -72,7 +72,7 @@ def of_obstore(store: Any) -> tuple[str, dict[str, Any], Any]:
         "AzureStore": ("az", config.pop("container_name", "")),
     }.get(kind)
     if kind == "LocalStore" and store.prefix:
-        return store.prefix.absolute().as_uri(), {}, None
+        return store.prefix.resolve().as_uri(), {}, None
     if place is None:
         raise TypeError(f"expected a URL, or an S3Store, GCSStore, AzureStore or LocalStore of obstore, not {kind}")
     scheme, bucket = place

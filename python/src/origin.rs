@@ -23,6 +23,8 @@ pub(crate) struct SharedStore {
     pub(crate) options: BTreeMap<String, String>,
     pub(crate) prefix: Option<String>,
     pub(crate) check: bool,
+    /// `None` leaves it to the environment.
+    pub(crate) host_handoff: Option<bool>,
     pub(crate) credential_provider: Option<Arc<Py<PyAny>>>,
     pub(crate) store: ForkLocalSlot<leaselock::Store>,
 }
@@ -64,6 +66,9 @@ impl SharedStore {
             .check_preconditions(self.check);
         if let Some(prefix) = &self.prefix {
             builder = builder.prefix(prefix);
+        }
+        if let Some(on) = self.host_handoff {
+            builder = builder.host_handoff(on);
         }
         if let Some(provider) = &self.credential_provider {
             builder = credentials::provide(builder, provider);

@@ -36,11 +36,13 @@ pub(crate) fn open(
     options: BTreeMap<String, String>,
     prefix: Option<String>,
     check: bool,
+    host_handoff: Option<bool>,
     credential_provider: Option<Py<PyAny>>,
 ) -> PyResult<Store> {
     let store = ForkLocalSlot::new(None);
     let credential_provider = credential_provider.map(Arc::new);
-    let store = SharedStore { url, options, prefix, check, credential_provider, store };
+    let store =
+        SharedStore { url, options, prefix, check, host_handoff, credential_provider, store };
     store.open(py).map(Store)
 }
 
@@ -103,8 +105,8 @@ impl Store {
     ///   this often.
     /// - payload: a JSON value for others to read.
     /// - fair: serve waiters in the order of their arrival.
-    /// - local_handoff: hand the lock to a waiter on this machine without a
-    ///   request.
+    /// - local_handoff: hand the lock to a waiter in this process without a
+    ///   request. For other processes, see `host_handoff` of `leaselock.open`.
     /// - queue_after_lost_race: join the queue when a later waiter got the lock
     ///   first.
     /// - polling: how often to poll while waiting, a `Polling`.
@@ -295,10 +297,11 @@ impl Store {
 
     /// The pickle contains the options that were given, with secrets.
     fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<Recipe<'py>> {
-        let SharedStore { url, options, prefix, check, credential_provider, .. } = &*self.0;
+        let SharedStore { url, options, prefix, check, host_handoff, credential_provider, .. } =
+            &*self.0;
         let provider = credential_provider.as_ref().map(|provider| provider.bind(py));
         let open = py.import("leaselock._leaselock")?.getattr("open")?;
-        pickle::recipe(open, (url, options, prefix, check, provider), None)
+        pickle::recipe(open, (url, options, prefix, check, host_handoff, provider), None)
     }
 
     fn __repr__(&self) -> String {

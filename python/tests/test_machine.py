@@ -15,7 +15,7 @@ from conftest import PATIENCE, eventually
 PROGRAM = """
 import os, signal, sys, time, leaselock
 signal.alarm(int(sys.argv[3]))
-store = leaselock.open(sys.argv[1])
+store = leaselock.open(sys.argv[1], host_handoff=eval(sys.argv[4]))
 lock = store.lock("x", **eval(sys.argv[2]))
 for line in sys.stdin:
     print(eval(line), flush=True)
@@ -43,9 +43,10 @@ def start(tmp_path):
     for name in ["store", "relative"]:
         (tmp_path / name).mkdir(mode=0o700)
 
-    def start(ttl=3600, options=""):
+    def start(ttl=3600, options="", host_handoff=True):
         options = f"dict(ttl={ttl}, {options})"
         command = [sys.executable, "-c", PROGRAM, f"file://{tmp_path}/store", options, str(int(PATIENCE))]
+        command.append(str(host_handoff))
         environment = {**os.environ, "TMPDIR": "relative", "XDG_RUNTIME_DIR": ""}
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
         started.append(Process(command, cwd=tmp_path, env=environment, **pipes))
@@ -97,8 +98,10 @@ def test_h37_lease_outlives_the_process_that_handed_it_off(start, tmp_path):
 
 
 @pytest.mark.parametrize("options", ["", "note='other'", "max_hold=7200", "fair=True"])
-def test_release_wakes_a_single_waiter(start, tmp_path, options):
-    holder, waiter = start(), start(options=f"{RARELY}, {options}")
+@pytest.mark.parametrize("host_handoff", [None, True], ids=["default", "handoff"])
+def test_release_wakes_a_single_waiter(start, tmp_path, options, host_handoff):
+    holder = start(host_handoff=host_handoff)
+    waiter = start(options=f"{RARELY}, {options}", host_handoff=host_handoff)
     holder.ask("lock.acquire()")
     waiter.begin("lock.acquire().is_held")
     eventually("a waiter", lambda: listens(tmp_path))

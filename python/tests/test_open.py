@@ -1,6 +1,7 @@
 """Stores: their directories, options and credentials."""
 
 import contextlib
+import os
 import pickle
 import re
 import socket
@@ -242,3 +243,75 @@ def test_pickled_store_takes_its_credentials_along(server):
         with pytest.raises(leaselock.PermissionDenied):
             pickle.loads(pickle.dumps(original)).lock("x").inspect()
         assert server.seen == [("id", "token")]
+
+
+@pytest.fixture
+def requested(monkeypatch):
+    """A function that opens a store, and returns the URL from which it reads the lock `x`. A proxy notes that URL."""
+    urls = []
+
+    class Proxy(BaseHTTPRequestHandler):
+        def do_GET(self):
+            urls.append(self.path)
+            self.send_error(403)
+
+        def log_message(self, *_):
+            pass
+
+    def requested(url, **options):
+        proxy = {"proxy_url": f"http://127.0.0.1:{server.server_port}", "allow_http": True, "skip_signature": True}
+        store = leaselock.open(url, **proxy, **options)
+        with pytest.raises(leaselock.PermissionDenied):
+            store.lock("x").inspect()
+        return urls.pop()
+
+    for name in list(os.environ):
+        if name.startswith(("AWS_", "AZURE_")):
+            monkeypatch.delenv(name)
+    with HTTPServer(("127.0.0.1", 0), Proxy) as server:
+        threading.Thread(target=server.serve_forever, args=[0.01]).start()
+        yield requested
+        server.shutdown()
+
+
+@pytest.mark.parametrize(
+    "options, variables",
+    [
+        ({"s3.endpoint": "http://store.test"}, {}),
+        ({"s3.endpoint": "http://store.test", "s3.force-virtual-addressing": True}, {}),
+        ({"client_kwargs": {"endpoint_url": "http://store.test"}, "virtual_hosted_style_request": True}, {}),
+        ({"s3.force-virtual-addressing": True}, {"AWS_ENDPOINT_URL": "http://store.test"}),
+        ({}, {"AWS_ENDPOINT_URL_S3": "http://store.test", "AWS_VIRTUAL_HOSTED_STYLE_REQUEST": "true"}),
+        ({"endpoint_url": "http://store.test"}, {"AWS_ENDPOINT_URL_S3": "http://other.test"}),
+    ],
+)
+def test_options_and_variables_for_one_bucket_lead_to_one_record(requested, monkeypatch, options, variables):
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    one_record = ["http://store.test/lake/locks/x.lock", "http://lake.store.test/locks/x.lock"]
+    assert requested("s3://lake/locks", storage_options=options) in one_record
+
+
+def test_endpoint_of_a_profile_is_checked_too(monkeypatch, tmp_path):
+    (tmp_path / "config").write_text("[profile lake]\nendpoint_url = https://lake.store.test\n")
+    monkeypatch.setenv("AWS_CONFIG_FILE", str(tmp_path / "config"))
+    for name in ["AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"]:
+        monkeypatch.delenv(name, raising=False)
+    with pytest.raises(leaselock.InvalidUrl, match="virtual_hosted_style_request"):
+        leaselock.open("s3://lake/locks", profile="lake")
+
+
+@pytest.mark.parametrize(
+    "url, variable",
+    [
+        ("https://lake.s3.us-east-1.amazonaws.com/locks", "AWS_ENDPOINT_URL"),
+        ("https://account.r2.cloudflarestorage.com/lake/locks", "AWS_ENDPOINT_URL_S3"),
+        ("https://team.blob.core.windows.net/lake/locks", "AZURE_STORAGE_ENDPOINT"),
+        ("abfss://lake@team.dfs.core.windows.net/locks", "AZURE_STORAGE_ENDPOINT"),
+    ],
+)
+def test_variable_does_not_redirect_a_url_that_names_its_server(monkeypatch, url, variable):
+    """A process without the variable would use another record."""
+    monkeypatch.setenv(variable, "https://store.test")
+    with pytest.raises(leaselock.InvalidUrl, match="another server"):
+        leaselock.open(url)

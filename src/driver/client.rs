@@ -34,8 +34,6 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct Client {
     pub(crate) store: Arc<RecordStore>,
     pub(crate) url: String,
-    /// Distinguishes the store from others in this process, if its URL does.
-    pub(crate) identity: Option<u64>,
     /// Starts tasks that no shutdown waits for.
     pub(crate) untracked: Tasks,
     /// The guards in their order, for a shutdown. Some of them may have ended.
@@ -43,7 +41,9 @@ pub(crate) struct Client {
     closing: watch::Sender<bool>,
     /// Each task that a shutdown waits for has a receiver.
     running: watch::Sender<()>,
-    /// Whether other processes of this host may use the same store, by the same clock.
+    /// Whether the writes of other processes on this host wake its waiters.
+    pub(super) has_bell: bool,
+    /// Whether it hands leases to other processes of this host, and takes theirs.
     pub(super) has_host_handoff: bool,
     records: Mutex<Records>,
     pub(super) timer: Timer,
@@ -89,18 +89,18 @@ impl Client {
     pub(crate) fn new(
         store: RecordStore,
         url: String,
-        identity: Option<u64>,
         tasks: Tasks,
+        has_bell: bool,
         has_host_handoff: bool,
     ) -> Self {
         Self {
             store: Arc::new(store),
             url,
-            identity,
             untracked: tasks,
             guards: Mutex::default(),
             closing: watch::Sender::default(),
             running: watch::Sender::default(),
+            has_bell,
             has_host_handoff,
             records: Mutex::default(),
             timer: Timer::default(),

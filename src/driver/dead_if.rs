@@ -89,7 +89,7 @@ async fn force_release(target: &AcquireRequest, dead: HolderInfo, waiter: &Owner
         target.client.session_record(session)?.edit(Edit::UNHURRIED, tell).await?;
     }
     let released = target.rewrite(Edit::UNHURRIED, move |found, now| {
-        // Hazard H54: a hand-off, a `resume` and a minimum hold all begin with a renewal.
+        // Hazard H54: a hand-off to another process, a `resume` and a minimum hold all begin with a renewal.
         let renewals = found.and_then(|found| Some(found.lease(dead.id)?.renewals));
         let unchanged = found.filter(|_| renewals == Some(dead.renewals));
         Ok(unchanged.map(|found| break_lease(found, &marks, |_| true, now)))

@@ -84,7 +84,7 @@ struct Attached {
     /// Each ticket object is deleted when its sender is dropped.
     tickets: Vec<(HolderId, oneshot::Sender<()>)>,
     host: Option<Box<HostTurns>>,
-    listener: Option<Box<Listener>>,
+    listener: Option<Listener>,
     /// Keeps a shutdown waiting.
     running: Option<watch::Receiver<()>>,
     /// The record's time in the [timer].
@@ -236,6 +236,8 @@ impl Locked<'_> {
         self.deliver();
         let wake = loop {
             self.take_host_turns();
+            // If the bell is open before the next request, the calls need no further read for it.
+            self.listen();
             let (step, wake) = self.with(|local, moment| (local.next(moment), moment.wake));
             let is_done = step.is_none() && wake.is_none_or(|wake| wake > self.now.boot);
             match step {
@@ -243,11 +245,11 @@ impl Locked<'_> {
                 step => self.steps.extend(step),
             }
             self.deliver();
-            if is_done {
+            let has_opened_bell = self.listen();
+            if is_done && !has_opened_bell {
                 break wake;
             }
         };
-        self.listen();
         self.set_alarm(wake);
         self.tidy();
     }

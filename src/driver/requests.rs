@@ -140,7 +140,9 @@ impl RecordHandle {
                 store.delete(key, write.policy.request).await
             }
             (WriteOutcome::Applied(_), Some(before)) => {
-                Bell::ring(&self.client, key, before, &write.record)
+                if let Some(bell) = Bell::of(self) {
+                    bell.ring(before, &write.record);
+                }
             }
             _ => {}
         }

@@ -213,7 +213,13 @@ impl Local {
                 }
             }
         }
-        self.write(Party::Calls, draft, moment).or_else(|| self.poll(first_closed?, moment))
+        if let Some(write) = self.write(Party::Calls, draft, moment) {
+            return Some(write);
+        }
+        if let Some(read) = self.read_after_bell_opened(moment) {
+            return Some(read);
+        }
+        self.poll(first_closed?, moment)
     }
 
     fn decide(&mut self, index: usize, draft: &mut Draft, moment: &mut Moment<'_>) -> Progress {

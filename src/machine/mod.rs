@@ -294,6 +294,11 @@ impl Local {
         let Draft { record, intents, until, takeover } = draft;
         let mut record = record?;
         record.nonce = Nonce::from_random(moment.process.rng().bits());
+        if moment.process.store().has_host_handoff {
+            for (id, _) in &intents {
+                record.remove_pid_if_reserved(*id);
+            }
+        }
         let record: Arc<Record> = record.into();
         let is_alone = party == Party::Edit && self.held.is_empty() && self.wanted.is_empty();
         let attempts = if is_alone { EDIT_ATTEMPTS } else { 1 };

@@ -41,6 +41,8 @@ pub(super) struct Waiting {
     pub(super) retries: Setbacks,
     /// Calls decide only after a request that began after this number.
     pub(super) reads_from: Number,
+    /// Calls sleep only after a request that began after this number, when the bell was open.
+    pub(super) bell_opened: Number,
     /// The question under way, and the call that has asked it.
     pub(super) asking: Option<Box<(Question, Number, Begun)>>,
     /// The sessions of others. `None` after the end of one.
@@ -87,12 +89,38 @@ impl Local {
         self.waiting.reads_from = self.number();
     }
 
-    /// The first call that polls at its full pace, and its ticket on record.
-    pub(crate) fn poller(&self) -> Option<(Number, Option<HolderId>)> {
-        let polls = |it: &&Wanted| it.place.behind_until.is_none() && it.call.wait != Wait::No;
-        let (wanted, record) = (self.wanted.iter().find(polls)?, self.known.record.as_ref()?);
-        let ticket = record.ticket(wanted.call.id).map(|ticket| ticket.id);
-        self.rival().map(|_| (wanted.number, ticket))
+    /// Whether a call waits for its turn, and polls at its full pace.
+    pub(crate) fn has_polling_calls(&self) -> bool {
+        let Some(record) = &self.known.record else { return false };
+        self.wanted.iter().any(|Wanted { call, place, .. }| {
+            call.wait != Wait::No && place.behind_until.is_none() && record.lease(call.id).is_none()
+        })
+    }
+
+    /// Whether the record shows a holder or a waiter of another process, whose next write may let a call in.
+    pub(crate) fn knows_other_processes(&self) -> bool {
+        let Some(record) = &self.known.record else { return false };
+        let is_own = |id| {
+            self.held.iter().any(|held| held.own.id == id)
+                || self.wanted.iter().any(|wanted| wanted.call.id == id)
+        };
+        let holders = record.holders.iter().map(|lease| lease.id);
+        let mut ids = holders.chain(record.waiters.iter().map(|ticket| ticket.id));
+        record.wanted_since.is_some() || !ids.all(is_own)
+    }
+
+    /// Notes that from now on, the writes of other processes on this host wake the calls.
+    pub(crate) fn on_bell_opened(&mut self) {
+        self.waiting.bell_opened = self.number();
+    }
+
+    /// Reads the record if the bell was still closed when the last request began. A write just after that request
+    /// has rung in vain, and the calls would sleep until their next poll.
+    pub(super) fn read_after_bell_opened(&mut self, moment: &Moment<'_>) -> Option<Step> {
+        if self.known.answers >= self.waiting.bell_opened {
+            return None;
+        }
+        self.read(true, moment)
     }
 
     /// The oldest holder of another process.

@@ -58,7 +58,11 @@ pub struct BreakOutcome {
 }
 
 impl Break {
-    /// Breaks only the holder with this token. A holder that came later is safe.
+    /// Breaks only the lease of the holder with this token. A holder that acquired the lock at the store later is safe.
+    ///
+    /// Holders that pass one lease on by a [hand-off](Lock::local_handoff) share one entry, and the record does not
+    /// show which of them has it. The token of any of them breaks that lease, and so stops its present holder. For
+    /// the same reason, the order is refused for such a lease if it is for [`now`](Self::now).
     pub fn expecting(token: FencingToken) -> Self {
         Self { expected: Some(token), ..Self::force() }
     }
@@ -105,7 +109,8 @@ impl Lock {
     ///
     /// # Errors
     /// - [`NotHeld`](ErrorKind::NotHeld): there is no holder.
-    /// - [`TokenMismatch`](ErrorKind::TokenMismatch): another holder has the lock.
+    /// - [`TokenMismatch`](ErrorKind::TokenMismatch): another holder has the lock. Or it may have it by a
+    ///   hand-off, and the order is for [`now`](Break::now).
     /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord): the record is damaged, and the order does not
     ///   replace it. Or its token is above [`FencingToken::LAST`], and has no successor.
     ///
@@ -244,8 +249,13 @@ impl<R: RecordAccess> Breaker<'_, R> {
                         check_expected(name, record, order.expected)?;
                         meant = known.info(name).holders;
                         meant.retain(|holder| {
-                            order.expected.is_none_or(|token| holder.token == token)
+                            order
+                                .expected
+                                .is_none_or(|token| is_held_with(record, holder.id, token))
                         });
+                    }
+                    if order.now && order.expected.is_some() {
+                        check_not_handed_off(name, record, &meant)?;
                     }
                     let marks: Vec<_> = meant.iter().map(mark).collect();
                     let sessions = self.tell_sessions(record, &marks).await?;
@@ -379,7 +389,9 @@ fn check_expected(name: &str, record: &Record, expected: Option<FencingToken>) -
         };
         return Err(not_held(name, &why));
     };
-    let Some(expected) = expected.filter(|expected| !present.contains(expected)) else {
+    let is_reserved =
+        |token| record.holders.iter().any(|lease| record.may_have_issued(lease, token));
+    let Some(expected) = expected.filter(|it| !present.contains(it) && !is_reserved(*it)) else {
         return Ok(());
     };
     let present: Vec<_> = present.iter().map(ToString::to_string).collect();
@@ -388,6 +400,29 @@ fn check_expected(name: &str, record: &Record, expected: Option<FencingToken>) -
         present.join(", ")
     );
     Err(Error::new(ErrorKind::TokenMismatch { found }, message))
+}
+
+fn is_held_with(record: &Record, id: HolderId, token: FencingToken) -> bool {
+    record.lease(id).is_some_and(|lease| record.may_have_issued(lease, token))
+}
+
+/// Refuses to free a lease at once on the strength of a token, if a later holder may have it. The operator only knows
+/// that the holder of that token has ended, and the later one would work beside the next.
+fn check_not_handed_off(name: &str, record: &Record, meant: &[HolderInfo]) -> Result<()> {
+    let mut leases = meant.iter().filter_map(|holder| record.lease(holder.id));
+    let Some(lease) = leases.find(|lease| record.may_have_handed_off(lease)) else { return Ok(()) };
+
+    let message = format!(
+        "{name:?} cannot be freed at once by a token: its lease may have been handed off, so its holder may have \
+         any token from {} to {}",
+        lease.token, record.token
+    );
+    let hint = format!(
+        "break it without `now`, which waits until the holder has stopped; or by force, if you know that all \
+         work of {} has ended",
+        lease.owner.known
+    );
+    Err(Error::new(ErrorKind::TokenMismatch { found: lease.token }, message).with_hint(hint))
 }
 
 fn not_held(name: &str, why: &str) -> Error {

@@ -88,11 +88,11 @@ impl Lock {
         /// Whether a release hands the lock to the next waiter in this process without a request. On by
         /// default.
         ///
-        /// It serves waiters with the same options, and gives each its own token. The record shows only the
-        /// first holder. After six round trips to the store, or sooner if other machines queue, the lock is
+        /// It serves waiters with the same options, and gives each its own token. The record names their
+        /// process and owner, but shows only the first token. After six round trips to the store, or sooner if other machines queue, the lock is
         /// released there, so that they get it. This takes 0.5 to 5 s.
         ///
-        /// Other processes of the machine take part: see
+        /// Other processes of the machine take part only if you turn on
         /// [`host_handoff`](crate::StoreBuilder::host_handoff).
         ///
         /// It is never used in a queue or a session, without [`auto_renew`](Self::auto_renew), or with a

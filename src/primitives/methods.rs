@@ -66,8 +66,11 @@ macro_rules! common_setters {
         /// A wait asks after 0.25 s, and then at pauses that double up to 30 s. A call that does not wait asks once.
         /// The future must not block. It is dropped after 30 s, or at the end of the wait.
         ///
-        /// Name the job in [`owner`](Self::owner): a holder from a queue has no note. A lease that may have been handed
-        /// off only expires, so this option turns off hand-offs, and the queue after a lost race.
+        /// Name the job in [`owner`](Self::owner): a holder from a queue has no note. Judge the holder by its owner,
+        /// not by its token or id, because a later task of the same process and owner may have the lease by now.
+        ///
+        /// A lease that may have passed to [another process](crate::StoreBuilder::host_handoff) only expires. So that
+        /// others can always ask about this lock's holders, the option turns off hand-offs, and the queue after a lost race.
         #[must_use = "it returns the changed value"]
         pub fn dead_if<F: Future<Output = bool> + Send + 'static>(
             mut self,

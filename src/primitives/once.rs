@@ -304,10 +304,11 @@ impl Once {
 
     fn is_called_by_own_work(&self) -> bool {
         let own = &self.target.client;
+        let address = |target: &AcquireRequest| target.client.store.identity.map(|it| it.address);
         let is_same_record = |run: &AcquireRequest| {
             // The work may have opened the store again. Each store in memory is a new one, and has no identity.
-            let is_reopened = own.identity.is_some()
-                && own.identity == run.client.identity
+            let is_reopened = address(&self.target).is_some()
+                && address(&self.target) == address(run)
                 && own.store.prefix == run.client.store.prefix;
             run.name == self.key() && (Arc::ptr_eq(own, &run.client) || is_reopened)
         };

@@ -388,10 +388,12 @@ pub fn break_lease(
 }
 
 /// Whether the death of the owner on record may end an entry (hazard H54). A cut label or host could name another
-/// job. A minimum hold is meant to outlast its holder.
+/// job. A minimum hold is meant to outlast its holder. A lease that may have passed to another process has no
+/// process id, while one that only passes between tasks ends with their process.
 pub(crate) fn may_be_declared_dead(found: &Record, lease: &Lease) -> bool {
     let is_cut = lease.owner.label.ends_with(Owner::CUT) || lease.owner.host.ends_with(Owner::CUT);
-    !found.may_have_handed_off(lease) && !is_cut && lease.released_at.is_none()
+    let may_have_moved = found.may_have_handed_off(lease) && lease.owner.pid.is_none();
+    !may_have_moved && !is_cut && lease.released_at.is_none()
 }
 
 /// The record of a semaphore with a new limit. All holders keep their permits. If they hold more than the

@@ -12,4 +12,4 @@ pub mod lock;
 pub mod once;
 pub mod shards;
 #[cfg(test)]
-mod testing;
+pub(crate) mod testing;

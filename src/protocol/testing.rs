@@ -10,30 +10,30 @@ use crate::types::holder::{HolderId, Owner};
 use crate::types::time::{BootTime, ClockReading, WallTime};
 use crate::types::token::FencingToken;
 
-pub(super) const TTL: Duration = Duration::from_secs(30);
-pub(super) const NOW: ClockReading = ClockReading {
+pub(crate) const TTL: Duration = Duration::from_secs(30);
+pub(crate) const NOW: ClockReading = ClockReading {
     boot: BootTime::new(Duration::from_secs(9)),
     wall: WallTime::from_micros(5_000_000),
 };
 
-pub(super) fn token(value: u64) -> FencingToken {
+pub(crate) fn token(value: u64) -> FencingToken {
     FencingToken::new(value).unwrap()
 }
 
-pub(super) fn id(number: u128) -> HolderId {
+pub(crate) fn id(number: u128) -> HolderId {
     HolderId::from_random(number)
 }
 
-pub(super) fn own(number: u128) -> OwnEntry {
+pub(crate) fn own(number: u128) -> OwnEntry {
     OwnEntry { id: id(number), renewals: 0, unresolved: false }
 }
 
-pub(super) fn wall(seconds: i64) -> WallTime {
+pub(crate) fn wall(seconds: i64) -> WallTime {
     WallTime::from_micros(seconds * 1_000_000)
 }
 
 /// An acquisition of the whole lock, with a token larger than `above`.
-pub(super) fn intent(kind: Kind, number: u128, above: u64) -> Acquire {
+pub(crate) fn intent(kind: Kind, number: u128, above: u64) -> Acquire {
     Acquire {
         kind,
         want: Share::ALONE,
@@ -49,7 +49,7 @@ pub(super) fn intent(kind: Kind, number: u128, above: u64) -> Acquire {
 }
 
 /// Decides by the contender's own observation alone: it read `found` at [`NOW`] and decides `watched` later.
-pub(super) fn decide_after<T>(
+pub(crate) fn decide_after<T>(
     found: Option<&Record>,
     watched: Duration,
     decide: impl FnOnce(Option<&Record>, &Evidence<'_>) -> T,
@@ -65,7 +65,7 @@ pub(super) fn decide_after<T>(
 
 /// The record that makes a contender the holder.
 #[track_caller]
-pub(super) fn acquired(decision: AcquireDecision) -> Record {
+pub(crate) fn acquired(decision: AcquireDecision) -> Record {
     match decision {
         AcquireDecision::Write { record, .. } => *record,
         other => panic!("{other:?}"),
@@ -74,11 +74,11 @@ pub(super) fn acquired(decision: AcquireDecision) -> Record {
 
 /// The record after a holder has released it.
 #[track_caller]
-pub(super) fn released(found: &Record, number: u128) -> Record {
+pub(crate) fn released(found: &Record, number: u128) -> Record {
     release(found, own(number), None, NOW.wall).unwrap()
 }
 
 /// The decision about a renewal that changes nothing else.
-pub(super) fn renewal(found: &Record, own: OwnEntry) -> Result<Record, Gone> {
+pub(crate) fn renewal(found: &Record, own: OwnEntry) -> Result<Record, Gone> {
     renew(found, own, Renewal::default(), NOW.wall)
 }

@@ -82,7 +82,7 @@ impl Quorum {
     ///
     /// # Errors
     /// [`InvalidOptions`](ErrorKind::InvalidOptions): an even number, which tolerates no more failures than
-    /// one store less. Or a store is listed twice, as far as its URL shows.
+    /// one store less. Or a store is listed twice, as far as its URL and its endpoint show.
     pub fn new(stores: impl IntoIterator<Item = Store>) -> Result<Self> {
         let members: Vec<_> = stores.into_iter().map(|store| store.client).collect();
         let count = members.len();
@@ -96,7 +96,7 @@ impl Quorum {
         let mut places = BTreeSet::new();
         for (number, member) in members.iter().enumerate() {
             let shared = members[..number].iter().any(|other| Arc::ptr_eq(other, member));
-            if shared || member.identity.is_some_and(|place| !places.insert(place)) {
+            if shared || member.store.identity.is_some_and(|it| !places.insert(it.address)) {
                 let message = format!("the store {:?} is listed twice in the quorum", member.url);
                 return Err(Error::new(ErrorKind::InvalidOptions, message));
             }

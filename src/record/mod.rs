@@ -333,9 +333,25 @@ impl Record {
         }
     }
 
-    /// Whether tokens are reserved for this entry. Another task or process of its host may then have it (hazard H54).
+    /// Whether tokens are reserved for this entry. A later holder with one of them may then have the lease, although
+    /// the entry still shows the first token.
     pub(crate) fn may_have_handed_off(&self, lease: &Lease) -> bool {
         self.kind == Kind::Lock && self.token > lease.token
+    }
+
+    /// Whether a holder of this entry can have `token`: the entry's own, or one that is reserved for its hand-offs.
+    pub(crate) fn may_have_issued(&self, lease: &Lease, token: FencingToken) -> bool {
+        let last = if self.may_have_handed_off(lease) { self.token } else { lease.token };
+        (lease.token..=last).contains(&token)
+    }
+
+    /// Removes the process id from the entry of `id` if it has reserved tokens. This is for a process that may hand
+    /// the lease to another one without a write. Its death would then say nothing about the holder (hazard H54).
+    pub(crate) fn remove_pid_if_reserved(&mut self, id: HolderId) {
+        let is_reserved = self.lease(id).is_some_and(|lease| self.may_have_handed_off(lease));
+        if is_reserved && let Some(lease) = self.holders.iter_mut().find(|lease| lease.id == id) {
+            lease.owner.known.pid = None;
+        }
     }
 
     /// Describes the process to which the lease of `id` has moved. Nothing of the former holder may stay: a waiter that

@@ -133,6 +133,8 @@ pub(crate) struct RecordStore {
     /// False if no sleep of the clock ever ends.
     has_timers: bool,
     pub(crate) prefix: Path,
+    /// `None` for a store in memory, and for the caller's own.
+    pub(crate) identity: Option<open::StoreIdentity>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) rng: Arc<dyn Randomness>,
     time: time::StoreClock,

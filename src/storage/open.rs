@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
 use object_store::memory::InMemory;
@@ -44,8 +45,44 @@ impl Default for OpenOptions {
     }
 }
 
-/// A store and its kind.
-pub(super) type OpenedStore = (Arc<dyn ObjectStore>, Backend);
+/// A client of a store, and where it leads.
+pub(super) struct OpenedStore {
+    pub(super) objects: Arc<dyn ObjectStore>,
+    pub(super) backend: Backend,
+    pub(super) prefix: Path,
+    pub(super) identity: Option<StoreIdentity>,
+}
+
+impl OpenedStore {
+    /// The caller's own store, whose location is unknown.
+    fn custom(objects: Arc<dyn ObjectStore>, prefix: Path) -> Self {
+        Self { objects, backend: Backend::Custom, prefix, identity: None }
+    }
+}
+
+/// Tells a store from others on this machine. It is made from the settings that are in effect, whether they come from
+/// the URL, an option, a variable or a profile. Both parts are digests, because settings may be secret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct StoreIdentity {
+    /// The server and the bucket, or the directory. It is equal for all spellings of a store. Prefixes do not count,
+    /// because all prefixes of one bucket fail together.
+    pub(crate) address: u64,
+    /// All else that could make one address lead to different objects, such as the account. A lease is only handed to
+    /// a process for which this is equal too.
+    access: u64,
+}
+
+impl StoreIdentity {
+    pub(super) fn new(address: impl Hash, access: impl Hash) -> Self {
+        Self { address: digest(address), access: digest(access) }
+    }
+}
+
+fn digest(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
 
 /// Credentials that the program provides, for each kind of store.
 #[derive(Clone, Debug, Default)]
@@ -72,6 +109,8 @@ pub(crate) fn url(text: &str, mut options: OpenOptions) -> Result<(RecordStore, 
             None => invalid.caused_by(error),
         }
     })?;
+    reject_misleading(text, &url)?;
+
     // Options in the URL override all others.
     options.store_options.extend(options_in(&url));
     url.set_query(None);
@@ -85,20 +124,25 @@ pub(crate) fn url(text: &str, mut options: OpenOptions) -> Result<(RecordStore, 
     }
     let printable = url.to_string();
 
-    let (scheme, mut path) = ObjectStoreScheme::parse(&url).map_err(|_| {
+    // Only the kind of store is taken from `object_store`: it misreads the prefix of some URLs.
+    let mut without_path = url.clone();
+    without_path.set_path("/");
+    let (scheme, _) = ObjectStoreScheme::parse(&without_path).map_err(|_| {
         // The error has no source, because that would quote the URL with its secrets.
         let fault = "its scheme or form is unknown; use s3, gs, az, abfs, abfss, file or memory";
         invalid_url(&redacted(text), fault)
     })?;
-    let opened: OpenedStore = match scheme {
-        ObjectStoreScheme::Local => {
-            // The directory is the root of its store.
-            path = Path::default();
-            directory(&url, &mut options)?
-        }
+    let mut opened = match scheme {
+        ObjectStoreScheme::Local => directory(&url, &mut options)?,
         ObjectStoreScheme::Memory => {
             reject_options(&options, "memory://", "")?;
-            (Arc::new(InMemory::new()), Backend::Memory)
+            OpenedStore {
+                objects: Arc::new(InMemory::new()),
+                backend: Backend::Memory,
+                prefix: prefix_in(&url, url.path())?,
+                // Each opening makes a new store.
+                identity: None,
+            }
         }
         #[cfg(feature = "aws-base")]
         ObjectStoreScheme::AmazonS3 => cloud::s3(&url, &mut options)?,
@@ -122,7 +166,35 @@ pub(crate) fn url(text: &str, mut options: OpenOptions) -> Result<(RecordStore, 
             return Err(invalid_url(&printable, &fault));
         }
     };
-    Ok((assemble(opened, prefix(&path, &options)?, options), printable))
+    opened.prefix = prefix(&opened.prefix, &options)?;
+    Ok((assemble(opened, options), printable))
+}
+
+/// Refuses a URL that would silently lead to another place than its author means.
+fn reject_misleading(text: &str, url: &Url) -> Result<()> {
+    let location = text.split(['?', '#']).next().unwrap_or_default();
+    let fault = match url.scheme() {
+        "https" if location.contains('\\') => {
+            "a backslash would be read as a slash; write it as %5C"
+        }
+        // The account would be taken for the container.
+        "az" | "adl" | "azure" if !url.username().is_empty() => {
+            "write az://CONTAINER/PREFIX, or abfss://CONTAINER@ACCOUNT.dfs.core.windows.net/PREFIX"
+        }
+        _ => return Ok(()),
+    };
+    Err(invalid_url(&redacted(text), fault))
+}
+
+/// The prefix that this part of the URL's path stands for.
+///
+/// # Errors
+/// It is not a valid path of objects.
+pub(super) fn prefix_in(url: &Url, path: &str) -> Result<Path> {
+    Path::from_url_path(path).map_err(|_| {
+        let fault = "its prefix must be UTF-8, without empty segments and control characters";
+        invalid_url(url.as_str(), fault)
+    })
 }
 
 /// The options in a URL. A plus sign stays a plus sign, unlike in a form: secrets contain them.
@@ -142,14 +214,14 @@ pub(crate) fn object_store(
     let printable = objects.to_string();
     reject_options(&options, "a store that you built yourself", "")?;
     let prefix = prefix(&Path::default(), &options)?;
-    Ok((assemble((objects, Backend::Custom), prefix, options), printable))
+    Ok((assemble(OpenedStore::custom(objects, prefix), options), printable))
 }
 
 /// A store on the caller's own [`ObjectStore`], with the clock and the randomness of `store`.
 pub(crate) fn with_object_store(store: &RecordStore, objects: Arc<dyn ObjectStore>) -> RecordStore {
     let (clock, rng) = (Arc::clone(&store.clock), Arc::clone(&store.rng));
     let options = OpenOptions { clock, rng, ..OpenOptions::default() };
-    assemble((objects, Backend::Custom), Path::default(), options)
+    assemble(OpenedStore::custom(objects, Path::default()), options)
 }
 
 /// A store whose clock cannot sleep. The check of conditions needs timers, so only metadata is checked.
@@ -159,7 +231,7 @@ pub(crate) fn without_timers(
     clock: Arc<dyn Clock>,
 ) -> RecordStore {
     let options = OpenOptions { clock, check: false, ..OpenOptions::default() };
-    let mut store = assemble((objects, Backend::Custom), prefix, options);
+    let mut store = assemble(OpenedStore::custom(objects, prefix), options);
     (store.has_timers, store.fitness.keeps_metadata) = (false, false.into());
     store
 }
@@ -189,10 +261,21 @@ fn directory(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
             None => unusable.caused_by(error),
         }
     })?;
-    Ok((Arc::new(objects.clone()), Backend::Directory(objects)))
+
+    // Containers may have different directories under one path, so the device and the inode count too.
+    let real = std::fs::canonicalize(&root).unwrap_or(root);
+    let inode = std::fs::metadata(&real).ok().map(|directory| (directory.dev(), directory.ino()));
+    Ok(OpenedStore {
+        objects: Arc::new(objects.clone()),
+        backend: Backend::Directory(objects),
+        // The directory is the root of its store.
+        prefix: Path::default(),
+        identity: Some(StoreIdentity::new(real, inode)),
+    })
 }
 
-fn assemble((objects, backend): OpenedStore, prefix: Path, options: OpenOptions) -> RecordStore {
+fn assemble(opened: OpenedStore, options: OpenOptions) -> RecordStore {
+    let OpenedStore { objects, backend, prefix, identity } = opened;
     let is_direct = match &backend {
         Backend::Memory => true,
         // A network file system may send a request twice, and may let two writers win.
@@ -208,6 +291,7 @@ fn assemble((objects, backend): OpenedStore, prefix: Path, options: OpenOptions)
         is_direct,
         has_timers: true,
         prefix,
+        identity,
         clock,
         rng,
         time,
@@ -245,7 +329,7 @@ pub(super) fn option_name(key: &str, value: &str) -> String {
     if value.is_empty() { "the one without a value".to_owned() } else { format!("{key:?}") }
 }
 
-fn invalid_url(url: &str, fault: &str) -> Error {
+pub(super) fn invalid_url(url: &str, fault: &str) -> Error {
     Error::new(ErrorKind::InvalidUrl, format!("the store URL {url:?} cannot be used: {fault}"))
 }
 
@@ -260,50 +344,4 @@ pub(crate) fn redacted(text: &str) -> String {
     let scheme =
         scheme.split_once(':').filter(|_| location.contains(":/")).map_or("", |(it, _)| it);
     format!("{scheme}…")
-}
-
-/// Identifies the store at `url` with these options within this process.
-///
-/// `None` for a store in memory, which is a new one at each opening. Prefixes do not count, because all
-/// prefixes of one bucket fail together. The identity is a digest, because options may be secret.
-pub(crate) fn store_identity(url: &str, options: &BTreeMap<String, String>) -> Option<u64> {
-    let url = Url::parse(url).ok().filter(|url| url.scheme() != "memory")?;
-    let mut options = options.clone();
-    options.extend(options_in(&url));
-    // The path of `s3://bucket/prefix` is only a prefix. In these schemes, it names the bucket or directory.
-    let path = match url.scheme() {
-        "file" | "http" | "https" => url.path().trim_end_matches('/'),
-        _ => "",
-    };
-    let mut hasher = DefaultHasher::new();
-    (url.scheme(), url.username(), url.host_str(), url.port(), path, options).hash(&mut hasher);
-    Some(hasher.finish())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn identity(url: &str) -> Option<u64> {
-        store_identity(url, &BTreeMap::new())
-    }
-
-    #[test]
-    fn prefixes_share_an_identity_and_directories_do_not() {
-        assert_eq!(identity("s3://bucket/a"), identity("s3://bucket/b/"));
-        assert_ne!(identity("s3://bucket/a"), identity("s3://other/a"));
-        assert_ne!(identity("s3://bucket"), identity("gs://bucket"));
-        assert_eq!(identity("file:///a/"), identity("file:///a"));
-        assert_ne!(identity("file:///a"), identity("file:///b"));
-    }
-
-    #[test]
-    fn options_are_part_of_the_identity() {
-        assert_ne!(
-            identity("s3://x?aws_endpoint=http://a"),
-            identity("s3://x?aws_endpoint=http://b")
-        );
-        let options = BTreeMap::from([("aws_endpoint".to_owned(), "http://a".to_owned())]);
-        assert_eq!(identity("s3://x?aws_endpoint=http://a"), store_identity("s3://x", &options));
-    }
 }

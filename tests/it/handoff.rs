@@ -84,17 +84,77 @@ async fn handoff_keeps_the_order_raises_tokens_and_needs_no_request() {
     assert!(acquire(&world.process().await).await.token() > last);
 }
 
-/// An operator would find that process dead, and free the lock of a living one.
+/// The second guard of a lease, and the token of the first one, which is still on record.
+async fn handed_off(store: &Store) -> (LockGuard, FencingToken) {
+    let first = acquire(store).await;
+    let token = first.token();
+    let second = waiter(store).await;
+    release(first).await;
+    let second = second.await.expect("no panic");
+
+    assert_eq!(lock(store).inspect().await.expect("reads").holders[0].token, token);
+    assert!(second.token() > token);
+    (second, token)
+}
+
 #[tokio::test]
-async fn lease_that_may_be_handed_off_names_no_process() {
+async fn record_names_the_process_after_a_handoff_between_its_tasks() {
+    let store = World::new().process().await;
+    let _held = handed_off(&store).await;
+    let info = lock(&store).inspect().await.expect("reads");
+    assert_eq!(info.holders[0].owner.pid, Some(std::process::id()));
+}
+
+#[tokio::test]
+async fn task_with_another_owner_gets_an_entry_of_its_own() {
     let world = World::new();
     let store = world.process().await;
-    let pid = async || lock(&store).inspect().await.expect("reads").holders[0].owner.pid;
-    let (first, second) = (acquire(&store).await, waiter(&store).await);
-    assert_eq!(pid().await, Some(std::process::id()));
+    let first = lock(&store).owner("job-1").acquire().await.expect("is free");
+    let other = lock(&store).owner("job-2");
+    let second = tokio::spawn(async move { other.acquire().await });
+    run_ready_tasks().await;
     release(first).await;
-    let _second = second.await.expect("no panic");
-    assert_eq!(pid().await, None);
+
+    let second = world.clock.passing(second).await.expect("no panic").expect("acquires");
+    let holder = lock(&store).inspect().await.expect("reads").holders.remove(0);
+    assert_eq!((&*holder.owner.label, holder.token), ("job-2", second.token()));
+}
+
+#[tokio::test]
+async fn break_accepts_the_token_of_a_guard_that_got_its_lease_by_a_handoff() {
+    let world = World::new();
+    let (guard, first) = handed_off(&world.process().await).await;
+    let operator = lock(&world.process().await);
+
+    let counter = operator.inspect().await.expect("reads").token.expect("has one").get();
+    for foreign in [first.get() - 1, counter + 1] {
+        let order = Break::expecting(FencingToken::new(foreign).expect("is a token"));
+        let error = operator.break_lease(order).await.expect_err("no guard of this lease had it");
+        assert_eq!(error.kind(), ErrorKind::TokenMismatch { found: first });
+    }
+
+    let outcome = operator.break_lease(Break::expecting(guard.token())).await.expect("breaks");
+    assert!(outcome.pending.is_some(), "the lock stays busy until the guard has ended");
+    assert!(matches!(world.clock.passing(guard.lost()).await, LossReason::Broken { .. }));
+}
+
+/// The operator knows that the holder of a token has ended. Another one may have the lease by now.
+#[tokio::test]
+async fn break_now_does_not_trust_a_token_after_a_handoff() {
+    let world = World::new();
+    let (guard, first) = handed_off(&world.process().await).await;
+    let operator = lock(&world.process().await);
+
+    for token in [first, guard.token()] {
+        let order = Break::expecting(token).now();
+        let error = operator.break_lease(order).await.expect_err("it may be another holder's");
+        assert_eq!(error.kind(), ErrorKind::TokenMismatch { found: first });
+        assert!(error.to_string().contains("handed off"), "{error}");
+    }
+    guard.confirm().await.expect("nothing was changed");
+
+    operator.break_lease(Break::force().now()).await.expect("breaks");
+    assert!(operator.inspect().await.expect("reads").holders.is_empty());
 }
 
 #[tokio::test]

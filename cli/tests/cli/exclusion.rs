@@ -129,9 +129,9 @@ impl Contest<'_> {
         command.args(["run", "--quiet", "--json", "--no-check", "--ttl", &ttl, "counter", "--"]);
         command.args(["sh", "increment", &sleep.as_secs_f64().to_string()]);
         command.stdout(Stdio::null()).stderr(Stdio::piped());
-        if round.is_multiple_of(3) {
-            // Like a process of another machine.
-            command.env("LEASELOCK_HOST_HANDOFF", "false");
+        // Every third run is like a process of another machine.
+        if !round.is_multiple_of(3) {
+            command.env("LEASELOCK_HOST_HANDOFF", "true");
         }
         let child = {
             let mut wrappers = self.wrappers.lock().unwrap();

@@ -27,10 +27,14 @@ struct Hold {
 impl Hold {
     /// Asks for the lock `a`. Without `--ttl`, the lease outlasts the test.
     fn start(sandbox: &Sandbox, options: &[&str]) -> Self {
+        Self::start_with(sandbox, options, &[])
+    }
+
+    fn start_with(sandbox: &Sandbox, options: &[&str], variables: &[(&str, &str)]) -> Self {
         let (ours, its) = UnixStream::pair().unwrap();
         ours.set_read_timeout(Some(PATIENCE)).unwrap();
         let mut command = sandbox.leaselock(&["hold", "a"]);
-        command.args(options).env("LEASELOCK_TTL", "1h");
+        command.args(options).env("LEASELOCK_TTL", "1h").envs(variables.iter().copied());
         command.stderr(File::create(sandbox.file("log")).unwrap());
         let mut child = command.stdin(Stdio::piped()).stdout(OwnedFd::from(its)).spawn().unwrap();
         Self { input: child.stdin.take(), output: Some(BufReader::new(ours)), child }
@@ -239,13 +243,16 @@ fn broken_lease_is_lost_but_not_freed() {
 #[test]
 fn waiter_of_this_machine_gets_no_hand_off_after_a_crash() {
     let sandbox = Sandbox::new();
-    let mut first = Hold::held(&sandbox, &["--ttl", "8s"]);
-    let mut second = Hold::start(&sandbox, &["--ttl", "8s"]);
+    let start =
+        || Hold::start_with(&sandbox, &["--ttl", "8s"], &[("LEASELOCK_HOST_HANDOFF", "true")]);
+    let mut first = start();
+    first.expect("held");
+    let mut second = start();
     first.expect("wanted");
     first.write("release\n");
     // It has waited, so it heads the line of this machine.
     second.expect("held");
-    let mut third = Hold::start(&sandbox, &["--ttl", "8s"]);
+    let mut third = start();
     wait_for("the waiter", || line_of(&sandbox.file("log")).contains("waiting").then_some(()));
     second.input = None;
     assert_eq!(third.expect("held")["previous"], "expired");

@@ -40,6 +40,7 @@ mod handle;
 mod hints;
 mod history;
 mod hold;
+mod host_handoff;
 mod latch;
 mod lease;
 mod ls;

@@ -14,12 +14,9 @@ use crate::support::{
 
 const WORK: &str = "echo $$ > pid; exec sleep 600";
 
-/// Each run knows only the store, like one of another machine.
 fn run(sandbox: &Sandbox, options: &[&str], script: &str) -> Command {
     let all = [&["run", "--ttl", "1h"], options, &["a", "--", "sh", "-c", script]].concat();
-    let mut command = sandbox.leaselock(&all);
-    command.env("LEASELOCK_HOST_HANDOFF", "false");
-    command
+    sandbox.leaselock(&all)
 }
 
 fn start(sandbox: &Sandbox, options: &[&str], script: &str) -> Running {
@@ -64,9 +61,12 @@ fn crash_after_a_handoff_frees_the_lock() {
     let sandbox = Sandbox::new();
     let script = "mkdir first || mkdir second || { echo $$ > pid; exec sleep 600; }; sleep 0.2";
     let arguments = ["run", "--ttl", "1h", "a", "--", "sh", "-c", script];
-    let runs = [(); 3].map(|()| Running::start(&mut sandbox.leaselock(&arguments)));
+    let start = |arguments: &[&str]| {
+        Running::start(sandbox.leaselock(arguments).env("LEASELOCK_HOST_HANDOFF", "true"))
+    };
+    let runs = [(); 3].map(|()| start(&arguments));
     pid_in(&sandbox.file("pid"));
-    let waiter = Running::start(&mut sandbox.leaselock(&["run", "--ttl", "1h", "a", "--", "true"]));
+    let waiter = start(&["run", "--ttl", "1h", "a", "--", "true"]);
     drop(runs);
     assert_code(&waiter.output(), 0);
 }

@@ -1,4 +1,4 @@
-//! Where the lines of this machine are: in a private folder of the user, on a local file system.
+//! Where the lines and the bells of this machine are: in a private folder of the user, on a local file system.
 
 use std::fmt::Debug;
 use std::fs::{DirBuilder, File, Metadata};
@@ -10,9 +10,6 @@ use std::sync::OnceLock;
 
 use crate::types::holder::HolderId;
 use leaselock_directory::is_local;
-
-/// Turns hand-off between processes off, with the value `false`.
-const SWITCH: &str = "LEASELOCK_HOST_HANDOFF";
 
 /// The version of the holder's file.
 const FORMAT: u32 = 3;
@@ -59,13 +56,13 @@ pub(super) fn of(holder: &File) -> Option<PathBuf> {
     std::fs::read_link(link).ok()?.parent().map(Path::to_owned)
 }
 
-/// The id of this boot of the machine. `None` if hand-off between processes is off or unsafe here.
+/// The id of this boot of the machine. `None` if the folder is not safe to use here.
 fn boot() -> Option<&'static String> {
     static BOOT: OnceLock<Option<String>> = OnceLock::new();
     let found = BOOT.get_or_init(|| {
         let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-        let is_on = cfg!(target_os = "linux") && HostLines::are_enabled();
-        (is_on && is_safe(path().parent()?) && create_private(path())).then_some(boot)
+        (cfg!(target_os = "linux") && is_safe(path().parent()?) && create_private(path()))
+            .then_some(boot)
     });
     found.as_ref()
 }
@@ -78,13 +75,7 @@ pub(crate) struct HostLines {
 }
 
 impl HostLines {
-    /// Whether the environment allows hand-off between processes.
-    pub(crate) fn are_enabled() -> bool {
-        static ENABLED: OnceLock<bool> = OnceLock::new();
-        *ENABLED.get_or_init(|| std::env::var_os(SWITCH).is_none_or(|value| value != "false"))
-    }
-
-    /// `None` if hand-off between processes is off or unsafe here.
+    /// `None` if the folder is not safe to use here.
     pub(crate) fn new(options: &impl Debug) -> Option<Self> {
         static CLOCK: OnceLock<Option<PathBuf>> = OnceLock::new();
         let clock = CLOCK.get_or_init(|| std::fs::read_link("/proc/self/ns/time").ok());

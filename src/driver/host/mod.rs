@@ -1,6 +1,8 @@
 //! Hand-off between the processes of one host. They wait in a [line](files) of the kernel, and only the first one
 //! contends at the store. It saves its machine's state for the next one, which loads it.
 //!
+//! The hand-off is off unless the program turns it on. The [`bell`] is in this folder too, but is always on.
+//!
 //! **Invariant.** A process that leaves a lease attends to it. It reports the release once another process has
 //! taken the lease, or once it has released the lease at the store itself (hazard H34).
 
@@ -124,8 +126,8 @@ impl Locked<'_> {
                 owner: Owner { pid: None, ..terms.owner.clone() },
                 ..(*terms).clone()
             };
-            // A copy of a store has the same ids on record.
-            let lines = HostLines::new(&(record.client.identity?, &record.slot.key, common))?;
+            // A copy of a store has the same ids on record, so only the store's identity tells their lines apart.
+            let lines = HostLines::new(&(record.client.store.identity?, &record.slot.key, common))?;
             Some(Box::new(HostTurns {
                 terms,
                 lines,

@@ -5,6 +5,7 @@ mod aws;
 mod connections;
 pub(crate) mod connector;
 mod credentials;
+mod location;
 mod settings;
 
 use std::error::Error as StdError;
@@ -29,12 +30,9 @@ const OWN_CREDENTIAL_HELP: &str = "check the credential provider of this program
 
 /// A builder with its settings. The builders of `object_store` have no common trait.
 macro_rules! builder {
-    ($builder:ty, $settings:expr, $url:expr) => {
+    ($builder:ty, $settings:expr) => {
         $settings.values().fold(
-            <$builder>::new()
-                .with_url($url.as_str())
-                .with_retry(no_retries())
-                .with_client_options(client_options()),
+            <$builder>::new().with_retry(no_retries()).with_client_options(client_options()),
             |builder, (key, value)| builder.with_config(*key, value),
         )
     };
@@ -69,16 +67,13 @@ pub(super) fn s3(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
     let profile = name.and_then(|name| options.store_options.remove(&name));
     let mut settings: Settings<AmazonS3ConfigKey> = settings(&VARIABLES, &options.store_options)?;
     let (key, token) = ("aws_access_key_id", "aws_session_token");
-    let parse = |name: &String| name.to_ascii_lowercase().parse::<AmazonS3ConfigKey>().ok();
-    let given: Vec<_> = options.store_options.keys().filter_map(parse).collect();
-    let is_option = |name: &str| given.iter().any(|key| key.as_ref() == name);
-    // This endpoint accepts If-Match, and ignores it.
-    let endpoint = settings.get("aws_endpoint").map_or("", |(_, endpoint)| endpoint);
-    if endpoint.contains("storage.googleapis.com") {
-        let message = "Google's S3 endpoint ignores conditions, so a lock could have two holders";
-        return Err(Error::new(ErrorKind::UnfitStore, message)
-            .with_hint("use Google's own protocol: gs://BUCKET/PREFIX"));
+    let is_option =
+        |key: &str| settings::is_option::<AmazonS3ConfigKey>(&options.store_options, key);
+    // The builder prefers the endpoint for S3 to the general one, but a variable must not override an option.
+    if is_option("aws_endpoint") && !is_option("aws_endpoint_url_s3") {
+        settings.remove("aws_endpoint_url_s3");
     }
+    let endpoint_is_option = is_option("aws_endpoint") || is_option("aws_endpoint_url_s3");
     // A token from the environment belongs to the environment's key, not to one from the options.
     if (is_option(key) || profile.is_some()) && !is_option(token) {
         settings.remove(token);
@@ -88,7 +83,9 @@ pub(super) fn s3(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
             settings.remove(key);
         }
     }
-    let mut builder = builder!(AmazonS3Builder, settings, url);
+    let mut builder = builder!(AmazonS3Builder, settings);
+    let variables = ["AWS_PROFILE", "AWS_DEFAULT_PROFILE"].map(|name| std::env::var(name).ok());
+    let profile_in_use = variables.into_iter().fold(profile.clone(), Option::or);
     let has_none = [key, "aws_secret_access_key", "aws_skip_signature"]
         .iter()
         .all(|key| !settings.contains_key(*key));
@@ -97,12 +94,21 @@ pub(super) fn s3(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
         builder = sources.add_profile(builder, &settings)?;
         builder = builder.with_credentials(Arc::new(sources));
     }
+
+    let (builder, address) = location::s3::locate(url, builder, &settings, endpoint_is_option)?;
     let built = build!(builder, options.credentials.aws, CREDENTIAL_HELP, options.clock);
-    Ok((finish(built, CREDENTIAL_HELP, &settings)?, Backend::Cloud { has_digests: true }))
+    Ok(OpenedStore {
+        objects: finish(built, CREDENTIAL_HELP, &settings)?,
+        backend: Backend::Cloud { has_digests: true },
+        identity: Some(address.identity(&settings, profile_in_use.as_deref())),
+        prefix: address.prefix,
+    })
 }
 
 #[cfg(feature = "azure-base")]
 pub(super) fn azure(url: &Url, options: &OpenOptions) -> Result<OpenedStore> {
+    use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+
     const VARIABLES: Variables = Variables {
         prefix: "AZURE_",
         synonyms: &[
@@ -115,9 +121,17 @@ pub(super) fn azure(url: &Url, options: &OpenOptions) -> Result<OpenedStore> {
          AZURE_STORAGE_SAS_TOKEN, AZURE_CLIENT_ID with its secret and tenant, or \
          AZURE_USE_AZURE_CLI=true after `az login`; leaselock also reads workload and managed identities";
     let settings = settings(&VARIABLES, &options.store_options)?;
-    let builder = builder!(object_store::azure::MicrosoftAzureBuilder, settings, url);
+    let builder = builder!(MicrosoftAzureBuilder, settings);
+    let endpoint_is_option =
+        settings::is_option::<AzureConfigKey>(&options.store_options, "azure_storage_endpoint");
+    let (builder, address) = location::azure::locate(url, builder, &settings, endpoint_is_option)?;
     let built = build!(builder, options.credentials.azure, CREDENTIAL_HELP, options.clock);
-    Ok((finish(built, CREDENTIAL_HELP, &settings)?, Backend::Cloud { has_digests: false }))
+    Ok(OpenedStore {
+        objects: finish(built, CREDENTIAL_HELP, &settings)?,
+        backend: Backend::Cloud { has_digests: false },
+        identity: Some(address.identity(&settings, None)),
+        prefix: address.prefix,
+    })
 }
 
 #[cfg(feature = "gcp-base")]
@@ -127,9 +141,15 @@ pub(super) fn gcs(url: &Url, options: &OpenOptions) -> Result<OpenedStore> {
     const CREDENTIAL_HELP: &str = "set GOOGLE_APPLICATION_CREDENTIALS to a service account's key file, \
          or run `gcloud auth application-default login`; leaselock also reads the machine's service account";
     let settings = settings(&VARIABLES, &options.store_options)?;
-    let builder = builder!(object_store::gcp::GoogleCloudStorageBuilder, settings, url);
+    let builder = builder!(object_store::gcp::GoogleCloudStorageBuilder, settings);
+    let (builder, address) = location::gcs::locate(url, builder, &settings)?;
     let built = build!(builder, options.credentials.gcp, CREDENTIAL_HELP, options.clock);
-    Ok((finish(built, CREDENTIAL_HELP, &settings)?, Backend::Cloud { has_digests: false }))
+    Ok(OpenedStore {
+        objects: finish(built, CREDENTIAL_HELP, &settings)?,
+        backend: Backend::Cloud { has_digests: false },
+        identity: Some(address.identity(&settings, None)),
+        prefix: address.prefix,
+    })
 }
 
 fn finish<S: ObjectStore, K>(

@@ -45,13 +45,35 @@ pub(super) fn settings<K: FromStr + AsRef<str>>(
             settings.insert(key.as_ref().to_owned(), (key, value));
         }
     }
+    let mut locations = BTreeMap::new();
     for (name, value) in options {
         let key: K = name.to_ascii_lowercase().parse().map_err(|_| unknown(name, value))?;
         let value = clean_value(&format!("the store option {name}"), key.as_ref(), value)?;
+        // Letting one of them win would silently choose between two servers.
+        if LOCATION_KEYS.contains(&key.as_ref())
+            && let Some((other_name, other_value)) =
+                locations.insert(key.as_ref().to_owned(), (name, value.clone()))
+            && other_value != value
+        {
+            let message =
+                format!("the store options {other_name} and {name} contradict each other");
+            return Err(Error::new(ErrorKind::InvalidUrl, message).with_hint("remove one of them"));
+        }
         settings.insert(key.as_ref().to_owned(), (key, value));
     }
     settings.retain(|_, (_, value)| !value.is_empty());
     Ok(settings)
+}
+
+/// Whether one of the options sets this key, by any of its names.
+#[cfg(any(feature = "aws-base", feature = "azure-base"))]
+pub(super) fn is_option<K: FromStr + AsRef<str>>(
+    options: &BTreeMap<String, String>,
+    key: &str,
+) -> bool {
+    options
+        .keys()
+        .any(|name| name.to_ascii_lowercase().parse::<K>().is_ok_and(|it| it.as_ref() == key))
 }
 
 /// Whether a switch is on, in any spelling that `object_store` accepts.
@@ -108,6 +130,10 @@ const FREE_TEXT: [&str; 8] = [
     "timeout",
     "interval",
 ];
+
+/// Keys that choose the server, and have several names.
+const LOCATION_KEYS: [&str; 4] =
+    ["aws_endpoint", "azure_storage_endpoint", "azure_storage_account_name", "google_base_url"];
 
 /// Keys whose values name a file that is read when the store is opened.
 const FILES: [&str; 2] = ["google_service_account", "google_application_credentials"];

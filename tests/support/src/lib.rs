@@ -10,6 +10,7 @@ pub mod exclusion;
 pub mod load;
 pub mod proxy;
 pub mod record;
+pub mod recorder;
 pub mod relay;
 pub mod remote;
 pub mod test_store;

@@ -37,6 +37,8 @@ pub enum Fault {
     CommitThenReset,
     /// Forwards the request and returns the response after this delay.
     CommitThenDelay(Duration),
+    /// Forwards the request and returns the response after [`FaultProxy::release_responses`].
+    CommitThenHold,
     /// Forwards the request, returns the head and half the body of the response, then closes the connection.
     /// A response that cannot have a body is cut in its head. Clients that do not read the body of a
     /// successful write do not notice this fault: see [`Fault::CommitThenHalfHead`].
@@ -81,6 +83,7 @@ impl Fault {
             Self::CommitThenClose => "CommitThenClose",
             Self::CommitThenReset => "CommitThenReset",
             Self::CommitThenDelay(_) => "CommitThenDelay",
+            Self::CommitThenHold => "CommitThenHold",
             Self::CommitThenHalfBody => "CommitThenHalfBody",
             Self::CommitThenHalfHead => "CommitThenHalfHead",
             Self::CommitThenHalfClose => "CommitThenHalfClose",
@@ -177,6 +180,8 @@ struct Shared {
     in_flight: AtomicU64,
     refusing: AtomicBool,
     cut: watch::Sender<u64>,
+    /// Each response that is held back has a receiver.
+    release: watch::Sender<()>,
     idle: Mutex<Vec<(TcpStream, SystemTime)>>,
 }
 
@@ -217,6 +222,7 @@ impl FaultProxy {
             in_flight: AtomicU64::new(0),
             refusing: AtomicBool::new(false),
             cut: watch::Sender::new(0),
+            release: watch::Sender::new(()),
             idle: Mutex::default(),
         });
         let (stop, stopped) = oneshot::channel();
@@ -381,6 +387,16 @@ impl FaultProxy {
     /// [`Fault::DelayBefore`] whose client has disconnected.
     pub fn in_flight(&self) -> u64 {
         self.shared.in_flight.load(Ordering::SeqCst)
+    }
+
+    /// The number of responses that [`Fault::CommitThenHold`] holds back now.
+    pub fn held_responses(&self) -> usize {
+        self.shared.release.receiver_count()
+    }
+
+    /// Returns the responses that are held back to their clients.
+    pub fn release_responses(&self) {
+        self.shared.release.send_replace(());
     }
 
     /// Drops every client connection now. Requests that were forwarded before still reach the store.
@@ -720,6 +736,10 @@ impl Shared {
             },
             Fault::CommitThenDelay(time) => {
                 pause(time).await;
+                (Some(upstream), Reply::Whole(response.bytes(method)))
+            }
+            Fault::CommitThenHold => {
+                let _ = self.release.subscribe().changed().await;
                 (Some(upstream), Reply::Whole(response.bytes(method)))
             }
             Fault::StripResponseHeader(unwanted) => {

@@ -1,0 +1,124 @@
+//! Works out the server, the bucket and the prefix that a URL and its settings name.
+//!
+//! Two processes that spell one store differently must reach the same record, or both would hold the lock.
+//! `object_store` does not promise that. For example, it expects the endpoint to contain the bucket once
+//! virtual-hosted requests are on, and it guesses the prefix from the first letters of the host. So this module
+//! decides, and gives the builders only settings that cannot be misread. It refuses what could mean two places.
+
+use object_store::path::Path;
+use percent_encoding::percent_decode_str;
+use url::Url;
+
+use crate::storage::cloud::settings::Settings;
+use crate::storage::open::{StoreIdentity, invalid_url, prefix_in};
+use crate::types::error::{Error, Result};
+
+#[cfg(feature = "azure-base")]
+pub(super) mod azure;
+#[cfg(feature = "gcp-base")]
+pub(super) mod gcs;
+#[cfg(feature = "aws-base")]
+pub(super) mod s3;
+
+/// Where the records of a store are.
+#[derive(Debug)]
+pub(super) struct StoreAddress {
+    /// The server, in one form for all its spellings.
+    pub(super) server: String,
+    /// The bucket, or Azure's container.
+    pub(super) bucket: String,
+    pub(super) prefix: Path,
+}
+
+impl StoreAddress {
+    /// Reads a bucket's name and a prefix from these parts of the `url`.
+    ///
+    /// # Errors
+    /// The URL has a port, or one of the parts is invalid.
+    fn new(url: &Url, server: String, bucket: &str, path: &str) -> Result<Self> {
+        if url.port().is_some() {
+            let hint =
+                "name the server in an option, such as s3://BUCKET?aws_endpoint=https://HOST:PORT";
+            return Err(refusal(url, "it has a port, which would be ignored", hint));
+        }
+
+        let hint = "write s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX";
+        let bucket = percent_decode_str(bucket).decode_utf8_lossy().into_owned();
+        if bucket.is_empty() {
+            return Err(refusal(url, "it names no bucket", hint));
+        }
+        // The name becomes a part of each request's URL, where a slash or a dot alone would lead elsewhere. Azure has
+        // names such as `$root`, and Ceph has `tenant:bucket`.
+        let is_legal = |letter: char| letter.is_ascii_alphanumeric() || "-_.$:".contains(letter);
+        if !bucket.chars().all(is_legal) || bucket.chars().all(|letter| letter == '.') {
+            return Err(refusal(url, "no bucket can have this name", hint));
+        }
+
+        Ok(Self { server, bucket, prefix: prefix_in(url, path)? })
+    }
+
+    /// The identity of the store. Some servers have a bucket of this name for each account, and any of the settings
+    /// or the `profile` may choose the account.
+    pub(super) fn identity<K>(
+        &self,
+        settings: &Settings<K>,
+        profile: Option<&str>,
+    ) -> StoreIdentity {
+        let values: Vec<_> = settings.iter().map(|(name, (_, value))| (name, value)).collect();
+        StoreIdentity::new((&self.server, &self.bucket), (values, profile))
+    }
+}
+
+/// The first segment of the URL's path, and the rest with its leading slash.
+#[cfg(any(feature = "aws-base", feature = "azure-base"))]
+fn split_path(url: &Url) -> (&str, &str) {
+    let path = url.path().strip_prefix('/').unwrap_or_default();
+    path.split_at(path.find('/').unwrap_or(path.len()))
+}
+
+fn parse_endpoint(url: &Url, endpoint: &str) -> Result<Url> {
+    let hint = "use an address such as https://store.example:9000";
+    Url::parse(endpoint).map_err(|_| refusal(url, "its endpoint is not an address", hint))
+}
+
+/// An endpoint for a builder. The builders add a slash of their own, and two would be a part of each key.
+fn without_last_slash(endpoint: &Url) -> String {
+    endpoint.as_str().trim_end_matches('/').to_owned()
+}
+
+/// The host, the port and the path of an endpoint, in one form for all their spellings.
+fn server_of(endpoint: &Url) -> String {
+    let host = match endpoint.host_str().unwrap_or_default() {
+        "localhost" => "127.0.0.1",
+        host => host,
+    };
+    let port = endpoint.port().map(|port| format!(":{port}")).unwrap_or_default();
+    format!("{host}{port}{}", endpoint.path().trim_end_matches('/'))
+}
+
+/// Whether the last segment of the endpoint's path is the bucket. The consoles of some providers show such endpoints.
+fn ends_with_bucket(endpoint: &Url, bucket: &str) -> bool {
+    endpoint.path().trim_end_matches('/').rsplit('/').next() == Some(bucket)
+}
+
+fn bucket_twice(url: &Url) -> Error {
+    let fault = "its endpoint contains the bucket, so each request would name the bucket twice";
+    refusal(url, fault, "remove the bucket from the endpoint")
+}
+
+/// For a URL with a host name, if a variable or a profile names another server. Processes without that setting would
+/// use other records. An option may name one, because its author has written it together with the URL.
+#[cfg(any(feature = "aws-base", feature = "azure-base"))]
+fn redirected(url: &Url) -> Error {
+    let fault = "a variable or a profile sets the endpoint of another server than the URL names";
+    refusal(
+        url,
+        fault,
+        "unset that endpoint, or write s3://BUCKET/PREFIX or az://CONTAINER/PREFIX to use it",
+    )
+}
+
+/// The message never quotes an endpoint, which may contain a password.
+fn refusal(url: &Url, fault: &str, hint: &str) -> Error {
+    invalid_url(url.as_str(), fault).with_hint(hint)
+}

@@ -1,0 +1,220 @@
+//! The bell: a write wakes the waiters on the same machine that it lets in.
+//!
+//! The waiters here poll twice an hour and leases last for an hour. So a waiter enters in time only if it is woken.
+#![cfg(target_os = "linux")]
+#![allow(clippy::disallowed_methods, reason = "the bell only works with the real clock")]
+
+use std::any::Any;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use leaselock::{Break, Lock, PollPolicy, Store};
+use leaselock_test_support::clock::{eventually, eventually_async};
+use leaselock_test_support::emulators::Backend;
+use leaselock_test_support::proxy::{Fault, FaultProxy};
+
+const HOUR: Duration = Duration::from_secs(3600);
+const RARELY: PollPolicy = PollPolicy::new().shortest(Duration::from_secs(1800)).longest(HOUR);
+
+struct World {
+    proxy: FaultProxy,
+    url: String,
+}
+
+impl World {
+    fn new() -> Option<Self> {
+        let (proxy, url) = Backend::Minio.fresh_url()?.proxied();
+        Some(Self { proxy, url })
+    }
+
+    /// A store that shares nothing with the others but the machine.
+    async fn process(&self) -> Store {
+        Store::builder(&self.url).check_preconditions(false).open().await.expect("opens")
+    }
+
+    async fn lock(&self) -> Lock {
+        self.process().await.lock("x").ttl(HOUR).polling(RARELY)
+    }
+
+    /// Lets the next request for the record with this method take effect, but holds its response back.
+    fn hold_next_response(&self, method: &'static str) {
+        let is_armed = AtomicBool::new(true);
+        self.proxy.plan(move |request| {
+            let is_meant = request.method == method && request.path.ends_with("/x.lock");
+            if is_meant && is_armed.swap(false, SeqCst) {
+                Fault::CommitThenHold
+            } else {
+                Fault::Pass
+            }
+        });
+    }
+
+    async fn until_tickets(&self, count: usize) {
+        let lock = self.lock().await;
+        let are_there = async || lock.inspect().await.expect("reads").waiters.len() == count;
+        eventually_async("the tickets are on record", are_there).await;
+    }
+
+    /// Waits until some waiters have sent their last request, so that only a ring can wake them. A waiter without a
+    /// ticket reads once to find the lock busy, and once more with its bell open.
+    async fn until_asleep(&self, waiters: usize) {
+        let requests = || {
+            let log = self.proxy.log();
+            log.iter().filter(|entry| entry.path.contains("/x.")).count()
+        };
+        eventually("the waiters sleep", || requests() >= 2 * waiters).await;
+    }
+}
+
+async fn woken<T>(waiter: impl Future<Output = T>) -> T {
+    tokio::time::timeout(Duration::from_secs(30), waiter).await.expect("the waiter was not woken")
+}
+
+#[tokio::test]
+async fn grant_before_the_response_to_the_ticket_wakes_the_waiter() {
+    let Some(world) = World::new() else { return };
+    let holder = world.lock().await.acquire().await.expect("is free");
+
+    world.hold_next_response("PUT");
+    let lock = world.lock().await.fair();
+    let waiter = tokio::spawn(async move { lock.acquire().await });
+    eventually("the ticket has landed", || world.proxy.held_responses() == 1).await;
+    holder.release().await.expect("releases");
+    world.proxy.release_responses();
+
+    assert!(woken(waiter).await.expect("no panic").expect("acquires").is_held());
+}
+
+#[tokio::test]
+async fn release_before_the_response_to_the_first_read_wakes_the_waiter() {
+    let Some(world) = World::new() else { return };
+    let holder = world.lock().await.acquire().await.expect("is free");
+
+    world.hold_next_response("GET");
+    let lock = world.lock().await;
+    let waiter = tokio::spawn(async move { lock.acquire().await });
+    eventually("the store has shown the holder", || world.proxy.held_responses() == 1).await;
+    holder.release().await.expect("releases");
+    world.proxy.release_responses();
+
+    assert!(woken(waiter).await.expect("no panic").expect("acquires").is_held());
+}
+
+/// Waits for a lock of this kind, and returns its guard.
+async fn acquire(store: Store, kind: &str) -> Box<dyn Any + Send> {
+    macro_rules! guard {
+        ($lock:expr, $method:ident) => {
+            Box::new($lock.ttl(HOUR).polling(RARELY).$method().await.expect("acquires"))
+        };
+    }
+
+    match kind {
+        "plain" => guard!(store.lock("x"), acquire),
+        "with a note" => guard!(store.lock("x").note("why"), acquire),
+        "fair" => guard!(store.lock("x").fair(), acquire),
+        "writer" => guard!(store.rwlock("x"), write),
+        "permit" => guard!(store.semaphore("x", 1), acquire),
+        "several" => guard!(store.lock_all(["x"]), acquire),
+        _ => unreachable!("{kind}"),
+    }
+}
+
+#[tokio::test]
+async fn release_wakes_the_waiter_of_each_kind_of_lock() {
+    for kind in ["plain", "with a note", "fair", "writer", "permit", "several"] {
+        let Some(world) = World::new() else { return };
+        let holder = acquire(world.process().await, kind).await;
+
+        world.proxy.clear_log();
+        let waiter = tokio::spawn(acquire(world.process().await, kind));
+        world.until_asleep(1).await;
+        assert!(!waiter.is_finished(), "{kind}");
+
+        drop(holder);
+        woken(waiter).await.expect(kind);
+    }
+}
+
+#[tokio::test]
+async fn downgrade_wakes_the_readers() {
+    let Some(world) = World::new() else { return };
+    let writer = world.process().await.rwlock("x").ttl(HOUR).write().await.expect("is free");
+    let mut readers = Vec::new();
+    for _ in 0..3 {
+        let table = world.process().await.rwlock("x").ttl(HOUR).polling(RARELY);
+        readers.push(tokio::spawn(async move { table.read().await }));
+    }
+    world.until_tickets(3).await;
+
+    let _still_reads = writer.downgrade().await.expect("is held");
+    for reader in readers {
+        assert!(woken(reader).await.expect("no panic").expect("acquires").is_held());
+    }
+}
+
+#[tokio::test]
+async fn withdrawal_wakes_the_waiter_behind_it() {
+    let Some(world) = World::new() else { return };
+    let own = world.process().await.semaphore("x", 3).ttl(HOUR).polling(RARELY);
+    let _held = own.acquire().await.expect("is free");
+    let other = world.process().await.semaphore("x", 3).ttl(HOUR).polling(RARELY);
+    let large = tokio::spawn(async move { other.acquire_many(3).await });
+    world.until_tickets(1).await;
+    // The only holder is in this waiter's own process. It waits for the other process's ticket alone.
+    let small = tokio::spawn(async move { own.acquire().await });
+    world.until_tickets(2).await;
+
+    large.abort();
+    assert!(woken(small).await.expect("no panic").expect("acquires").is_held());
+}
+
+#[tokio::test]
+async fn break_wakes_the_waiter() {
+    for kind in ["plain", "fair"] {
+        let Some(world) = World::new() else { return };
+        let _dead = acquire(world.process().await, kind).await;
+        world.proxy.clear_log();
+        let waiter = tokio::spawn(acquire(world.process().await, kind));
+        world.until_asleep(1).await;
+
+        world.lock().await.break_lease(Break::force().now()).await.expect("breaks");
+        woken(waiter).await.expect(kind);
+    }
+}
+
+/// Waiters with a note take no ticket. All of them race after each release, and the last one loses eleven times.
+#[tokio::test]
+async fn waiter_is_woken_however_many_races_it_has_lost() {
+    let Some(world) = World::new() else { return };
+    let mut holder = world.lock().await.acquire().await.expect("is free");
+    world.proxy.clear_log();
+    let mut waiters = FuturesUnordered::new();
+    for _ in 0..12 {
+        let lock = world.lock().await.note("takes no ticket");
+        waiters.push(tokio::spawn(async move { lock.acquire().await }));
+    }
+    world.until_asleep(12).await;
+
+    while !waiters.is_empty() {
+        holder.release().await.expect("releases");
+        let next = woken(waiters.next()).await.expect("one is left");
+        holder = next.expect("no panic").expect("acquires");
+    }
+}
+
+#[tokio::test]
+async fn waiter_is_woken_by_a_process_with_another_spelling_of_the_store() {
+    let Some(world) = World::new() else { return };
+    let holder = world.lock().await.acquire().await.expect("is free");
+    let url = world.url.replacen("s3:", "s3a:", 1);
+    let store = Store::builder(url).option("user_agent", "another").check_preconditions(false);
+
+    world.proxy.clear_log();
+    let waiter = tokio::spawn(acquire(store.open().await.expect("opens"), "fair"));
+    world.until_asleep(1).await;
+
+    holder.release().await.expect("releases");
+    woken(waiter).await.expect("no panic");
+}

@@ -1,0 +1,269 @@
+//! All spellings of one store lead to one record, and a spelling that could mean two places is refused.
+//!
+//! The tests look at the request that is really sent, and work out its bucket and key as the server would.
+
+use leaselock::{Error, ErrorKind, LockState, Quorum, Store, StoreBuilder};
+use leaselock_test_support::recorder::RecordingProxy;
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use url::Url;
+
+/// Prefixes as the store has them, without any encoding.
+const PREFIXES: [&str; 9] =
+    ["", "prod", "a/b/c", "s3", "lake/lake", "a.b/.c", "100%/a%2Fb", "a b+c&d=e", "é?#@:"];
+
+const S3_BUCKETS: [&str; 7] =
+    ["lake", "s3-team", "s3team", "my.lake", "s3.lake.s3", "dualstack", "0-9"];
+
+/// How a server reads a request. Each entry is the beginning of the URLs of a bucket, which `{b}` stands for.
+const AMAZON: &[&str] = &[
+    "https://s3.us-east-1.amazonaws.com/{b}/",
+    "https://{b}.s3.us-east-1.amazonaws.com/",
+    "https://s3.dualstack.us-east-1.amazonaws.com/{b}/",
+    "https://{b}.s3.dualstack.us-east-1.amazonaws.com/",
+];
+
+/// A store whose requests end at the proxy, and need no credentials.
+fn builder(proxy: &RecordingProxy, url: &str) -> StoreBuilder {
+    Store::builder(url).options(proxy.options()).option("skip_signature", "true")
+}
+
+/// The decoded URL from which a store reads the record of the lock `x`.
+async fn requested(proxy: &RecordingProxy, store: StoreBuilder) -> Result<String, Error> {
+    let refused = store.open().await?.lock("x").inspect().await.expect_err("is refused");
+    let urls = proxy.take_urls();
+    let url = urls.first().unwrap_or_else(|| panic!("no request was sent: {refused:#}"));
+    Ok(percent_decode_str(url).decode_utf8().expect("is UTF-8").into_owned())
+}
+
+/// Checks that each spelling leads to the `server`'s object for the bucket and the prefix. In a spelling, `{b}` stands
+/// for the bucket and `{p}` for the path of the prefix.
+async fn assert_one_record(spellings: &[&str], buckets: &[&str], server: &[&str]) {
+    let proxy = RecordingProxy::start().await;
+    // Buckets and prefixes are parsed independently, so each needs only a few partners.
+    let of_buckets = buckets.iter().flat_map(|bucket| [(*bucket, "prod"), (*bucket, "a/b")]);
+    let of_prefixes = PREFIXES.map(|prefix| (buckets[0], prefix));
+    let mut faults = Vec::new();
+
+    for (bucket, prefix) in of_buckets.chain(of_prefixes) {
+        let key = if prefix.is_empty() { "x.lock".to_owned() } else { format!("{prefix}/x.lock") };
+        let expected: Vec<_> = server.iter().map(|url| url.replace("{b}", bucket) + &key).collect();
+        let encoded = utf8_percent_encode(prefix, NON_ALPHANUMERIC).to_string().replace("%2F", "/");
+        let with_slash = format!("/{encoded}/").replace("//", "/");
+        let ways = [(format!("/{encoded}"), ""), (with_slash, ""), (String::new(), prefix)];
+
+        for spelling in spellings {
+            for (path, option) in &ways {
+                let url = spelling.replace("{b}", bucket).replace("{p}", path);
+                match requested(&proxy, builder(&proxy, &url).prefix(*option)).await {
+                    Ok(found) if expected.contains(&found) => {}
+                    Ok(found) => faults.push(format!("{url} with {option:?} reads {found}")),
+                    Err(error) => faults.push(format!("{url} is refused: {error:#}")),
+                }
+            }
+        }
+    }
+    assert!(faults.is_empty(), "{} faults:\n{}", faults.len(), faults.join("\n"));
+}
+
+#[tokio::test]
+async fn spellings_of_a_bucket_at_amazon_lead_to_one_record() {
+    let spellings = [
+        "s3://{b}{p}?region=us-east-1",
+        "s3a://{b}{p}?region=us-east-1&aws_virtual_hosted_style_request=true",
+        "https://s3.us-east-1.amazonaws.com/{b}{p}",
+        "https://s3.amazonaws.com/{b}{p}?region=us-east-1",
+        "https://{b}.s3.us-east-1.amazonaws.com{p}",
+        "https://{b}.s3.amazonaws.com{p}?region=us-east-1",
+        "https://{b}.s3.dualstack.us-east-1.amazonaws.com{p}",
+        "https://s3.dualstack.us-east-1.amazonaws.com/{b}{p}?virtual_hosted_style_request=true",
+        "s3://{b}{p}?endpoint=https://s3.us-east-1.amazonaws.com&virtual_hosted_style_request=1",
+        "s3://{b}{p}?endpoint=https://{b}.s3.us-east-1.amazonaws.com",
+    ];
+    assert_one_record(&spellings, &S3_BUCKETS, AMAZON).await;
+}
+
+#[tokio::test]
+async fn spellings_of_a_bucket_at_an_endpoint_lead_to_one_record() {
+    let spellings = [
+        "s3://{b}{p}?aws_endpoint=http://store.test:9000",
+        "s3://{b}{p}?aws_endpoint_url_s3=http://STORE.test:9000/",
+        "s3://{b}{p}?endpoint=http://store.test:9000&aws_virtual_hosted_style_request=true",
+        "s3://{b}{p}?endpoint=http://{b}.store.test:9000/&virtual_hosted_style_request=yes",
+        "https://{b}.s3.us-east-1.amazonaws.com{p}?endpoint_url=http://store.test:9000",
+    ];
+    let server = ["http://store.test:9000/{b}/", "http://{b}.store.test:9000/"];
+    assert_one_record(&spellings, &S3_BUCKETS, &server).await;
+}
+
+/// An IP address has no subdomains, and a host name has neither capitals nor underscores.
+#[tokio::test]
+async fn bucket_stays_in_the_path_if_the_host_cannot_have_it() {
+    let by_address = ["s3://{b}{p}?endpoint=http://127.0.0.1:9&virtual_hosted_style_request=true"];
+    assert_one_record(&by_address, &["lake", "127"], &["http://127.0.0.1:9/{b}/"]).await;
+
+    let by_name = ["s3://{b}{p}?endpoint=http://store.test&virtual_hosted_style_request=true"];
+    assert_one_record(&by_name, &["Old_Lake"], &["http://store.test/{b}/"]).await;
+}
+
+#[tokio::test]
+async fn bucket_may_have_the_name_of_its_server() {
+    let spellings = ["s3://{b}{p}?endpoint=http://locks.test&virtual_hosted_style_request=false"];
+    assert_one_record(&spellings, &["locks"], &["http://locks.test/{b}/"]).await;
+}
+
+#[tokio::test]
+async fn spellings_of_a_bucket_at_cloudflare_lead_to_one_record() {
+    let spellings = [
+        "https://account.r2.cloudflarestorage.com/{b}{p}",
+        "https://account.r2.cloudflarestorage.com/{b}{p}?virtual_hosted_style_request=true",
+        "s3://{b}{p}?endpoint=https://account.r2.cloudflarestorage.com",
+    ];
+    let server = [
+        "https://account.r2.cloudflarestorage.com/{b}/",
+        "https://{b}.account.r2.cloudflarestorage.com/",
+    ];
+    assert_one_record(&spellings, &["lake", "s3-team"], &server).await;
+}
+
+#[tokio::test]
+async fn spellings_of_a_container_at_azure_lead_to_one_record() {
+    let spellings = [
+        "az://{b}{p}?account_name=team",
+        "azure://{b}{p}?account_name=team",
+        "adl://{b}{p}?account_name=team",
+        "abfs://{b}{p}?account_name=team",
+        "abfss://{b}@team.dfs.core.windows.net{p}",
+        "abfs://{b}@team.blob.core.windows.net{p}",
+        "https://team.blob.core.windows.net/{b}{p}",
+        "https://team.dfs.core.windows.net/{b}{p}",
+        "az://{b}{p}?account_name=team&endpoint=https://team.blob.core.windows.net/",
+    ];
+    let server = ["https://team.blob.core.windows.net/{b}/"];
+    assert_one_record(&spellings, &["lake", "team", "s3-a", "$root"], &server).await;
+
+    let at_an_emulator = [
+        "az://{b}{p}?account_name=team&endpoint=http://store.test/team",
+        "az://{b}{p}?account_name=team&endpoint=http://store.test/team/",
+    ];
+    assert_one_record(&at_an_emulator, &["lake", "team"], &["http://store.test/team/{b}/"]).await;
+}
+
+#[tokio::test]
+async fn spellings_of_a_bucket_at_google_lead_to_one_record() {
+    let spellings = [
+        "gs://{b}{p}",
+        "gs://{b}{p}?base_url=https://storage.googleapis.com",
+        "gs://{b}{p}?google_base_url=https://storage.googleapis.com/",
+    ];
+    let server = ["https://storage.googleapis.com/{b}/"];
+    assert_one_record(&spellings, &["lake", "my.lake_1", "storage"], &server).await;
+}
+
+#[tokio::test]
+async fn spellings_of_a_directory_lead_to_one_record() {
+    // A directory store keeps `#` for its own files.
+    for prefix in PREFIXES.map(|prefix| prefix.replace('#', "")) {
+        let root = tempfile::tempdir().expect("a temporary directory");
+        let directory = root.path().join("store").join(&prefix);
+        std::fs::create_dir_all(&directory).expect("is created");
+        std::os::unix::fs::symlink(&directory, root.path().join("link")).expect("is created");
+        let url = Url::from_directory_path(&directory).expect("is absolute").to_string();
+        let root = root.path().display();
+
+        let store = leaselock::open(&url).await.expect("opens");
+        let _guard = store.lock("x").acquire().await.expect("is free");
+
+        for other in [
+            Store::builder(url.trim_end_matches('/')),
+            Store::builder(url.replace("file://", "file://localhost")),
+            Store::builder(url.replace("file://", "file:")),
+            Store::builder(format!("file://{root}//link/.")),
+            Store::builder(format!("file://{root}/store")).prefix(&prefix),
+        ] {
+            let spelling = format!("{other:?}");
+            let info = other.open().await.expect("opens").lock("x").inspect().await.expect("reads");
+            assert_eq!(info.state, LockState::Held, "{spelling}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn spelling_that_could_mean_two_places_is_refused() {
+    let proxy = RecordingProxy::start().await;
+    let mut faults = Vec::new();
+    for (url, explanation) in [
+        ("s3://store.test:9000/lake", "port"),
+        ("https://lake.s3.us-east-1.amazonaws.com:8443/prod", "port"),
+        ("gs://lake:443/prod", "port"),
+        ("s3://lake%2Fprod", "name"),
+        ("gs://lake%2Fprod", "name"),
+        ("az://lake%2Fprod?account_name=team", "name"),
+        ("https://s3.us-east-1.amazonaws.com/", "no bucket"),
+        ("https://s3.us-east-1.amazonaws.com//prod", "no bucket"),
+        ("https://s3.us-east-1.amazonaws.com/lake//prod", "prefix"),
+        ("s3://lake/a//b", "prefix"),
+        ("https://s3.us-east-1.amazonaws.com/lake/a\\b", "backslash"),
+        ("https://lake.s3-website.us-east-1.amazonaws.com/prod", "s3://BUCKET"),
+        ("https://lake.0123456789abcdef.r2.cloudflarestorage.com/prod", "s3://BUCKET"),
+        ("az://lake@team/prod?account_name=team", "CONTAINER@ACCOUNT"),
+        ("s3://lake/prod?endpoint=http://lake.store.test", "virtual_hosted_style_request"),
+        ("s3://lake/prod?endpoint=https://other.s3.us-east-1.amazonaws.com", "another bucket"),
+        ("s3://lake/prod?endpoint=https://account.r2.cloudflarestorage.com/lake", "twice"),
+        ("az://lake?account_name=team&endpoint=https://team.blob.core.windows.net/lake", "twice"),
+        ("gs://lake/prod?base_url=https://storage.googleapis.com/lake", "twice"),
+        ("gs://lake/prod?base_url=https://lake.storage.googleapis.com", "twice"),
+        ("s3://lake?endpoint=http://one.test&aws_endpoint=http://two.test", "contradict"),
+        ("az://lake?use_emulator=true&endpoint=http://store.test/team", "emulator"),
+    ] {
+        match builder(&proxy, url).open().await {
+            Ok(_) => faults.push(format!("{url} is accepted")),
+            Err(error) => {
+                let text = format!("{error:#} {}", error.hint().unwrap_or_default());
+                if error.kind() != ErrorKind::InvalidUrl || !text.contains(explanation) {
+                    faults.push(format!("{url}: {text}"));
+                }
+            }
+        }
+    }
+    assert!(faults.is_empty(), "{} faults:\n{}", faults.len(), faults.join("\n"));
+}
+
+/// Such a quorum would seem to survive the failure of one store, and would not.
+#[tokio::test]
+async fn quorum_refuses_two_spellings_of_one_store() {
+    let proxy = RecordingProxy::start().await;
+    let root = tempfile::tempdir().expect("a temporary directory");
+    std::os::unix::fs::symlink(root.path(), root.path().join("link")).expect("is created");
+    let directory = format!("file://{}", root.path().display());
+    let quorum = async |one: &str, other: &str| {
+        let mut stores = Vec::new();
+        for url in [one, other, "memory:///"] {
+            let is_local = url.starts_with("file:") || url.starts_with("memory:");
+            let store = if is_local { Store::builder(url) } else { builder(&proxy, url) };
+            stores.push(store.open().await.expect("opens"));
+        }
+        Quorum::new(stores)
+    };
+
+    for (one, other) in [
+        ("s3://lake/a", "s3://lake/b"),
+        ("s3://lake/a", "https://lake.s3.us-east-1.amazonaws.com/a"),
+        ("s3://lake?endpoint=http://store.test", "s3a://lake?aws_endpoint=http://store.test:80/"),
+        ("az://lake?account_name=team", "abfss://lake@team.dfs.core.windows.net"),
+        ("gs://lake", "gs://lake?base_url=https://storage.googleapis.com"),
+        (&directory, &format!("{directory}/link")),
+    ] {
+        let error = quorum(one, other).await.expect_err(other);
+        assert!(error.to_string().contains("listed twice"), "{error}");
+    }
+
+    for (one, other) in [
+        ("s3://lake", "s3://pond"),
+        ("s3://lake", "gs://lake"),
+        ("s3://lake?endpoint=http://one.test", "s3://lake?endpoint=http://two.test"),
+        ("az://lake?account_name=one", "az://lake?account_name=two"),
+        ("gs://lake?base_url=http://one.test", "gs://lake?base_url=http://two.test"),
+    ] {
+        quorum(one, other).await.expect(other);
+    }
+}
