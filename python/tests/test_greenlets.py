@@ -109,7 +109,8 @@ def test_forked_child_does_not_continue_a_wait(run):
     run("""
         def wait():
             try:
-                return store.lock("x").acquire().is_held
+                with store.lock("x") as guard:
+                    return guard.is_held
             except leaselock.Forked:
                 return "forked"
         if os.fork.__module__ == "gevent.os":
