@@ -130,7 +130,8 @@ impl AcquireRequest {
         if has_session && options.identity.is_some() {
             return invalid("a lock with an identity cannot be in a queue or a session".to_owned());
         }
-        match (options.ttl, self.session.as_ref().map(|session| session.state.terms.ttl)) {
+        match (options.rounded_ttl(), self.session.as_ref().map(|session| session.state.terms.ttl))
+        {
             (Some(own), Some(ttl)) if own != ttl => {
                 invalid(format!("the TTL is {own:?}, but the session has {ttl:?}"))
             }

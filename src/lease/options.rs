@@ -86,15 +86,19 @@ pub(crate) fn usual_request(ttl: Duration) -> Duration {
 }
 
 impl LockOptions {
+    /// The TTL that was given, as it would be on record.
+    pub(crate) fn rounded_ttl(&self) -> Option<Duration> {
+        self.ttl.map(round_to_milliseconds)
+    }
+
     /// Checks the options, and adds defaults.
     ///
     /// # Errors
     /// [`InvalidOptions`](ErrorKind::InvalidOptions). If two options contradict each other, the message has
     /// both values.
     pub fn check(&self) -> Result<LeaseConfig> {
-        let ttl = self.ttl.unwrap_or(DEFAULT_TTL);
+        let ttl = self.rounded_ttl().unwrap_or(DEFAULT_TTL);
         within("the TTL", ttl, MIN_TTL, MAX_TTL)?;
-        whole_milliseconds("the TTL", ttl)?;
         let usual_request = usual_request(ttl);
         let renew_every = self.renew_every.unwrap_or_else(|| default_renewal(ttl));
         let with_jitter = renew_every.saturating_add(renew_every / 10);
@@ -159,20 +163,21 @@ fn identity_of_this_process(name: String) -> Identity {
     Identity { name, process }
 }
 
-/// Checks the retention of a result.
+/// Checks the retention of a result, and returns it as it would be on record.
 ///
 /// # Errors
 /// [`InvalidOptions`](ErrorKind::InvalidOptions), with the bound in the message.
-pub(crate) fn check_retention(time: Duration) -> Result<()> {
+pub(crate) fn check_retention(time: Duration) -> Result<Duration> {
+    let time = round_to_milliseconds(time);
     within("the retention", time, MIN_RETENTION, MAX_RETENTION)?;
-    whole_milliseconds("the retention", time)
+    Ok(time)
 }
 
-fn whole_milliseconds(what: &str, time: Duration) -> Result<()> {
-    if time.subsec_nanos().is_multiple_of(1_000_000) {
-        return Ok(());
-    }
-    invalid(format!("{what} {time:?} is finer than a millisecond"))
+/// The nearest whole number of milliseconds. Records store no finer times, and a holder has to count with exactly
+/// the time that others read there.
+fn round_to_milliseconds(time: Duration) -> Duration {
+    let time = time.saturating_add(MILLISECOND / 2);
+    Duration::new(time.as_secs(), time.subsec_millis() * 1_000_000)
 }
 
 /// A third of the TTL, so that two renewals may fail. Short TTLs renew every 2 s, but at least every two
@@ -329,8 +334,18 @@ mod tests {
             let text = refusal(|it| it.ttl = Some(ttl));
             assert!(text.contains(bound), "{text}");
         }
-        let ttl = Some(Duration::from_micros(1_000_500));
-        assert!(refusal(|it| it.ttl = ttl).contains("millisecond"));
+        assert!(refusal(|it| it.ttl = Some(Duration::MAX)).contains("at most 86400s"));
+    }
+
+    #[test]
+    fn times_on_record_are_rounded_to_the_nearest_millisecond() {
+        for (micros, millis) in [(6_052_499, 6052), (6_052_500, 6053), (999_999, 1000)] {
+            let given = Duration::from_micros(micros);
+            let rounded = Duration::from_millis(millis);
+            let options = LockOptions { ttl: Some(given), ..LockOptions::default() };
+            assert_eq!(options.check().unwrap().ttl, rounded);
+            assert_eq!(check_retention(given).unwrap(), rounded);
+        }
     }
 
     #[test]

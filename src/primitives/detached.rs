@@ -200,7 +200,7 @@ fn on_record<'a>(
 
 /// The options with the TTL on record, by which others judge the lease.
 fn terms_of(options: &LockOptions, lease: &Lease) -> Result<LeaseConfig> {
-    if let Some(ttl) = options.ttl.filter(|ttl| *ttl != lease.ttl) {
+    if let Some(ttl) = options.rounded_ttl().filter(|ttl| *ttl != lease.ttl) {
         let message = format!("the TTL is {ttl:?}, but the lease has {:?}", lease.ttl);
         return Err(Error::new(ErrorKind::InvalidOptions, message));
     }

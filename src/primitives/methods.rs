@@ -15,7 +15,7 @@ macro_rules! setters {
 /// The [`setters`] with these names.
 macro_rules! common_setters {
     (ttl) => { $crate::primitives::methods::setters! {
-        /// How long the lease lasts without renewal: 1 s to 24 h, in whole milliseconds. Default: 30 s.
+        /// How long the lease lasts without renewal: 1 s to 24 h, rounded to milliseconds. Default: 30 s.
         ///
         /// A crashed holder blocks others for about this long. A shorter TTL costs more requests, and
         /// survives only shorter outages.

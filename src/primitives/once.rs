@@ -136,7 +136,7 @@ impl Once {
     }
 
     /// How long a result that this handle records stays valid, before the work may run again: 1 s to 100
-    /// years, in whole milliseconds. Default: forever. All callers use the retention on record.
+    /// years, rounded to milliseconds. Default: forever. All callers use the retention on record.
     ///
     /// The store's clock decides, with a margin of 3 s if its times are coarse. The wall clock must agree.
     /// If the store's time is unknown, results stay forever. An expired result is not deleted: it stays in the
@@ -278,7 +278,7 @@ impl Once {
     }
 
     async fn contend(&self, limit: Wait) -> Result<Start> {
-        self.retention.map_or(Ok(()), check_retention)?;
+        let retention = self.retention.map(check_retention).transpose()?;
         if self.is_called_by_own_work() {
             let message = format!(
                 "the work of {:?} calls that key again, and would wait for itself",
@@ -291,7 +291,7 @@ impl Once {
         match self.target.acquire(&self.options, limit).await? {
             AcquireOutcome::Acquired(guard) => {
                 let fingerprint = self.fingerprint.clone();
-                Ok(Start::Run(Run { guard, retention: self.retention, fingerprint }))
+                Ok(Start::Run(Run { guard, retention, fingerprint }))
             }
             AcquireOutcome::Done(done) => {
                 let done = Completed::from(*done);
