@@ -437,5 +437,13 @@ pub(crate) fn lost_or_ended(loss: Option<LossReason>) -> Error {
 }
 
 pub(crate) fn lost(reason: &LossReason) -> Error {
-    Error::new(ErrorKind::Lost, format!("the lease is lost: {reason}"))
+    Error::new(ErrorKind::Lost, format!("the lease is lost: {reason}")).with_detail(reason.clone())
+}
+
+impl Error {
+    /// Why the lease was lost, if this error is [`Lost`](ErrorKind::Lost). A lease that was released has no such
+    /// reason.
+    pub fn loss_reason(&self) -> Option<&LossReason> {
+        self.detail()
+    }
 }

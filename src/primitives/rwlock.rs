@@ -118,8 +118,15 @@ impl RwLockWriteGuard {
     /// # Cancel safety
     /// Dropping the future releases the lock in the background.
     pub async fn downgrade(self) -> Result<LockGuard> {
-        self.0.order(Order::Downgrade).await?;
+        self.downgrade_in_place().await?;
         Ok(self.0)
+    }
+
+    // For the Python package, where a `with` block keeps the guard. From this call on, whatever its result, the
+    // guard only proves that no other writer holds the lock, which its type no longer shows.
+    #[doc(hidden)]
+    pub async fn downgrade_in_place(&self) -> Result<()> {
+        self.0.order(Order::Downgrade).await
     }
 
     /// Releases the lock: see [`LockGuard::release`].
