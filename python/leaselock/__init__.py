@@ -22,6 +22,7 @@ from __future__ import annotations
 
 import atexit
 import os
+import sys
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # The import of typing would take longer than all others.
@@ -29,7 +30,15 @@ if TYPE_CHECKING:  # The import of typing would take longer than all others.
 
     from ._leaselock import ObjectStore
 
-from . import _leaselock, _methods  # noqa: F401 (adds methods to the native classes)
+from . import _leaselock
+
+# Temporal's sandbox, reloaders and test runners import a package again. The native classes exist only once in a
+# process, so a later import gets the modules of the first. Otherwise there would be two classes `Timeout`, and an
+# `except` clause would miss one of them.
+_is_first_import = "modules" not in _leaselock.first_import
+sys.modules.update(_leaselock.first_import.get("modules", {}))
+
+from . import _methods  # noqa: F401 (adds methods to the native classes)
 from ._leaselock import (
     Barrier as Barrier,
     Claimed as Claimed,
@@ -54,7 +63,7 @@ from ._once import Once as Once
 from .errors import *  # noqa: F403
 
 if not TYPE_CHECKING:  # Type checkers take the names from the imports.
-    __all__ = [name for name, value in list(globals().items()) if isinstance(value, type)]
+    __all__ = [name for name, value in list(globals().items()) if isinstance(value, type) and name[0] != "_"]
     __all__ += ["__version__", "escape", "log_level", "open"]
 
 
@@ -138,7 +147,12 @@ class _Exit:
 
 # help() would show them as quoted texts.
 open.__annotations__ = log_level.__annotations__ = {}
-atexit.register(_Exit())
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_leaselock.forked)
-log_level(30)
+
+if _is_first_import:
+    atexit.register(_Exit())
+    if hasattr(os, "register_at_fork"):
+        os.register_at_fork(after_in_child=_leaselock.forked)
+    log_level(30)
+    _leaselock.first_import["modules"] = {
+        name: sys.modules[name] for name in list(sys.modules) if name.partition(".")[0] == __name__
+    }

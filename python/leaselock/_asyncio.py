@@ -58,11 +58,20 @@ async def acquired(lock: _leaselock.Lock, call: _leaselock.Call, in_block: bool 
         lock._warn_of_own_wait([id(task) for task in asyncio.all_tasks() if task is not waiting])
 
     warning = asyncio.get_running_loop().call_later(OWN_WAIT, warn)
+    guard = None
     try:
-        guard = await call.start()
-    finally:
-        warning.cancel()
-    return lock._keep(guard, in_block)
+        try:
+            guard = await call.start()
+        finally:
+            warning.cancel()
+        if guard:
+            lock._keep(guard, in_block)
+        return guard
+    except BaseException:
+        # For example Ctrl-C. The caller does not get the guard, so nothing else would release it.
+        if guard:
+            lock._abandon(guard)
+        raise
 
 
 async def enter_lock(self: _leaselock.Lock) -> Any:
@@ -89,7 +98,7 @@ async def run_async(self: _leaselock.Leased, work: Awaitable[T]) -> T:
     """Await `work` and return its result.
 
     If the lease ends, cancel `work` and raise `Lost`. A shutdown ends it
-    too. Work goes on unwatched after `release`, `detach` or `downgrade`.
+    too. Work goes on unwatched after `release` or `detach`.
     """
     import asyncio
 
@@ -156,7 +165,7 @@ async def lead_async(
     `Unavailable` if the store does not respond for 30 s during a campaign.
     """
     while True:
-        guard: _leaselock.Guard = await acquired(self, self._acquire(forever=True))
+        guard: _leaselock.Guard = await acquired(self, self._acquire(timeout=-1))
         try:
             result = await run_async(guard, work(guard))
         except GeneratorExit:  # The event loop has ended, so nothing can be awaited.

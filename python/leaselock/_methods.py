@@ -9,6 +9,9 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Callable
 
+    #: A blocking method, and the one that returns a coroutine.
+    Forms = tuple[Callable[..., Any], Callable[..., Any]]
+
 # These native methods return a Call that has not begun. Each becomes a blocking method, and a coroutine with the
 # suffix `_async`.
 CALLS = {
@@ -32,31 +35,59 @@ CALLS = {
 ACQUISITIONS = "acquire try_acquire resume"
 
 
-def add_two_forms(
-    kind: type, name: str, wait: Callable[[Any, Any], Any], awaited: Callable[[Any, Any], Any]
-) -> None:
-    call = getattr(kind, name)
-
+def forms_of_call(begin: Callable[..., native.Call]) -> Forms:
     def blocking(self: Any, *arguments: Any, **options: Any) -> Any:
-        return wait(self, call(self, *arguments, **options))
+        # No variable may name the call. A traceback would keep it alive, and with it a lease that it was to release.
+        return begin(self, *arguments, **options).wait()
 
     def coroutine(self: Any, *arguments: Any, **options: Any) -> Any:
-        return awaited(self, call(self, *arguments, **options))
+        return _asyncio.awaited(begin(self, *arguments, **options))
 
+    return blocking, coroutine
+
+
+def forms_of_acquisition(begin: Callable[..., native.Call]) -> Forms:
+    def blocking(self: native.Lock, *arguments: Any, **options: Any) -> Any:
+        guard = None
+        try:
+            guard = self._wait(begin(self, *arguments, **options))
+            if guard:
+                self._keep(guard, False)
+            return guard
+        except BaseException:
+            # Ctrl-C, or the exception that cancels this thread, can come after any call. The caller does not get the
+            # guard then, so nothing else would release it.
+            if guard:
+                self._abandon(guard)
+            raise
+
+    def coroutine(self: native.Lock, *arguments: Any, **options: Any) -> Any:
+        return _asyncio.acquired(self, begin(self, *arguments, **options))
+
+    return blocking, coroutine
+
+
+def add_two_forms(kind: type, name: str, forms_of: Callable[[Any], Forms]) -> None:
+    # If this module runs again, the class already has the blocking form in place of the native method.
+    method = getattr(kind, name)
+    begin = getattr(method, "__wrapped__", method)
+
+    blocking, coroutine = forms_of(begin)
     coroutine.__doc__ = f"`{name}` as a coroutine."
-    blocking.__doc__ = call.__doc__
+    blocking.__doc__ = begin.__doc__
     for form, form_name in (blocking, name), (coroutine, f"{name}_async"):
-        form.__name__, form.__qualname__ = form_name, f"{kind.__name__}.{form_name}"
-        form.__dict__["__wrapped__"] = call  # help() takes the signature from there.
+        form.__name__ = form_name
+        form.__qualname__ = f"{kind.__name__}.{form_name}"
+        form.__dict__["__wrapped__"] = begin  # help() takes the signature from there.
         setattr(kind, form_name, form)
 
 
 for kind, names in CALLS.items():
     for name in names.split():
-        add_two_forms(kind, name, lambda _, call: call.wait(), lambda _, call: _asyncio.awaited(call))
-native.Lock._acquire = native.Lock.acquire  # type: ignore[method-assign, assignment]
+        add_two_forms(kind, name, forms_of_call)
 for name in ACQUISITIONS.split():
-    add_two_forms(native.Lock, name, native.Lock._wait, _asyncio.acquired)
+    add_two_forms(native.Lock, name, forms_of_acquisition)
+native.Lock._acquire = vars(native.Lock.acquire)["__wrapped__"]  # type: ignore[method-assign]
 
 for kind, name, method in [
     (native.Guard, "run_async", _asyncio.run_async),

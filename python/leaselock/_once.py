@@ -7,6 +7,7 @@ from contextvars import ContextVar
 from ._decorators import Decorated, refuse_generator
 from ._leaselock import NativeOnce
 from ._names import fields_of
+from ._reload import keep_first_classes
 from .errors import Deadlock, InvalidName
 
 TYPE_CHECKING = False
@@ -149,12 +150,14 @@ class Once(NativeOnce):
 
     def _run(self, work: Callable[[Run], T]) -> T:
         self._check_for_own_wait()
-        run = self.start()
-        if isinstance(run, dict):
-            recorded: T = run["result"]
+        # No function is called until the block has begun. Python raises the exception that cancels a thread after a
+        # call, and its traceback would keep the run alive with nobody to end it.
+        started: Any = self.start()
+        if started.__class__ is dict:
+            recorded: T = started["result"]
             return recorded
 
-        with run:
+        with started as run:
             entered = ENCLOSING_RUNS.set((*ENCLOSING_RUNS.get(), (self, run, present_worker())))
             try:
                 result = refuse_coroutine(work(run))
@@ -231,3 +234,5 @@ def refuse_coroutine(result: T) -> T:
 
 for _method in (Once.__init__, Once.run, Once.run_async, Once.__call__, Once.__reduce__):
     _method.__annotations__ = {}  # help() would show them as quoted texts.
+
+keep_first_classes(globals())

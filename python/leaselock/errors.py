@@ -4,6 +4,14 @@ All derive from `LeaselockError`, and from the matching exception of
 Python if there is one.
 """
 
+from __future__ import annotations
+
+from . import _reload
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
 
 class LeaselockError(Exception):
     """The base of all errors of leaselock."""
@@ -15,11 +23,25 @@ class LeaselockError(Exception):
 
 
 class Timeout(LeaselockError, TimeoutError):
-    """The lock stayed busy until the timeout. The message names the holder."""
+    """The lock stayed busy until the timeout.
+
+    `holder` is a dict like the `holders` of `Lock.inspect`: of several, the
+    one that came first. It is None for a latch, or if only earlier waiters
+    were in the way.
+    """
+
+    holder: dict[str, Any] | None = None
 
 
 class Lost(LeaselockError):
-    """The lease has expired, or was taken over, force-released or released."""
+    """The lease has expired, or was taken over, force-released or released.
+
+    `reason` is a word for programs, such as "expired", "unreachable",
+    "taken_over" or "broken"; docs/GUARANTEES.md lists all. It is "released"
+    if the program, a shutdown or the end of a session released the lease.
+    """
+
+    reason: str = "released"
 
 
 class ResultMissing(LeaselockError):
@@ -38,7 +60,7 @@ class Deadlock(LeaselockError, RuntimeError):
 
 
 class Forked(LeaselockError, RuntimeError):
-    """A forked child has used a guard, session or run of its parent."""
+    """A forked child has used a lease or an identity of its parent."""
 
 
 class InvalidName(LeaselockError, ValueError):
@@ -115,3 +137,7 @@ class OutsideRoot(LeaselockError):
 
 class ShutDown(LeaselockError):
     """The store was shut down."""
+
+
+# This must stay below the last class.
+_reload.keep_first_classes(globals())

@@ -18,17 +18,17 @@ impl<'py> FromPyObject<'_, 'py> for Seconds {
 
     fn extract(value: Borrowed<'_, 'py, PyAny>) -> PyResult<Self> {
         if value.is_instance_of::<PyBool>() {
-            // `acquire(False)` of other locks does not wait. Here it would wait for 0 s.
-            let message = "expected seconds, not a bool: use try_acquire() to avoid waiting";
+            // Python would take True for one second.
+            let message = "expected seconds, not a bool: use blocking=False or try_acquire() to avoid waiting";
             return Err(PyTypeError::new_err(message));
         }
-        let seconds: f64 = match value.extract() {
-            Ok(seconds) => seconds,
-            Err(_) => value
-                .call_method0("total_seconds")
-                .and_then(|seconds| seconds.extract())
-                .map_err(|_| expected("a number of seconds or a timedelta", &value))?,
+        let seconds = match value.getattr_opt("total_seconds")? {
+            Some(total_seconds) => total_seconds.call0()?.extract(),
+            None => value.extract(),
         };
+        let seconds: f64 = seconds
+            .map_err(|error| expected("a number of seconds or a timedelta", &value, error))?;
+
         // Microseconds, as in timedelta: 0.1 is exactly 100 ms.
         let micros = (seconds * 1e6).round();
         if !(0.0..1e18).contains(&micros) {
@@ -90,11 +90,15 @@ pub(crate) fn bytes(value: &Bound<'_, PyAny>) -> PyResult<Bytes> {
     // `bytes(value)` would also accept numbers and lists.
     let buffers = value.py().import("builtins")?.getattr("memoryview")?;
     let copy = buffers.call1((value,)).and_then(|buffer| buffer.call_method0("tobytes"));
-    let copy = copy.map_err(|_| expected("bytes", value))?;
+    let copy = copy.map_err(|error| expected("bytes", value, error))?;
     Ok(Bytes::copy_from_slice(copy.cast::<PyBytes>()?.as_bytes()))
 }
 
-fn expected(what: &str, value: &Bound<'_, PyAny>) -> PyErr {
+/// Words the `TypeError` of a conversion. Any other exception stays as it is, because it may cancel the thread.
+fn expected(what: &str, value: &Bound<'_, PyAny>, error: PyErr) -> PyErr {
+    if !error.is_instance_of::<PyTypeError>(value.py()) {
+        return error;
+    }
     let kind = value.get_type().name();
     let kind = kind.map_or_else(|_| "another type".to_owned(), |name| name.to_string());
     PyTypeError::new_err(format!("expected {what}, not {kind}"))

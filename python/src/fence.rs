@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use leaselock::fencing;
 use object_store::{Attribute, Attributes};
-use pyo3::exceptions::{PyRuntimeError, PyValueError};
+use pyo3::exceptions::{PyRuntimeError, PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use tokio::sync::Mutex;
@@ -50,7 +50,7 @@ pub(crate) fn attributes(
 
 /// Writes objects with the token of a guard. The store then refuses late
 /// writes of earlier holders.
-#[pyclass(frozen, module = "leaselock")]
+#[pyclass(frozen, weakref, module = "leaselock")]
 #[derive(Debug)]
 pub(crate) struct Fence(pub(crate) ForkLocal<fencing::Fence>);
 
@@ -60,8 +60,20 @@ impl Fence {
     }
 }
 
+/// Why `what` cannot be pickled, and what to do instead.
+fn unpicklable(what: &str) -> PyErr {
+    PyTypeError::new_err(format!(
+        "{what} belongs to its process: let the tasks return their data and write it here, pass guard.token \
+         to them, or get a lease and a fence in each process"
+    ))
+}
+
 #[pymethods]
 impl Fence {
+    fn __reduce__(_slf: &Bound<'_, Self>) -> PyResult<()> {
+        Err(unpicklable("a fence"))
+    }
+
     /// The token that is written.
     #[getter]
     fn token(&self) -> PyResult<u64> {
@@ -96,7 +108,7 @@ impl Fence {
 }
 
 /// An object that was claimed, with its content at that time.
-#[pyclass(frozen, module = "leaselock")]
+#[pyclass(frozen, weakref, module = "leaselock")]
 #[derive(Debug)]
 pub(crate) struct Claimed {
     /// The path of the object.
@@ -117,6 +129,10 @@ impl Claimed {
 
 #[pymethods]
 impl Claimed {
+    fn __reduce__(&self) -> PyResult<()> {
+        Err(unpicklable(&format!("the claim of {}", self.path)))
+    }
+
     /// The content: bytes, or None before the first write. Raises
     /// `RuntimeError` during a write.
     #[getter]
@@ -138,7 +154,7 @@ impl Claimed {
 /// Objects on a store. Paths begin where the names of locks begin: below
 /// the URL and the prefix of the store. Use the `fence` of a guard to write
 /// objects that a lock protects.
-#[pyclass(frozen, module = "leaselock")]
+#[pyclass(frozen, weakref, module = "leaselock")]
 #[derive(Debug)]
 pub(crate) struct Objects(pub(crate) Arc<SharedStore>);
 

@@ -28,7 +28,7 @@ use crate::request::Request;
 use crate::{errors, gil};
 
 /// A lock that was acquired. It is held as long as `is_held` is true.
-#[pyclass(frozen, extends = Leased, subclass, weakref, module = "leaselock")]
+#[pyclass(frozen, extends = Leased, subclass, module = "leaselock")]
 #[derive(Debug)]
 pub(crate) struct Guard {
     /// The name of the lock. Several names are separated by commas.
@@ -50,6 +50,8 @@ pub(crate) struct Guard {
     is_released: Arc<RwLock<bool>>,
     /// Whether a program has received the guard. A cancelled call drops it before.
     is_delivered: AtomicBool,
+    /// Whether a writer has become a reader.
+    is_downgraded: AtomicBool,
 }
 
 /// What a guard can ask of the store while it is held.
@@ -57,6 +59,7 @@ enum GuardRequest {
     Renew,
     SetPayload(Payload),
     Confirm,
+    Downgrade,
 }
 
 impl Drop for Guard {
@@ -112,6 +115,7 @@ impl Guard {
             held: ForkLocalSlot::new(Arc::new(held)),
             is_released: Arc::default(),
             is_delivered: AtomicBool::new(false),
+            is_downgraded: AtomicBool::new(false),
         })
     }
 
@@ -195,25 +199,43 @@ impl Guard {
         })
     }
 
-    fn send(&self, held: &Arc<Held>, request: GuardRequest) -> Call {
+    /// Sends a request. The answer is `None` if the guard was released first.
+    fn answer(
+        &self,
+        held: &Arc<Held>,
+        request: GuardRequest,
+    ) -> impl Future<Output = Option<leaselock::Result<()>>> + use<> {
         // A call that nothing awaits must not prevent the release.
         let held = Arc::downgrade(held);
-        let (is_released, lease) = (Arc::clone(&self.is_released), Arc::clone(&self.lease));
-        let work = async move {
+        let is_released = Arc::clone(&self.is_released);
+        async move {
             let _renewing = is_released.read().await;
             let held = held.upgrade()?;
+            if let (Held::Write(writer), GuardRequest::Downgrade) = (&*held, &request) {
+                return Some(writer.downgrade_in_place().await);
+            }
             Some(match (held.one_or_all(), request) {
                 (Ok(guard), GuardRequest::Renew) => guard.renew().await,
                 (Ok(guard), GuardRequest::SetPayload(payload)) => guard.set_payload(payload).await,
                 (Ok(guard), GuardRequest::Confirm) => guard.confirm().await,
+                (_, GuardRequest::Downgrade) => unreachable!("only writers are downgraded"),
                 // Several locks have no other request.
                 (Err(guard), _) => guard.confirm().await,
             })
-        };
-        Call::raw(work, move |py, answer| match answer {
+        }
+    }
+
+    fn send(&self, held: &Arc<Held>, request: GuardRequest) -> Call {
+        let lease = Arc::clone(&self.lease);
+        Call::raw(self.answer(held, request), move |py, answer| match answer {
             Some(answer) => answer.map(|()| py.None()).map_err(errors::raise),
             None => Err(lease.over()),
         })
+    }
+
+    /// Whether a shutdown or the end of its session has released the lock, and not the program.
+    fn has_ended_early(&self) -> bool {
+        self.lease.is_released() && !self._is_given_up()
     }
 }
 
@@ -301,8 +323,12 @@ impl Guard {
 
     /// Releases the lock, with one write. Returns whether the store has
     /// confirmed it; otherwise the lease expires. Raises `Lost` if the lease
-    /// was lost before. A second release returns the same.
+    /// was lost before, or if a shutdown or the end of its session has released
+    /// it. A second release returns the same.
     pub(crate) fn release(&self) -> PyResult<Call> {
+        if self.has_ended_early() {
+            return Ok(self.lease.report_early_end());
+        }
         Ok(Call::raw(self.release_once()?, |_, release| lease::released(release, false)))
     }
 
@@ -318,7 +344,7 @@ impl Guard {
     }
 
     /// Releases the lock in the background.
-    fn _abandon(&self) {
+    pub(crate) fn _abandon(&self) {
         drop(self.held.lock().take());
     }
 
@@ -363,16 +389,22 @@ impl Guard {
         Ok(Fence(ForkLocal::new(fence.attributes(attributes))))
     }
 
-    /// Turns a writer into a reader, and returns the new guard. No other writer
-    /// can come in between. This guard has ended then.
-    fn downgrade(&self) -> PyResult<Call> {
-        if !matches!(*self.held_one("downgrade")?, Held::Write(_)) {
+    /// Turns this writer into a reader, and returns the same guard. No other
+    /// writer can come in between, and its `with` block still releases it.
+    /// Raises `Lost` if the lease has ended. After any other exception, or a
+    /// cancellation, readers may have entered: do not write any more.
+    fn downgrade(slf: &Bound<'_, Self>) -> PyResult<Call> {
+        let held = slf.get().held_one("downgrade")?;
+        if !matches!(*held, Held::Write(_)) || slf.get().is_downgraded.load(Ordering::Relaxed) {
             return Err(PyTypeError::new_err("only a writer can become a reader"));
         }
-        let Held::Write(guard) = self.take()? else { return Err(self.lease.over()) };
-        let (name, store) = (self.name.clone(), Arc::clone(&self.store));
-        Ok(Call::new(guard.downgrade(), |py, reader| {
-            Py::new(py, Self::of(name, store, false, Held::Lock(reader)))
+
+        let answer = slf.get().answer(&held, GuardRequest::Downgrade);
+        let guard = slf.clone().unbind();
+        Ok(Call::raw(answer, move |_, answer| {
+            answer.ok_or_else(|| guard.get().lease.over())?.map_err(errors::raise)?;
+            guard.get().is_downgraded.store(true, Ordering::Relaxed);
+            Ok(guard)
         }))
     }
 
@@ -414,11 +446,14 @@ impl Guard {
 
     /// Releases the lock at the end of a block. An exception of the block matters more than an error here.
     pub(crate) fn _leave(&self, raised: bool) -> PyResult<Call> {
-        let release = match self.release_once() {
-            Err(_) if raised => return Ok(Call::done(async { Ok(()) })),
-            release => release?,
-        };
-        Ok(Call::raw(release, move |py, release| {
+        let is_of_parent = self.lease.phase().is_none();
+        if raised && is_of_parent {
+            return Ok(Call::done(async { Ok(()) }));
+        }
+        if !raised && self.has_ended_early() {
+            return Ok(self.lease.report_early_end());
+        }
+        Ok(Call::raw(self.release_once()?, move |py, release| {
             lease::released(release, raised).map(|_| py.None())
         }))
     }

@@ -18,26 +18,7 @@ pub(crate) enum Held {
     Shard(Shard),
 }
 
-/// A guard, or a text that says who holds the lock.
-pub(crate) type Acquired = Result<Held, String>;
-
 impl Held {
-    /// Tells a busy lock from the other errors of an acquisition.
-    pub(crate) fn of<G>(
-        attempt: leaselock::Result<G>,
-        held: fn(G) -> Self,
-    ) -> leaselock::Result<Acquired> {
-        let error = match attempt {
-            Ok(guard) => return Ok(Ok(held(guard))),
-            Err(error) => error,
-        };
-        match (error.holder(), error.lock_info()) {
-            (Some(holder), _) => Ok(Err(format!("it is held by {}", holder.owner))),
-            (None, Some(info)) => Ok(Err(format!("it is {}", info.state))),
-            (None, None) => Err(error),
-        }
-    }
-
     /// The guard of one lock, or the guard of several.
     pub(crate) fn one_or_all(&self) -> Result<&LockGuard, &MultiLockGuard> {
         match self {

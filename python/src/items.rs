@@ -13,7 +13,7 @@ use crate::errors;
 use crate::forks::ForkLocal;
 
 /// An iterator for `for` and for `async for`.
-#[pyclass(frozen, module = "leaselock")]
+#[pyclass(frozen, weakref, module = "leaselock")]
 pub(crate) struct Items(ForkLocal<Arc<Mutex<BoxStream<'static, Reply>>>>);
 
 impl Items {

@@ -1,33 +1,49 @@
 //! The guards that a `Lock` keeps until they are released, and who has acquired them.
 
 use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
+use std::thread::{self, ThreadId};
 
 use pyo3::prelude::*;
 
-use crate::greenlets::{Greenlet, loaded};
+use crate::greenlets::{Greenlet, call_loaded};
 use crate::guard::Guard;
 use crate::lease::Lease;
 use crate::origin::SharedStore;
 use crate::request::Request;
 
-/// A thread or greenlet, and its asyncio task or 0. Both are numbers that Python's `id` and `get_ident` return.
+/// Who has acquired a guard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Owner {
-    pub(crate) thread: usize,
+    pub(crate) thread: Thread,
+    /// Python's `id` of the asyncio task, or 0 outside of one.
     pub(crate) task: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Thread {
+    Native(ThreadId),
+    /// Python's `id` of a greenlet.
+    Green(usize),
 }
 
 impl Owner {
     /// The thread and the task that run now.
+    ///
+    /// # Errors
+    /// This can run Python code, and so raise the exception that cancels the thread.
     pub(crate) fn present(py: Python<'_>) -> PyResult<Self> {
-        let thread = match Greenlet::present(py).and_then(|greenlet| greenlet.id()) {
-            Some(greenlet) => greenlet,
-            None => py.import("threading")?.call_method0("get_ident")?.extract()?,
+        let greenlet = match Greenlet::present(py)? {
+            Some(greenlet) => greenlet.id()?,
+            None => None,
         };
-        // This raises an exception outside of an event loop.
-        let task = loaded(py, "asyncio", "current_task").and_then(|task| task.call0().ok());
-        let task = task.filter(|task| !task.is_none()).map_or(0, |task| task.as_ptr() as usize);
-        Ok(Self { thread, task })
+        let thread = greenlet.map_or_else(|| Thread::Native(thread::current().id()), Thread::Green);
+
+        // Outside of an event loop, `current_task` raises an exception that we could not tell from a cancellation.
+        let task = match call_loaded(py, "asyncio", "_get_running_loop")? {
+            Some(_) => call_loaded(py, "asyncio", "current_task")?,
+            None => None,
+        };
+        Ok(Self { thread, task: task.map_or(0, |task| task.as_ptr() as usize) })
     }
 }
 
@@ -58,6 +74,11 @@ impl KeptGuards {
         drop(over);
     }
 
+    /// Stops keeping `guard`. The caller still has it, so no Python code runs while the list is locked.
+    pub(crate) fn remove(&self, guard: &Bound<'_, Guard>) {
+        self.lock().retain(|kept| !kept.guard.is(guard));
+    }
+
     pub(crate) fn is_held(&self) -> bool {
         self.lock().iter().any(|kept| kept.guard.get().lease.is_held())
     }
@@ -81,12 +102,12 @@ impl KeptGuards {
 
     /// The guard of the last block that `owner` has entered. Another thread or task can leave a block, as
     /// generators do; it gets the last guard that is held.
-    pub(crate) fn leave_block(&self, owner: Option<Owner>) -> Option<Py<Guard>> {
+    pub(crate) fn leave_block(&self, owner: Owner) -> Option<Py<Guard>> {
         let mut kept = self.lock();
         let last = |test: &dyn Fn(&KeptGuard) -> bool| {
             kept.iter().rposition(|kept| kept.in_block && test(kept))
         };
-        let place = last(&|kept| Some(kept.owner) == owner)
+        let place = last(&|kept| kept.owner == owner)
             .or_else(|| last(&|kept| kept.guard.get().lease.is_held()))
             .or_else(|| last(&|_| true))?;
         Some(kept.remove(place).guard)

@@ -10,7 +10,7 @@ use crate::origin::SharedStore;
 use crate::pickle::{self, Recipe};
 
 /// Opens when `needed` different members have arrived, and stays open.
-#[pyclass(frozen, module = "leaselock")]
+#[pyclass(frozen, weakref, module = "leaselock")]
 #[derive(Debug)]
 pub(crate) struct Latch {
     pub(crate) store: Arc<SharedStore>,
@@ -68,7 +68,7 @@ impl Latch {
 }
 
 /// Members wait for each other, round after round. Each round is a `Latch`.
-#[pyclass(frozen, module = "leaselock")]
+#[pyclass(frozen, weakref, module = "leaselock")]
 #[derive(Debug)]
 pub(crate) struct Barrier(pub(crate) Latch);
 

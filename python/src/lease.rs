@@ -13,7 +13,7 @@ use crate::forks::ForkLocal;
 use crate::{callbacks, errors, gil};
 
 /// The base of everything that has a lease: guards, sessions, runs and workers.
-#[pyclass(frozen, subclass, module = "leaselock")]
+#[pyclass(frozen, subclass, weakref, module = "leaselock")]
 #[derive(Debug)]
 pub(crate) struct Leased(Arc<Lease>);
 
@@ -135,6 +135,31 @@ impl Lease {
             Some(_) => errors::exception("Lost", &format!("{} has ended", self.what)),
             None => errors::forked(&self.what),
         }
+    }
+
+    /// Whether the lease has ended without being lost. If the program has not given it up, a shutdown or the end of
+    /// its session has done that.
+    pub(crate) fn is_released(&self) -> bool {
+        self.phase() == Some(LeasePhase::Released)
+    }
+
+    /// The error for a program that gives up a lease which [was released](Self::is_released) under it. Others may
+    /// have held the lock during its work, so it has to learn of that as of a loss.
+    pub(crate) fn ended_early(&self) -> PyErr {
+        errors::exception(
+            "Lost",
+            &format!(
+                "{} has ended while it was in use, by a shutdown of the store or the end of its session: finish the \
+             work first",
+                self.what
+            ),
+        )
+    }
+
+    /// A call that raises [`ended_early`](Self::ended_early).
+    pub(crate) fn report_early_end(&self) -> Call {
+        let error = self.ended_early();
+        Call::raw(std::future::ready(()), |_, ()| Err::<(), _>(error))
     }
 
     pub(crate) fn watch(&self) -> PyResult<LeaseWatch> {

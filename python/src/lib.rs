@@ -19,6 +19,7 @@ mod items;
 mod kept;
 mod latch;
 mod lease;
+mod limit;
 mod lock;
 mod log;
 mod once;
@@ -36,6 +37,12 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use pyo3::exceptions::PyImportError;
 use pyo3::ffi;
 use pyo3::prelude::*;
+use pyo3::sync::PyOnceLock;
+use pyo3::types::PyDict;
+
+/// What the first import of the package has made, by name. The native classes exist once in a process, so a later
+/// import has to find the Python modules and classes that belong to them: see `leaselock/__init__.py`.
+static FIRST_IMPORT: PyOnceLock<Py<PyDict>> = PyOnceLock::new();
 
 /// The native part of `leaselock`.
 #[pymodule]
@@ -63,6 +70,9 @@ mod _leaselock {
     fn init(module: &pyo3::Bound<'_, pyo3::types::PyModule>) -> pyo3::PyResult<()> {
         use pyo3::prelude::*;
         crate::ensure_one_interpreter()?;
+        let py = module.py();
+        let first_import = crate::FIRST_IMPORT.get_or_init(py, || crate::PyDict::new(py).unbind());
+        module.add("first_import", first_import)?;
         module.add("__version__", env!("CARGO_PKG_VERSION"))
     }
 }

@@ -5,18 +5,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use leaselock::{HolderId, Leader, LockState};
+use leaselock::{ErrorKind, HolderId, Leader, LockState};
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::{PyRuntimeError, PyRuntimeWarning, PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
 
 use crate::call::Call;
-use crate::convert::{self, Seconds};
+use crate::convert;
+use crate::forks::ForkLocal;
 use crate::guard::Guard;
 use crate::held::Held;
 use crate::items::Items;
 use crate::kept::{self, KeptGuards, Owner};
+use crate::limit::{self, Blocking, Timeout};
 use crate::options::Keywords;
 use crate::pickle::Recipe;
 use crate::request::{Kind, Primitive, Request, quorum_info};
@@ -38,33 +40,68 @@ const OWN_WAIT: Duration = Duration::from_secs(1);
 ///     def nightly(day): ...
 ///
 /// Nothing is written before the lock is acquired. `async with` also works.
-#[pyclass(frozen, subclass, module = "leaselock")]
+#[pyclass(frozen, subclass, weakref, module = "leaselock")]
 #[derive(Debug)]
 pub(crate) struct Lock {
     pub(crate) request: Arc<Request>,
     kept: KeptGuards,
+    /// Empty in a forked child.
+    maker: ForkLocal<()>,
 }
 
 impl Lock {
     pub(crate) fn new(request: Request) -> Self {
-        Self { request: Arc::new(request), kept: KeptGuards::default() }
+        Self { request: Arc::new(request), kept: KeptGuards::default(), maker: ForkLocal::new(()) }
     }
 
-    /// Waits for the guard of an acquisition, and keeps it. `frame` is the caller's, for warnings.
-    fn wait_and_keep(
+    /// An acquisition that waits at most `limit`. `if_busy` makes its result from the error of a busy lock.
+    fn acquisition(
         &self,
         py: Python<'_>,
-        call: &Call,
-        in_block: bool,
-        frame: i32,
-    ) -> PyResult<Option<Py<Guard>>> {
-        if !call.wait_at_most(py, OWN_WAIT)? {
-            let thread = Owner::present(py)?.thread;
-            let warned = self.warn_of_own_wait(py, |owner| owner.thread == thread, frame);
-            // A program can turn warnings into exceptions.
-            warned.inspect_err(|_| call.cancel())?;
+        limit: Option<Duration>,
+        if_busy: fn(Python<'_>, leaselock::Error) -> PyResult<Py<PyAny>>,
+    ) -> PyResult<Call> {
+        if let Some(problem) = self.shared_identity()
+            && self.maker.get().is_none()
+        {
+            let message = format!("a forked child has inherited a lock: {problem}");
+            return Err(errors::exception("Forked", &message));
         }
-        self._keep(py, call.wait(py)?.extract(py)?, in_block)
+
+        let request = Arc::clone(&self.request);
+        let work = request.primitive(py)?.acquire(limit);
+        Ok(Call::raw(work, move |py, acquired| match acquired {
+            Ok(held) => Ok(Guard::new(py, &request, held)?.into_any()),
+            Err(error) if error.kind() == ErrorKind::Busy => if_busy(py, error),
+            Err(error) => Err(errors::raise(error)),
+        }))
+    }
+
+    /// Why other processes must not get a copy of this lock, if it has an identity. Each would take the holder for
+    /// its own dead predecessor, and enter at once.
+    fn shared_identity(&self) -> Option<String> {
+        let identity = self.request.options.identity.as_ref()?;
+        Some(format!(
+            "{:?} has the identity {identity:?}, and all processes with a copy of it could hold it at once: leave \
+             out the identity, or pass the store and make the lock in each process, with an identity of its own",
+            self.request.name
+        ))
+    }
+
+    /// Waits for an acquisition, and warns if the thread waits for itself. `frame` is the caller's, for the warning.
+    fn wait(&self, py: Python<'_>, call: &Call, frame: i32) -> PyResult<Py<PyAny>> {
+        if !call.wait_at_most(py, OWN_WAIT)? {
+            let warned = Owner::present(py).and_then(|present| {
+                self.warn_of_own_wait(py, |owner| owner.thread == present.thread, frame)
+            });
+            // The thread can be cancelled here, and a program can turn warnings into exceptions. The call would
+            // otherwise go on, and acquire the lock for nobody.
+            if let Err(error) = warned {
+                call.cancel();
+                return Err(error);
+            }
+        }
+        call.wait(py)
     }
 
     /// Warns if one of the `owners` holds the lock.
@@ -87,7 +124,18 @@ impl Lock {
     }
 
     fn leave(&self, py: Python<'_>, exception: &Bound<'_, PyTuple>) -> PyResult<Call> {
-        let guard = self.kept.leave_block(Owner::present(py).ok());
+        let owner = match Owner::present(py) {
+            Ok(owner) => owner,
+            Err(cancellation) => {
+                // The block ends all the same, and nothing else would release its guard. Python raises a
+                // cancellation only once, so a second attempt finds the owner.
+                if let Some(guard) = self.kept.leave_block(Owner::present(py)?) {
+                    guard.get()._abandon();
+                }
+                return Err(cancellation);
+            }
+        };
+        let guard = self.kept.leave_block(owner);
         let guard =
             guard.ok_or_else(|| PyRuntimeError::new_err("this block has not been entered"))?;
         guard.get()._leave(lease::has_raised(exception))
@@ -130,7 +178,8 @@ impl Lock {
         if let Kind::All(all) = &mut request.kind {
             *all = names;
         }
-        Self::new(request)
+        // A forked child must not become the maker by way of the decorator.
+        Self { maker: ForkLocal::new(self.maker.get().copied()), ..Self::new(request) }
     }
 
     /// Whether a guard of this object is held now, by the clocks of this
@@ -140,36 +189,49 @@ impl Lock {
         self.kept.is_held()
     }
 
-    /// Acquires the lock and returns a `Guard`. The lock stays held until
-    /// `release`, even if the guard is not kept. Raises `Timeout` if another
-    /// holder keeps it for more than `timeout` seconds. The default is the
-    /// timeout of the lock; `forever` ignores that. A cancelled call leaves no
-    /// lock behind.
-    #[pyo3(signature = (timeout = None, *, forever = false))]
-    fn acquire(&self, py: Python<'_>, timeout: Option<Seconds>, forever: bool) -> PyResult<Call> {
-        let request = Arc::clone(&self.request);
-        let limit = timeout.or(request.options.timeout).filter(|_| !forever).map(|time| time.0);
-        Ok(Call::new(request.primitive(py)?.acquire(limit), move |py, acquired| match acquired {
-            Ok(held) => Guard::new(py, &request, held),
-            Err(state) => Err(errors::timeout(&request.name, &state)),
-        }))
+    /// Acquires the lock and returns a `Guard`, which is true. The lock stays
+    /// held until `release`, even if the guard is not kept.
+    ///
+    ///     if lock.acquire(blocking=False): ...  # False if the lock is busy
+    ///     with lock.acquire(timeout=5): ...     # or raises Timeout
+    ///
+    /// `timeout` is in seconds, and -1 waits without a limit. The default is
+    /// the timeout of the lock. Unlike `threading.Lock`, a wait that runs out
+    /// raises `Timeout` instead of returning False, so that no program goes on
+    /// without the lock by mistake.
+    ///
+    /// Ctrl-C or the cancellation of the thread ends the wait within about
+    /// 50 ms, and leaves no lock behind.
+    #[pyo3(
+        signature = (blocking = Blocking(true), timeout = None),
+        text_signature = "($self, blocking=True, timeout=None)",
+    )]
+    fn acquire(
+        &self,
+        py: Python<'_>,
+        blocking: Blocking,
+        timeout: Option<Timeout>,
+    ) -> PyResult<Call> {
+        let limit = limit::of_call(blocking, timeout, self.request.options.timeout)?;
+        if blocking.0 {
+            self.acquisition(py, limit, |_, busy| Err(errors::raise(busy)))
+        } else {
+            self.acquisition(py, limit, |py, _| false.into_py_any(py))
+        }
     }
 
     /// Acquires the lock if it is free, and returns a `Guard`. Returns None
     /// otherwise. The lock stays held until `release`.
     fn try_acquire(&self, py: Python<'_>) -> PyResult<Call> {
-        let request = Arc::clone(&self.request);
-        let work = request.primitive(py)?.acquire(Some(Duration::ZERO));
-        Ok(Call::new(work, move |py, acquired| {
-            acquired.ok().map(|held| Guard::new(py, &request, held)).transpose()
-        }))
+        self.acquisition(py, Some(Duration::ZERO), |py, _| Ok(py.None()))
     }
 
     /// Releases the lock that this thread or asyncio task has acquired last
     /// with this object. If it has acquired none, releases that of another one.
     /// Returns whether the store has confirmed it; otherwise the lease expires.
-    /// Raises `Lost` if the lease was lost before, and `NotHeld` if there is
-    /// nothing to release.
+    /// Raises `Lost` if the lease was lost before, or if a shutdown or the end
+    /// of its session has released it. Raises `NotHeld` if there is nothing to
+    /// release.
     fn release(&self, py: Python<'_>) -> PyResult<Call> {
         match self.kept.to_release(py, Owner::present(py)?) {
             Some(guard) => guard.get().release(),
@@ -242,12 +304,18 @@ impl Lock {
     }
 
     fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<Recipe<'py>> {
+        if let Some(problem) = self.shared_identity() {
+            let message = format!("this lock cannot be pickled or copied: {problem}");
+            return Err(PyTypeError::new_err(message));
+        }
         self.request.recipe(py)
     }
 
-    fn __enter__(&self, py: Python<'_>) -> PyResult<Py<Guard>> {
-        let guard = self.wait_and_keep(py, &self.acquire(py, None, false)?, true, 1)?;
-        guard.ok_or_else(|| PyRuntimeError::new_err("an acquisition returned nothing"))
+    fn __enter__<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, Guard>> {
+        let call = self.acquire(py, Blocking(true), None)?;
+        let guard = self.wait(py, &call, 1)?.into_bound(py).cast_into::<Guard>()?;
+        self._keep(&guard, true)?;
+        Ok(guard)
     }
 
     #[pyo3(signature = (*exception))]
@@ -257,24 +325,23 @@ impl Lock {
 
     /// Waits for an acquisition that was called from Python code of the
     /// package.
-    fn _wait(&self, py: Python<'_>, call: &Call) -> PyResult<Option<Py<Guard>>> {
-        self.wait_and_keep(py, call, false, 2)
+    fn _wait(&self, py: Python<'_>, call: &Call) -> PyResult<Py<PyAny>> {
+        self.wait(py, call, 2)
     }
 
-    /// Keeps a guard until it is released, and returns it. `in_block`: at the
-    /// end of a `with` block.
-    fn _keep(
-        &self,
-        py: Python<'_>,
-        guard: Option<Py<Guard>>,
-        in_block: bool,
-    ) -> PyResult<Option<Py<Guard>>> {
-        if let Some(guard) = &guard {
-            let owner = Owner::present(py)?;
-            guard.get().deliver(owner);
-            self.kept.add(owner, guard.clone_ref(py), in_block);
-        }
-        Ok(guard)
+    /// Keeps a guard until it is released. `in_block`: at the end of a `with`
+    /// block.
+    fn _keep(&self, guard: &Bound<'_, Guard>, in_block: bool) -> PyResult<()> {
+        let owner = Owner::present(guard.py())?;
+        guard.get().deliver(owner);
+        self.kept.add(owner, guard.clone().unbind(), in_block);
+        Ok(())
+    }
+
+    /// Releases in the background a guard that the program has not received.
+    fn _abandon(&self, guard: &Bound<'_, Guard>) {
+        self.kept.remove(guard);
+        guard.get()._abandon();
     }
 
     /// Warns if the lock is held by an asyncio task of this thread that is not

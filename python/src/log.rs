@@ -41,10 +41,14 @@ impl Subscriber for Forward {
         });
         callbacks::log(move || {
             gil::attach(|py| {
-                if are_locks_patched(py) {
+                // Nothing cancels this thread, and nobody could catch its errors. In doubt, it avoids the locks.
+                if are_locks_patched(py).unwrap_or(true) {
                     // One write without a lock: a forked child would inherit that of Rust's `stderr`.
                     let line = format!("leaselock: {text}\n").into_bytes();
-                    return drop(loaded(py, "posix", "write").map(|write| write.call1((2, line))));
+                    if let Ok(Some(write)) = loaded(py, "posix", "write") {
+                        drop(write.call1((2, line)));
+                    }
+                    return;
                 }
                 let logger = py
                     .import("logging")

@@ -262,6 +262,10 @@ impl Run {
 
     /// Ends the run at the end of its `with` block.
     fn _leave(&self, raised: bool) -> Call {
+        let has_ended_early = self.run.lock().get().is_some() && self.lease.is_released();
+        if has_ended_early && !raised {
+            return self.lease.report_early_end();
+        }
         self.end(raised.then(|| "an exception".to_owned()), raised)
     }
 

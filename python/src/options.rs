@@ -9,6 +9,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyType};
 
 use crate::convert::{self, Json, Seconds};
+use crate::limit::Timeout;
 use crate::pickle::{self, Recipe};
 use crate::{callbacks, gil};
 
@@ -22,6 +23,8 @@ macro_rules! options {
         #[derive(Clone, Debug, Default)]
         pub(crate) struct Options {
             $($(pub(crate) $name: Option<$type>,)+)+
+            /// `None` waits without a limit.
+            pub(crate) timeout: Option<Seconds>,
             /// The keyword arguments as they were given, for pickles.
             given: Option<Arc<Py<PyDict>>>,
         }
@@ -30,6 +33,9 @@ macro_rules! options {
             fn set(&mut self, name: &str, value: &Bound<'_, PyAny>) -> PyResult<()> {
                 match name {
                     $($(stringify!($name) => self.$name = value.extract()?,)+)+
+                    "timeout" => {
+                        self.timeout = value.extract::<Option<Timeout>>()?.and_then(|timeout| timeout.0);
+                    }
                     // These stay Python objects, in `given`.
                     "fingerprint" => {}
                     "dead_if" | "encode" | "decode" if value.is_callable() || value.is_none() => {}
@@ -43,7 +49,7 @@ macro_rules! options {
 }
 
 options! {
-    Seconds: ttl timeout renew_every max_hold min_hold heartbeat_every retention;
+    Seconds: ttl renew_every max_hold min_hold heartbeat_every retention;
     String: owner note identity reason by;
     u32: permits;
     u64: expect;
@@ -134,7 +140,7 @@ pub(crate) use with;
 /// How often a waiter polls a lock. A poll is one conditional read. Pauses
 /// grow from `shortest` to `longest` seconds. `reads_in_first_minute`
 /// limits the reads in the first minute of a wait; None removes the limit.
-#[pyclass(frozen, from_py_object, module = "leaselock")]
+#[pyclass(frozen, from_py_object, weakref, module = "leaselock")]
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Polling(pub(crate) leaselock::PollPolicy);
 

@@ -9,7 +9,7 @@ use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use serde_json::json;
 
-use crate::held::{Acquired, Held};
+use crate::held::Held;
 use crate::options::{Options, with};
 use crate::origin::SharedStore;
 use crate::pickle::{self, Recipe};
@@ -136,18 +136,18 @@ impl Request {
 
 impl Primitive {
     /// Acquires the lock. A limit of zero does not wait. Without a limit, the wait has no end.
-    pub(crate) async fn acquire(self, limit: Option<Duration>) -> Result<Acquired> {
+    pub(crate) async fn acquire(self, limit: Option<Duration>) -> Result<Held> {
         match self {
-            Self::Lock(lock) => Held::of(lock.acquire_timeout(limit).await, Held::Lock),
-            Self::Read(lock) => Held::of(lock.read_timeout(limit).await, Held::Lock),
-            Self::Write(lock) => Held::of(lock.write_timeout(limit).await, Held::Write),
+            Self::Lock(lock) => lock.acquire_timeout(limit).await.map(Held::Lock),
+            Self::Read(lock) => lock.read_timeout(limit).await.map(Held::Lock),
+            Self::Write(lock) => lock.write_timeout(limit).await.map(Held::Write),
             Self::Semaphore(semaphore, permits) => {
-                Held::of(semaphore.acquire_many_timeout(permits, limit).await, Held::Lock)
+                semaphore.acquire_many_timeout(permits, limit).await.map(Held::Lock)
             }
-            Self::All(locks) => Held::of(locks.acquire_timeout(limit).await, Held::All),
-            Self::Quorum(lock) => Held::of(lock.acquire_timeout(limit).await, Held::Lock),
+            Self::All(locks) => locks.acquire_timeout(limit).await.map(Held::All),
+            Self::Quorum(lock) => lock.acquire_timeout(limit).await.map(Held::Lock),
             Self::Election(election) => {
-                Held::of(election.campaign_timeout(limit).await, Held::Leadership)
+                election.campaign_timeout(limit).await.map(Held::Leadership)
             }
         }
     }

@@ -59,7 +59,7 @@ impl Session {
     /// session is lost or closed.
     #[getter]
     fn remaining(&self) -> f64 {
-        self.live().map_or(0.0, |session| session.remaining().as_secs_f64())
+        self.session.lock().get().map_or(0.0, |session| session.remaining().as_secs_f64())
     }
 
     /// The lock `name` under this session.
@@ -104,7 +104,7 @@ impl Session {
     }
 
     /// Releases all locks of the session, and ends it. Raises `Lost` if the
-    /// lease was lost before.
+    /// lease was lost before, or if a shutdown has released it.
     fn close(&self) -> Call {
         self._leave(false)
     }
@@ -112,12 +112,19 @@ impl Session {
     /// Closes the session. An exception of its block matters more than an error here.
     fn _leave(&self, raised: bool) -> Call {
         let session = self.session.lock().take();
+        let has_ended_early = session.is_some() && self.lease.is_released();
+        let lease = Arc::clone(&self.lease);
         let work = async move {
             match session {
                 Some(session) => session.close().await,
                 None => Ok(ReleaseOutcome::Released),
             }
         };
-        Call::raw(work, move |py, release| lease::released(release, raised).map(|_| py.None()))
+        Call::raw(work, move |py, release| {
+            if has_ended_early && !raised {
+                return Err(lease.ended_early());
+            }
+            lease::released(release, raised).map(|_| py.None())
+        })
     }
 }

@@ -41,7 +41,7 @@ const QUIET_WAIT: Duration = Duration::from_secs(2);
 ///     with store.shards("ingest", 64).join() as worker:
 ///         for shard in worker:
 ///             threading.Thread(target=work, args=[shard]).start()
-#[pyclass(frozen, module = "leaselock")]
+#[pyclass(frozen, weakref, module = "leaselock")]
 #[derive(Debug)]
 pub(crate) struct Shards {
     pub(crate) store: Arc<SharedStore>,
@@ -220,7 +220,8 @@ impl ShardWorker {
     }
 
     /// Revokes all shards of this worker, waits until the program has released
-    /// them, and leaves the group. Raises `Lost` if the lease was lost before.
+    /// them, and leaves the group. Raises `Lost` if the lease was lost before,
+    /// or if a shutdown has released it.
     fn leave(&self) -> PyResult<Call> {
         self._leave(false)
     }
@@ -245,9 +246,12 @@ impl ShardWorker {
 
     /// Leaves the group. An exception of the block matters more than an error here.
     fn _leave(&self, has_raised: bool) -> PyResult<Call> {
-        let (work, lease) = (self.shared()?.leave(has_raised), Arc::clone(&self.lease));
-        Ok(Call::raw(work, move |py, left| match left {
+        let shared = self.shared()?;
+        let has_ended_early = shared.worker.borrow().is_some() && self.lease.is_released();
+        let lease = Arc::clone(&self.lease);
+        Ok(Call::raw(shared.leave(has_raised), move |py, left| match left {
             _ if has_raised => Ok(py.None()),
+            _ if has_ended_early => Err(lease.ended_early()),
             Err(error) => Err(errors::raise(error)),
             Ok(()) if lease.loss().is_some() => Err(lease.over()),
             Ok(()) => Ok(py.None()),

@@ -90,13 +90,14 @@ impl Store {
     ///
     /// - ttl: how long the lease lasts without renewal, 1 to 86,400 s. A
     ///   crashed holder blocks others for that long.
-    /// - timeout: how long to wait before `Timeout` is raised. None waits
+    /// - timeout: how long to wait before `Timeout` is raised. None or -1 waits
     ///   forever.
     /// - renew_every: the renewal interval; by default a third of the TTL.
     /// - auto_renew: renew in the background. Otherwise call `Guard.renew`.
     /// - owner, note: texts for people who look at the lock.
     /// - identity: a name that one process at a time has, such as that of a
-    ///   pod. Its next process gets the lock at once.
+    ///   pod. Its next process gets the lock at once. Such a lock cannot be
+    ///   pickled or copied, and a forked child cannot acquire it.
     /// - dead_if: a function or coroutine function that gets each holder of the
     ///   busy lock, as in `Lock.inspect`. Only True ends that lease at once.
     /// - max_hold: the lease is lost after this time.
@@ -283,7 +284,8 @@ impl Store {
     }
 
     /// Releases all locks that this process holds here, and cancels all waits.
-    /// The store cannot be used after that.
+    /// The store cannot be used after that. A `with` block that still runs
+    /// raises `Lost` at its end.
     fn shutdown(&self) -> Call {
         // A process that has not used the store holds nothing.
         let store = self.0.present();
@@ -314,7 +316,7 @@ impl Store {
 
 /// Locks on a majority of independent stores. Pass an odd number of stores.
 /// The locks survive the outage of a minority.
-#[pyclass(frozen, module = "leaselock")]
+#[pyclass(frozen, weakref, module = "leaselock")]
 #[derive(Debug)]
 pub(crate) struct Quorum(pub(crate) Vec<Arc<SharedStore>>);
 

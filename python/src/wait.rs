@@ -1,4 +1,5 @@
-//! Waits on the calling thread, without the GIL. Ctrl-C interrupts them. A greenlet lets others run meanwhile.
+//! Waits on the calling thread, without the GIL. Ctrl-C interrupts them, and so does an exception that another
+//! thread sets with `PyThreadState_SetAsyncExc`. A greenlet lets others run meanwhile.
 
 use std::pin::pin;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
@@ -7,12 +8,14 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt};
 use pyo3::prelude::*;
+use pyo3::sync::PyOnceLock;
+use pyo3::types::PyDict;
 
 use crate::errors;
 use crate::forks::ForkLocal;
 use crate::greenlets::Greenlet;
 
-/// How often a waiting thread lets Python handle signals.
+/// How often a waiting thread lets Python handle signals and the exceptions of other threads.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a waiting greenlet sleeps: a tenth of its wait so far, within these bounds.
 const GREENLET_PAUSE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(20));
@@ -43,11 +46,11 @@ impl WakeSignal {
     }
 }
 
-/// Waits for `work`. A signal handler that raises drops it; the library completes started writes in the
+/// Waits for `work`. An exception drops it, or its output; the library completes started writes in the
 /// background.
 ///
 /// # Errors
-/// The exception of the signal handler, such as `KeyboardInterrupt`.
+/// The exception of a signal handler, such as `KeyboardInterrupt`, or the one that cancels this thread.
 pub(crate) fn wait<T: Send>(py: Python<'_>, work: impl Future<Output = T> + Send) -> PyResult<T> {
     let output = wait_at_most(py, work.boxed(), Duration::MAX)?.ok();
     Ok(output.expect("no wait takes 500 billion years"))
@@ -63,7 +66,7 @@ pub(crate) fn wait_at_most<'a, T: Send>(
     mut work: BoxFuture<'a, T>,
     limit: Duration,
 ) -> PyResult<Result<T, BoxFuture<'a, T>>> {
-    let Some(greenlet) = Greenlet::present(py) else {
+    let Some(greenlet) = Greenlet::present(py)? else {
         return Ok(block_at_most(py, &mut work, limit)?.ok_or(work));
     };
     let signal = Arc::new(WakeSignal::default());
@@ -110,13 +113,30 @@ pub(crate) fn block_at_most<T: Send>(
             is_due = signal.wait(SIGNAL_INTERVAL);
             None
         });
+        // This comes first, because Python would otherwise raise the exception just after the return. The caller
+        // would then never see a guard that its lock already keeps.
+        raise_pending_exception(py)?;
         if output.is_some() {
             return Ok(output);
         }
-        py.check_signals()?;
         waited = waited.saturating_add(if is_due { Duration::ZERO } else { SIGNAL_INTERVAL });
         if waited >= limit {
             return Ok(None);
         }
     }
+}
+
+/// Runs signal handlers, and raises the exception that another thread has set for this one.
+///
+/// Python has no function that asks for such an exception. It raises one only while it runs bytecode, so we call
+/// a function that does nothing.
+fn raise_pending_exception(py: Python<'_>) -> PyResult<()> {
+    static DO_NOTHING: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+
+    py.check_signals()?;
+    let do_nothing = DO_NOTHING.get_or_try_init(py, || {
+        py.eval(c"lambda: None", Some(&PyDict::new(py)), None).map(Bound::unbind)
+    })?;
+    do_nothing.call0(py)?;
+    Ok(())
 }

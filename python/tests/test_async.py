@@ -439,8 +439,9 @@ def test_work_is_cancelled_when_a_shutdown_or_its_session_releases_the_lock(stor
 
 
 def test_worker_leaves_after_a_shutdown_although_its_shard_lives_on(store):
-    with store.shards("s", 1).join() as worker, next(worker) as shard:
-        store.shutdown()
+    with pytest.raises(leaselock.Lost, match="the worker"), store.shards("s", 1).join() as worker:
+        with pytest.raises(leaselock.Lost, match="the lease of"), next(worker) as shard:
+            store.shutdown()
     assert not shard.is_held and not worker.is_member
 
 

@@ -119,7 +119,7 @@ def test_guard_knows_how_the_last_hold_ended(url):
     lock, operator = leaselock.open(url).lock("x"), leaselock.open(url).lock("x")
     with lock as first:
         assert first.previous is None
-    second = operator.acquire(PATIENCE)
+    second = operator.acquire(timeout=PATIENCE)
     assert second.previous == operator.inspect()["history"][-1]
     assert second.previous["token"] == first.token and second.previous["ended"] == "released"
     lock.break_lease(force=True, now=True, by="ops")
@@ -260,7 +260,7 @@ def renew(guard):
 def test_none_means_default_and_bool_is_no_time(store, tmp_path):
     for nonsense in [True, False]:
         with pytest.raises(TypeError, match="try_acquire"):
-            store.lock("x").acquire(nonsense)
+            store.lock("x").acquire(timeout=nonsense)
     # Programs pass on options that are not set.
     leaselock.open(f"file://{tmp_path}/locks", prefix=None, endpoint=None)
 

@@ -51,7 +51,7 @@ def test_unreachable_store_is_reported_during_the_wait(caplog):
 
 def acquire_and_ignore(lock, timeout):
     with contextlib.suppress(leaselock.LeaselockError):
-        lock.acquire(timeout)
+        lock.acquire(timeout=timeout)
 
 
 def s3_options(library, given):

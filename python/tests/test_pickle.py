@@ -1,6 +1,7 @@
 """Stores and locks in other processes, as joblib, Dask and Ray send them."""
 
 import pickle
+from copy import copy as shallow_copy, deepcopy
 from datetime import timedelta
 
 import joblib
@@ -52,6 +53,22 @@ def test_guards_and_sessions_refuse_to_be_pickled(store):
         for thing, said in [(guard, "guard.token"), (session, "in each process"), (session.lock("y"), "each process")]:
             with pytest.raises(TypeError, match=said):
                 pickle.dumps(thing)
+
+
+def test_fences_say_what_to_pass_instead(store):
+    with store.lock("x") as guard:
+        for thing in [guard.fence(), guard.fence().claim("data/x")]:
+            with pytest.raises(TypeError, match="belongs to its process.*guard.token"):
+                pickle.dumps(thing)
+
+
+def test_lock_with_an_identity_refuses_to_be_copied(store):
+    """Each process with a copy would take the others for its dead predecessor, and enter at once."""
+    for lock in [store.lock("x", identity="pod-0"), store.election("e", identity="pod-0")]:
+        for duplicate in [pickle.dumps, shallow_copy, deepcopy]:
+            with pytest.raises(TypeError, match='identity "pod-0".*in each process'):
+                duplicate(lock)
+    assert copy(store.lock("x", identity=None)).name == "x"
 
 
 def hold(lock):

@@ -97,6 +97,25 @@ def test_forked_child_does_not_release_the_lock_of_its_parent(store):
     assert lock.release() is True
 
 
+def test_forked_child_cannot_acquire_with_the_identity_of_its_parent(store):
+    """Each child would take its siblings for its dead predecessor, and enter at once."""
+
+    def work():
+        for lock in inherited:
+            with pytest.raises(leaselock.Forked, match='identity "pod-0".*in each process'):
+                lock.acquire()
+            with pytest.raises(leaselock.Forked):
+                lock.try_acquire()
+            assert not lock.locked()
+        with pytest.raises(leaselock.Forked):
+            decorated("x")
+        assert store.lock("x", identity="pod-0/child").acquire().release()
+
+    inherited = [store.lock("x", identity="pod-0"), store.election("e", identity="pod-0")]
+    decorated = store.lock("{name}", identity="pod-0")(lambda name: None)
+    assert in_a_child(work) == 0
+
+
 def test_exception_in_a_forked_child_leaves_the_block(store):
     def work():
         with store.lock("x"):

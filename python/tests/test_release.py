@@ -157,7 +157,7 @@ def test_thread_that_waits_for_itself_gets_a_warning(store, tmp_path):
     again = leaselock.open(f"file://{tmp_path}/locks")  # as in a notebook cell that runs twice
     with pytest.warns(RuntimeWarning, match='"x", which it has acquired itself') as warned:
         with pytest.raises(leaselock.Timeout):
-            again.lock("x").acquire(2.5)
+            again.lock("x").acquire(timeout=2.5)
     assert len(warned) == 1 and warned[0].filename == __file__
     with pytest.warns(RuntimeWarning) as warned:
         with pytest.raises(leaselock.Timeout):
@@ -183,7 +183,7 @@ def test_task_that_waits_for_itself_gets_a_warning(store):
         lock = store.lock("x")
         await lock.acquire_async()
         with pytest.raises(leaselock.Timeout):
-            await store.lock("x").acquire_async(1.5)
+            await store.lock("x").acquire_async(timeout=1.5)
         await lock.release_async()
         # A task that has ended does not release it either.
         await asyncio.create_task(lock.acquire_async())
@@ -216,7 +216,7 @@ def test_threads_and_tasks_that_wait_for_others_get_no_warning(store):
         asyncio.run(main())
         held = store.lock("y").acquire()
         waited = []
-        waiting = threading.Thread(target=lambda: waited.append(store.lock("y").acquire(1.5)), daemon=True)
+        waiting = threading.Thread(target=lambda: waited.append(store.lock("y").acquire(timeout=1.5)), daemon=True)
         with contextlib.suppress(leaselock.Timeout):
             waiting.start()
             waiting.join(1.2)

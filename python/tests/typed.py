@@ -16,6 +16,18 @@ def work(store: leaselock.Store) -> int:
         return token
 
 
+def work_if_free(lock: leaselock.Lock) -> int:
+    if guard := lock.acquire(blocking=False):
+        return guard.token
+    try:
+        with lock.acquire(True, 5) as waited:
+            return waited.token
+    except leaselock.Timeout as timeout:
+        return 0 if timeout.holder is None else int(timeout.holder["token"])
+    except leaselock.Lost as lost:
+        return len(lost.reason)
+
+
 async def work_in_asyncio(store: leaselock.Store) -> bool:
     async with store.semaphore("permits", 3, permits=2) as guard:
         await guard.renew_async()

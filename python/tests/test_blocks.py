@@ -1,0 +1,126 @@
+"""`with` blocks whose lease ends, or changes, before they do."""
+
+import asyncio
+import gc
+
+import pytest
+
+import leaselock
+from conftest import PATIENCE
+
+
+def in_block(context, work):
+    with context:
+        work()
+
+
+def in_async_block(context, work):
+    async def main():
+        async with context:
+            work()
+
+    asyncio.run(main())
+
+
+def with_release(lock, work):
+    lock.acquire()
+    work()
+    lock.release()
+
+
+FORMS = {
+    "with lock": in_block,
+    "with guard": lambda lock, work: in_block(lock.acquire(), work),
+    "async with lock": in_async_block,
+    "async with guard": lambda lock, work: in_async_block(lock.acquire(), work),
+    "decorator": lambda lock, work: lock(work)(),
+    "release": with_release,
+}
+
+
+@pytest.mark.parametrize("form", FORMS)
+@pytest.mark.parametrize("end", ["shutdown", "session"])
+def test_block_raises_if_its_lock_was_released_under_it(store, form, end):
+    session = store.session()
+    lock = store.lock("x") if end == "shutdown" else session.lock("x")
+    with pytest.raises(leaselock.Lost, match="shutdown.*session") as raised:
+        FORMS[form](lock, store.shutdown if end == "shutdown" else session.close)
+    assert raised.value.reason == "released"
+
+
+@pytest.mark.parametrize("block", [in_block, in_async_block])
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda store: store.write_lock("x"),
+        lambda store: store.semaphore("x", 2),
+        lambda store: store.lock_all(["a", "b"]),
+        lambda store: store.election("x"),
+        lambda store: leaselock.Quorum([store]).lock("x"),
+        lambda store: store.session(),
+        lambda store: store.shards("x", 1).join(),
+        lambda store: store.once("x").start(),
+    ],
+    ids=["writer", "semaphore", "several", "election", "quorum", "session", "worker", "run"],
+)
+def test_every_kind_of_block_raises_after_a_shutdown(store, make, block):
+    with pytest.raises(leaselock.Lost):
+        block(make(store), store.shutdown)
+
+
+def test_exception_of_the_block_wins_over_a_shutdown(store):
+    with pytest.raises(KeyError), store.session(), store.shards("s", 1).join(), store.lock("x"):
+        store.shutdown()
+        raise KeyError("of the work")
+
+
+def test_block_ends_quietly_if_the_program_has_released_before_the_shutdown(store):
+    with store.session() as session, store.shards("s", 1).join() as worker, store.lock("x") as guard:
+        guard.release()
+        worker.leave()
+        session.close()
+        store.shutdown()
+
+
+def test_downgrade_keeps_the_guard_of_the_block(store):
+    lock = store.write_lock("x")
+    with lock as guard:
+        guard.downgrade()
+        gc.collect()
+        guard.check()
+        assert lock.is_held
+        assert store.write_lock("x").try_acquire() is None
+        assert store.read_lock("x").acquire(timeout=PATIENCE).release()
+        with pytest.raises(TypeError, match="only a writer"):
+            guard.downgrade()
+
+    with lock as guard:
+        reader = guard.downgrade()
+        assert reader is guard
+    assert not reader.is_held and not lock.locked()
+
+
+def test_downgraded_guard_still_watches_its_work(store):
+    async def work(guard):
+        assert await guard.downgrade_async() is guard
+        await store.shutdown_async()
+        return "a result without the lock"
+
+    guard = store.write_lock("x").acquire()
+    with pytest.raises(leaselock.Lost):
+        asyncio.run(guard.run_async(work(guard)))
+
+
+def test_cancelled_downgrade_keeps_the_lock(store):
+    async def main():
+        async with store.write_lock("x") as guard:
+            downgrade = asyncio.ensure_future(guard.downgrade_async())
+            await asyncio.sleep(0)
+            guard.check()
+            assert downgrade.cancel()
+            await asyncio.wait([downgrade])
+            await guard.confirm_async()
+            assert await store.write_lock("x").try_acquire_async() is None
+        assert not await store.write_lock("x").locked_async()
+
+    asyncio.run(main())

@@ -1,0 +1,212 @@
+"""Threads that another thread cancels, as Temporal and functions-framework do."""
+
+import asyncio
+import contextlib
+import ctypes
+import gc
+import inspect
+import itertools
+import sys
+import threading
+
+import pytest
+
+import leaselock
+from conftest import PATIENCE, eventually
+
+# No lease expires during a test, so only a release can free a lock.
+LONG = 3600
+
+
+class Cancelled(Exception):
+    pass
+
+
+def cancel(thread):
+    assert ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread.ident), ctypes.py_object(Cancelled)) == 1
+
+
+def enter(context):
+    with context:
+        pass
+
+
+def waits(store, stack):
+    """Calls that wait for ever, because what they need is held until the end of `stack`."""
+    session = stack.enter_context(store.session(ttl=LONG))
+    worker = stack.enter_context(store.shards("shards", 1, ttl=LONG).join())
+    stack.enter_context(next(worker))
+    stack.enter_context(store.once("once", ttl=LONG).start())
+    stack.enter_context(store.lock("lock", ttl=LONG))
+    stack.enter_context(store.write_lock("rw", ttl=LONG))
+    stack.enter_context(store.semaphore("semaphore", 1, ttl=LONG))
+    stack.enter_context(store.election("election", ttl=LONG))
+    leaders = store.election("election").observe()
+    next(leaders)
+
+    lock = store.lock("lock", ttl=LONG)
+    return {
+        "acquire": lock.acquire,
+        "with lock": lambda: enter(lock),
+        "with acquire": lambda: enter(lock.acquire()),
+        "decorator": lock(lambda: None),
+        "fair": store.lock("lock", ttl=LONG, fair=True).acquire,
+        "reader": store.read_lock("rw", ttl=LONG).acquire,
+        "semaphore": store.semaphore("semaphore", 1, ttl=LONG).acquire,
+        "several": store.lock_all(["free", "lock"], ttl=LONG).acquire,
+        "election": store.election("election", ttl=LONG).acquire,
+        "session": session.lock("lock").acquire,
+        "observe": lambda: next(leaders),
+        "once": lambda: store.once("once", ttl=LONG).run(lambda: None),
+        "latch": store.latch("latch", 1).wait,
+        "barrier": lambda: store.barrier("barrier", 2).wait(0, "me"),
+        "next shard": lambda: next(worker),
+    }
+
+
+@pytest.mark.parametrize(
+    "form",
+    [
+        *("acquire", "with lock", "with acquire", "decorator", "fair", "reader", "semaphore", "several"),
+        *("election", "session", "observe", "once", "latch", "barrier", "next shard"),
+    ],
+)
+def test_cancelled_thread_stops_waiting_and_leaves_no_lock(form):
+    store = leaselock.open("memory:///")
+    raised = []
+
+    def work():
+        try:
+            wait()
+        except Cancelled as error:
+            # Its traceback keeps alive everything that the cancelled frames refer to.
+            raised.append(error)
+
+    def is_waiting():
+        """Whether the thread has stayed at one instruction since the last look, which means in native code."""
+        frame = sys._current_frames()[thread.ident]
+        places.append((frame.f_code, frame.f_lasti))
+        return places[-10:] == [places[-1]] * 10
+
+    with contextlib.ExitStack() as stack:
+        wait = waits(store, stack)[form]
+        thread = threading.Thread(target=work, daemon=True)
+        places = []
+        thread.start()
+        eventually("the thread waits", is_waiting)
+        cancel(thread)
+        thread.join(PATIENCE)
+        assert raised, "the wait goes on"
+
+    free = [store.lock_all(["free", "lock"]), store.write_lock("rw"), store.semaphore("semaphore", 1)]
+    for lock in [*free, store.election("election")]:
+        lock.acquire(timeout=PATIENCE).release()
+    store.once("once", timeout=PATIENCE).start().abandon()
+
+
+def run_cancelled_at(point, work):
+    """Runs `work`, and raises `Cancelled` at one of the points at which Python delivers exceptions of other threads.
+
+    These are the start of a Python function and the return of a native one. Returns the exception, or None if
+    `work` has fewer points.
+    """
+    points = itertools.count()
+    injected = []
+
+    def profile(frame, event, argument):
+        # The frame of `work` stands for the program, which has to protect its own statements.
+        is_point = event in ("call", "c_return") and frame.f_code.co_filename != __file__
+        if is_point and next(points) == point:
+            injected.append(Cancelled())
+            raise injected[0]
+
+    # Python ignores exceptions in finalisers, which the collector could run at any point.
+    gc.disable()
+    sys.setprofile(profile)
+    try:
+        work()
+    except Cancelled as error:
+        return error
+    except leaselock.ResultMissing as error:
+        # `once` cannot tell it from the exception of an encoder. It records the success, and passes it on as the cause.
+        assert error.__cause__ is injected[0]
+        return error
+    finally:
+        sys.setprofile(None)
+        gc.enable()
+    assert not injected, f"the exception at point {point} was swallowed"
+    return None
+
+
+def drive(coroutine):
+    """Runs a coroutine in an event loop and lets only the coroutines of the package be cancelled.
+
+    No program survives an exception in the loop itself, or in one of its callbacks.
+    """
+    profile = sys.getprofile()
+
+    def only_in_the_package(frame, event, argument):
+        is_coroutine = frame.f_code.co_flags & inspect.CO_COROUTINE
+        if profile and is_coroutine and frame.f_globals["__name__"].startswith("leaselock"):
+            profile(frame, event, argument)
+
+    sys.setprofile(only_in_the_package)
+    asyncio.run(asyncio.wait_for(coroutine, PATIENCE))
+
+
+async def enter_async(lock):
+    async with lock:
+        # Python itself cannot promise that `__aexit__` is awaited, so only the acquisition is cancelled.
+        sys.setprofile(None)
+
+
+FORMS = {
+    "with lock": enter,
+    "with acquire": lambda lock: enter(lock.acquire()),
+    "with try_acquire": lambda lock: enter(lock.try_acquire()),
+    "async with lock": lambda lock: drive(enter_async(lock)),
+}
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_exception_at_any_point_is_raised_and_leaves_no_lock(form):
+    store = leaselock.open("memory:///")
+    # Imports happen now, and not while they could be cancelled.
+    FORMS[form](store.lock("first"))
+
+    for point in itertools.count():
+        lock = store.lock(f"point/{point}", ttl=LONG)
+        # Both the lock object and the traceback stay alive, and neither may keep the lease.
+        error = run_cancelled_at(point, lambda: FORMS[form](lock))
+        assert not lock.is_held, f"held after an exception at point {point}"
+        store.lock(lock.name).acquire(timeout=PATIENCE).release()
+        if error is None:
+            break
+    assert point > 0, "nothing was cancelled"
+
+
+def test_exception_at_any_point_of_once_leaves_no_run():
+    store = leaselock.open("memory:///")
+    store.once("first").run(lambda: None)
+
+    for point in itertools.count():
+        once = store.once(f"point/{point}", ttl=LONG)
+        error = run_cancelled_at(point, lambda: once.run(lambda: None))
+        eventually(f"the run has ended after point {point}", lambda: once.inspect()["state"] in ("absent", "free", "done"))
+        if error is None:
+            break
+    assert point > 0, "nothing was cancelled"
+
+
+def test_exception_while_a_time_is_converted_is_raised(store):
+    class Time:
+        def __float__(self):
+            raise Cancelled
+
+    class Delta:
+        def total_seconds(self):
+            raise Cancelled
+
+    for time in [Time(), Delta()]:
+        with pytest.raises(Cancelled):
+            store.lock("x").acquire(timeout=time)

@@ -1,0 +1,192 @@
+"""What Python programmers expect of a lock, because `threading`, filelock and redis-py have taught them."""
+
+import asyncio
+import gc
+import pickle
+import threading
+import weakref
+
+import pytest
+
+import leaselock
+from conftest import PATIENCE, eventually
+from cpython import lock_tests
+
+
+class FalseAfterTimeout:
+    """A lock whose `acquire` returns False where ours raises `Timeout`."""
+
+    def __init__(self, lock):
+        self.lock = lock
+        self.release = lock.release
+        self.locked = lock.locked
+
+    def acquire(self, *arguments, **options):
+        try:
+            return self.lock.acquire(*arguments, **options)
+        except leaselock.Timeout:
+            return False
+
+
+def differs(reason, raises):
+    """Marks a test that has to fail. If it passes one day, the reason is out of date, and the suite says so."""
+    return pytest.mark.xfail(reason=reason, raises=raises, strict=True)
+
+
+# Some of these tests drop a held lock or wait for their own, and we warn of both.
+@pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::RuntimeWarning")
+class TestCPython(lock_tests.LockTests):
+    """CPython's own tests of `threading.Lock`."""
+
+    def locktype(self):
+        return leaselock.open("memory:///").lock("x")
+
+    @differs("The repr names the lock. Only the store knows whether it is unlocked.", AssertionError)
+    def test_repr(self):
+        super().test_repr()
+
+    @differs("The repr names the lock, and that of the guard tells whether it is held.", AssertionError)
+    def test_locked_repr(self):
+        super().test_locked_repr()
+
+    @differs("This private method frees a lock in a forked child, but the parent still holds a lease.", AttributeError)
+    def test_at_fork_reinit(self):
+        super().test_at_fork_reinit()
+
+    # A wait that runs out raises `Timeout`, as in filelock. If it returned False, a program that ignores the result
+    # of `lock.acquire(timeout=5)` would go on without the lock. Apart from that, the next two tests apply.
+    def test_timeout(self):
+        lock = FalseAfterTimeout(self.locktype())
+        self.locktype = lambda: lock
+        super().test_timeout()
+
+    def test_state_after_timeout(self):
+        lock = FalseAfterTimeout(self.locktype())
+        self.locktype = lambda: lock
+        super().test_state_after_timeout()
+
+    def assertTimeout(self, actual, expected):
+        # CPython allows ten times the timeout, which a busy machine can exceed.
+        assert expected * 0.6 <= actual < PATIENCE
+
+
+@pytest.fixture(params=["blocking", "asyncio"])
+def acquire(request):
+    """Calls `acquire` or `acquire_async` of a lock."""
+    if request.param == "blocking":
+        return lambda lock, *arguments, **options: lock.acquire(*arguments, **options)
+    return lambda lock, *arguments, **options: asyncio.run(lock.acquire_async(*arguments, **options))
+
+
+def test_acquire_without_blocking_returns_a_guard_or_false(store, acquire):
+    lock = store.lock("x", timeout=PATIENCE)
+    with acquire(lock, blocking=False) as guard:
+        assert guard and lock.is_held
+        assert acquire(store.lock("x"), blocking=False) is False
+        assert acquire(store.lock("x"), False) is False
+        assert acquire(store.lock("x"), False, -1) is False
+
+
+def test_wait_that_runs_out_raises(store, acquire):
+    with store.lock("x"):
+        for arguments, options in [((True, 0.05), {}), ((), {"timeout": 0.05}), ((), {"timeout": 0}), ((True,), {})]:
+            with pytest.raises(leaselock.Timeout):
+                acquire(store.lock("x", timeout=0.05), *arguments, **options)
+
+
+@pytest.mark.parametrize(
+    ("of_the_lock", "arguments"),
+    [(None, (True,)), (-1, ()), (0, (True, -1))],
+    ids=["True is not one second", "-1 for the lock", "-1 overrides the lock"],
+)
+def test_wait_without_a_limit(store, acquire, of_the_lock, arguments):
+    lock = store.lock("x", timeout=of_the_lock)
+    guards = []
+    waiter = threading.Thread(target=lambda: guards.append(acquire(lock, *arguments)), daemon=True)
+    with store.lock("x"):
+        waiter.start()
+        waiter.join(1.5)
+        assert waiter.is_alive()
+    waiter.join(PATIENCE)
+    assert guards.pop().release()
+
+
+def test_ambiguous_arguments_are_refused(store, acquire):
+    # filelock would wait for 5 s, and `threading` for ever.
+    with pytest.raises(TypeError, match="timeout=5"):
+        acquire(store.lock("x"), 5)
+    with pytest.raises(TypeError, match="blocking=False"):
+        acquire(store.lock("x"), timeout=False)
+    with pytest.raises(ValueError, match="blocking=False"):
+        acquire(store.lock("x"), False, 5)
+    assert not store.lock("x").locked()
+
+
+def with_its_copy(error):
+    return [error, pickle.loads(pickle.dumps(error))]
+
+
+def test_timeout_names_the_holder(store, acquire):
+    for make in [store.lock, store.write_lock, store.election, lambda name, **options: store.lock_all([name], **options)]:
+        name = f"x/{len(list(store.names()))}"
+        with make(name, owner="me") as guard, pytest.raises(leaselock.Timeout) as raised:
+            acquire(make(name), timeout=0)
+        for error in with_its_copy(raised.value):
+            assert error.holder["owner"]["label"] == "me"
+            assert error.holder["token"] == guard.tokens[name]
+            assert str(error) == str(raised.value)
+
+
+def test_timeout_of_once_names_the_runner(store):
+    with store.once("x", owner="me").start(), pytest.raises(leaselock.Timeout) as raised:
+        store.once("x", timeout=0).start()
+    assert raised.value.holder["owner"]["label"] == "me"
+
+
+def test_timeout_of_a_latch_has_no_holder(store):
+    with pytest.raises(leaselock.Timeout) as raised:
+        store.latch("x", 1).wait(0)
+    assert raised.value.holder is None
+
+
+def test_lost_names_the_reason(store):
+    guard = store.lock("x").acquire()
+    store.lock("x").break_lease(force=True)
+    # The first error comes from the library, and the others from the package.
+    for call in [guard.renew, guard.check, guard.release]:
+        with pytest.raises(leaselock.Lost) as raised:
+            call()
+        assert [error.reason for error in with_its_copy(raised.value)] == ["broken", "broken"]
+
+    with store.lock("y") as guard:
+        pass
+    with pytest.raises(leaselock.Lost) as raised:
+        guard.check()
+    assert raised.value.reason == "released"
+
+
+def test_everything_can_be_weakly_referenced(store):
+    with store.lock("held") as guard, store.shards("s", 1).join() as worker:
+        things = [
+            *(store.lock("x"), store.election("e"), store.session(), store.once("o"), store.once("o").start()),
+            *(store.latch("l", 1), store.barrier("b", 1), store.shards("s", 1), store.objects(), store.names()),
+            *(guard.fence(), guard.fence().claim("data/x"), leaselock.Quorum([store]), leaselock.Polling()),
+        ]
+        for alive in [store, guard, worker]:
+            assert weakref.ref(alive)() is alive
+        references = [weakref.ref(thing) for thing in things]
+        assert [reference() for reference in references] == things
+
+        things.clear()
+        gc.collect()
+        eventually("all are gone", lambda: not any(reference() for reference in references))
+
+
+def test_times_are_rounded_to_milliseconds(store):
+    with store.lock("x", ttl=6.0525):
+        assert store.lock("x").inspect()["holders"][0]["ttl_ms"] == 6053
+    assert store.once("o", ttl=100 / 3, retention=1000 / 3).run(lambda: 7) == 7
+
+    # The TTL on record is the rounded one, and still counts as the same.
+    lock = store.lock("y", ttl=100 / 3, auto_renew=False)
+    assert lock.resume(lock.acquire().detach()["holder"]).release()

@@ -1,0 +1,66 @@
+"""A second import of the package, as Temporal's sandbox, reloaders and test runners do it."""
+
+import subprocess
+import sys
+
+import pytest
+
+from conftest import PATIENCE
+
+PROGRAM = """
+import asyncio, atexit, importlib, logging, pickle, sys, threading
+import leaselock as first
+
+def modules():
+    return [name for name in sys.modules if name.split(".")[0] == "leaselock"]
+
+store = first.open("memory:///")
+guard = store.lock("held").acquire()
+public = list(first.__all__)
+classes = {{name: getattr(first, name) for name in public if isinstance(getattr(first, name), type)}}
+handlers = atexit._ncallbacks()
+first.log_level(logging.INFO)
+
+{again}
+import leaselock as second
+
+assert atexit._ncallbacks() == handlers
+assert guard.is_held
+for package in first, second:
+    assert package.__all__ == public
+    for name, value in classes.items():
+        assert getattr(package, name) is value, name
+    for used in store, package.open("memory:///"):
+        assert used.lock("a").acquire().release()
+        assert asyncio.run(used.lock("a").acquire_async()).release()
+        assert used.lock("a")(lambda: 7)() == 7
+        assert used.once("o").run(lambda: 7) == 7
+    try:
+        store.lock("held").acquire(timeout=0)
+    except package.Timeout as error:
+        assert type(pickle.loads(pickle.dumps(error))) is package.Timeout
+    else:
+        sys.exit("two holders")
+
+# The level of the log has stayed.
+logged = threading.Event()
+logging.getLogger("leaselock").setLevel(logging.INFO)
+logging.getLogger("leaselock").addFilter(lambda record: "last" in record.getMessage() and logged.set())
+store.lock("last").acquire().release()
+assert logged.wait({patience})
+"""
+
+AGAIN = {
+    "all modules deleted": "for name in modules(): del sys.modules[name]",
+    "package deleted": "del sys.modules['leaselock']",
+    "submodules deleted": "for name in modules():\n    if name != 'leaselock': del sys.modules[name]",
+    "package reloaded": "importlib.reload(first)",
+    "all modules reloaded": "for name in modules(): importlib.reload(sys.modules[name])",
+}
+
+
+@pytest.mark.parametrize("again", AGAIN)
+def test_second_import_changes_nothing(again):
+    program = PROGRAM.format(again=AGAIN[again], patience=PATIENCE / 2)
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=PATIENCE)
+    assert done.returncode == 0, done.stderr
