@@ -185,6 +185,9 @@ impl Store {
 
     /// The prefix of all records' keys: the path of the URL, then the builder's prefix. It is empty for a
     /// directory. You may keep other objects below it.
+    ///
+    /// All users of a lock must have the same prefix. The lock `a/x` of `s3://lake` and the lock `x` of `s3://lake/a`
+    /// share a record but not their sessions, so they **do not exclude each other** under a session or in a queue.
     pub fn prefix(&self) -> &Path {
         &self.client.store.prefix
     }
