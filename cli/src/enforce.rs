@@ -241,7 +241,7 @@ impl Enforcer {
     }
 
     fn reap(&mut self, now: Moment) {
-        while let Some((child, status)) = process::next_change() {
+        while let Some((child, status)) = process::next_change(self.cmd) {
             match status {
                 _ if child != self.cmd || self.ended.is_some() => {}
                 ChildStatus::Stopped(SIGSTOP) => {}

@@ -87,9 +87,35 @@ pub(crate) fn signal(target: i32, signal: i32) -> nix::Result<()> {
     Errno::result(unsafe { libc::kill(target, signal) }).map(drop)
 }
 
-/// Reaps a child that has ended, or returns one that has stopped. Does not wait.
-pub(crate) fn next_change() -> Option<(Pid, ChildStatus)> {
-    waitid(None, libc::WEXITED | libc::WSTOPPED).ok()?
+/// Reaps `awaited` or an adopted orphan that has ended, or returns one that has stopped. Does not wait. Call it on
+/// the main thread.
+///
+/// The library has children too, such as a `credential_process`, and needs their exit codes. It waits for each of
+/// them on the thread that has started it, whereas Linux gives orphans to the main thread. We therefore ask only
+/// for the children of this thread. Other systems give us no orphans, so there we ask only for `awaited`.
+pub(crate) fn next_change(awaited: Pid) -> Option<(Pid, ChildStatus)> {
+    #[cfg(target_os = "linux")]
+    const OF_THIS_THREAD: libc::c_int = libc::__WNOTHREAD;
+    #[cfg(not(target_os = "linux"))]
+    const OF_THIS_THREAD: libc::c_int = 0;
+
+    let target = if cfg!(target_os = "linux") { -1 } else { awaited.as_raw() };
+    let options = libc::WNOHANG | libc::WUNTRACED | OF_THIS_THREAD;
+    let mut status = 0;
+    // SAFETY: `status` is valid for writing. The safe wrapper would fail after a death by a real-time signal.
+    let child = unsafe { libc::waitpid(target, &raw mut status, options) };
+    if child <= 0 {
+        return None;
+    }
+
+    let status = if libc::WIFEXITED(status) {
+        ChildStatus::Exited(libc::WEXITSTATUS(status))
+    } else if libc::WIFSTOPPED(status) {
+        ChildStatus::Stopped(libc::WSTOPSIG(status))
+    } else {
+        ChildStatus::Killed(libc::WTERMSIG(status))
+    };
+    Some((Pid::from_raw(child), status))
 }
 
 /// Whether this process has any child, including zombies.

@@ -96,7 +96,7 @@ impl Signals {
     /// From now on, this process reaps the orphans that it adopts, and continues a stopped watchdog.
     pub(crate) fn tend_children(&mut self, watchdog: Pid) {
         self.watchdog = Some(watchdog);
-        while let Some((child, status)) = process::next_change() {
+        while let Some((child, status)) = process::next_change(watchdog) {
             if child == watchdog && matches!(status, ChildStatus::Stopped(_)) {
                 let _ = kill(watchdog, Signal::SIGCONT);
             }

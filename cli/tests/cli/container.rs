@@ -27,7 +27,7 @@ for i in $(seq 1000); do
 done";
 
 /// A command that makes `leaselock` the first process of a namespace; `None` if that is not allowed.
-fn first_process() -> Option<&'static [&'static str]> {
+pub(crate) fn first_process() -> Option<&'static [&'static str]> {
     let ways: [&[&str]; 2] = [
         &["unshare", "--pid", "--fork", "--mount-proc", "--kill-child"],
         &["unshare", "-Ur", "--pid", "--fork", "--mount-proc", "--kill-child"],

@@ -3,14 +3,15 @@
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
 use tempfile::TempDir;
 
-use crate::support::{assert_code, boot, finish, stderr};
+use crate::container::first_process;
+use crate::support::{Sandbox, assert_code, boot, finish, stderr, under};
 
 /// A permanent error is not retried for 30 s. The rest is time for busy machines.
 const SOON: Duration = Duration::from_secs(15);
@@ -304,4 +305,68 @@ fn full_quota_is_reported_at_once_without_markup() {
     assert_code(&output, 69);
     let said = stderr(&output);
     assert!(said.contains("the store is full") && !said.contains('<'), "{said}");
+}
+
+/// Ends a script whose output stays open after its exit. The library collects the exit code only at the end of the
+/// output, so anybody else who reaps children comes first.
+const LINGER: &str = "sleep 0.3 &";
+
+/// `leaselock` with keys from a `credential_process`, which exits with `code`. The store is `server`.
+fn with_credential_process(
+    sandbox: &Sandbox,
+    server: &Server,
+    starter: &[&str],
+    arguments: &[&str],
+    code: u8,
+) -> Command {
+    let keys = r#"{"Version": 1, "AccessKeyId": "printed", "SecretAccessKey": "b"}"#;
+    let script = sandbox.file("keys");
+    fs::write(&script, format!("echo '{keys}'\n{LINGER}\nexit {code}\n")).unwrap();
+    fs::create_dir_all(sandbox.file(".aws")).unwrap();
+    let config = format!("[default]\ncredential_process = sh {}\n", script.display());
+    fs::write(sandbox.file(".aws/config"), config).unwrap();
+
+    let mut command = under(sandbox, starter, arguments);
+    command.env_clear().env("PATH", std::env::var_os("PATH").unwrap());
+    command.env("HOME", sandbox.files()).env("XDG_RUNTIME_DIR", sandbox.files());
+    command.env("AWS_EC2_METADATA_DISABLED", "true").env("LEASELOCK_STORE", server.url(""));
+    command
+}
+
+#[test]
+fn credential_process_keeps_its_exit_code() {
+    let commands: [&[&str]; 3] = [&RUN, &["elect", "x", "--", "true"], &["hold", "x"]];
+    for starter in [&["env"][..]].into_iter().chain(first_process()) {
+        for arguments in commands {
+            for code in [0, 1] {
+                let (sandbox, server) = (Sandbox::new(), Server::answering(403, ""));
+                let mut command =
+                    with_credential_process(&sandbox, &server, starter, arguments, code);
+                // `hold` gives up when its input ends.
+                let (input, _open) = std::io::pipe().unwrap();
+                let output = finish(command.stdin(Stdio::from(input)));
+
+                let (printed, case) = (stderr(&output), format!("{starter:?} {arguments:?}"));
+                assert_code(&output, 77);
+                assert!(!printed.contains("No child"), "{case}: {printed}");
+                if code == 0 {
+                    assert!(server.header("authorization").contains("credential=printed/"));
+                } else {
+                    assert!(server.heads.lock().unwrap().is_empty(), "{case}: {printed}");
+                }
+            }
+        }
+    }
+}
+
+/// The kernel reaps the children of a process that ignores SIGCHLD, and that setting is inherited.
+#[test]
+fn credential_process_works_if_children_are_ignored() {
+    let (sandbox, server) = (Sandbox::new(), Server::answering(403, ""));
+    let starter = ["env", "--ignore-signal=CHLD"];
+    let output =
+        finish(&mut with_credential_process(&sandbox, &server, &starter, &["show", "x"], 0));
+
+    assert!(!stderr(&output).contains("No child"), "{}", stderr(&output));
+    assert!(server.header("authorization").contains("credential=printed/"));
 }

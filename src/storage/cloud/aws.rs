@@ -4,7 +4,10 @@
 //! The library `reqsign` knows the formats. This file provides variables, files, commands, HTTP and HMAC to
 //! it.
 
+use std::io::{self, Read};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -227,17 +230,45 @@ impl CommandExecute for System {
         program: &'a str,
         args: &'a [&'a str],
     ) -> reqsign_core::Result<CommandOutput> {
-        let mut command = std::process::Command::new(program);
-        command.args(args).stdin(std::process::Stdio::null());
-        let result = tokio::task::spawn_blocking(move || command.output()).await;
+        let mut command = Command::new(program);
+        command.args(args);
+        let result = tokio::task::spawn_blocking(move || output_of(&mut command)).await;
         let failed = |error: &dyn std::fmt::Display| {
             let message = format!("the credential process {program:?} cannot run: {error}");
             reqsign_core::Error::unexpected(message)
         };
-        let output = result.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
-        let status = output.status.code().unwrap_or(-1);
-        Ok(CommandOutput { status, stdout: output.stdout, stderr: output.stderr })
+        result.map_err(|error| failed(&error))?.map_err(|error| failed(&error))
     }
+}
+
+/// As [`Command::output`], but also in a program that reaps all its children or ignores SIGCHLD, as many servers do.
+///
+/// The exit code is lost there. Like Python's `subprocess` we then assume a success, which is safe because the
+/// output must still be a valid set of credentials.
+fn output_of(command: &mut Command) -> io::Result<CommandOutput> {
+    fn read_all(pipe: Option<impl Read>) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        if let Some(mut pipe) = pipe {
+            pipe.read_to_end(&mut bytes)?;
+        }
+        Ok(bytes)
+    }
+
+    let mut child =
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+
+    // Both pipes are read at once, or the child could block on the one that we are not reading.
+    let errors = child.stderr.take();
+    let errors = thread::Builder::new().spawn(move || read_all(errors));
+    let stdout = read_all(child.stdout.take());
+
+    let status = match child.wait() {
+        Ok(status) => status.code().unwrap_or(-1),
+        Err(error) if error.raw_os_error() == Some(rustix::io::Errno::CHILD.raw_os_error()) => 0,
+        Err(error) => return Err(error),
+    };
+    let stderr = errors?.join().unwrap_or_else(|_| Ok(Vec::new()))?;
+    Ok(CommandOutput { status, stdout: stdout?, stderr })
 }
 
 #[derive(Debug)]
