@@ -15,7 +15,8 @@ pub(crate) use acquire::{
     AcquireArgs, ElectArgs, HandleArgs, HoldArgs, OnLost, RenewArgs, RunArgs,
 };
 pub(crate) use inspect::{
-    BreakArgs, CompletionsArgs, DoctorArgs, HistoryArgs, LsArgs, ManualArgs, ShowArgs,
+    BreakArgs, CompletionsArgs, DoctorArgs, EscapeArgs, ForgetArgs, HistoryArgs, LsArgs,
+    ManualArgs, ShowArgs,
 };
 pub(crate) use latch::{BarrierCommand, LatchCommand};
 pub(crate) use values::{DEFAULT_TTL, TTL, duration};
@@ -106,7 +107,7 @@ pub(crate) struct GlobalArgs {
     #[arg(short, long, global = true, action = ArgAction::Count)]
     pub(crate) verbose: u8,
 
-    /// Print only errors to stderr
+    /// Print only errors to stderr, and one line if CMD is stopped or loses its lock
     #[arg(short, long, global = true, conflicts_with = "verbose")]
     pub(crate) quiet: bool,
 }
@@ -140,13 +141,13 @@ pub(crate) enum Command {
     /// Release a lock from `acquire`; safe to repeat
     #[command(after_help = EXIT_CODES, after_long_help = help!("acquire"))]
     Release(HandleArgs),
-    /// List locks: state, token, age, time left, holder
+    /// List locks and running keys: state, token, age, time left, holder
     ///
     /// A lock with several holders shows the first one, and the number of others.
     Ls(LsArgs),
     /// Show all about one lock: holders, queue, payload, history
     ///
-    /// With --once: a key of `run --once`, and its result.
+    /// With --once, or if no lock has this name: a key of `run --once`, and its result.
     Show(ShowArgs),
     /// List the past holders of a lock: from when, how long, how it ended
     History(HistoryArgs),
@@ -156,8 +157,20 @@ pub(crate) enum Command {
     /// about one TTL. A lock from `acquire` that was never renewed is free at once.
     ///
     /// On a terminal this command shows the holder and asks. Elsewhere it needs --expect-token or --force.
-    /// With --once it forgets a success of `run --once`.
+    /// With --once it stops a run of `run --once`, and refuses a key whose run has finished.
     Break(BreakArgs),
+    /// Erase a success of `run --once`, so that the work runs again (for operators)
+    ///
+    /// It refuses a key that is running: `break --once` stops a run. The history gets a line `forgotten`.
+    ///
+    /// On a terminal this command shows the success and asks. Elsewhere it needs --expect-token or --force.
+    Forget(ForgetArgs),
+    /// Turn any text into a valid part of a name or key
+    ///
+    /// Different texts never give the same part, and the libraries escape in the same way. Example:
+    ///
+    /// leaselock run --once "welcome/$(leaselock escape -- "$email")" -- ./greet
+    Escape(EscapeArgs),
     /// Open a latch when enough members have arrived, or wait for that
     #[command(subcommand, after_help = EXIT_CODES, after_long_help = help!("latch"))]
     Latch(LatchCommand),
@@ -187,7 +200,7 @@ pub(crate) enum Command {
 impl Command {
     /// Whether variables and the configuration file apply to it.
     pub(crate) fn is_configured(&self) -> bool {
-        !matches!(self, Self::Completions(_) | Self::Man(_))
+        !matches!(self, Self::Completions(_) | Self::Man(_) | Self::Escape(_))
     }
 }
 

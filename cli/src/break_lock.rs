@@ -1,7 +1,5 @@
 //! `leaselock break`: takes a lock away from its holder.
 
-use std::io::{self, IsTerminal, Write};
-
 use leaselock::{
     Break, BreakOutcome, ErrorKind, FencingToken, HolderInfo, LockInfo, LockState, Store,
 };
@@ -10,6 +8,7 @@ use crate::args::{BreakArgs, GlobalArgs};
 use crate::display;
 use crate::exit::{self, Failure};
 use crate::output;
+use crate::question;
 use crate::show;
 use crate::stores;
 
@@ -39,12 +38,22 @@ pub(crate) async fn break_lock(global: &GlobalArgs, args: &BreakArgs) -> Result<
         true => store.once(&args.lock).break_lease(order).await,
         false => store.lock(&args.lock).break_lease(order).await,
     };
-    let broken = broken.map_err(|error| match error.kind() {
-        ErrorKind::UnreadableRecord if args.force && error.hint().is_none() => {
-            Failure::from(error).hint("nothing was changed")
+    let broken = match broken {
+        Ok(broken) => broken,
+        Err(error) => {
+            let (kind, has_hint) = (error.kind(), error.hint().is_some());
+            let failure = Failure::from(error);
+            return Err(match kind {
+                ErrorKind::UnreadableRecord if args.force && !has_hint => {
+                    failure.hint("nothing was changed")
+                }
+                ErrorKind::NotHeld | ErrorKind::TokenMismatch { .. } => {
+                    with_hint_at_key(failure, &store, args).await
+                }
+                _ => failure,
+            });
         }
-        _ => error.into(),
-    })?;
+    };
     if !global.quiet {
         let now = match args.once {
             true => None,
@@ -56,45 +65,44 @@ pub(crate) async fn break_lock(global: &GlobalArgs, args: &BreakArgs) -> Result<
     Ok(0)
 }
 
+/// Adds the next step to a refusal if the name is a key of `--once`.
+async fn with_hint_at_key(refusal: Failure, store: &Store, args: &BreakArgs) -> Failure {
+    // Without an answer, the refusal is still right.
+    let key = store.once(&args.lock).inspect().await.unwrap_or_default();
+    if key.state == LockState::Done {
+        return refusal.hint(
+            "the run of this key has finished, and its success stays; `leaselock forget KEY` erases it",
+        );
+    }
+    if !args.once && !key.holders.is_empty() {
+        return refusal.hint("this is a key of `run --once`: add --once to stop its run");
+    }
+    refusal
+}
+
 /// Shows the holder on the terminal and asks. Returns the holder's token after a yes.
 async fn confirm(store: &Store, args: &BreakArgs) -> Result<Option<FencingToken>, Failure> {
-    if !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
-        return Err(Failure::new(exit::USAGE, "cannot ask for confirmation without a terminal")
-            .hint(
-                "pass the holder's token with --expect-token (see `leaselock show`), or --force",
-            ));
-    }
+    question::require_terminal()?;
     let info = show::inspect(store, &args.lock, args.once).await?;
-    let (token, question) = match (info.holders.as_slice(), &info.done) {
-        ([holder], _) => {
-            (holder.token, format!("{}\nBreak the lock?", consequence(holder, args.now)))
-        }
-        ([], Some(done)) => (done.token, "Forget this success?".to_owned()),
-        ([], None) if info.state == LockState::Unreadable => {
+    let holder = match info.holders.as_slice() {
+        [holder] => holder,
+        [] if info.state == LockState::Unreadable => {
             return Err(Failure::new(exit::CONFIGURATION, "the record is unreadable")
                 .hint("--force replaces it"));
         }
-        ([], None) => {
+        [] => {
             let message = format!("{} is not held", display::printable(&info.name));
-            return Err(Failure::new(exit::REFUSED, message));
+            return Err(with_hint_at_key(Failure::new(exit::REFUSED, message), store, args).await);
         }
         _ => {
             return Err(Failure::new(exit::USAGE, "the lock has several holders")
                 .hint("choose one with --expect-token, or all with --force"));
         }
     };
-    let mut terminal = io::stderr().lock();
-    let shown = show::lines(&info, args.once).join("\n");
-    let mut answer = String::new();
-    write!(terminal, "{shown}\n{question} [y/N] ")
-        .and_then(|()| terminal.flush())
-        .and_then(|()| io::stdin().read_line(&mut answer))
-        .map_err(|error| Failure::new(exit::INTERNAL, format!("cannot ask: {error}")))?;
-    let yes = matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes");
-    if !yes {
-        display::say("nothing was changed");
-    }
-    Ok(yes.then_some(token))
+
+    let order = if args.once { "Stop this run?" } else { "Break the lock?" };
+    let question = format!("{}\n{order}", consequence(holder, args.now));
+    Ok(question::ask(&show::lines(&info, args.once), &question)?.then_some(holder.token))
 }
 
 /// What a break means for the work of `holder`.

@@ -11,10 +11,12 @@ pub(crate) const BUSY: u8 = 75;
 pub(crate) const LOST: u8 = 120;
 /// CMD finished, but the lease was lost or broken by then.
 pub(crate) const OVERRUN: u8 = 121;
-/// `break`: the lock is not held, or not by this token.
+/// `break`: the lock is not held, or not by this token. `forget`: there is no such success.
 pub(crate) const REFUSED: u8 = 1;
 /// `EX_USAGE`
 pub(crate) const USAGE: u8 = 64;
+/// The key of `--once` was used with another `--fingerprint`. `EX_DATAERR`
+const OTHER_REQUEST: u8 = 65;
 /// `EX_UNAVAILABLE`
 pub(crate) const UNAVAILABLE: u8 = 69;
 /// `EX_SOFTWARE`
@@ -68,7 +70,11 @@ impl Failure {
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let (code, general_hint) = code_and_hint(error.kind());
-        let failure = Self::new(code, secrets::redact(&format!("{error:#}")));
+        let mut failure = Self::new(code, secrets::redact(&format!("{error:#}")));
+        if error.kind() == ErrorKind::FingerprintMismatch {
+            failure = failure.detail("--fingerprint differs");
+        }
+
         // The library's own hint is more specific.
         match error.hint().or(general_hint) {
             Some(hint) => failure.hint(hint),
@@ -94,6 +100,7 @@ fn code_and_hint(kind: ErrorKind) -> (u8, Option<&'static str>) {
             USAGE,
             Some("use the same number in every command with this semaphore, latch or barrier"),
         ),
+        ErrorKind::FingerprintMismatch => (OTHER_REQUEST, None),
         ErrorKind::Lost => (LOST, None),
         ErrorKind::Unavailable => (
             UNAVAILABLE,
@@ -133,7 +140,17 @@ mod tests {
     #[test]
     fn help_has_every_code() {
         let help = include_str!("args/help/exit_codes.txt");
-        for code in [BUSY, LOST, OVERRUN, USAGE, UNAVAILABLE, INTERNAL, DENIED, CONFIGURATION] {
+        for code in [
+            BUSY,
+            LOST,
+            OVERRUN,
+            USAGE,
+            OTHER_REQUEST,
+            UNAVAILABLE,
+            INTERNAL,
+            DENIED,
+            CONFIGURATION,
+        ] {
             assert!(help.contains(&format!("\n  {code} ")), "{code} is missing");
         }
         assert_eq!(of_signal(15), 143);

@@ -1,5 +1,6 @@
 //! The guard that is held while CMD runs, and its tokens.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -108,7 +109,30 @@ impl HeldGuard {
         match self {
             Self::Lock(guard) => guard.confirm().await,
             Self::Locks(guard) => guard.confirm().await,
-            Self::Run(_) | Self::Shards(_) => unreachable!("`hold` has no --once or --shards"),
+            Self::Run(run) => run.guard().confirm().await,
+            Self::Shards(set) => set.first.confirm().await,
+        }
+    }
+
+    /// Reads the lock's record after each renewal that has not touched it.
+    ///
+    /// A session has a record of its own. Without these reads, its holder would work on beside a second one after
+    /// the lock's record was deleted or replaced. The loss appears in [`watch`](Self::watch) like any other.
+    pub(crate) async fn confirm_at_each_renewal(&self) -> Infallible {
+        let mut watch = self.watch();
+        // The lease of a worker with shards is the session itself.
+        if !watch.is_under_session() && !matches!(self, Self::Shards(_)) {
+            return std::future::pending().await;
+        }
+
+        let mut confirmed = watch.status().renewals;
+        loop {
+            let renewals = watch.changed().await.renewals;
+            if renewals != confirmed {
+                confirmed = renewals;
+                // A store that does not answer proves nothing. We ask again after the next renewal.
+                let _ = self.confirm().await;
+            }
         }
     }
 
@@ -119,14 +143,18 @@ impl HeldGuard {
         Some(numbers.join("\n"))
     }
 
-    /// Releases the lock. A run of `--once` counts as failed.
-    pub(crate) async fn release(self) -> leaselock::Result<ReleaseOutcome> {
-        match self {
-            Self::Lock(guard) => guard.release().await,
-            Self::Locks(guard) => guard.release().await,
-            Self::Run(run) => run.abandon().await,
+    /// Releases the lock, with a reason for its history or without. A run of `--once` counts as failed.
+    pub(crate) async fn release(self, reason: Option<String>) -> leaselock::Result<ReleaseOutcome> {
+        match (self, reason) {
+            (Self::Lock(guard), None) => guard.release().await,
+            (Self::Lock(guard), Some(reason)) => guard.release_with_reason(reason).await,
+            (Self::Locks(guard), None) => guard.release().await,
+            (Self::Locks(guard), Some(reason)) => guard.release_with_reason(reason).await,
+            (Self::Run(run), reason) => {
+                run.fail(reason.unwrap_or_else(|| "no reason was given".to_owned())).await
+            }
             // The next CMD may get the same ones. The worker leaves when this program ends.
-            Self::Shards(set) => Ok(match set.watch.status().phase {
+            (Self::Shards(set), _) => Ok(match set.watch.status().phase {
                 LeasePhase::Lost(reason) => ReleaseOutcome::AlreadyLost(reason),
                 _ => ReleaseOutcome::Released,
             }),

@@ -15,7 +15,7 @@ use crate::stores;
 
 pub(crate) async fn history(global: &GlobalArgs, args: &HistoryArgs) -> Result<u8, Failure> {
     let store = stores::open(global).await?;
-    let info = show::find(&store, &args.lock, args.once, args.json).await?;
+    let info = show::find(global, &store, &args.lock, args.once).await?;
     let name = display::printable(&info.name);
     if let Some(problem) = &info.problem {
         let message = format!("{name}: {}", display::printable(problem));
@@ -60,7 +60,7 @@ fn row(from: SystemTime, held: Duration, ended: &str, token: FencingToken, holde
 }
 
 fn columns([from, held, ended, token, holder]: [&str; 5]) -> String {
-    display::printable(&format!("{from:<20}  {held:<8}  {ended:<8}  {token:<16}  {holder}"))
+    display::printable(&format!("{from:<20}  {held:<8}  {ended:<9}  {token:<16}  {holder}"))
 }
 
 /// Parts of the object of `show --json`.

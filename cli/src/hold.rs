@@ -1,17 +1,23 @@
 //! `leaselock hold`: a lock for the program at the other end of stdin and stdout.
 //!
-//! **Invariant.** After the event `held`, only the line `release` frees the lock. Every other end leaves the lease
-//! to expire, because the program or its children may still work.
+//! **Invariant.** After the event `held`, only a line from the program frees the lock: `release`, and with `--once`
+//! also `finish` and `fail`. Every other end leaves the lease to expire, because the program or its children may
+//! still work.
 
 use std::mem::ManuallyDrop;
 use std::pin::pin;
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{Fuse, FusedFuture};
-use leaselock::{FencingToken, LeasePhase, LossReason, ReleaseOutcome};
+use leaselock::once::{Completed, Run};
+use leaselock::{
+    ErrorKind, FencingToken, LeasePhase, LeaseStatus, LockInfo, LossReason, Once, ReleaseOutcome,
+};
 use serde_json::json;
 
 use crate::args::{GlobalArgs, HoldArgs, RunArgs};
+use crate::clock::{self, Moment};
 use crate::display;
 use crate::exit::{self, Failure};
 use crate::held::HeldGuard;
@@ -21,21 +27,40 @@ use crate::request::{self, AcquireOutcome, AcquireRequest};
 use crate::secrets;
 use crate::signals::{self, Signals};
 use crate::stores;
+use crate::success::{self, Recording, WorkResult};
 use crate::waiting;
 
 mod pipes;
 
+/// The longest sleep between two readings of the clocks, because timers pause during suspend.
+const SLICE: Duration = Duration::from_secs(1);
+
 pub(crate) async fn hold(global: &GlobalArgs, args: HoldArgs) -> Result<u8, Failure> {
-    let HoldArgs { busy, ttl, shared, exclusive, limit, fair, owner, locks } = args;
-    let args =
-        RunArgs { busy, ttl, shared, exclusive, limit, fair, owner, locks, ..RunArgs::default() };
+    let reports_deadlines = args.deadlines;
+    let args = RunArgs {
+        busy: args.busy,
+        ttl: args.ttl,
+        shared: args.shared,
+        exclusive: args.exclusive,
+        limit: args.limit,
+        fair: args.fair,
+        once: args.once,
+        retention: args.retention,
+        fingerprint: args.fingerprint,
+        owner: args.owner,
+        locks: args.locks,
+        ..RunArgs::default()
+    };
     let locks = request::lock_names(&args);
     request::check(&args, locks.len(), global.stores().len())?;
+
     let signals = Signals::listen()?;
     let pipes = Pipes::open()
         .map_err(|error| Failure::new(exit::INTERNAL, format!("cannot start a thread: {error}")))?;
-    let mut holder = Holder { global, name: locks.join(", "), signals, pipes };
-    metrics::start(global, &holder.name);
+    let name = locks.join(", ");
+    metrics::start(global, &name);
+
+    let mut holder = Holder { global, name, reports_deadlines, signals, pipes, has_lost: false };
     let ended = holder.run(&args, &locks).await;
     holder.pipes.close().await;
     ended
@@ -45,8 +70,18 @@ struct Holder<'a> {
     global: &'a GlobalArgs,
     /// All locks, for messages.
     name: String,
+    reports_deadlines: bool,
     signals: Signals,
     pipes: Pipes,
+    /// The event `lost` was sent.
+    has_lost: bool,
+}
+
+/// How a program has ended its hold.
+enum LastLine {
+    /// `release` or `fail`, with the reason for the history.
+    Release(Option<String>),
+    Finish(WorkResult),
 }
 
 impl Holder<'_> {
@@ -75,69 +110,106 @@ impl Holder<'_> {
                     held.renew_first_lease(args.ttl).await;
                     // A drop would release the lock, and so would the shutdown below.
                     let held = ManuallyDrop::new(held);
-                    self.serve(&held).await?;
-                    let released = self.release(ManuallyDrop::into_inner(held)).await;
+                    let Some(line) = self.serve(&held).await else { return Ok(exit::LOST) };
+
+                    let ended = match (ManuallyDrop::into_inner(held), line) {
+                        (HeldGuard::Run(run), LastLine::Finish(result)) => {
+                            self.finish(request.once(), run, &result).await
+                        }
+                        (held, LastLine::Release(reason)) => Ok(self.release(held, reason).await),
+                        (_, LastLine::Finish(_)) => unreachable!("only a run accepts `finish`"),
+                    };
                     waiting::finish_checks(&stores, &mut self.signals, quiet).await;
-                    break released;
+                    break ended;
+                }
+                Ok(AcquireOutcome::Done(done)) => {
+                    self.announce_done(&done);
+                    break Ok(0);
+                }
+                Ok(AcquireOutcome::Busy(info)) => {
+                    self.announce_busy(&info);
+                    break Ok(args.busy.exit_code());
                 }
                 Ok(AcquireOutcome::Interrupted(signal)) => return Ok(exit::of_signal(signal)),
-                busy => break busy.map(|_| args.busy.exit_code()),
+                Err(failure) => break Err(failure),
             }
         };
         waiting::shut_down(&stores, &mut self.signals, waiting::CLEANUP).await;
         ended
     }
 
-    /// Reports events and answers lines. Succeeds only at the line `release`.
-    async fn serve(&mut self, held: &HeldGuard) -> Result<(), Failure> {
+    /// Reports events and answers lines, until the program ends its hold. Returns `None` after a loss that no such
+    /// line has followed.
+    async fn serve(&mut self, held: &HeldGuard) -> Option<LastLine> {
         let _holding = Stopwatch::start(metrics::HOLD_SECONDS);
-        let (mut watch, mut wanted) = (held.watch(), held.wanted().fuse());
+        let mut watch = held.watch();
+        let mut reported = watch.status();
+        if let LeasePhase::Lost(reason) = &reported.phase {
+            self.report_loss(reason);
+            return None;
+        }
+        self.announce_held(held, &reported);
+        reported.phase = LeasePhase::Held;
+
+        let is_once = matches!(held, HeldGuard::Run(_));
+        let mut wanted = held.wanted().fuse();
+        let mut own_confirmations = pin!(held.confirm_at_each_renewal());
         let mut confirmation = pin!(Fuse::terminated());
-        let mut reported = None;
+        let mut answer: Option<leaselock::Result<()>> = None;
         loop {
-            let status = watch.status();
-            match &status.phase {
-                LeasePhase::Lost(reason) => return Err(self.lost(reason)),
-                _ if reported.is_none() => {
-                    self.announce(held);
-                    reported = Some(LeasePhase::Held);
-                    continue;
-                }
-                phase if reported.as_ref() == Some(phase) => {}
-                LeasePhase::Held => self.pipes.send(json!({ "event": "recovered" })),
-                _ => self.warn("at_risk", status.trouble.as_deref().unwrap_or("a renewal is late")),
+            if !self.has_lost {
+                let status = watch.status();
+                self.report_change(&reported, &status);
+                reported = status;
             }
-            reported = Some(status.phase);
+            // This comes second, so that a program hears of a loss before the answer that has revealed it.
+            match answer.take() {
+                None => {}
+                Some(_) if self.has_lost => self.warn("unconfirmed", "the lease was lost"),
+                Some(Ok(())) => self.pipes.send(json!({ "event": "confirmed" })),
+                Some(Err(error)) => self.warn("unconfirmed", &format!("{error:#}")),
+            }
+            let patience = end_of_patience(held, &reported).left(Moment::now());
+            if patience.is_zero() {
+                return None;
+            }
+
             let was_asked_to_end = self.signals.asked_to_end();
             tokio::select! {
                 biased;
-                _ = watch.changed() => {}
+                _ = watch.changed(), if !self.has_lost => {}
                 // Ctrl-C and service managers signal the program too, which needs the lock to clean up.
                 signal = self.signals.repeated_request() => {
                     let name = signals::name(signal);
                     if was_asked_to_end && signals::asks_to_end(signal) {
-                        return Err(self.abandoned(&name));
+                        self.report_abandonment(&name);
+                        return None;
                     }
                     self.say(&format!("{name}: still waiting for the line `release`"));
                 }
-                () = &mut wanted => self.pipes.send(json!({ "event": "wanted" })),
-                answer = &mut confirmation => match answer {
-                    _ if !held.is_held() => {}
-                    Ok(()) => self.pipes.send(json!({ "event": "confirmed" })),
-                    Err(error) => self.warn("unconfirmed", &format!("{error:#}")),
-                },
+                () = &mut wanted, if !self.has_lost => self.pipes.send(json!({ "event": "wanted" })),
+                never = &mut own_confirmations, if !self.has_lost => match never {},
+                confirmed = &mut confirmation => answer = Some(confirmed),
                 // One line at a time keeps the answers in order.
                 line = self.pipes.next_line(), if confirmation.is_terminated() => match line {
-                    Some(Line::Release) => return Ok(()),
+                    Some(Line::Release) => return Some(LastLine::Release(None)),
+                    Some(Line::Fail(reason)) if is_once => return Some(LastLine::Release(reason)),
+                    Some(Line::Finish(result)) if is_once => return Some(LastLine::Finish(result)),
+                    Some(Line::Confirm) if self.has_lost => self.warn("unconfirmed", "the lease was lost"),
                     Some(Line::Confirm) => confirmation.set(held.confirm().fuse()),
-                    Some(Line::Unknown) => self.warn("error", "expected `confirm` or `release`"),
-                    None => return Err(self.abandoned("stdin or stdout closed")),
+                    Some(_) if is_once => self.warn("error", "expected `confirm`, `finish` or `fail`"),
+                    Some(_) => self.warn("error", "expected `confirm` or `release`"),
+                    None => {
+                        self.report_abandonment("stdin or stdout closed");
+                        return None;
+                    }
                 },
+                () = clock::sleep(patience.min(SLICE)), if self.has_lost => {}
             }
         }
     }
 
-    fn announce(&self, held: &HeldGuard) {
+    fn announce_held(&self, held: &HeldGuard, status: &LeaseStatus) {
         let tokens = held.tokens(&self.name);
         let mut event = json!({
             "event": "held",
@@ -147,38 +219,127 @@ impl Holder<'_> {
         if let Some(tokens) = tokens.to_json() {
             event["tokens"] = tokens;
         }
+        if self.reports_deadlines {
+            event["deadline"] = deadline(status).into();
+        }
         self.pipes.send(event);
     }
 
-    async fn release(&mut self, held: HeldGuard) -> Result<u8, Failure> {
+    fn announce_done(&self, done: &Completed) {
+        let mut event = json!({
+            "event": "done",
+            "token": done.token.get(),
+            "owner": done.owner,
+            "result": done.result,
+            "result_missing": done.result.is_none(),
+        });
+        if let Some(why) = &done.result_missing {
+            event["message"] = why.as_str().into();
+        }
+        self.pipes.send(event);
+    }
+
+    fn announce_busy(&self, info: &LockInfo) {
+        self.pipes.send(json!({
+            "event": "busy",
+            "owner": info.holders.first().map(|holder| &holder.owner),
+            "message": display::lock_summary(info),
+        }));
+    }
+
+    fn report_change(&mut self, before: &LeaseStatus, status: &LeaseStatus) {
+        if let LeasePhase::Lost(reason) = &status.phase {
+            return self.report_loss(reason);
+        }
+        if self.reports_deadlines && status.wall_deadline != before.wall_deadline {
+            self.pipes.send(json!({ "event": "renewed", "deadline": deadline(status) }));
+        }
+        match &status.phase {
+            phase if *phase == before.phase => {}
+            LeasePhase::Held => self.pipes.send(json!({ "event": "recovered" })),
+            _ => self.warn("at_risk", status.trouble.as_deref().unwrap_or("a renewal is late")),
+        }
+    }
+
+    /// Answers `release` and `fail`. Returns the exit code.
+    async fn release(&mut self, held: HeldGuard, reason: Option<String>) -> u8 {
         let released = tokio::select! {
             biased;
-            released = held.release() => released,
+            released = held.release(reason) => released,
             _ = self.signals.repeated_request() => Ok(ReleaseOutcome::Unconfirmed),
         };
         let unconfirmed = "the store did not confirm the release: the lock expires by itself";
         match released {
-            Ok(ReleaseOutcome::Released) => self.pipes.send(json!({ "event": "released" })),
-            Ok(ReleaseOutcome::AlreadyLost(reason)) => return Err(self.lost(&reason)),
+            Ok(ReleaseOutcome::AlreadyLost(reason)) if !self.has_lost => self.report_loss(&reason),
+            Ok(ReleaseOutcome::Released | ReleaseOutcome::AlreadyLost(_)) => {
+                self.pipes.send(json!({ "event": "released" }));
+            }
             Ok(ReleaseOutcome::Unconfirmed) => self.warn("released", unconfirmed),
             Err(error) => self.warn("released", &format!("{unconfirmed} ({error:#})")),
+        }
+        if self.has_lost { exit::LOST } else { 0 }
+    }
+
+    /// Answers `finish`. The exit code is 0 exactly if the success is on record.
+    async fn finish(&mut self, once: &Once, run: Run, result: &WorkResult) -> Result<u8, Failure> {
+        let recording = tokio::select! {
+            biased;
+            recording = success::record(once, run, result) => Ok(recording),
+            signal = self.signals.repeated_request() => Err(signals::name(signal)),
+        };
+        let Recording { outcome, .. } = recording.map_err(|signal| {
+            let message =
+                format!("{}: {signal}: the success may not have been recorded", self.name);
+            self.unrecorded(Failure::new(exit::UNAVAILABLE, message))
+        })?;
+
+        match outcome {
+            Ok(()) => self.pipes.send(json!({ "event": "finished", "result_missing": false })),
+            Err(error) if error.kind() == ErrorKind::ResultMissing => {
+                let message = error.to_string();
+                display::say(&message);
+                let event =
+                    json!({ "event": "finished", "result_missing": true, "message": message });
+                self.pipes.send(event);
+            }
+            Err(error) if error.kind() == ErrorKind::Lost && self.has_lost => {
+                // The loss has been counted and printed already.
+                self.warn("unrecorded", &error.to_string());
+                self.say(
+                    "the success is not recorded: another run came first, or the store failed",
+                );
+                return Ok(exit::LOST);
+            }
+            Err(error) => return Err(self.unrecorded(error.into())),
         }
         Ok(0)
     }
 
-    fn lost(&self, reason: &LossReason) -> Failure {
-        self.report_loss(reason.word(), &format!("the lease was lost: {reason}"))
+    /// Tells the program that its success is not known to be on record.
+    fn unrecorded(&self, failure: Failure) -> Failure {
+        self.warn("unrecorded", &failure.message);
+        failure
     }
 
-    fn abandoned(&self, cause: &str) -> Failure {
-        let message = format!("{cause} before the line `release`: the lease expires by itself");
-        self.report_loss("abandoned", &message)
+    fn report_loss(&mut self, reason: &LossReason) {
+        self.send_lost(reason.word(), &format!("the lease was lost: {reason}"));
     }
 
-    fn report_loss(&self, reason: &str, message: &str) -> Failure {
+    fn report_abandonment(&mut self, cause: &str) {
+        if !self.has_lost {
+            let message =
+                format!("{cause} before the end of the hold: the lease expires by itself");
+            self.send_lost("abandoned", &message);
+        }
+    }
+
+    /// The line on stderr explains the exit code, so `-q` does not hide it.
+    fn send_lost(&mut self, reason: &str, message: &str) {
         let message = secrets::redact(message);
+        self.has_lost = true;
         self.pipes.send(json!({ "event": "lost", "reason": reason, "message": message }));
-        Failure::new(exit::LOST, format!("{}: {message}", self.name))
+        metrics::count(metrics::LOST);
+        display::say(&format!("{}: {}", self.name, display::printable(&message)));
     }
 
     fn warn(&self, event: &str, message: &str) {
@@ -190,4 +351,23 @@ impl Holder<'_> {
             display::say(&format!("{}: {text}", self.name));
         }
     }
+}
+
+/// Until when `hold` waits for the program's last line. After a loss, that line is not always of any use.
+fn end_of_patience(held: &HeldGuard, status: &LeaseStatus) -> Moment {
+    let LeasePhase::Lost(reason) = &status.phase else { return Moment::NEVER };
+    match (held, reason) {
+        // The work may still succeed, and a late `finish` keeps the next caller from repeating it.
+        (HeldGuard::Run(_), _) => Moment::NEVER,
+        // A broken entry keeps the next holder out until it is released or expires. So do the other locks after the
+        // loss of one.
+        (HeldGuard::Locks(_), _) | (_, LossReason::Broken { .. }) => {
+            Moment::at(status.boot_deadline, status.wall_deadline)
+        }
+        _ => Moment::now(),
+    }
+}
+
+fn deadline(status: &LeaseStatus) -> String {
+    humantime::format_rfc3339_millis(status.wall_deadline).to_string()
 }

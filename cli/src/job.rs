@@ -104,12 +104,18 @@ impl Job<'_> {
             watchdog,
             signals,
             yields: yield_after.map(|after| yields(after, held.wanted())),
+            max_hold: self.args.max_hold,
+            is_shard_worker: self.args.shards.is_some(),
             status_file,
             quiet: self.global.quiet,
             state: SupervisorState::default(),
         };
         let environment = environment.into_iter().map(|(name, value)| (name.to_owned(), value));
-        supervisor.run(environment.collect()).await
+        tokio::select! {
+            biased;
+            outcome = supervisor.run(environment.collect()) => outcome,
+            never = held.confirm_at_each_renewal() => match never {},
+        }
     }
 
     /// Frees the entries of `holders` after a crash. All processes of CMD have ended.

@@ -1,4 +1,4 @@
-//! `leaselock ls`: a line for each lock.
+//! `leaselock ls`: a line for each lock, and for each key of `--once` that is running.
 
 use std::io::{self, IsTerminal};
 
@@ -44,8 +44,7 @@ pub(crate) async fn ls(global: &GlobalArgs, args: &LsArgs) -> Result<u8, Failure
         }
     }
     listing.hide_spinner();
-    let may_hint = listing.read == 0 && !(args.once || args.json || global.quiet);
-    if may_hint && matches!(store.list_once(&args.prefix).next().await, Some(Ok(_))) {
+    if listing.has_only_idle_keys() && !(args.json || global.quiet) {
         display::say("no locks, but keys of `run --once`: add --once to list them");
     }
     failed.map_or(Ok(0), Err)
@@ -89,8 +88,14 @@ fn screen(mut lines: Vec<String>) -> String {
 /// The locks that the options ask for. A slow listing shows a spinner.
 struct Listing<'a> {
     args: &'a LsArgs,
-    locks: BoxStream<'a, leaselock::Result<LockInfo>>,
+    store: &'a Store,
+    records: BoxStream<'a, leaselock::Result<LockInfo>>,
+    /// Whether `records` are the keys of `--once`. They follow the locks.
+    is_at_keys: bool,
     read: u64,
+    errors: u64,
+    /// The keys that were left out because they are not running.
+    idle_keys: u64,
     quiet: bool,
     spinner: Spinner,
     next_frame: Moment,
@@ -98,12 +103,23 @@ struct Listing<'a> {
 
 impl<'a> Listing<'a> {
     fn new(global: &GlobalArgs, args: &'a LsArgs, store: &'a Store) -> Self {
-        let locks = match args.once {
+        let records = match args.once {
             true => store.list_once(&args.prefix).boxed(),
             false => store.list(&args.prefix).boxed(),
         };
         let next_frame = Moment::now().plus(DELAY);
-        Self { args, locks, read: 0, quiet: global.quiet, spinner: Spinner::default(), next_frame }
+        Self {
+            args,
+            store,
+            records,
+            is_at_keys: args.once,
+            read: 0,
+            errors: 0,
+            idle_keys: 0,
+            quiet: global.quiet,
+            spinner: Spinner::default(),
+            next_frame,
+        }
     }
 
     async fn next(&mut self) -> Option<leaselock::Result<LockInfo>> {
@@ -112,12 +128,39 @@ impl<'a> Listing<'a> {
                 self.spinner.draw(&format!("{} locks read", self.read));
                 self.next_frame = Moment::now().plus(TICK);
             }
-            let Some(info) = clock::within(TICK, self.locks.next()).await else { continue };
-            self.read += u64::from(info.is_some());
-            if !matches!(&info, Some(Ok(info)) if !is_wanted(self.args, info)) {
-                return info;
+            let Some(next) = clock::within(TICK, self.records.next()).await else { continue };
+
+            match next {
+                Some(Ok(info)) => {
+                    self.read += 1;
+                    if self.is_idle_key(&info) {
+                        self.idle_keys += 1;
+                    } else if is_wanted(self.args, &info) {
+                        return Some(Ok(info));
+                    }
+                }
+                Some(Err(error)) => {
+                    self.errors += 1;
+                    return Some(Err(error));
+                }
+                // A store that has answered nothing would only repeat its error for the keys.
+                None if self.is_at_keys || (self.read == 0 && self.errors > 0) => return None,
+                None => {
+                    self.records = self.store.list_once(&self.args.prefix).boxed();
+                    self.is_at_keys = true;
+                }
             }
         }
+    }
+
+    /// Whether this is a key that only `--once` lists. There may be one for every payment that was ever made.
+    fn is_idle_key(&self, info: &LockInfo) -> bool {
+        let is_idle = matches!(info.state, LockState::Done | LockState::Free);
+        self.is_at_keys && !self.args.once && is_idle
+    }
+
+    fn has_only_idle_keys(&self) -> bool {
+        self.idle_keys > 0 && self.idle_keys == self.read
     }
 
     /// Makes room for other output, and starts the delay again.

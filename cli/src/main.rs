@@ -16,7 +16,9 @@ mod dead_if;
 mod display;
 mod doctor;
 mod enforce;
+mod escape;
 mod exit;
+mod forget;
 mod handle;
 mod held;
 mod history;
@@ -33,6 +35,7 @@ mod outer;
 mod output;
 mod owned_file;
 mod process;
+mod question;
 mod report;
 mod request;
 mod run;
@@ -48,6 +51,7 @@ mod stderr;
 mod stop_times;
 mod store_settings;
 mod stores;
+mod success;
 mod supervise;
 mod terminal;
 #[cfg(feature = "test-clock")]
@@ -81,6 +85,8 @@ fn main() -> ExitCode {
         Command::Show(args) => block_on(show::show(global, &args)),
         Command::History(args) => block_on(history::history(global, &args)),
         Command::Break(args) => block_on(break_lock::break_lock(global, &args)),
+        Command::Forget(args) => block_on(forget::forget(global, &args)),
+        Command::Escape(args) => escape::escape(&args),
         Command::Latch(command) => block_on(latch::latch(global, &command)),
         Command::Barrier(command) => block_on(latch::barrier(global, &command)),
         Command::Init => block_on(init::init(global)),

@@ -51,7 +51,9 @@ impl OuterConflict {
     pub(crate) fn text(&self) -> String {
         let name = &self.info.name;
         match self.is_held {
-            true => format!("{name} is held by the `leaselock` that this command runs under"),
+            true => format!(
+                "{name} is held by the `leaselock` that this command runs under, so it would wait for itself"
+            ),
             false => {
                 format!(
                     "a waiter for {name} waits for the `leaselock` that this command runs under"

@@ -1,6 +1,7 @@
 //! What a command asks for: a lock of some kind, several locks, or a run of `--once`.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 use futures::future::try_join_all;
@@ -52,6 +53,13 @@ pub(crate) fn lock_names(args: &RunArgs) -> Vec<String> {
 /// Refuses combinations that clap cannot express, before any store is opened.
 pub(crate) fn check(args: &RunArgs, locks: usize, stores: usize) -> Result<(), Failure> {
     let usage = |message: String| Failure::new(exit::USAGE, message);
+    if let Some(key) = args.locks.iter().find(|key| args.once && key.split('/').any(str::is_empty))
+    {
+        return Err(usage(format!(
+            "the key {key:?} has an empty part, so it does not identify the work"
+        ))
+        .hint("check that every variable in the key is set"));
+    }
     if stores > 1 && stores.is_multiple_of(2) {
         let message = format!("{stores} --store: a majority needs an odd number of stores");
         let hint = "add or remove one: an even number tolerates no more failures";
@@ -88,11 +96,12 @@ impl AcquireRequest {
     /// The stores make no quorum.
     pub(crate) fn new(args: &RunArgs, locks: &[String], stores: &[Store]) -> Result<Self, Failure> {
         let owner = args.owner.label();
+        let note = args.owner.note.clone().or_else(|| program_name(args));
         // The builders share these options, but no type.
         macro_rules! with_lease_options {
             ($builder:expr) => {{
                 let mut builder = $builder.ttl(args.ttl).owner(owner);
-                if let Some(note) = &args.owner.note {
+                if let Some(note) = &note {
                     builder = builder.note(note);
                 }
                 if let Some(time) = args.max_hold {
@@ -131,11 +140,14 @@ impl AcquireRequest {
             }
         };
         if args.once {
-            let once = with_min_hold!(store.once(name));
-            return Ok(Self::Once(match args.retention {
-                Some(time) => once.retention(time),
-                None => once,
-            }));
+            let mut once = with_min_hold!(store.once(name));
+            if let Some(time) = args.retention {
+                once = once.retention(time);
+            }
+            if let Some(request) = &args.fingerprint {
+                once = once.fingerprint(request);
+            }
+            return Ok(Self::Once(once));
         }
         if let Some(count) = args.shards {
             let shards = store.shards(name, count).ttl(args.ttl).owner(owner);
@@ -195,6 +207,15 @@ impl AcquireRequest {
             }
         };
         Ok((vec![record], 1))
+    }
+
+    /// The key of `--once`.
+    ///
+    /// # Panics
+    /// If this is a request for a lock, which never leads to a run.
+    pub(crate) fn once(&self) -> &Once {
+        let Self::Once(once) = self else { unreachable!("only a request with --once has a run") };
+        once
     }
 
     /// The number of permits, of a semaphore.
@@ -269,6 +290,16 @@ impl AcquireRequest {
             }
         }
     }
+}
+
+/// The file name of CMD, which tells an operator what hangs. Its arguments stay out of the store, because they may
+/// contain secrets.
+fn program_name(args: &RunArgs) -> Option<String> {
+    /// Characters. Even the longest ones then fit into a note.
+    const LONGEST: usize = 100;
+
+    let name = Path::new(args.command.first()?).file_name()?.to_string_lossy();
+    Some(name.chars().take(LONGEST).collect())
 }
 
 fn is_held_by_another_process(info: &LockInfo) -> bool {

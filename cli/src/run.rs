@@ -19,11 +19,13 @@ use crate::process::ChildStatus;
 use crate::report::Report;
 use crate::request::{self, AcquireOutcome, AcquireRequest};
 use crate::runtime::block_on;
+use crate::secrets;
 use crate::signals::{self, Signals};
 use crate::status_file::StatusDirectory;
 use crate::stop_times::StopPolicy;
 use crate::stores;
-use crate::supervise::Outcome;
+use crate::success::{self, Recording};
+use crate::supervise::{Cause, Ended, Outcome};
 use crate::terminal::{self, CtrlC};
 use crate::waiting;
 use crate::watchdog::{self, Role, Watchdog, WatchdogHandle};
@@ -95,7 +97,8 @@ async fn witness(
     watchdog: &Watchdog,
     claim: Option<IdentityClaim>,
 ) -> Result<u8, Failure> {
-    let holders = watchdog.serve(&job.args.command, job.policy).await.map_err(no_watchdog)?;
+    let holders =
+        watchdog.serve(&job.name, &job.args.command, job.policy).await.map_err(no_watchdog)?;
     job.directory.remove();
     drop(claim);
     if !holders.is_empty() {
@@ -245,7 +248,7 @@ impl Terms<'_> {
             match outcome {
                 // This process was frozen after the acquisition, and the lease has expired.
                 AcquireOutcome::Acquired(late) if !late.is_held() => {
-                    self.release(late).await;
+                    self.release(late, None).await;
                 }
                 outcome => return Ok(outcome),
             }
@@ -284,7 +287,9 @@ impl Terms<'_> {
             }
             Err(failure) => {
                 self.report.outcome = "not_started";
-                self.release(held).await;
+                let reason =
+                    self.job.args.once.then(|| format!("not started: exit {}", failure.code));
+                self.release(held, reason).await;
                 return Err(failure);
             }
         };
@@ -296,11 +301,18 @@ impl Terms<'_> {
                 let recorded = self.record_success(run).await;
                 recorded.inspect_err(|_| self.report.outcome = "unrecorded")?
             }
-            held => self.release(held).await,
+            held => self.release(held, reason_for_history(&ended, self.job.args.once)).await,
         };
-        if let Some(reason) = lost.as_ref().filter(|_| !ended.stopped) {
-            self.job.say(&format!("the command finished without the lock: {reason}"));
+        if let Some(reason) = &lost {
+            let text = format!("the command finished without the lock: {reason}");
+            if ended.cause.is_none() {
+                // Also with `-q`: nothing has explained the exit code yet.
+                display::say(&format!("{}: {}", self.job.name, display::printable(&text)));
+            } else if !ended.stopped {
+                self.job.say(&display::printable(&text));
+            }
         }
+
         self.report.ctrl_c =
             CtrlC::that_killed_cmd(died_by, ended.had_terminal, self.signals.interrupted());
         let (outcome, code) = match (ended.stopped, lost.is_some()) {
@@ -314,30 +326,33 @@ impl Terms<'_> {
 
     /// Records the success of `--once`. Returns the reason if the lease was lost before.
     async fn record_success(&mut self, run: Run) -> Result<Option<String>, Failure> {
-        let result = serde_json::json!({ "exit_code": 0 });
-        tokio::select! {
+        let result = Ok(serde_json::json!({ "exit_code": 0 }));
+        let Recording { outcome, loss } = tokio::select! {
             biased;
-            finished = run.finish(&result) => match finished {
-                Ok(()) => Ok(None),
-                Err(error) if error.kind() == ErrorKind::Lost => Ok(Some(error.to_string())),
-                Err(error) => Err(error.into()),
-            },
+            recording = success::record(self.request.once(), run, &result) => recording,
             signal = self.signals.repeated_request() => {
                 let (name, signal) = (&self.job.name, signals::name(signal));
                 let message = format!("{name}: {signal}: the success may not have been recorded");
-                Err(Failure::new(exit::UNAVAILABLE, message))
+                return Err(Failure::new(exit::UNAVAILABLE, message));
             }
-        }
+        };
+
+        let fate = match outcome {
+            Ok(()) => "its success is recorded all the same",
+            Err(error) if error.kind() == ErrorKind::Lost => "its success is not recorded",
+            Err(error) => return Err(error.into()),
+        };
+        Ok(loss.map(|loss| secrets::redact(&format!("{loss}; {fate}"))))
     }
 
-    /// Returns the reason if the lease was lost before.
-    async fn release(&mut self, held: HeldGuard) -> Option<String> {
+    /// Releases the lock, with a reason for its history or without. Returns the cause if the lease was lost before.
+    async fn release(&mut self, held: HeldGuard, reason: Option<String>) -> Option<String> {
         let unconfirmed = "the store did not confirm the release: the lock expires by itself";
         tokio::select! {
             biased;
-            released = held.release() => match released {
+            released = held.release(reason) => match released {
                 Ok(ReleaseOutcome::Released) => {}
-                Ok(ReleaseOutcome::AlreadyLost(reason)) => return Some(reason.to_string()),
+                Ok(ReleaseOutcome::AlreadyLost(reason)) => return Some(secrets::redact(&reason.to_string())),
                 Ok(ReleaseOutcome::Unconfirmed) => self.job.say(unconfirmed),
                 Err(error) => self.job.say(&format!("{unconfirmed} ({error:#})")),
             },
@@ -347,6 +362,19 @@ impl Terms<'_> {
             }
         }
         None
+    }
+}
+
+/// What the history says about a command that was cut short, or about a run of `--once` that has failed.
+fn reason_for_history(ended: &Ended, is_once: bool) -> Option<String> {
+    match (&ended.cause, exit_code(ended.status)) {
+        (Some(Cause::MaxHold(limit)), _) if ended.stopped => {
+            Some(format!("stopped by --max-hold {}", display::exact_duration(*limit)))
+        }
+        _ if !is_once => None,
+        _ if ended.stopped => Some("stopped at the end of its lease".to_owned()),
+        (_, (_, Some(signal))) => Some(format!("killed by {}", signals::name(signal))),
+        (_, (code, None)) => Some(format!("exit {code}")),
     }
 }
 

@@ -1,5 +1,6 @@
 //! `run --shards`: one CMD for all shards that this worker has.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -15,13 +16,15 @@ pub(crate) struct ShardGroup {
     shards: Shards,
     /// The same record.
     members: Semaphore,
-    joined: Mutex<Option<(ShardWorker, Vec<Shard>)>>,
+    joined: Mutex<Option<(ShardWorker, Vec<Arc<Shard>>)>>,
 }
 
 /// The shards with which CMD starts. The group keeps their guards for the next CMD.
 pub(crate) struct ShardSet {
     pub(crate) tokens: Vec<(u32, FencingToken)>,
     pub(crate) watch: LeaseWatch,
+    /// One of the shards. Its confirmation also shows whether the worker is still in the group's record.
+    pub(crate) first: Arc<Shard>,
     /// Completes when CMD should work on other shards.
     pub(crate) changed: Shared<BoxFuture<'static, ()>>,
 }
@@ -59,17 +62,18 @@ impl ShardGroup {
             let Some((worker, held)) = &mut *joined else { return Ok(None) };
             let changed = worker.changed();
             held.retain(|shard| shard.is_held() && !shard.is_revoked());
-            held.extend(std::iter::from_fn(|| worker.try_next()));
+            held.extend(std::iter::from_fn(|| worker.try_next()).map(Arc::new));
             if !held.is_empty() {
-                held.sort_by_key(Shard::number);
+                held.sort_by_key(|shard| shard.number());
                 let tokens = held.iter().map(|shard| (shard.number(), shard.token())).collect();
                 let (watch, changed) = (worker.watch(), changed.boxed().shared());
-                return Ok(Some(ShardSet { tokens, watch, changed }));
+                let first = Arc::clone(&held[0]);
+                return Ok(Some(ShardSet { tokens, watch, first, changed }));
             }
             let left = end.map_or(Duration::MAX, |end| end.left(Moment::now()));
             match clock::within(left, worker.next()).await {
                 // This worker is not a member any more if there is no next shard.
-                Some(next) => held.extend(next),
+                Some(next) => held.extend(next.map(Arc::new)),
                 None => return Ok(None),
             }
         }

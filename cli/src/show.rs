@@ -12,25 +12,34 @@ use crate::stores;
 
 pub(crate) async fn show(global: &GlobalArgs, args: &ShowArgs) -> Result<u8, Failure> {
     let store = stores::open(global).await?;
-    let info = find(&store, &args.lock, args.once, args.json).await?;
+    let info = find(global, &store, &args.lock, args.once).await?;
     let text = if args.json { info.to_json() } else { lines(&info, args.once).join("\n") };
     output::print(&text)?;
     Ok(0)
 }
 
-/// As [`inspect`]. Without a lock, people get the key of that name. The JSON of a lock never becomes a key's.
+/// As [`inspect`], but finds the key of this name if there is no such lock. An operator who is looking for a job
+/// that hangs may not know that it was started with `--once`.
 pub(crate) async fn find(
+    global: &GlobalArgs,
     store: &Store,
     name: &str,
     once: bool,
-    json: bool,
 ) -> Result<LockInfo, Failure> {
     let info = inspect(store, name, once).await?;
-    if once || json || info.state != LockState::Absent {
+    if once || !matches!(info.state, LockState::Absent | LockState::Free) {
         return Ok(info);
     }
-    let key = store.once(name).inspect().await.ok();
-    Ok(key.filter(|key| key.kind.is_some()).unwrap_or(info))
+
+    // A user who may read only locks still gets the lock.
+    let Ok(key) = store.once(name).inspect().await else { return Ok(info) };
+    if info.state == LockState::Absent && key.state != LockState::Absent {
+        return Ok(key);
+    }
+    if !key.holders.is_empty() && !global.quiet {
+        display::say("the lock is free, but a key of this name is running: add --once to see it");
+    }
+    Ok(info)
 }
 
 /// Reads a lock, or with `once` a key of `run --once`.

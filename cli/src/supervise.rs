@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use leaselock::{HolderId, LeasePhase, LeaseStatus, LeaseWatch};
+use leaselock::{HolderId, LeasePhase, LeaseStatus, LeaseWatch, LossReason};
 use nix::libc::{SIGCONT, SIGTERM};
 use nix::sys::signal::Signal;
 use nix::unistd::{Pid, getpid};
@@ -34,6 +34,8 @@ pub(crate) struct Supervisor<'a> {
     pub(crate) signals: &'a mut Signals,
     /// Completes when CMD should end because another process waits.
     pub(crate) yields: Option<BoxFuture<'static, ()>>,
+    pub(crate) max_hold: Option<Duration>,
+    pub(crate) is_shard_worker: bool,
     pub(crate) status_file: Option<StatusFile>,
     pub(crate) quiet: bool,
     pub(crate) state: SupervisorState,
@@ -54,6 +56,8 @@ pub(crate) struct SupervisorState {
     at_risk: bool,
     /// CMD was told to end because of the lease.
     stopped: bool,
+    /// What the user was first told about the end of the lease.
+    cause: Option<Cause>,
     /// CMD was asked to end because another process waits.
     yielded: bool,
     /// This process has CMD's terminal during a pause, so that ^C works.
@@ -75,9 +79,20 @@ pub(crate) struct Ended {
     pub(crate) status: ChildStatus,
     /// CMD was stopped because of the lease.
     pub(crate) stopped: bool,
+    /// Why the lease ended while CMD ran. The user has been told.
+    pub(crate) cause: Option<Cause>,
     pub(crate) had_terminal: bool,
     /// CMD was asked to end because another process waits.
     pub(crate) yielded: bool,
+}
+
+/// Why a lease ends while CMD runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// The time of `--max-hold` is over.
+    MaxHold(Duration),
+    /// The lease was lost or cannot be renewed, in words for the user.
+    Lease(String),
 }
 
 impl Supervisor<'_> {
@@ -125,10 +140,7 @@ impl Supervisor<'_> {
                     self.lease_changed(&status);
                 }
                 () = async { self.yields.as_mut().expect("is there").await }, if self.yields.is_some() && !self.state.lease_ended => {
-                    self.yields = None;
-                    self.state.yielded = true;
-                    self.say("another process waits: asking the command to end");
-                    self.pass_on(SIGTERM);
+                    self.give_way();
                 }
                 () = clock::sleep(SLICE) => {
                     self.note_strangers();
@@ -161,6 +173,20 @@ impl Supervisor<'_> {
         self.watchdog.send(&Order::Signal(signal));
     }
 
+    /// Asks CMD to end because another process waits.
+    fn give_way(&mut self) {
+        self.yields = None;
+        self.state.yielded = true;
+        self.pass_on(SIGTERM);
+
+        // A worker starts CMD again with other shards, which is routine. Any other job is cut short.
+        if self.is_shard_worker {
+            self.say("another process waits: asking the command to end");
+        } else {
+            self.alert("another process waits: asking the command to end (--yield-after)");
+        }
+    }
+
     fn lease_changed(&mut self, status: &LeaseStatus) {
         let now = Moment::now();
         if !self.state.stopped {
@@ -178,12 +204,7 @@ impl Supervisor<'_> {
             LeasePhase::Held | LeasePhase::AtRisk => {}
             LeasePhase::Lost(reason) => {
                 self.state.lease_ended = true;
-                let action = match self.policy.stops() {
-                    true => "stopping the command",
-                    false => "the command runs on",
-                };
-                let reason = secrets::redact(&reason.to_string());
-                self.say(&format!("the lease was lost ({reason}): {action}"));
+                self.report_end(self.cause_of_loss(reason));
             }
             _ => self.state.lease_ended = true,
         }
@@ -205,11 +226,44 @@ impl Supervisor<'_> {
         let status = self.watch.status();
         self.write(&status);
         if !self.state.lease_ended {
-            let why = match status.phase {
-                LeasePhase::Held => String::new(),
-                _ => format!(" ({})", trouble(&status)),
+            let cause = match (&status.phase, self.max_hold) {
+                (LeasePhase::Lost(reason), _) => self.cause_of_loss(reason),
+                (_, Some(limit)) if status.ends_at_max_hold => Cause::MaxHold(limit),
+                _ => Cause::Lease(format!("the lease ends ({})", trouble(&status))),
             };
-            self.say(&format!("the lease ends{why}: stopping the command"));
+            self.report_end(cause);
+        }
+    }
+
+    fn cause_of_loss(&self, reason: &LossReason) -> Cause {
+        match (reason, self.max_hold) {
+            (LossReason::MaxHold, Some(limit)) => Cause::MaxHold(limit),
+            _ => Cause::Lease(format!(
+                "the lease was lost ({})",
+                display::printable(&secrets::redact(&reason.to_string()))
+            )),
+        }
+    }
+
+    /// Tells the user why the lease ends. With `-q`, only the first cause is printed: later ones follow from it.
+    fn report_end(&mut self, cause: Cause) {
+        let why = match &cause {
+            Cause::MaxHold(limit) => {
+                format!("--max-hold {} is over", display::exact_duration(*limit))
+            }
+            Cause::Lease(text) => text.clone(),
+        };
+        let action =
+            if self.policy.stops() { "stopping the command" } else { "the command runs on" };
+        let text = format!("{why}: {action}");
+
+        match &self.state.cause {
+            None => {
+                self.alert(&text);
+                self.state.cause = Some(cause);
+            }
+            Some(first) if *first != cause => self.say(&text),
+            Some(_) => {}
         }
     }
 
@@ -278,7 +332,8 @@ impl Supervisor<'_> {
             _ = clock::within(limit, renewed) => {}
             _ = self.signals.request() => {}
         }
-        Outcome::Ended(Ended { status, stopped, had_terminal, yielded })
+        let cause = self.state.cause.take();
+        Outcome::Ended(Ended { status, stopped, cause, had_terminal, yielded })
     }
 
     fn note_strangers(&mut self) {
@@ -296,10 +351,10 @@ impl Supervisor<'_> {
             return Err(Failure::new(exit::INTERNAL, "cannot start CMD: the watchdog is dead"));
         };
         if !self.policy.stops() {
-            self.say("the watchdog is dead: the command runs on, and the lease expires");
+            self.alert("the watchdog is dead: the command runs on, and the lease expires");
             return Ok(Outcome::Crashed(Vec::new()));
         }
-        self.say("the watchdog is dead: stopping the command");
+        self.alert("the watchdog is dead: stopping the command");
         let tree = Tree::new(std::mem::take(&mut self.state.strangers));
         let mut enforcer = Enforcer::new(self.policy, tree, cmd, self.times).inherited();
         let is_over = enforcer.end_after_crash().await;
@@ -308,8 +363,14 @@ impl Supervisor<'_> {
 
     fn say(&self, text: &str) {
         if !self.quiet {
-            display::say(&format!("{}: {text}", self.name));
+            self.alert(text);
         }
+    }
+
+    /// Prints a line even with `-q`. cron mails output and ignores exit codes, so a job that was stopped in silence
+    /// would look like a success.
+    fn alert(&self, text: &str) {
+        display::say(&format!("{}: {text}", self.name));
     }
 }
 

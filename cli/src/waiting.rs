@@ -85,7 +85,7 @@ async fn acquire_unless_held_outside(
             // The waiter in the queue may give up in time.
             (Some(time), false) if !time.is_zero() => {}
             (None, true) => {
-                let hint = "this command would wait for itself: remove one of the two locks";
+                let hint = "remove one of the two, or give the inner one another name";
                 return Err(Failure::new(exit::USAGE, text).hint(hint));
             }
             _ => {

@@ -16,6 +16,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::child::{self, ChildSetup};
 use crate::clock::{self, Moment};
+use crate::display;
 use crate::enforce::Enforcer;
 use crate::exit::{self, Failure};
 use crate::process;
@@ -87,6 +88,7 @@ impl Watchdog {
     /// Follows orders until `leaselock` dies, and then ends the tree. Returns the holders whose work is over.
     pub(crate) async fn serve(
         &self,
+        name: &str,
         command: &[OsString],
         policy: StopPolicy,
     ) -> io::Result<Vec<HolderId>> {
@@ -133,6 +135,12 @@ impl Watchdog {
             Some(enforcer) => policy.stops() && enforcer.end_after_crash().await,
             None => !process::has_children(),
         };
+
+        if running.is_some() {
+            // Also with `-q`, because nobody else is left to say why the job has ended.
+            let fate = if policy.stops() { "was stopped" } else { "runs on without the lock" };
+            display::say(&format!("{name}: leaselock was killed: the command {fate}"));
+        }
         Ok(if is_over { holders } else { Vec::new() })
     }
 

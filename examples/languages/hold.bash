@@ -13,7 +13,11 @@ await() {
     while read -r -u "$events" line; do
         case $(jq -r .event <<<"$line") in
             "$1") return 0 ;;
-            lost | unconfirmed) return 1 ;;
+            lost | unconfirmed)
+                # No step is running, so the next holder need not wait for the end of a broken lease.
+                echo release >&"$requests"
+                return 1
+                ;;
         esac
     done
     return 1

@@ -26,6 +26,11 @@ use crate::types::token::FencingToken;
 /// [`fence`](Self::fence) makes an object store refuse such late writes. Send other receivers the
 /// [`token`](Self::token), and let them refuse smaller ones.
 ///
+/// **A deleted or replaced record** lets a second holder in, and the guard learns of it only from its next request
+/// to that record. For a plain lock, that is the next renewal. Fair locks, readers, writers, permits and every holder
+/// that came from a queue renew a [session](LeaseWatch::is_under_session) instead. They stay held until the release,
+/// unless you call [`confirm`](Self::confirm) or await [`wanted`](Self::wanted).
+///
 /// Tasks share a guard in an `Arc`. The last clone releases the lock, and `Arc::into_inner` returns the guard for
 /// [`release`](Self::release). Renewals need no task of yours.
 ///
@@ -185,7 +190,8 @@ impl LockGuard {
     }
 
     /// Completes when another process waits for the lock, with the time of [`wanted_since`](Self::wanted_since).
-    /// Never completes after the end of the lease. Under a session, this costs a read at each renewal.
+    /// Never completes after the end of the lease. Under a session, this costs a read at each renewal, until
+    /// it completes.
     ///
     /// # Cancel safety
     /// Cancel safe.

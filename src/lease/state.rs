@@ -425,7 +425,9 @@ impl LeaseState {
         };
         let is_renewable =
             boot == Some(self.sent(&facts).boot.plus(holder_validity(self.terms.ttl)));
+        let max_hold_end = self.max_hold(&facts).map(|max| self.acquired.boot.plus(max));
         LeaseStatus {
+            ends_at_max_hold: max_hold_end.is_some() && boot == max_hold_end,
             renews_late: facts.late.is_some() && facts.phase.is_live() && is_renewable,
             phase: facts.phase.clone(),
             renewals,

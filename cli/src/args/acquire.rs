@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Args, ValueEnum};
 use leaselock::HolderId;
 
-use super::values::{DEFAULT_TTL, duration, holder};
+use super::values::{DEFAULT_TTL, duration, holder, not_empty};
 use crate::display;
 use crate::exit;
 
@@ -46,7 +46,7 @@ pub(crate) struct OwnerArgs {
     #[arg(long, value_name = "LABEL")]
     pub(crate) owner: Option<String>,
 
-    /// The purpose that other users see
+    /// The purpose that other users see [default for `run` and `elect`: the name of CMD, without arguments]
     #[arg(long, value_name = "TEXT")]
     pub(crate) note: Option<String>,
 
@@ -123,6 +123,12 @@ pub(crate) struct RunArgs {
     #[arg(conflicts_with_all = ["shared", "exclusive", "limit"])]
     pub(crate) retention: Option<Duration>,
 
+    /// With --once: text that describes the request, such as the amount. If the key has succeeded with another
+    /// text, exit with 65. Only a digest is stored
+    #[arg(long, value_name = "TEXT", requires = "once", value_parser = not_empty)]
+    #[arg(allow_hyphen_values = true, conflicts_with_all = ["shared", "exclusive", "limit", "shards", "fair", "identity"])]
+    pub(crate) fingerprint: Option<String>,
+
     /// Keep the lock busy for this long from its acquisition, even if CMD ends sooner (for cron jobs on hosts
     /// whose clocks differ). leaselock exits with CMD. The next run may need 2 % and about 4s longer
     #[arg(long, value_name = "DUR", value_parser = duration)]
@@ -170,7 +176,7 @@ pub(crate) struct RunArgs {
 }
 
 #[derive(Args, Debug)]
-#[command(group = ArgGroup::new("kind").args(["shared", "exclusive", "limit"]))]
+#[command(group = ArgGroup::new("kind").args(["shared", "exclusive", "limit", "once"]))]
 pub(crate) struct HoldArgs {
     #[command(flatten)]
     pub(crate) busy: BusyArgs,
@@ -192,8 +198,27 @@ pub(crate) struct HoldArgs {
     pub(crate) limit: Option<u32>,
 
     /// Wait in a queue: first come, first served
-    #[arg(long)]
+    #[arg(long, conflicts_with = "once")]
     pub(crate) fair: bool,
+
+    /// LOCK is the key of work that runs once: the event `held` says to run it, and `done` has its result
+    #[arg(long)]
+    pub(crate) once: bool,
+
+    /// With --once: let the work run again this long after its success; 1s to 100 years [default: never]
+    #[arg(long, value_name = "DUR", value_parser = duration, requires = "once")]
+    #[arg(conflicts_with_all = ["shared", "exclusive", "limit", "fair"])]
+    pub(crate) retention: Option<Duration>,
+
+    /// With --once: text that describes the request, such as the amount. If the key has succeeded with another
+    /// text, exit with 65. Only a digest is stored
+    #[arg(long, value_name = "TEXT", requires = "once", value_parser = not_empty)]
+    #[arg(allow_hyphen_values = true, conflicts_with_all = ["shared", "exclusive", "limit", "fair"])]
+    pub(crate) fingerprint: Option<String>,
+
+    /// Print the event `renewed` with each new deadline, for a program that checks it by its own clock
+    #[arg(long)]
+    pub(crate) deadlines: bool,
 
     #[command(flatten)]
     pub(crate) owner: OwnerArgs,

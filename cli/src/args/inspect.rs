@@ -1,5 +1,6 @@
 //! Options of commands for operators.
 
+use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
@@ -12,7 +13,7 @@ pub(crate) struct LsArgs {
     /// Only locks below this prefix
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
-    /// List the keys of `run --once` instead of locks
+    /// List all keys of `run --once`, also finished ones, and no locks
     #[arg(long)]
     pub(crate) once: bool,
     /// Only locks whose lease has expired
@@ -24,7 +25,7 @@ pub(crate) struct LsArgs {
     /// Print one JSON object a line
     #[arg(long)]
     pub(crate) json: bool,
-    /// Refresh the table until Ctrl-C. Each round costs one request for each lock below PREFIX
+    /// Refresh the table until Ctrl-C. Each round costs one request for each lock and key below PREFIX
     #[arg(long, conflicts_with = "json")]
     pub(crate) watch: bool,
     /// With --watch: the pause between two rounds; at least 500ms
@@ -62,7 +63,7 @@ pub(crate) struct HistoryArgs {
 pub(crate) struct BreakArgs {
     #[arg(value_name = "LOCK")]
     pub(crate) lock: String,
-    /// LOCK is a key of `run --once`: end a run, or forget a success
+    /// LOCK is a key of `run --once`: stop its run. A success stays: see `forget`
     #[arg(long)]
     pub(crate) once: bool,
     /// Break only the holder with this fencing token (see `leaselock show`)
@@ -77,6 +78,30 @@ pub(crate) struct BreakArgs {
     /// The reason, for the lock's history
     #[arg(long, value_name = "TEXT")]
     pub(crate) reason: Option<String>,
+}
+
+#[derive(Args, Debug)]
+#[command(group = ArgGroup::new("sure").args(["expect_token", "force"]))]
+pub(crate) struct ForgetArgs {
+    /// A key of `run --once` or `hold --once`
+    #[arg(value_name = "KEY")]
+    pub(crate) key: String,
+    /// Forget only the success of the run with this fencing token (see `leaselock show --once`)
+    #[arg(long, value_name = "T", value_parser = token)]
+    pub(crate) expect_token: Option<FencingToken>,
+    /// Forget the success of whichever run is on record
+    #[arg(long)]
+    pub(crate) force: bool,
+    /// The reason, for the key's history
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) reason: Option<String>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct EscapeArgs {
+    /// Any text but an empty one; put -- before it if it may begin with a dash
+    #[arg(value_name = "TEXT")]
+    pub(crate) text: OsString,
 }
 
 #[derive(Args, Debug)]

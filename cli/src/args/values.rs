@@ -20,6 +20,14 @@ pub(super) fn interval(text: &str) -> Result<Duration, String> {
     time.ok_or_else(|| "at least 500ms is expected".to_owned())
 }
 
+/// Empty text usually comes from a shell variable that is not set, and would make different requests look equal.
+pub(super) fn not_empty(text: &str) -> Result<String, String> {
+    if text.is_empty() {
+        return Err("it is empty; check that its variable is set".to_owned());
+    }
+    Ok(text.to_owned())
+}
+
 pub(super) fn holder(text: &str) -> Result<HolderId, String> {
     text.parse().map_err(|error: leaselock::Error| error.to_string())
 }

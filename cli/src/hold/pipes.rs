@@ -11,15 +11,20 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::clock;
 use crate::output;
+use crate::success::WorkResult;
 
 /// How long the last events wait for their reader.
 const AT_EXIT: Duration = Duration::from_secs(2);
-/// Bytes. A longer line is unknown.
-const LONGEST_LINE: u64 = 100;
+/// Bytes. A result has at most 64 KiB as compact JSON, but escapes and spaces can make its line much longer.
+const LONGEST_LINE: u64 = 1024 * 1024;
 
 pub(super) enum Line {
     Confirm,
     Release,
+    /// The work of `--once` has succeeded.
+    Finish(WorkResult),
+    /// The work of `--once` has failed, for this reason.
+    Fail(Option<String>),
     Unknown,
 }
 
@@ -70,15 +75,60 @@ fn read_lines(lines: &mpsc::Sender<Line>) -> io::Result<()> {
     loop {
         let mut text = Vec::new();
         input.by_ref().take(LONGEST_LINE).read_until(b'\n', &mut text)?;
-        let line = match text.trim_ascii() {
-            _ if text.is_empty() => return Ok(()),
-            _ if !text.ends_with(b"\n") && input.skip_until(b'\n')? > 0 => Line::Unknown,
-            b"" => continue,
-            b"confirm" => Line::Confirm,
-            b"release" => Line::Release,
-            _ => Line::Unknown,
-        };
-        lines.blocking_send(line).map_err(io::Error::other)?;
+        if text.is_empty() {
+            return Ok(());
+        }
+
+        let is_cut = !text.ends_with(b"\n") && input.skip_until(b'\n')? > 0;
+        if is_cut || !text.trim_ascii().is_empty() {
+            lines.blocking_send(parse(&text, is_cut)).map_err(io::Error::other)?;
+        }
+    }
+}
+
+/// `is_cut` says that `line` is only the beginning of a line that was too long.
+fn parse(line: &[u8], is_cut: bool) -> Line {
+    let text = line.trim_ascii();
+    let end_of_word = text.iter().position(u8::is_ascii_whitespace).unwrap_or(text.len());
+    let (word, rest) = text.split_at(end_of_word);
+    let rest = rest.trim_ascii();
+
+    // The word `finish` says that the work is done. Nothing that follows may turn it into an unknown line, or the
+    // next caller would do the work again.
+    match (word, rest) {
+        (b"finish", _) if is_cut => Line::Finish(Err("the result is too large".to_owned())),
+        (b"finish", b"") => Line::Finish(Ok(Value::Null)),
+        // Every other value shows where it ends, but 12 may be the beginning of 1200.
+        (b"finish", _) if line.last().is_some_and(u8::is_ascii_digit) => {
+            Line::Finish(Err("the input ended within the result".to_owned()))
+        }
+        (b"finish", json) => Line::Finish(parse_result(json)),
+        (b"fail", b"") => Line::Fail(None),
+        (b"fail", reason) => Line::Fail(Some(String::from_utf8_lossy(reason).into_owned())),
+        (b"confirm", b"") if !is_cut => Line::Confirm,
+        (b"release", b"") if !is_cut => Line::Release,
+        _ => Line::Unknown,
+    }
+}
+
+fn parse_result(json: &[u8]) -> WorkResult {
+    let value =
+        serde_json::from_slice(json).map_err(|error| format!("the result is not JSON: {error}"))?;
+    if has_huge_number(&value) {
+        return Err("the result has a number beyond 64 bits: write it as a string".to_owned());
+    }
+    Ok(value)
+}
+
+/// The parser rounds an integer that does not fit into 64 bits, so later callers would get another one.
+fn has_huge_number(value: &Value) -> bool {
+    match value {
+        Value::Number(number) if number.is_f64() => {
+            number.as_f64().is_some_and(|float| float.abs() >= 2_f64.powi(63))
+        }
+        Value::Array(items) => items.iter().any(has_huge_number),
+        Value::Object(fields) => fields.values().any(has_huge_number),
+        _ => false,
     }
 }
 

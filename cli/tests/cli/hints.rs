@@ -20,7 +20,7 @@ fn show_and_ls_know_keys() {
     says(&sandbox, "history night", 0, "finished");
     says(&sandbox, "ls", 0, "add --once");
     says(&sandbox, "ls --once", 0, "\ndone ");
-    assert_eq!(sandbox.state("night"), "absent");
+    assert_eq!(sandbox.state("night"), "done");
 }
 
 #[test]

@@ -5,17 +5,20 @@ use std::io::{BufRead, BufReader, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::process::{Child, ChildStdin, Stdio};
+use std::thread;
 
+use leaselock_test_support::load::fitted_text;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::SndBuf;
 use nix::unistd::Pid;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::schema::Schema;
-use crate::support::{PATIENCE, Sandbox, assert_code, is_stopped, line_of, wait_for};
+use crate::support::{PATIENCE, Sandbox, assert_code, is_stopped, line_of, stdout, wait_for};
 
 const KINDS: [&[&str]; 5] = [&[], &["--fair"], &["--exclusive"], &["--limit", "1"], &["b"]];
+const ONCE: &[&str] = &["--once"];
 
 struct Hold {
     child: Child,
@@ -86,6 +89,7 @@ impl Drop for Hold {
 fn assert_busy(sandbox: &Sandbox, kind: &[&str]) {
     let mut rival = Hold::start(sandbox, &[kind, &["-n"]].concat());
     assert_eq!(rival.code(), 75, "{kind:?}");
+    assert!(rival.expect("busy")["owner"].is_object());
     assert!(rival.output.take().unwrap().lines().next().is_none());
 }
 
@@ -235,9 +239,78 @@ fn broken_lease_is_lost_but_not_freed() {
         assert_code(&sandbox.output(&["break", "--force", "a"]), 0);
         hold.write("confirm\n");
         assert_eq!(hold.expect("lost")["reason"], "broken");
+        assert_busy(&sandbox, kind);
+        hold.input = None;
         assert_eq!(hold.code(), 120);
         assert_busy(&sandbox, kind);
     }
+}
+
+#[test]
+fn broken_lease_is_freed_by_release() {
+    let stores = [Sandbox::new(), Sandbox::new(), Sandbox::new()];
+    let quorum: Vec<_> = stores.iter().flat_map(|it| ["--store", &it.url]).collect();
+    for kind in KINDS.into_iter().chain([&quorum[..]]) {
+        let sandbox = Sandbox::new();
+        let mut hold = Hold::held(&sandbox, kind);
+        let members = if kind == quorum { &stores[..] } else { std::slice::from_ref(&sandbox) };
+        for member in members {
+            wait_for("its record", || (member.state("a") == "held").then_some(()));
+            assert_code(&member.output(&["break", "--force", "a"]), 0);
+        }
+        hold.write("confirm\n");
+        assert_eq!(hold.expect("lost")["reason"], "broken");
+
+        hold.expect("unconfirmed");
+        hold.write("release\n");
+        hold.expect("released");
+        assert_eq!(hold.code(), 120);
+        Hold::held(&sandbox, &[kind, &["-w", "30s"]].concat());
+    }
+}
+
+#[test]
+fn broken_hold_ends_with_its_lease() {
+    let sandbox = Sandbox::new();
+    let mut hold = Hold::held(&sandbox, &["--ttl", fitted_text(2)]);
+    assert_code(&sandbox.output(&["break", "--force", "a"]), 0);
+    assert_eq!(hold.expect("lost")["reason"], "broken");
+    assert_eq!(hold.code(), 120);
+}
+
+#[test]
+fn other_locks_are_freed_after_the_loss_of_one() {
+    let sandbox = Sandbox::new();
+    let mut hold = Hold::held(&sandbox, &["b"]);
+    sandbox.record("a").remove();
+    hold.write("confirm\n");
+    hold.expect("lost");
+
+    hold.write("release\n");
+    assert_eq!(hold.code(), 120);
+    assert_eq!(sandbox.state("b"), "free");
+}
+
+#[test]
+fn deleted_record_is_a_loss_even_after_a_waiter_was_reported() {
+    let check = |kind: &[&str]| {
+        let sandbox = Sandbox::new();
+        let options = [kind, &["--ttl", fitted_text(2)]].concat();
+        let mut hold = Hold::held(&sandbox, &options);
+        // Until then, `hold` reads the record anyway, to find waiters.
+        let mut waiter = Hold::start(&sandbox, &options);
+        hold.expect("wanted");
+        waiter.input = None;
+        assert_eq!(waiter.code(), 75);
+
+        sandbox.object(if kind == ONCE { "a.once" } else { "a.lock" }).remove();
+        assert_eq!(hold.expect("lost")["reason"], "record_deleted", "{kind:?}");
+    };
+    thread::scope(|scope| {
+        for kind in KINDS.into_iter().chain([ONCE]) {
+            scope.spawn(move || check(kind));
+        }
+    });
 }
 
 #[test]
@@ -298,4 +371,154 @@ fn dead_if_frees_the_lock_of_a_crashed_program() {
     drop(Hold::held(&sandbox, &[]));
     assert_busy(&sandbox, &[]);
     Hold::held(&sandbox, &["--dead-if", "echo gone"]);
+}
+
+#[test]
+fn deadlines_move_with_each_renewal() {
+    let sandbox = Sandbox::new();
+    let mut hold = Hold::start(&sandbox, &["--deadlines", "--ttl", fitted_text(2)]);
+    let held = hold.expect("held");
+    let renewed = hold.expect("renewed");
+    assert!(held["deadline"].as_str().unwrap() < renewed["deadline"].as_str().unwrap());
+}
+
+/// What the next caller of `hold --once` learns of a finished key.
+#[track_caller]
+fn done(sandbox: &Sandbox) -> Value {
+    let mut next = Hold::start(sandbox, &["--once", "-n"]);
+    let done = next.expect("done");
+    assert_eq!(next.code(), 0);
+    done
+}
+
+#[test]
+fn finished_work_gives_its_result_to_later_callers() {
+    let large = json!({ "receipt": "é".repeat(30_000), "amount": 9.99, "id": u64::MAX });
+    for (line, result) in [(format!("finish {large}\n"), large), ("finish\n".into(), Value::Null)] {
+        let sandbox = Sandbox::new();
+        let mut first = Hold::held(&sandbox, ONCE);
+        assert_busy(&sandbox, ONCE);
+        first.write(format!("confirm\n{line}"));
+        first.expect("confirmed");
+        assert_eq!(first.expect("finished")["result_missing"], false);
+        assert_eq!(first.code(), 0);
+
+        let done = done(&sandbox);
+        assert_eq!((&done["result"], &done["result_missing"]), (&result, &false.into()));
+    }
+}
+
+#[test]
+fn result_that_cannot_be_stored_still_records_the_success() {
+    let text = |bytes| format!("finish \"{}\"\n", "x".repeat(bytes)).into_bytes();
+    let lines = [
+        b"finish {\"amount\": NaN}\n".to_vec(),
+        b"finish undefined\n".to_vec(),
+        b"finish \"\xff\"\n".to_vec(),
+        // A reader would get another number.
+        b"finish [123456789012345678901234567890]\n".to_vec(),
+        text(70_000),
+        text(2_000_000),
+        // The program died in the middle of these lines.
+        b"finish {\"amo".to_vec(),
+        b"finish 12".to_vec(),
+    ];
+    for line in lines {
+        let sandbox = Sandbox::new();
+        let mut first = Hold::held(&sandbox, ONCE);
+        first.write(&line);
+        first.input = None;
+        let finished = first.expect("finished");
+        assert_eq!(finished["result_missing"], true, "{finished}");
+        assert!(finished["message"].is_string());
+        assert_eq!(first.code(), 0);
+
+        assert_eq!(done(&sandbox)["result_missing"], true);
+        let shown = sandbox.output(&["show", "--once", "a"]);
+        assert!(stdout(&shown).contains("result    missing"), "{}", stdout(&shown));
+        Schema::read().check("lock", &sandbox.show("a"));
+    }
+}
+
+#[test]
+fn failed_work_runs_again() {
+    let sandbox = Sandbox::new();
+    let long = format!("fail {}\n", "é".repeat(5_000));
+    for line in ["fail card declined\n", "fail\n", "release\n", &long] {
+        let mut hold = Hold::held(&sandbox, &["--once", "-n"]);
+        hold.write(line);
+        hold.expect("released");
+        assert_eq!(hold.code(), 0);
+    }
+
+    let history = &sandbox.show("a")["history"];
+    assert_eq!(history[0]["reason"], "card declined");
+    assert!(history.as_array().unwrap().iter().all(|past| past["ended"] == "failed"), "{history}");
+}
+
+#[test]
+fn end_of_input_records_nothing() {
+    let sandbox = Sandbox::new();
+    let mut hold = Hold::held(&sandbox, &["--once", "--ttl", fitted_text(1)]);
+    hold.input = None;
+    assert_eq!(hold.expect("lost")["reason"], "abandoned");
+    assert_eq!(hold.code(), 120);
+    assert_eq!(Hold::start(&sandbox, ONCE).expect("held")["previous"], "expired");
+}
+
+#[test]
+fn success_after_a_loss_is_recorded_if_the_key_is_still_free() {
+    for cause in ["broken", "record_deleted"] {
+        let sandbox = Sandbox::new();
+        let mut hold = Hold::held(&sandbox, ONCE);
+        match cause {
+            "broken" => assert_code(&sandbox.output(&["break", "--once", "--force", "a"]), 0),
+            _ => sandbox.object("a.once").remove(),
+        }
+        hold.write("confirm\n");
+        assert_eq!(hold.expect("lost")["reason"], cause);
+        hold.expect("unconfirmed");
+
+        hold.write("finish 7\n");
+        hold.expect("finished");
+        assert_eq!(done(&sandbox)["result"], 7);
+    }
+}
+
+#[test]
+fn late_success_does_not_replace_that_of_another_run() {
+    let sandbox = Sandbox::new();
+    let mut late = Hold::held(&sandbox, ONCE);
+    assert_code(&sandbox.output(&["break", "--once", "--now", "--force", "a"]), 0);
+    let mut next = Hold::held(&sandbox, ONCE);
+    next.write("finish 2\n");
+    assert_eq!(next.code(), 0);
+
+    late.write("finish 1\n");
+    late.expect("unrecorded");
+    assert_eq!(late.code(), 120);
+    assert_eq!(done(&sandbox)["result"], 2);
+}
+
+#[test]
+fn lock_has_no_result() {
+    let sandbox = Sandbox::new();
+    let mut hold = Hold::held(&sandbox, &[]);
+    hold.write("finish 1\nfail\nconfirm\n");
+    hold.expect("error");
+    hold.expect("error");
+    hold.expect("confirmed");
+}
+
+#[test]
+fn key_with_another_fingerprint_gives_no_result() {
+    let sandbox = Sandbox::new();
+    let mut first = Hold::held(&sandbox, &["--once", "--fingerprint", "9.99"]);
+    first.write("finish 1\n");
+    assert_eq!(first.code(), 0);
+
+    Hold::start(&sandbox, &["--once", "--fingerprint", "9.99"]).expect("done");
+    let mut other = Hold::start(&sandbox, &["--once", "--fingerprint", "99.9"]);
+    assert_eq!(other.code(), 65);
+    assert!(other.output.take().unwrap().lines().next().is_none());
 }

@@ -173,13 +173,216 @@ fn success_can_be_shown_and_forgotten() {
     let shown: serde_json::Value = serde_json::from_slice(&shown.stdout).unwrap();
     assert_eq!(shown["state"], "done");
     assert_eq!(shown["done"]["result"]["exit_code"], 0);
-    assert_eq!(sandbox.state("a"), "absent", "there is no lock of that name");
+    assert_eq!(sandbox.show("a"), shown, "there is no lock of that name");
     assert_code(&sandbox.output(&["break", "a", "--force"]), 1);
-    assert_code(&sandbox.output(&["break", "--once", "a", "--expect-token", "7"]), 1);
+    assert_code(&sandbox.output(&["forget", "a"]), 64);
+    assert_code(&sandbox.output(&["forget", "a", "--expect-token", "7"]), 1);
+
     let token = shown["done"]["token"].to_string();
-    let broken = sandbox.output(&["break", "--once", "a", "--expect-token", &token]);
-    assert_code(&broken, 0);
-    assert!(stdout(&broken).contains("a: it may be run again"), "{}", stdout(&broken));
+    let forgotten =
+        sandbox.output(&["forget", "a", "--expect-token", &token, "--reason", "refund"]);
+    assert_code(&forgotten, 0);
+    assert!(stdout(&forgotten).contains("it may be run again"), "{}", stdout(&forgotten));
+    let history = stdout(&sandbox.output(&["history", "a"]));
+    assert!(history.contains("forgotten") && history.contains("refund"), "{history}");
     assert_ended(&run_once(&sandbox, &[], JOB), "completed", 0);
     assert_eq!(runs(&sandbox), 2);
+}
+
+/// Starts a job that succeeds when the file `go` appears, and waits until it runs. Its lease outlasts the test.
+fn hanging(sandbox: &Sandbox) -> Running {
+    let script = format!("{JOB}; until [ -e go ]; do sleep 0.02; done");
+    let words = ["run", "--once", "--json", "--ttl", "1h", "a", "--", "/bin/sh", "-c", &script];
+    let running = Running::start(&mut sandbox.leaselock(&words));
+    line_of(&sandbox.file("runs"));
+    running
+}
+
+fn go(sandbox: &Sandbox) {
+    fs::write(sandbox.file("go"), "").unwrap();
+}
+
+#[test]
+fn break_that_comes_too_late_keeps_the_success() {
+    let sandbox = Sandbox::new();
+    let running = hanging(&sandbox);
+    let shown = sandbox.output(&["show", "--once", "--json", "a"]);
+    let shown: serde_json::Value = serde_json::from_slice(&shown.stdout).unwrap();
+    let token = shown["holders"][0]["token"].to_string();
+    go(&sandbox);
+    assert_ended(&running.output(), "completed", 0);
+
+    for sure in [&["--expect-token", &token][..], &["--force"], &["--force", "--now"]] {
+        let refused = sandbox.output(&[&["break", "--once", "a"], sure].concat());
+        assert_code(&refused, 1);
+        assert!(stderr(&refused).contains("`leaselock forget"), "{}", stderr(&refused));
+    }
+    assert_ended(&run_once(&sandbox, &[], JOB), "already_done", 0);
+}
+
+#[test]
+fn forget_does_not_stop_a_run() {
+    let sandbox = Sandbox::new();
+    let running = hanging(&sandbox);
+    let refused = sandbox.output(&["forget", "a", "--force"]);
+    assert_code(&refused, 1);
+    assert!(stderr(&refused).contains("`leaselock break --once"), "{}", stderr(&refused));
+    go(&sandbox);
+    assert_ended(&running.output(), "completed", 0);
+}
+
+#[test]
+fn job_that_succeeds_before_it_hears_of_its_loss_is_done() {
+    for cause in ["break", "break --now", "deletion"] {
+        let sandbox = Sandbox::new();
+        let running = hanging(&sandbox);
+        if cause == "deletion" {
+            sandbox.object("a.once").remove();
+        } else {
+            let words: Vec<_> = cause.split(' ').chain(["--once", "--force", "a"]).collect();
+            assert_code(&sandbox.output(&words), 0);
+        }
+        go(&sandbox);
+        running.output();
+
+        assert_ended(&run_once(&sandbox, &[], JOB), "already_done", 0);
+        assert_eq!(runs(&sandbox), 1, "{cause}");
+    }
+}
+
+#[test]
+fn job_that_succeeds_after_its_lease_has_ended_is_done() {
+    let sandbox = Sandbox::new();
+    let script =
+        format!("{JOB}; until grep -q lost \"$LEASELOCK_STATUS_FILE\"; do sleep 0.05; done");
+    let options = ["--on-lost", "warn", "--max-hold", fitted_text(1)];
+    assert_ended(&run_once(&sandbox, &options, &script), "overrun", 121);
+    assert_ended(&run_once(&sandbox, &[], JOB), "already_done", 0);
+}
+
+#[test]
+fn all_commands_agree_about_a_running_key() {
+    let sandbox = Sandbox::new();
+    assert_code(&sandbox.output(&["run", "lock", "--", "true"]), 0);
+    assert_code(&sandbox.output(&["run", "--once", "yesterday", "--", "true"]), 0);
+    let _running = hanging(&sandbox);
+
+    let listed = stdout(&sandbox.output(&["ls"]));
+    assert!(
+        listed.lines().any(|row| row.starts_with("held") && row.contains("[once]")),
+        "{listed}"
+    );
+    assert!(!listed.contains("yesterday"), "{listed}");
+    let listed = stdout(&sandbox.output(&["ls", "--json"]));
+    assert!(listed.contains("\"kind\":\"once\""), "{listed}");
+
+    let shown = sandbox.show("a");
+    assert_eq!((&shown["state"], &shown["kind"]), (&"held".into(), &"once".into()));
+    for words in [&["show", "a"][..], &["history", "a"], &["history", "--json", "a"]] {
+        let text = stdout(&sandbox.output(words));
+        assert!(text.contains("held"), "{words:?}: {text}");
+    }
+
+    let token = shown["holders"][0]["token"].to_string();
+    for has_a_lock in [false, true] {
+        if has_a_lock {
+            assert_code(&sandbox.output(&["run", "a", "--", "true"]), 0);
+            let said = stderr(&sandbox.output(&["show", "a"]));
+            assert!(said.contains("add --once"), "{said}");
+        }
+        for sure in [&["--expect-token", &token][..], &["--force"]] {
+            let refused = sandbox.output(&[&["break", "a"], sure].concat());
+            assert_code(&refused, 1);
+            assert!(stderr(&refused).contains("add --once"), "{}", stderr(&refused));
+        }
+    }
+}
+
+#[test]
+fn show_names_the_program_without_its_arguments() {
+    let sandbox = Sandbox::new();
+    let _running = hanging(&sandbox);
+    let text = stdout(&sandbox.output(&["show", "a"]));
+    assert!(text.contains("  note      sh\n") && !text.contains("sleep"), "{text}");
+
+    let _lock = crate::screen::hold(&sandbox, "b", &[]);
+    assert_eq!(sandbox.show("b")["holders"][0]["owner"]["note"], "sh");
+}
+
+#[test]
+fn history_says_why_a_run_failed() {
+    let sandbox = Sandbox::new();
+    run_once(&sandbox, &[], "exit 3");
+    run_once(&sandbox, &[], "kill -9 $$");
+    sandbox.output(&["run", "--once", "a", "--", "no-such-command-anywhere"]);
+
+    let text = stdout(&sandbox.output(&["history", "--once", "a"]));
+    let rows: Vec<_> = text.lines().skip(1).collect();
+    assert_eq!(rows.len(), 3, "{text}");
+    for (row, reason) in rows.iter().zip(["exit 3", "SIGKILL", "exit 127"]) {
+        assert!(row.contains("failed") && row.contains(reason), "{text}");
+    }
+}
+
+#[test]
+fn same_key_for_other_work_is_65() {
+    let sandbox = Sandbox::new();
+    assert_ended(&run_once(&sandbox, &["--fingerprint", "9.99"], JOB), "completed", 0);
+    assert_ended(&run_once(&sandbox, &["--fingerprint", "9.99"], JOB), "already_done", 0);
+    let other = run_once(&sandbox, &["--fingerprint", "99.9"], JOB);
+    assert_ended(&other, "failed", 65);
+    assert!(stderr(&other).contains("fingerprint"), "{}", stderr(&other));
+    assert_eq!(runs(&sandbox), 1);
+
+    for options in [&[][..], &["--shared"], &["--limit", "2"], &["--shards", "2"]] {
+        let words = [&["run", "--fingerprint", "x"], options, &["a", "--", "true"]];
+        assert_code(&sandbox.output(&words.concat()), 64);
+    }
+}
+
+#[test]
+fn unset_variable_in_a_key_is_refused() {
+    let sandbox = Sandbox::new();
+    for key in ["", "pay/", "/pay", "pay//refund"] {
+        for words in [&["run", "--once", key, "--", "sh", "-c", JOB][..], &["hold", "--once", key]]
+        {
+            let (input, _open) = std::io::pipe().unwrap();
+            let refused = Running::start(sandbox.leaselock(words).stdin(input)).output();
+            assert_code(&refused, 64);
+            assert!(stderr(&refused).contains("variable"), "{}", stderr(&refused));
+        }
+    }
+    assert_code(&sandbox.output(&["run", "--once", "--fingerprint", "", "a", "--", "true"]), 64);
+    assert_code(&sandbox.output(&["escape", ""]), 64);
+    assert_eq!(runs(&sandbox), 0);
+}
+
+#[test]
+fn escaped_text_is_one_part_of_a_key() {
+    let sandbox = Sandbox::new();
+    for text in ["ana@example.com", "https://example.com/a//b", "..", " a\n", "-q", "a.lock"] {
+        let escaped = sandbox.output(&["escape", "--", text]);
+        assert_code(&escaped, 0);
+        let key = format!("users/{}/pay", stdout(&escaped).strip_suffix('\n').unwrap());
+        assert_eq!(key.split('/').count(), 3, "{key}");
+        assert_code(&sandbox.output(&["run", "--once", &key, "--", "sh", "-c", JOB]), 0);
+    }
+    assert_eq!(runs(&sandbox), 6);
+}
+
+#[test]
+fn run_inside_a_run_of_the_same_key_says_that_it_waits_for_itself() {
+    let leaselock = env!("CARGO_BIN_EXE_leaselock");
+    for (inner, code) in [
+        ("run --once a -- true", 64),
+        ("run --once --wait 1h a -- true", 75),
+        ("hold --once a", 64),
+    ] {
+        let sandbox = Sandbox::new();
+        // The pipe keeps the input of `hold` open until it has ended.
+        let script = format!("mkfifo input; {leaselock} {inner} <>input");
+        let output = run_once(&sandbox, &[], &script);
+        assert_code(&output, code);
+        assert!(stderr(&output).contains("wait for itself"), "{inner}: {}", stderr(&output));
+    }
 }

@@ -86,3 +86,23 @@ fn break_without_a_terminal_is_64() {
     assert!(printed.contains("--expect-token") && printed.contains("--force"), "{printed}");
     assert!(sandbox.stored().is_empty());
 }
+
+#[test]
+fn forget_asks_at_a_terminal_and_break_does_not_offer_it() {
+    let sandbox = Sandbox::new();
+    assert_code(&sandbox.output(&["run", "--once", "--owner", "payroll", "a", "--", "true"]), 0);
+    let (refusing, mut terminal) = at_terminal(&sandbox, &["break", "--once", "a"]);
+    // If it asks, the answer erases the success and ends the output, so the test fails instead of hanging.
+    terminal.write_all(b"y\n").unwrap();
+    shown(&mut terminal, "`leaselock forget");
+    assert_eq!(refusing.output().status.code(), Some(1));
+
+    for (answer, code, state) in [("\n", 1, "done"), ("y\n", 0, "free")] {
+        let (asking, mut terminal) = at_terminal(&sandbox, &["forget", "a"]);
+        let text = shown(&mut terminal, "[y/N]");
+        assert!(text.contains("payroll"), "{text}");
+        terminal.write_all(answer.as_bytes()).unwrap();
+        assert_eq!(asking.output().status.code(), Some(code), "{answer:?}");
+        assert_eq!(sandbox.state("a"), state);
+    }
+}

@@ -13,6 +13,8 @@ const FLOORS: &[&str] = &[
     "handle",
     "latch",
     "break_lock",
+    "forget",
+    "escape",
     "history",
     "show",
     "ls",
@@ -48,6 +50,7 @@ const FLOORS: &[&str] = &[
     "request",
     "dead_if",
     "held",
+    "success",
     "shards",
     "stores",
     // the command line
@@ -56,6 +59,7 @@ const FLOORS: &[&str] = &[
     // basics
     "runtime",
     "spinner",
+    "question",
     "output",
     "exit",
     "display",

@@ -38,7 +38,7 @@ pub enum LossReason {
         /// The operator's reason.
         reason: Option<String>,
     },
-    /// The record was deleted.
+    /// The record was deleted. [`LockGuard`](crate::LockGuard) says when a holder notices that.
     #[error("its record was deleted")]
     RecordDeleted,
     /// The record was overwritten with unreadable data.
@@ -132,6 +132,8 @@ pub struct LeaseStatus {
     pub boot_deadline: Duration,
     /// The same by the wall clock. The lease ends at the earlier of both.
     pub wall_deadline: SystemTime,
+    /// Whether the deadline is the end of the [maximum hold](crate::Lock::max_hold), which no renewal moves.
+    pub ends_at_max_hold: bool,
     /// Since when another process has waited, by its wall clock: see
     /// [`LockGuard::wanted_since`](crate::LockGuard::wanted_since).
     pub wanted_since: Option<SystemTime>,

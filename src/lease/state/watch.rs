@@ -91,8 +91,9 @@ impl LeaseWatch {
         self.states().filter_map(LeaseState::wanted_since).min()
     }
 
-    /// Whether a lease is renewed in the record of a session.
-    pub(crate) fn is_under_session(&self) -> bool {
+    /// Whether a lease is renewed in the record of a [session](crate::Session) instead of its own. Such renewals
+    /// do not show that the lock's record was deleted or replaced, but [`confirm`](crate::LockGuard::confirm) does.
+    pub fn is_under_session(&self) -> bool {
         self.states().any(|state| state.session.is_some())
     }
 

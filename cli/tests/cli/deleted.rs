@@ -1,0 +1,110 @@
+//! A holder notices within one renewal that its record was deleted or replaced.
+
+use std::fs;
+use std::thread;
+
+use leaselock_test_support::load::{fitted_seconds, fitted_text};
+
+use crate::support::{
+    KINDS, Running, Sandbox, assert_code, boot, line_of, lives, pid_in, stderr, wait_for,
+};
+
+/// The TTL in seconds, before it is fitted to the machine.
+const TTL: u64 = 12;
+const JOB: &str = "echo $$ > pid; exec sleep 1000";
+
+fn start(sandbox: &Sandbox, command: &str, kind: &[&str], script: &str) -> Running {
+    let words = [&[command, "--ttl", fitted_text(TTL)], kind, &["a", "--", "sh", "-c", script]];
+    Running::start(&mut sandbox.leaselock(&words.concat()))
+}
+
+/// Waits for the job, damages its record, and expects the job to be stopped after one renewal.
+#[track_caller]
+fn assert_noticed(sandbox: &Sandbox, kind: &[&str], damage: impl FnOnce()) {
+    let job = pid_in(&sandbox.file("pid"));
+    damage();
+    let damaged = boot();
+
+    // Renewals come after a third of the TTL. The rest is time for a busy machine.
+    let limit = fitted_seconds(TTL) * 6 / 10;
+    wait_for("the end of the job", || {
+        assert!(boot() - damaged < limit, "{kind:?}: the job still runs");
+        (!lives(job)).then_some(())
+    });
+}
+
+/// The key of the record that `run` uses for the name `a`.
+fn key(kind: &[&str]) -> &'static str {
+    if kind == ["--once"] { "a.once" } else { "a.lock" }
+}
+
+/// Runs the checks at the same time, because each waits for a renewal.
+fn for_each_kind(check: fn(&[&str])) {
+    thread::scope(|scope| {
+        for kind in KINDS.into_iter().chain([&["--shared"][..]]) {
+            scope.spawn(move || check(kind));
+        }
+    });
+}
+
+#[test]
+fn run_notices_a_deleted_record() {
+    for_each_kind(|kind| {
+        let sandbox = Sandbox::new();
+        let run = start(&sandbox, "run", kind, JOB);
+        assert_noticed(&sandbox, kind, || sandbox.object(key(kind)).remove());
+
+        let output = run.output();
+        assert_code(&output, 120);
+        assert!(stderr(&output).contains("its record was deleted"), "{}", stderr(&output));
+    });
+}
+
+#[test]
+fn run_notices_a_record_that_another_one_has_replaced() {
+    for_each_kind(|kind| {
+        let (sandbox, other) = (Sandbox::new(), Sandbox::new());
+        assert_code(&start(&other, "run", kind, "true").output(), 0);
+        let foreign = other.object(key(kind)).text();
+
+        let run = start(&sandbox, "run", kind, JOB);
+        assert_noticed(&sandbox, kind, || sandbox.object(key(kind)).write(foreign));
+        assert_code(&run.output(), 120);
+    });
+}
+
+#[test]
+fn holder_from_a_queue_notices_a_deleted_record() {
+    let sandbox = Sandbox::new();
+    let first = start(&sandbox, "run", &[], "echo > held; until [ -e go ]; do sleep 0.02; done");
+    line_of(&sandbox.file("held"));
+    let second = start(&sandbox, "run", &["--fair"], JOB);
+    wait_for("a ticket", || (sandbox.show("a")["waiters"].as_array()?.len() == 1).then_some(()));
+    fs::write(sandbox.file("go"), "").unwrap();
+    assert_code(&first.output(), 0);
+
+    assert_noticed(&sandbox, &["--fair"], || sandbox.record("a").remove());
+    assert_code(&second.output(), 120);
+}
+
+#[test]
+fn quorum_notices_deleted_records() {
+    let sandboxes = [Sandbox::new(), Sandbox::new(), Sandbox::new()];
+    let stores: Vec<_> = sandboxes.iter().flat_map(|it| ["--store", &it.url]).collect();
+    let run = start(&sandboxes[0], "run", &stores, JOB);
+    wait_for("all members", || sandboxes.iter().all(|it| it.state("a") == "held").then_some(()));
+
+    assert_noticed(&sandboxes[0], &stores, || {
+        for sandbox in &sandboxes {
+            sandbox.record("a").remove();
+        }
+    });
+    assert_code(&run.output(), 120);
+}
+
+#[test]
+fn leader_notices_a_deleted_record() {
+    let sandbox = Sandbox::new();
+    let _leader = start(&sandbox, "elect", &[], JOB);
+    assert_noticed(&sandbox, &[], || sandbox.record("a").remove());
+}

@@ -1,0 +1,152 @@
+//! With `-q`, a job that was stopped or that lost its lock still prints one line, because cron mails only output.
+
+use std::fs;
+use std::process::Output;
+use std::thread;
+
+use leaselock_test_support::load::fitted_text;
+use nix::sys::signal::{Signal, kill};
+
+use crate::support::{
+    KINDS, Running, Sandbox, assert_code, line_of, lives, pid_in, stderr, wait_for, watchdog_of,
+};
+
+const FOREVER: &str = "exec sleep 1000";
+
+/// Starts `script` under the lock `a`, and waits until it runs.
+fn start(sandbox: &Sandbox, options: &[&str], script: &str) -> Running {
+    let script = format!("echo $$ > pid; {script}");
+    let words = [&["-q", "run"], options, &["a", "--", "sh", "-c", &script]];
+    let running = Running::start(&mut sandbox.leaselock(&words.concat()));
+    line_of(&sandbox.file("pid"));
+    running
+}
+
+#[track_caller]
+fn assert_one_line(output: &Output, cause: &str) {
+    let text = stderr(output);
+    assert_eq!(text.lines().count(), 1, "{text:?}");
+    assert!(text.starts_with("leaselock: a") && text.contains(cause), "{text}");
+}
+
+#[test]
+fn max_hold_is_named_in_the_line_and_in_the_history() {
+    let check = |kind: &[&str]| {
+        let sandbox = Sandbox::new();
+        let limit = fitted_text(2);
+        let output = start(&sandbox, &[kind, &["--max-hold", limit]].concat(), FOREVER).output();
+        assert_code(&output, 120);
+        assert_one_line(&output, &format!("--max-hold {limit}"));
+
+        let past = &sandbox.show("a")["history"][0];
+        assert_eq!(past["reason"], format!("stopped by --max-hold {limit}"), "{kind:?}");
+        assert_eq!(past["ended"], if kind == ["--once"] { "failed" } else { "released" });
+    };
+    let others = [Sandbox::new(), Sandbox::new()];
+    thread::scope(|scope| {
+        // `--shards` has no maximum hold.
+        for kind in KINDS.into_iter().filter(|kind| !kind.contains(&"--shards")) {
+            scope.spawn(move || check(kind));
+        }
+
+        let sandbox = Sandbox::new();
+        let mut options = vec!["--max-hold", fitted_text(2), "--store", &sandbox.url];
+        options.extend(others.iter().flat_map(|other| ["--store", &other.url]));
+        assert_one_line(&start(&sandbox, &options, FOREVER).output(), "--max-hold");
+        let is_named = |store: &&Sandbox| store.show("a").to_string().contains("--max-hold");
+        assert!(others.iter().chain([&sandbox]).filter(is_named).count() >= 2);
+    });
+}
+
+#[test]
+fn break_is_named() {
+    let sandbox = Sandbox::new();
+    let run = start(&sandbox, &["--ttl", fitted_text(2)], FOREVER);
+    assert_code(&sandbox.output(&["break", "a", "--force", "--reason", "stuck"]), 0);
+
+    let output = run.output();
+    assert_code(&output, 120);
+    assert_one_line(&output, "stuck");
+}
+
+#[test]
+fn outage_is_named() {
+    for pause in ["0s", "1s"] {
+        let sandbox = Sandbox::new();
+        let run = start(&sandbox, &["--ttl", fitted_text(2), "--max-pause", pause], FOREVER);
+        let _outage = sandbox.outage();
+
+        let output = run.output();
+        assert_code(&output, 120);
+        assert_one_line(&output, "Not a directory");
+    }
+}
+
+#[test]
+fn loss_that_only_the_release_finds_is_named() {
+    let sandbox = Sandbox::new();
+    let run = start(&sandbox, &["--ttl", "1h"], "until [ -e go ]; do sleep 0.02; done");
+    sandbox.record("a").remove();
+    fs::write(sandbox.file("go"), "").unwrap();
+
+    let output = run.output();
+    assert_code(&output, 121);
+    assert_one_line(&output, "its record was deleted");
+}
+
+#[test]
+fn loss_that_stops_nothing_is_named_once() {
+    let sandbox = Sandbox::new();
+    let script = "until grep -q lost \"$LEASELOCK_STATUS_FILE\"; do sleep 0.05; done";
+    let options = ["--on-lost", "warn", "--max-hold", fitted_text(1)];
+
+    let output = start(&sandbox, &options, script).output();
+    assert_code(&output, 121);
+    assert_one_line(&output, "--max-hold");
+}
+
+#[test]
+fn yield_is_named() {
+    let sandbox = Sandbox::new();
+    let options = ["--fair", "--ttl", fitted_text(2), "--yield-after", "0s"];
+    let run = start(&sandbox, &options, FOREVER);
+    assert_code(&sandbox.output(&["run", "--fair", "a", "--", "true"]), 0);
+
+    let output = run.output();
+    assert_code(&output, 143);
+    assert_one_line(&output, "--yield-after");
+}
+
+#[test]
+fn death_of_the_watchdog_is_named() {
+    let sandbox = Sandbox::new();
+    let run = start(&sandbox, &[], FOREVER);
+    kill(watchdog_of(run.pid()), Signal::SIGKILL).unwrap();
+
+    let output = run.output();
+    assert_code(&output, 120);
+    assert_one_line(&output, "the watchdog is dead");
+}
+
+#[test]
+fn watchdog_names_the_death_of_leaselock() {
+    let sandbox = Sandbox::new();
+    let run = start(&sandbox, &[], FOREVER);
+    run.signal(Signal::SIGKILL);
+    assert_one_line(&run.output(), "leaselock was killed");
+}
+
+#[test]
+fn leader_names_each_loss() {
+    let sandbox = Sandbox::new();
+    let script = "[ -e pid ] && exit; echo $$ > pid; exec sleep 1000";
+    let words = ["-q", "elect", "--ttl", fitted_text(2), "a", "--", "sh", "-c", script];
+    let leader = Running::start(&mut sandbox.leaselock(&words));
+    let job = pid_in(&sandbox.file("pid"));
+    assert_code(&sandbox.output(&["break", "a", "--force", "--reason", "stuck"]), 0);
+    wait_for("the end of the first term", || (!lives(job)).then_some(()));
+
+    let output = leader.output();
+    assert_code(&output, 0);
+    assert_one_line(&output, "stuck");
+}
