@@ -257,6 +257,24 @@ impl Client {
         LockGuard { state, writer }
     }
 
+    /// Lets the records of the lost guards under `session` remove their entries (hazard H36).
+    ///
+    /// Such a guard has no alarm, because it normally ends only with its session. A session that allows a pause can
+    /// outlive it, though, and would then keep its entry alive until the program drops the guard.
+    pub(super) fn withdraw_lost_guards(&self, session: &Arc<LeaseState>) {
+        // A withdrawal may make a new guard, so the list is unlocked first.
+        let guards = self.guards.lock().clone();
+        for (_, state, writer) in guards {
+            let Some(state) = state.upgrade() else { continue };
+            if state.is_under(session)
+                && state.loss().is_some()
+                && let Some(writer) = writer.upgrade()
+            {
+                writer.handle_loss();
+            }
+        }
+    }
+
     /// Releases the `chosen` guards at once.
     pub(crate) async fn release_all(
         &self,

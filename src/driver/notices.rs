@@ -10,7 +10,7 @@ use crate::driver::{AcquireOutcome, Locked, RecordHandle, despite_panics, unless
 use crate::lease::guard::{Command, LeaseWriter, LockGuard, Order, ReleaseOutcome};
 use crate::lease::state::LeaseState;
 use crate::machine::{NewLease, Notice, Number, Reply};
-use crate::record::Kind;
+use crate::record::{Kind, key};
 use crate::types::error::{Result, shut_down};
 
 /// The receiver of a [`Reply`].
@@ -45,7 +45,15 @@ impl Locked<'_> {
     fn tell_guards(&mut self, notice: &Notice) -> Option<()> {
         let (attached, lock) = (&mut *self.process.attached, &self.process.record.slot.name);
         match notice {
-            Notice::Renewed(guard, sent) => drop(attached.guard(*guard)?.extend(*sent)),
+            Notice::Renewed(guard, sent) => {
+                let state = Arc::clone(attached.guard(*guard)?);
+                state.extend(*sent);
+                let record = self.process.record;
+                if state.allows_pause() && key::kind_of(&record.slot.key) == Kind::Session {
+                    let client = Arc::clone(&record.client);
+                    self.later(move || client.withdraw_lost_guards(&state));
+                }
+            }
             Notice::RenewalFailed(guard, error) => attached.guard(*guard)?.record_failure(error),
             Notice::Lost(guard, reason) => attached.guard(*guard)?.end(reason.clone()),
             Notice::Ended(guard) => attached.guards.retain(|(number, _)| number != guard),
@@ -216,6 +224,11 @@ impl LeaseWriter for RecordWriter {
         });
     }
 
+    fn handle_loss(&self) {
+        // The machine asks its guards for losses before each step.
+        self.record.update(false, |_| {});
+    }
+
     fn can_detach(&self) -> bool {
         self.can_detach
     }
@@ -226,7 +239,7 @@ impl Drop for RecordWriter {
     fn drop(&mut self) {
         if !*self.has_exited.get_mut() {
             // The machine first learns of a loss, after which it may have to withdraw the entry.
-            self.record.update(false, |_| {});
+            self.handle_loss();
             self.record.update(false, |locked| locked.local.detach(self.guard));
         }
     }

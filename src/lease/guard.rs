@@ -114,6 +114,9 @@ pub(crate) trait LeaseWriter: fmt::Debug + Send + Sync {
     /// runtime (hazard H15). A writer that has ended drops the command.
     fn submit(self: Arc<Self>, command: Command, here: bool);
 
+    /// Learns that the guard was lost, which the guard itself reports only when it is dropped.
+    fn handle_loss(&self) {}
+
     /// Whether only this guard uses the lease, so that another process can resume it.
     fn can_detach(&self) -> bool {
         false
@@ -243,6 +246,9 @@ impl LockGuard {
     ///
     /// After the deadline, [`is_held`](Self::is_held) is false, and the library asks the store for up to `limit`.
     /// That time begins when the process runs again. A minute lets a network come back. The longest limit counts.
+    ///
+    /// Other guards under the same session are still lost at the deadline, unless they allow a pause too. Their locks
+    /// are freed as soon as the session is held again, even if you keep those guards.
     pub fn allow_pause(&self, limit: Duration) {
         self.state.allow_late_renewals(limit);
     }

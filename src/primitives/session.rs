@@ -117,7 +117,10 @@ impl Session {
         AcquireRequest { session: Some(Arc::clone(&self.open)), ..self.client.target(kind, name) }
     }
 
-    /// Whether the lease is held now, by this process's clocks. Once false, it stays false.
+    /// Whether the lease is held now, by this process's clocks.
+    ///
+    /// Once false, it stays false, unless a guard under this session [allows a pause](crate::LockGuard::allow_pause).
+    /// It is then true again after a late renewal.
     pub fn is_held(&self) -> bool {
         self.open.state.is_held()
     }
@@ -128,6 +131,7 @@ impl Session {
     }
 
     /// Completes with the reason when the lease is lost. Never completes if the session is closed first.
+    /// If a guard under it [allows a pause](crate::LockGuard::allow_pause), the lease is not yet lost at its deadline.
     ///
     /// # Cancel safety
     /// Cancel safe.

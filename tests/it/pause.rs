@@ -92,6 +92,44 @@ async fn work_rests_during_a_pause_and_other_guards_of_the_session_end() {
     world.cut_off(false);
     world.clock.passing(running).await.expect("no panic").expect("completes");
     assert!(!other.is_held());
+
+    let _next = world.other.lock("y").try_acquire().await.expect("the lost guard blocks nobody");
+}
+
+/// The session survives the outage, so it would keep the entries of lost guards alive for ever.
+#[tokio::test]
+async fn locks_of_lost_guards_are_free_as_soon_as_their_session_is_held_again() {
+    let (world, _unrelated) = holding(false).await;
+    let session = world.holder.session().open().await.expect("opens");
+    let patient = session.lock("patient").acquire().await.expect("acquires");
+    patient.allow_pause(MINUTE);
+
+    let hasty = session.lock("hasty").acquire().await.expect("acquires");
+    hasty.allow_pause(Duration::from_secs(1));
+    let writer = session.rwlock("writer").write().await.expect("acquires");
+    let permit = session.semaphore("permit", 1).acquire().await.expect("acquires");
+    // Beyond 64 records, a session keeps them in a packed form that has no timer.
+    let mut many = Vec::new();
+    for number in 0..80 {
+        many.push(session.lock(format!("many/{number}")).acquire().await.expect("acquires"));
+    }
+    let losers: Vec<&LockGuard> = many.iter().chain([&hasty, &writer, &permit]).collect();
+
+    world.cut_off(true);
+    world.clock.pass(MINUTE / 2).await;
+    assert!(!session.is_held() && !hasty.is_held());
+    world.clock.pass(MINUTE / 6).await;
+    assert!(losers.iter().all(|guard| !guard.is_held()));
+
+    world.cut_off(false);
+    world.clock.passing(patient.recover()).await.expect("no other holder came");
+    world.clock.pass(Duration::from_secs(1)).await;
+    assert!(session.is_held());
+    for guard in losers {
+        let info = world.other.lock(guard.name()).inspect().await.expect("reads");
+        assert!(!guard.is_held() && info.holders.is_empty(), "{info:?}");
+    }
+    patient.confirm().await.expect("is still on record");
 }
 
 #[tokio::test]

@@ -59,6 +59,11 @@ impl LeaseState {
         self.each_part(&mut |part| part.change_if_live(allow));
     }
 
+    /// Whether a renewal after the deadline can make the lease held again.
+    pub(crate) fn allows_pause(&self) -> bool {
+        self.facts.lock().late.is_some()
+    }
+
     /// Lets the lease last as long as its session, also over a pause of that.
     pub(crate) fn pause_with_session(&self) {
         let late = LateRenewals { limit: Duration::MAX, overdue_since: None };

@@ -200,7 +200,10 @@ impl Leadership {
         self.guard.token()
     }
 
-    /// Whether this is the leader now, by this process's clocks. Once false, it stays false.
+    /// Whether this is the leader now, by this process's clocks.
+    ///
+    /// Once false, it stays false, except with [`allow_pause`](LockGuard::allow_pause). It is then true again if the
+    /// store confirms that nobody else was elected in between.
     pub fn is_leader(&self) -> bool {
         self.guard.is_held()
     }
