@@ -33,7 +33,8 @@ pub struct Assignment {
     /// Members that finish their shards and get no more.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leaving: Vec<HolderId>,
-    /// Members that have missed a renewal. Their shards may soon be free, so the others read more often.
+    /// Members that have missed a renewal. Their shards may soon be free, so all others watch them and read more
+    /// often. They get no more shards, which would then have to wait for the end of their sessions too.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub silent: Vec<HolderId>,
 }
@@ -47,8 +48,8 @@ pub struct OwnPart<'a> {
     pub finished: &'a BTreeSet<u32>,
     /// Whether it leaves the group.
     pub leaves: bool,
-    /// The member that it watches, and whether that one has missed a renewal.
-    pub watched: Option<(HolderId, bool)>,
+    /// The members that it has just found to have missed a renewal.
+    pub silent: &'a [HolderId],
 }
 
 /// Shards that a member got by one write.
@@ -121,13 +122,13 @@ impl Assignment {
             next.leaving.push(own.member);
         }
         next.leaving.retain(|member| members.contains(member));
-        if let Some((watched, is_silent)) = own.watched
-            && next.silent.contains(&watched) != is_silent
-        {
-            next.silent.retain(|member| *member != watched);
-            next.silent.extend(is_silent.then_some(watched));
+        for member in own.silent {
+            if !next.silent.contains(member) {
+                next.silent.push(*member);
+            }
         }
-        next.silent.retain(|member| members.contains(member));
+        // Only a member itself withdraws the report. Watchers with older knowledge would otherwise undo each other.
+        next.silent.retain(|member| members.contains(member) && *member != own.member);
         next.grants.retain(|grant| members.contains(&grant.member));
         for grant in next.grants.iter_mut().filter(|grant| grant.member == own.member) {
             grant.shards.retain(|shard| !own.finished.contains(shard));
@@ -148,9 +149,11 @@ impl Assignment {
         (next != *self).then_some(next)
     }
 
-    /// The members that do not leave, in the order in which they joined.
+    /// The members that neither leave nor are silent, in the order in which they joined.
     fn staying(&self, members: &[HolderId]) -> Vec<HolderId> {
-        members.iter().copied().filter(|member| !self.leaving.contains(member)).collect()
+        let stays =
+            |member: &HolderId| !self.leaving.contains(member) && !self.silent.contains(member);
+        members.iter().copied().filter(stays).collect()
     }
 
     /// Leaves one grant for each member, under its highest token. A member works on with the token that it got, and
@@ -200,11 +203,11 @@ mod tests {
         member: HolderId::from_random(0),
         finished: &BTreeSet::new(),
         leaves: false,
-        watched: None,
+        silent: &[],
     };
 
     fn finished(member: HolderId, finished: &BTreeSet<u32>) -> OwnPart<'_> {
-        OwnPart { member, finished, leaves: false, watched: None }
+        OwnPart { member, finished, leaves: false, silent: &[] }
     }
 
     fn sizes(assignment: &Assignment, members: &[HolderId]) -> Vec<usize> {
@@ -275,7 +278,7 @@ mod tests {
         let all = members([1, 2]);
         let both = Assignment::new(8).rebalanced(&all, NOTHING, token(1)).unwrap();
         let given = BTreeSet::from([0, 1, 2]);
-        let leaves = OwnPart { member: all[0], finished: &given, leaves: true, watched: None };
+        let leaves = OwnPart { member: all[0], finished: &given, leaves: true, silent: &[] };
         let next = both.rebalanced(&all, leaves, token(2)).unwrap();
         assert_eq!(sizes(&next, &all), [1, 7]);
         assert!(next.surplus(all[1], &all).is_empty());
@@ -284,20 +287,30 @@ mod tests {
     }
 
     #[test]
-    fn member_that_missed_a_renewal_is_named_until_it_renews_or_dies() {
+    fn member_that_missed_a_renewal_is_named_until_it_writes_or_dies() {
         let all = members([1, 2, 3]);
         let calm = Assignment::new(6).rebalanced(&all, NOTHING, token(1)).unwrap();
-        let sees = |is_silent| OwnPart { watched: Some((all[1], is_silent)), ..NOTHING };
-        assert_eq!(calm.rebalanced(&all, sees(false), token(2)), None);
-        let alarmed = calm.rebalanced(&all, sees(true), token(2)).unwrap();
+        let reports = OwnPart { silent: &all[1..2], ..NOTHING };
+        let itself = OwnPart { member: all[1], ..NOTHING };
+        assert_eq!(calm.rebalanced(&all, itself, token(2)), None);
+        let alarmed = calm.rebalanced(&all, reports, token(2)).unwrap();
         assert_eq!(alarmed, Assignment { silent: vec![all[1]], ..calm.clone() });
-        assert_eq!(alarmed.rebalanced(&all, sees(true), token(3)), None);
+        assert_eq!(alarmed.rebalanced(&all, reports, token(3)), None);
         // Another member knows nothing about it.
         assert_eq!(alarmed.rebalanced(&all, NOTHING, token(3)), None);
-        assert_eq!(alarmed.rebalanced(&all, sees(false), token(3)), Some(calm));
+        assert_eq!(alarmed.rebalanced(&all, itself, token(3)), Some(calm));
         let left = [all[0], all[2]];
         let settled = alarmed.rebalanced(&left, NOTHING, token(3)).unwrap();
         assert_eq!((settled.silent.len(), sizes(&settled, &left)), (0, vec![3, 3]));
+    }
+
+    #[test]
+    fn shards_of_a_dead_member_do_not_go_to_a_silent_one() {
+        let all = members([1, 2, 3]);
+        let calm = Assignment::new(6).rebalanced(&all, NOTHING, token(1)).unwrap();
+        let reports = OwnPart { silent: &all[1..2], ..NOTHING };
+        let next = calm.rebalanced(&all[..2], reports, token(2)).unwrap();
+        assert_eq!(sizes(&next, &all), [4, 2, 0]);
     }
 
     #[test]

@@ -1,17 +1,23 @@
 //! Shards that live workers share.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use leaselock::clock::{BootTime, Clock as _};
+use leaselock::record::Record;
 use leaselock::{ErrorKind, Payload, Shard, ShardWorker, Store};
 use leaselock_test_support::clock::{ManualClock, eventually_async};
 use leaselock_test_support::counting::CountingStore;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
+use object_store::ObjectStoreExt;
 
 const TTL: Duration = Duration::from_secs(30);
+const STEP: Duration = Duration::from_millis(250);
+/// The guide promises that shards move within this time after the last renewal of their worker.
+const PROMISED: Duration = Duration::from_secs(45);
 
 on_every_store!(shards_move_to_a_new_worker_and_back);
 
@@ -84,8 +90,10 @@ impl Group {
     /// Starts a worker whose writes `own` can stop.
     async fn start(&self, number: usize) -> CountingStore {
         let own = CountingStore::new(self.objects.as_store());
-        let store = self.clock.process(own.as_store()).open().await.expect("opens");
-        let worker = self.clock.passing(store.shards("x", self.count).join()).await.expect("joins");
+        let process = self.clock.process(own.as_store()).seed(number as u64);
+        let store = process.open().await.expect("opens");
+        let group = store.shards("x", self.count).owner(number.to_string());
+        let worker = self.clock.passing(group.join()).await.expect("joins");
         tokio::spawn(work(
             store,
             worker,
@@ -94,6 +102,53 @@ impl Group {
             Arc::clone(&self.highest),
         ));
         own
+    }
+
+    /// Starts this number of workers, and waits until they have their shares and poll at their usual pace.
+    async fn start_all(&self, count: usize) -> Vec<CountingStore> {
+        let mut workers = Vec::new();
+        for number in 0..count {
+            workers.push(self.start(number).await);
+        }
+        self.settles(count).await;
+        self.clock.pass(TTL * 2).await;
+        workers
+    }
+
+    /// Kills a worker right after its next renewal, and returns that time.
+    async fn kill_after_renewal(&self, worker: &CountingStore) -> BootTime {
+        worker.reset();
+        while worker.counts().updates == 0 {
+            self.clock.pass(STEP).await;
+        }
+        kill(worker);
+        self.clock.now().boot
+    }
+
+    fn shards_of(&self, worker: usize) -> Vec<u32> {
+        let at_work = self.at_work.lock().expect("no panic");
+        at_work.iter().filter(|(_, (of, _))| *of == worker).map(|(shard, _)| *shard).collect()
+    }
+
+    /// Whether other workers than `former` work on all of these shards.
+    fn have_moved(&self, shards: &[u32], former: usize) -> bool {
+        let at_work = self.at_work.lock().expect("no panic");
+        shards.iter().all(|shard| at_work.get(shard).is_some_and(|(worker, _)| *worker != former))
+    }
+
+    async fn is_on_record(&self, worker: usize) -> bool {
+        let object = self.objects.get(&"x.lock".into()).await.expect("is there");
+        let record = Record::decode(&object.bytes().await.expect("is read")).expect("is a record");
+        record.holders.iter().any(|member| member.owner.label == worker.to_string())
+    }
+
+    /// Lets time pass until the others have removed a dead worker, and returns the time since its `death`.
+    async fn time_to_remove(&self, worker: usize, death: BootTime) -> Duration {
+        while self.is_on_record(worker).await {
+            assert!(self.clock.now().boot.since(death) < TTL * 10, "{worker} is still a member");
+            self.clock.pass(STEP).await;
+        }
+        self.clock.now().boot.since(death)
     }
 
     fn sizes(&self) -> BTreeMap<usize, usize> {
@@ -118,6 +173,12 @@ impl Group {
             self.clock.pass(Duration::from_millis(250)).await;
         }
     }
+}
+
+/// From now on, no request of this worker reaches the store.
+fn kill(worker: &CountingStore) {
+    worker.hold_puts();
+    worker.fail_gets(true);
 }
 
 async fn work(
@@ -248,4 +309,104 @@ async fn worker_with_many_shards_polls_conditionally() {
     group.clock.pass(TTL * 3).await;
     let counts = own.counts();
     assert!(counts.gets == 0 && counts.not_modified > 0, "{counts:?}");
+}
+
+/// As in a rolling restart, each worker is killed and replaced at once.
+#[tokio::test]
+async fn shards_of_the_first_of_several_dead_workers_move_in_the_promised_time() {
+    let (newest_first, oldest_first) = ([7, 6, 5, 4, 3, 2, 1], [0, 1, 2, 3, 4, 5, 6]);
+    for (order, seconds) in [(newest_first, 20), (newest_first, 10), (oldest_first, 20)] {
+        let group = Group::new(16);
+        group.objects.stamp_by(&group.clock);
+        let workers = group.start_all(8).await;
+        let (first, apart) = (order[0], Duration::from_secs(seconds));
+        let shards = group.shards_of(first);
+        assert_eq!(shards.len(), 2);
+
+        let death = group.kill_after_renewal(&workers[first]).await;
+        group.start(8).await;
+        let since_death = || group.clock.now().boot.since(death);
+        let mut deaths = 1;
+        while !group.have_moved(&shards, first) && since_death() < TTL * 10 {
+            if deaths < order.len() && since_death() >= apart * deaths as u32 {
+                kill(&workers[order[deaths]]);
+                group.start(8 + deaths).await;
+                deaths += 1;
+            }
+            group.clock.pass(STEP).await;
+        }
+
+        assert!(deaths > 1);
+        assert!(since_death() <= PROMISED, "{order:?}, {apart:?} apart: {:?}", since_death());
+    }
+}
+
+#[tokio::test]
+async fn dead_worker_is_removed_in_time_although_its_watcher_dies_too() {
+    let group = Group::new(16);
+    group.objects.stamp_by(&group.clock);
+    let workers = group.start_all(8).await;
+    let has_reported: Vec<Arc<AtomicBool>> = workers.iter().map(|_| Arc::default()).collect();
+    for (worker, has_reported) in workers.iter().zip(has_reported.clone()) {
+        worker.on_put(move |_, _, body| {
+            let reports = String::from_utf8_lossy(body).contains(r#""silent""#);
+            has_reported.fetch_or(reports, Ordering::Relaxed);
+        });
+    }
+
+    let death = group.kill_after_renewal(&workers[3]).await;
+    group.clock.pass(TTL).await;
+    let watcher = has_reported.iter().position(|flag| flag.load(Ordering::Relaxed));
+    kill(&workers[watcher.expect("the missing renewal was noticed")]);
+
+    let took = group.time_to_remove(3, death).await;
+    assert!(took <= PROMISED, "{took:?}");
+}
+
+/// The others die before any of them can have noticed the first death.
+#[tokio::test]
+async fn worker_looks_past_silent_members_for_one_that_has_died_earlier() {
+    let group = Group::new(16);
+    group.objects.stamp_by(&group.clock);
+    let workers = group.start_all(8).await;
+
+    let death = group.kill_after_renewal(&workers[7]).await;
+    group.clock.pass(TTL / 3).await;
+    workers[1..7].iter().for_each(kill);
+
+    // The sessions of the others expire up to 10 s later.
+    let took = group.time_to_remove(7, death).await;
+    assert!(took <= Duration::from_secs(38), "{took:?}");
+}
+
+/// Without the store's time, a session ends only after it was observed for a whole lease. The survivor has to observe
+/// all of them at once, and not one after the other.
+#[tokio::test]
+async fn last_worker_gets_the_shards_of_all_others_within_two_leases() {
+    let group = Group::new(16);
+    let workers = group.start_all(8).await;
+    workers[1..].iter().for_each(kill);
+
+    let took = group.settles(1).await;
+    assert!(took <= TTL * 2, "{took:?}");
+}
+
+/// A worker that joins writes into the sessions of those that should give up shards, which changes their stamps.
+#[tokio::test]
+async fn h39_news_for_a_dead_worker_do_not_delay_its_removal() {
+    // The watcher reads every second renewal, so it matters which one is the last.
+    for further_renewals in 0..2 {
+        let group = Group::new(16);
+        group.objects.stamp_by(&group.clock);
+        let workers = group.start_all(2).await;
+        group.clock.pass(TTL / 3 * further_renewals).await;
+
+        let death = group.kill_after_renewal(&workers[1]).await;
+        group.clock.pass(TTL / 3).await;
+        group.start(2).await;
+
+        // The lease of 30.65 s, the margin of 3 s for the store's stamps, and a pause if the newcomer watches it now.
+        let took = group.time_to_remove(1, death).await;
+        assert!(took <= Duration::from_secs(38), "{took:?}");
+    }
 }

@@ -26,6 +26,9 @@ use crate::record::{Kind, Payload};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::{HolderId, Owner};
 
+/// The largest number of simultaneous requests of one worker for the sessions of the others.
+const AT_ONCE: usize = 16;
+
 /// A group of workers that share numbered parts of some work, such as the partitions of a table. Cheap to clone.
 /// Nothing is sent before the first [`join`](Self::join).
 ///

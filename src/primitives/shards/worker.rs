@@ -1,4 +1,4 @@
-//! The task of one worker: it takes part in the assignment, and watches the next member.
+//! The task of one worker: it takes part in the assignment, and removes dead members.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,9 +16,9 @@ use crate::lease::options::{LeaseConfig, until_renewal};
 use crate::lease::state::{LeaseState, LossReason};
 use crate::machine::{Edit, Wait};
 use crate::primitives::semaphore::Semaphore;
-use crate::primitives::shards::liveness::{MemberCheck, SessionWatcher};
+use crate::primitives::shards::liveness::{Findings, MemberWatcher};
 use crate::primitives::shards::writer::{ShardWriter, WorkerCommand};
-use crate::primitives::shards::{Shard, ShardWorker, Shards};
+use crate::primitives::shards::{AT_ONCE, Shard, ShardWorker, Shards};
 use crate::protocol::expiry::session;
 use crate::protocol::lock::{OwnEntry, confirm};
 use crate::protocol::shards::{Assignment, MAX_SHARDS, OwnPart, assign};
@@ -28,9 +28,6 @@ use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
 
-/// The largest number of simultaneous notifications.
-const AT_ONCE: usize = 16;
-
 struct HeldShard {
     state: Arc<LeaseState>,
     revoked: watch::Sender<bool>,
@@ -39,7 +36,7 @@ struct HeldShard {
 /// The task of one worker. Only it writes the assignment for this worker.
 pub(super) struct WorkerTask {
     client: Arc<Client>,
-    watcher: SessionWatcher,
+    watcher: MemberWatcher,
     count: u32,
     config: Arc<LeaseConfig>,
     /// The entry in the group's record.
@@ -55,7 +52,6 @@ pub(super) struct WorkerTask {
     held: BTreeMap<u32, HeldShard>,
     /// Shards whose guards have ended, and who waits for that to be on record.
     finished: BTreeMap<u32, Option<oneshot::Sender<Result<ReleaseOutcome>>>>,
-    watched: Option<MemberCheck>,
     commands: mpsc::WeakUnboundedSender<WorkerCommand>,
     shards: mpsc::UnboundedSender<Shard>,
     changes: watch::Sender<()>,
@@ -77,7 +73,7 @@ impl WorkerTask {
         let (changes, changed) = watch::channel(());
         let now = client.store.clock.now().boot;
         let task = Self {
-            watcher: SessionWatcher::default(),
+            watcher: MemberWatcher::default(),
             count,
             config,
             membership,
@@ -89,7 +85,6 @@ impl WorkerTask {
             notified: None,
             held: BTreeMap::new(),
             finished: BTreeMap::new(),
-            watched: None,
             commands: commands.downgrade(),
             shards: sender,
             changes,
@@ -125,7 +120,7 @@ impl WorkerTask {
         let mut renewals = self.session.state.watch();
         let (mut leaving, mut batch, mut unconfirmed) = (None, Vec::new(), Vec::new());
         while renewals.status().phase.is_live() {
-            let check = self.watched.map_or(self.next_read, |watched| watched.again);
+            let check = self.watcher.next_check().unwrap_or(self.next_read);
             tokio::select! {
                 biased;
                 _ = closing.wait_for(|closing| *closing) => break,
@@ -171,7 +166,6 @@ impl WorkerTask {
             if let Err(error) = self.update(leaving.is_some()).await {
                 tracing::debug!(group = %self.membership.name(), %error, "the shards were not updated");
                 // Not at once.
-                self.watched = None;
                 self.next_read = clock.now().boot.plus(self.interval());
             }
         }
@@ -211,19 +205,19 @@ impl WorkerTask {
 
     /// Takes part in the assignment, and hands out new shards, if something is due or has changed.
     async fn update(&mut self, leaving: bool) -> Result<()> {
-        let dead = self.dead_members().await?;
+        let interval = self.interval();
+        let Findings { dead, silent } =
+            self.watcher.check_due(&self.client, self.membership.name(), interval).await;
         let news = self.session.state.wanted_since();
         let is_notified = news.is_some() && std::mem::replace(&mut self.notified, news) != news;
         let is_due = self.client.store.clock.now().boot >= self.next_read;
-        let is_new = |watched: MemberCheck| {
-            self.assignment.silent.contains(&watched.id) != watched.is_silent
-        };
-        let has_news = !dead.is_empty() || self.watched.is_some_and(is_new);
+        let is_unreported = |member| !self.assignment.silent.contains(member);
+        let has_news = !dead.is_empty() || silent.iter().any(is_unreported);
         if !is_due && !is_notified && !has_news && self.finished.is_empty() {
             return Ok(());
         }
         let ended = dead.into_iter().map(|member| (member, Ended::Expired)).collect();
-        self.rebalance(leaving, ended).await?;
+        self.rebalance(leaving, ended, silent).await?;
         self.hand_out(leaving);
         self.next_read = self.client.store.clock.now().boot.plus(self.until_read());
         Ok(())
@@ -244,34 +238,6 @@ impl WorkerTask {
     fn members(&self) -> Vec<HolderId> {
         let holders = self.group.as_ref().map(|record| &record.holders);
         holders.into_iter().flatten().map(|lease| lease.id).collect()
-    }
-
-    /// The members after this one whose sessions have ended, up to the next live one. Each member watches the next
-    /// one, so every death is noticed.
-    async fn dead_members(&mut self) -> Result<Vec<HolderId>> {
-        let (mut dead, member) = (Vec::new(), self.member());
-        // The last member of a group has none to watch.
-        let known = self.watched.take();
-        let Some(record) = &self.group else { return Ok(dead) };
-        let own = record.holders.iter().position(|lease| lease.id == member).unwrap_or(0);
-        let (before, after) = record.holders.split_at(own);
-        for lease in after.iter().skip(1).chain(before) {
-            let Some(session) = lease.session else { continue };
-            let now = self.client.store.clock.now().boot;
-            let is_early = |known: &MemberCheck| known.session == session && now < known.again;
-            if known.as_ref().is_some_and(is_early) {
-                self.watched = known;
-                break;
-            }
-            match self.watcher.check(&self.client, self.membership.name(), session, lease).await? {
-                Some(check) => {
-                    self.watched = Some(check);
-                    break;
-                }
-                None => dead.push(lease.id),
-            }
-        }
-        Ok(dead)
     }
 
     /// Reads the group's record if it has changed. The worker ends if it has no entry there.
@@ -296,17 +262,27 @@ impl WorkerTask {
         self.group = group;
         self.changed = self.client.store.clock.now().boot;
         self.next_read = self.changed;
+        if let Some(group) = &self.group {
+            let own = self.membership.id();
+            self.watcher.handle_group(group, own, &self.assignment.silent, self.changed);
+        }
     }
 
-    /// Reads the record, and writes another assignment if one is needed.
-    async fn rebalance(&mut self, leaves: bool, ended: BTreeMap<HolderId, Ended>) -> Result<()> {
+    /// Reads the record, and writes another assignment if one is needed. It removes the members that have `ended`,
+    /// and names those that are `silent`.
+    async fn rebalance(
+        &mut self,
+        leaves: bool,
+        ended: BTreeMap<HolderId, Ended>,
+        silent: Vec<HolderId>,
+    ) -> Result<()> {
         self.read().await?;
         let (name, count, member) = (self.membership.name().to_owned(), self.count, self.member());
         let target = self.client.target(Kind::Semaphore, name.clone());
         let finished = self.finished.keys().copied().collect();
-        let watched = self.watched.map(|watched| (watched.id, watched.is_silent));
+        let removes_dead = ended.values().any(|how| *how == Ended::Expired);
         let decide = move |found: Option<&Record>, now| {
-            let own = OwnPart { member, finished: &finished, leaves, watched };
+            let own = OwnPart { member, finished: &finished, leaves, silent: &silent };
             let record = match found {
                 Some(record) if ended.contains_key(&member) => record,
                 _ => with_member(found, member).map_err(|reason| lost(&reason))?,
@@ -335,7 +311,8 @@ impl WorkerTask {
                 Some(written) => self.note(Some(written)),
                 None => self.read().await?,
             }
-            if was_calm && !self.assignment.silent.is_empty() {
+            // While nobody is silent, the others read rarely, and would learn late of the shards that they get.
+            if was_calm && (removes_dead || !self.assignment.silent.is_empty()) {
                 self.notify(|id| !self.assignment.silent.contains(&id));
             }
         }
@@ -440,7 +417,7 @@ impl WorkerTask {
         self.membership.state.stop_broken();
         let may_write = self.session.state.is_held() || self.session.state.is_broken();
         let departed = if may_write && self.held.is_empty() {
-            self.rebalance(true, ended).await
+            self.rebalance(true, ended, Vec::new()).await
         } else {
             self.session.state.loss().map_or(Ok(()), |reason| Err(lost(&reason)))
         };

@@ -673,18 +673,7 @@ pub(crate) const ALL: &[Sabotage] = &[
     library(
         "silent-member-is-dead",
         "the others take the shards of a member that has missed a renewal",
-        &[
-            edit(
-                "src/primitives/shards/worker.rs",
-                "                Some(check) => {",
-                "                Some(check) if !check.is_silent => {",
-            ),
-            edit(
-                "src/primitives/shards/worker.rs",
-                "None => dead.push(lease.id)",
-                "_ => dead.push(lease.id)",
-            ),
-        ],
+        &[edit("src/primitives/shards/liveness.rs", "findings.silent.push(id)", "findings.dead.push(id)")],
     ),
     library(
         "surplus-moves-at-once",
@@ -699,9 +688,9 @@ pub(crate) const ALL: &[Sabotage] = &[
         "last-member-watches-none",
         "the last member of a group does not watch the first one",
         &[edit(
-            "src/primitives/shards/worker.rs",
-            "after.iter().skip(1).chain(before)",
-            "after.iter().skip(1).chain(&before[..0])",
+            "src/primitives/shards/liveness.rs",
+            "self.others.range(own..).chain(&self.others)",
+            "self.others.range(own..)",
         )],
     ),
 ];
