@@ -44,7 +44,13 @@ impl LeaseRequest {
         Self { name: name.into(), mode: None, options: LockOptions::default() }
     }
 
-    /// The [`RwLock`](crate::RwLock) with this name, shared among up to 128 readers.
+    /// The [`RwLock`](crate::RwLock) with this name, shared with other readers.
+    ///
+    /// Each reader renews its entry in the one record of the lock, and only one such write can succeed in a round trip
+    /// to the store. So keep the number of readers below a quarter of the TTL divided by the round trip: with the
+    /// default TTL of 30 s, that is 75 readers at 100 ms and 37 at 200 ms. On a store that takes one write of an object
+    /// a second, count a second as the round trip. More readers need a longer TTL, or some of them lose their leases.
+    /// A record has room for 128.
     pub fn read(name: impl Into<String>) -> Self {
         Self { mode: Some(Mode::Shared), ..Self::lock(name) }
     }

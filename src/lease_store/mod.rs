@@ -34,7 +34,7 @@ use crate::protocol::lock::{self, Acquire, AcquireDecision, OwnEntry, Renewal};
 use crate::record::{Kind, Mode, Record, key};
 use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL, Clock, ClockReading, SystemClock};
 use crate::runtime::mutex::Mutex;
-use crate::storage::{RecordStore, RetryPolicy, WriteOutcome, open};
+use crate::storage::{Read, RecordStore, RetryPolicy, WriteOutcome, open};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::{HolderId, Nonce, Owner};
 
@@ -131,8 +131,12 @@ impl LeaseStore {
         let terms = (record.key.clone(), mode, config.ttl);
         let id = self.in_doubt.lock().remove(&terms);
         let (mut call, mut sessions) = (CallIdentity { leases: self, terms, id }, Sessions::new());
+        let mut after_conflict = None;
         loop {
-            let mut seen = record.load().await?;
+            let mut seen = match after_conflict.take() {
+                Some(seen) => seen,
+                None => record.load().await?,
+            };
             ask_time(store, &mut seen, UNHURRIED).await;
             let (found, mut above) = (seen.readable(name)?, seen.token_floor());
             if let Some(found) = found {
@@ -175,7 +179,8 @@ impl LeaseStore {
                     return Err(Error::busy(*seen.info(name)));
                 }
             };
-            if record.save(&seen, &next).await? {
+            after_conflict = record.swap(&seen, &next).await?;
+            if after_conflict.is_none() {
                 call.id = None;
                 let entry = next.lease(intent.id).expect("an acquisition writes its entry");
                 return Ok(LeaseGrant::new(name.clone(), entry, now));
@@ -185,6 +190,9 @@ impl LeaseStore {
 
     /// Renews a lease until it ends. `sleep` is your runtime's, such as `tokio::time::sleep`. A renewal times out
     /// after a sixth of the TTL, and is retried. Returns `Ok` within a second after a release has begun.
+    ///
+    /// If another reader's write comes first, it pauses for a random time, and so leaves the record to readers whose
+    /// leases end sooner. [`LeaseRequest::read`] says how many readers that allows.
     ///
     /// # Errors
     /// [`Lost`](ErrorKind::Lost), also if no renewal succeeds in time. Stop the work then.
@@ -202,14 +210,22 @@ impl LeaseStore {
                 sleep(left().min(CLOCK_CHECK_INTERVAL)).await;
             }
         };
+        // In the last third of the TTL, a renewal gives way to nobody.
+        let time_to_spare = || left().saturating_sub(lease.ttl / 3);
         let renewals = async {
+            let mut backoff = None;
             while !left().is_zero() {
-                sleep(lease.renew_in(self.now()).max(lease.ttl / 30)).await;
-                tokio::select! {
+                let until_due = lease.renew_in(self.now()).max(lease.ttl / 30);
+                sleep(backoff.take().unwrap_or(until_due)).await;
+                let attempt = tokio::select! {
                     biased;
-                    renewed = self.renew(lease) => failure = renewed.err(),
-                    _ = sleep(lease.ttl / 6) => {}
+                    attempt = self.try_renew(lease, || time_to_spare().is_zero()) => attempt,
+                    _ = sleep(lease.ttl / 6) => continue,
+                };
+                if matches!(attempt, Ok(Rewrite::Overtaken)) {
+                    backoff = Some(self.records.rng.up_to(time_to_spare() / 2));
                 }
+                failure = attempt.err();
             }
         };
         tokio::select! { biased; () = deadline => {}, () = renewals => {} }
@@ -233,10 +249,7 @@ impl LeaseStore {
     /// # Cancel safety
     /// Dropping the future is like `Unconfirmed`.
     pub async fn renew(&self, lease: &LeaseGrant) -> Result<()> {
-        lease.check()?;
-        let owner = lease.description()?;
-        let renew = |found: &Record, own| self.renewed(found, own, lease.ttl, &owner);
-        self.rewrite(lease, renew).await.and_then(|()| lease.check())
+        self.try_renew(lease, || true).await.map(drop)
     }
 
     /// Proves with one read that the lease is on record: see [`LockGuard::confirm`](crate::LockGuard::confirm).
@@ -259,7 +272,8 @@ impl LeaseStore {
                 None
             }
         };
-        self.rewrite(lease, renew_if_moved).await.and_then(|()| lease.check())
+        self.rewrite(lease, renew_if_moved, || true).await?;
+        lease.check()
     }
 
     /// Releases a lease, which is invalid at once. After a [break](Break), this lets the next holder in.
@@ -272,7 +286,7 @@ impl LeaseStore {
     pub async fn release(&self, lease: &LeaseGrant) -> Result<ReleaseOutcome> {
         lease.state.lock().is_released = true;
         let release = |found: &Record, own| lock::release(found, own, None, self.now().wall).ok();
-        self.rewrite(lease, release).await?;
+        self.rewrite(lease, release, || true).await?;
         let loss = lease.state.lock().loss.clone();
         Ok(loss.map_or(ReleaseOutcome::Released, ReleaseOutcome::AlreadyLost))
     }
@@ -338,37 +352,97 @@ impl LeaseStore {
         }
     }
 
+    /// As [`renew`](Self::renew), but tries again after a conflict only if it `insists`.
+    async fn try_renew(&self, lease: &LeaseGrant, insists: impl Fn() -> bool) -> Result<Rewrite> {
+        lease.check()?;
+        let owner = lease.description()?;
+        let renew = |found: &Record, own| self.renewed(found, own, lease.ttl, &owner);
+        let outcome = self.rewrite(lease, renew, insists).await?;
+        lease.check()?;
+        Ok(outcome)
+    }
+
     /// Reads the record of a lease, and writes what `decide` makes of it. The lease learns of a renewal or its end.
+    /// After a conflict, it decides again if it `insists`.
     async fn rewrite(
         &self,
         lease: &LeaseGrant,
         decide: impl Fn(&Record, OwnEntry) -> Option<Record>,
-    ) -> Result<()> {
+        insists: impl Fn() -> bool,
+    ) -> Result<Rewrite> {
         let record = self.record(Kind::Lock, lease.name())?;
+        // This count has to be from before the read. Another task may renew the lease meanwhile, and the older count
+        // in the answer would then look like a clone's.
+        let mut confirmed = lease.state.lock().confirmed;
+        let mut seen = record.load().await?;
         loop {
-            let confirmed = lease.state.lock().confirmed;
-            let (seen, now) = (record.load().await?, self.now());
+            let now = self.now();
             let Some(found) = seen.readable(lease.name())? else {
                 lease.state.lock().loss.get_or_insert(LossReason::RecordDeleted);
-                return Ok(());
+                return Ok(Rewrite::Done);
             };
             let Some(next) = decide(found, lease.find(found, confirmed)) else {
-                return Ok(());
+                return Ok(Rewrite::Done);
             };
+
             let renewals = OwnEntry::on_record(&next, lease.holder()).renewals;
             lease.attempt(renewals);
-            if record.save(&seen, &next).await? {
-                lease.acknowledge(renewals, now);
-                return Ok(());
+            confirmed = lease.state.lock().confirmed;
+            match record.swap(&seen, &next).await? {
+                None => {
+                    lease.acknowledge(renewals, now);
+                    return Ok(Rewrite::Done);
+                }
+                Some(newer) if insists() => seen = newer,
+                Some(_) => return Ok(Rewrite::Overtaken),
             }
         }
     }
+}
+
+/// How the change of a lease's entry has ended.
+enum Rewrite {
+    /// It was written, or there was nothing to write.
+    Done,
+    /// Another write came first.
+    Overtaken,
 }
 
 /// A record whose requests run in the caller's future.
 struct PlainRecord<'a> {
     leases: &'a LeaseStore,
     key: Path,
+}
+
+impl PlainRecord<'_> {
+    /// Writes `record` over the version that was `judged`. If the store has another version, returns that one. The
+    /// write has read it already, to find out whether it has landed.
+    async fn swap(&self, judged: &Known, record: &Record) -> Result<Option<Known>> {
+        let Self { leases, key } = self;
+        let policy = RetryPolicy { request: UNHURRIED, until: leases.now().boot, attempts: 1 };
+        let mut record = record.clone();
+        record.nonce = Nonce::from_random(leases.records.rng.bits());
+        match leases.records.swap(key, judged.version.as_ref(), &record, policy).await {
+            WriteOutcome::Applied(_) => Ok(None),
+            WriteOutcome::Conflict(read) => Ok(Some(self.remember(*read))),
+            WriteOutcome::Failed(error) => Err(error),
+            WriteOutcome::Unknown(error) => {
+                let message = format!("the store did not confirm a write of {key}: call again");
+                Err(Error::new(ErrorKind::Unconfirmed, message).caused_by(error))
+            }
+        }
+    }
+
+    /// Adds a read to what earlier ones have shown, such as for how long an entry has not changed.
+    fn remember(&self, read: Read) -> Known {
+        let mut all = self.leases.known.lock();
+        let known = all.remove(&self.key).unwrap_or_default().after_read(read);
+        if all.len() >= IDLE_RECORDS {
+            all.clear();
+        }
+        all.insert(self.key.clone(), known.clone());
+        known
+    }
 }
 
 impl RecordAccess for PlainRecord<'_> {
@@ -378,29 +452,11 @@ impl RecordAccess for PlainRecord<'_> {
 
     async fn load(&self) -> Result<Known> {
         let read = self.leases.records.read(&self.key, None, false, UNHURRIED).await?;
-        let mut all = self.leases.known.lock();
-        let known = all.remove(&self.key).unwrap_or_default().after_read(read);
-        if all.len() >= IDLE_RECORDS {
-            all.clear();
-        }
-        all.insert(self.key.clone(), known.clone());
-        Ok(known)
+        Ok(self.remember(read))
     }
 
     async fn save(&self, judged: &Known, record: &Record) -> Result<bool> {
-        let Self { leases, key } = self;
-        let policy = RetryPolicy { request: UNHURRIED, until: leases.now().boot, attempts: 1 };
-        let mut record = record.clone();
-        record.nonce = Nonce::from_random(leases.records.rng.bits());
-        match leases.records.swap(key, judged.version.as_ref(), &record, policy).await {
-            WriteOutcome::Applied(_) => Ok(true),
-            WriteOutcome::Conflict(_) => Ok(false),
-            WriteOutcome::Failed(error) => Err(error),
-            WriteOutcome::Unknown(error) => {
-                let message = format!("the store did not confirm a write of {key}: call again");
-                Err(Error::new(ErrorKind::Unconfirmed, message).caused_by(error))
-            }
-        }
+        Ok(self.swap(judged, record).await?.is_none())
     }
 }
 

@@ -5,8 +5,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
 use futures::executor::block_on;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use leaselock::clock::Clock;
 use leaselock::protocol::expiry::contender_wait;
 use leaselock::record::Record;
@@ -643,4 +644,140 @@ fn keep_ends_at_the_deadline_a_break_or_the_release() {
         }
     });
     assert!(matches!(end, Some((3, Ok(())))), "{end:?}");
+}
+
+fn record_of(store: &CountingStore) -> Record {
+    let object = at_once(store.get(&"x.lock".into())).expect("is there");
+    Record::decode(&at_once(object.bytes()).expect("is read")).expect("is a record")
+}
+
+/// Drops an acquisition during its write, which then lands. The next call would continue it.
+fn land_dropped_call(store: &CountingStore, leases: &LeaseStore) {
+    store.hold_puts();
+    assert!(leases.acquire(&request()).now_or_never().is_none(), "the write is held");
+    store.release_puts();
+    assert!(at_once(store.land_abandoned()).remove(0).is_ok());
+}
+
+#[test]
+fn dropped_call_is_not_continued_after_a_break_of_its_entry() {
+    let (store, clock, leases) = world();
+    land_dropped_call(&store, &leases);
+    let operator = process(store.as_store(), "", &clock);
+    let outcome = at_once(operator.break_lease("x", Break::force())).expect("breaks");
+    assert_eq!(outcome.pending, Some(TTL));
+
+    assert!(at_once(try_acquire(&leases)).is_none(), "the broken entry was claimed");
+}
+
+#[test]
+fn dropped_call_is_not_continued_after_the_end_of_its_entry() {
+    let (store, clock, leases) = world();
+    land_dropped_call(&store, &leases);
+    let ended = record_of(&store).holders[0].id;
+    let operator = process(store.as_store(), "", &clock);
+    at_once(operator.break_lease("x", Break::force().now())).expect("breaks");
+
+    let lease = at_once(try_acquire(&leases)).expect("is free");
+    assert_ne!(lease.holder(), ended, "an entry that has left the record came back");
+}
+
+/// A ticket that came from a ticket object may have outlived its call. Then no waiter watches the holder.
+#[tokio::test]
+async fn h46_dead_holder_is_removed_for_a_ticket_that_watches_nobody() {
+    let (store, clock, leases) = world();
+    let dead = try_acquire(&process(store.as_store(), "", &clock)).await.expect("is free");
+    let waiter = clock.process(store.as_store()).open().await.expect("opens");
+    let session = waiter.session().open().await.expect("opens");
+    let ticket = "0b6f2f5e-6c0f-4a53-9d0e-3b0b6a1f7c21";
+    let mut record = serde_json::to_value(record_of(&store)).expect("is JSON");
+    record["waiters"] = serde_json::json!([{
+        "id": ticket,
+        "session": session.id(),
+        "mode": "exclusive",
+        "permits": 1,
+        "ttl_ms": 30_000,
+        "since": record["holders"][0]["acquired_at"],
+        "owner": record["holders"][0]["owner"],
+        "earliest_token": dead.token().get() + 1,
+    }]);
+    store.put(&"x.lock".into(), record.to_string().into()).await.expect("writes");
+
+    assert!(try_acquire(&leases).await.is_none());
+    assert_eq!(record_of(&store).holders[0].id, dead.holder());
+    clock.pass(contender_wait(TTL)).await;
+    assert!(try_acquire(&leases).await.is_none(), "the ticket comes first");
+    assert_eq!(record_of(&store).holders[0].id.to_string(), ticket);
+}
+
+fn start_reading(leases: &LeaseStore) -> LeaseGrant {
+    at_once(leases.acquire(&LeaseRequest::read("x"))).expect("shares")
+}
+
+/// Runs `call` while the renewal of another reader overtakes its first write. Returns its numbers of reads and writes.
+fn requests_when_overtaken<T>(
+    own: &CountingStore,
+    overtake: impl FnOnce(),
+    call: impl Future<Output = leaselock::Result<T>> + Send,
+) -> (u64, u64) {
+    own.reset();
+    own.hold_puts();
+    let mut call = pin!(call);
+    assert!((&mut call).now_or_never().is_none(), "the write is held");
+    overtake();
+    own.release_puts();
+    at_once(call).expect("succeeds at the second attempt");
+    (own.counts().reads(), own.counts().writes())
+}
+
+#[test]
+fn call_that_is_overtaken_decides_again_without_another_read() {
+    let (store, clock, others) = world();
+    let other = start_reading(&others);
+    let own = CountingStore::new(store.as_store()).ignoring(".leaselock");
+    let leases = process(own.as_store(), "", &clock);
+    let lease = start_reading(&leases);
+    let overtake = || at_once(others.renew(&other)).expect("renews");
+
+    // The second read is the one that finds out what became of the refused write.
+    assert_eq!(requests_when_overtaken(&own, overtake, leases.renew(&lease)), (2, 2));
+    assert_eq!(requests_when_overtaken(&own, overtake, leases.release(&lease)), (2, 2));
+    let request = LeaseRequest::read("x");
+    assert_eq!(requests_when_overtaken(&own, overtake, leases.acquire(&request)), (2, 2));
+}
+
+/// The documented limit: one round trip for each reader fits into a quarter of the TTL.
+#[test]
+fn readers_at_the_limit_keep_their_leases_with_few_requests() {
+    const TIME: Duration = Duration::from_secs(90);
+    const READERS: u64 = 37;
+    let (store, clock, _) = world();
+    let mut processes = Vec::new();
+    for number in 0..READERS {
+        let own = CountingStore::new(store.as_store()).ignoring(".leaselock");
+        let leases = process(own.as_store(), "", &clock);
+        let lease = start_reading(&leases);
+        own.answer_after(&clock, Duration::from_millis(180 + number % 3 * 20));
+        processes.push((leases, lease));
+    }
+
+    // All of them have acquired at the same moment, so their first renewals collide.
+    store.reset();
+    let sleep = |time| clock.sleep_until(clock.now().boot.plus(time));
+    let mut keeping: FuturesUnordered<_> =
+        processes.iter().map(|(leases, lease)| leases.keep(lease, sleep)).collect();
+    let end = clock.now().boot.plus(TIME);
+    let mut lost = 0;
+    while clock.now().boot < end {
+        while let Some(Some(_)) = keeping.next().now_or_never() {
+            lost += 1;
+        }
+        clock.advance(TICK * 10);
+    }
+
+    let without_conflicts = READERS * 2 * TIME.as_secs() / (TTL / 3).as_secs();
+    let requests = store.counts().total();
+    println!("{lost} leases lost, {requests} requests, {without_conflicts} without conflicts");
+    assert_eq!(lost, 0);
+    assert!(requests <= without_conflicts * 3, "{requests} requests");
 }
