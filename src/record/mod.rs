@@ -460,8 +460,17 @@ impl Record {
 
     fn add_to_history(&mut self, tenure: Tenure) {
         self.history.push(tenure.into());
-        let surplus = self.history.len().saturating_sub(MAX_HISTORY);
-        self.history.drain(..surplus);
+        while self.history.len() > MAX_HISTORY {
+            let oldest = self.history.len() - self.recent_history().len();
+            self.history.remove(oldest);
+        }
+    }
+
+    /// The tenures from which none is missing. If all later ones were abandoned, the last hold that work has used
+    /// stays before them, however old it is: the next holder has to know if that one crashed.
+    pub(crate) fn recent_history(&self) -> &[SharedTenure] {
+        let last_used = self.history.iter().rposition(|tenure| tenure.ended != Ended::Abandoned);
+        if last_used == Some(0) { &self.history[1..] } else { &self.history }
     }
 }
 

@@ -108,3 +108,28 @@ async fn waiter_without_a_ticket_announces_itself_with_one_write() {
     let next = clock.passing(waits).await.expect("no panic").expect("free");
     assert_eq!(next.wanted_since(), None);
 }
+
+/// The history has 16 places, and holds that no work has used must not push the last real one out.
+#[tokio::test]
+async fn guard_knows_of_a_crash_after_any_number_of_abandoned_holds() {
+    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory().ignoring(".leaselock"));
+    let open = async || clock.process(objects.as_store()).open().await.expect("opens");
+    let crashed = open().await.lock("x").auto_renew(false).acquire().await.expect("free");
+    let lock = open().await.lock("x");
+    for _ in 0..20 {
+        // The caller gives up while the answer to its write is under way.
+        objects.hold_put_answers();
+        tokio::select! {
+            _ = lock.acquire() => panic!("the answer is held"),
+            () = clock.passing(objects.wait_for_held(1)) => {}
+        }
+        objects.release_puts();
+        clock.pass(Duration::from_secs(1)).await;
+    }
+    let history = lock.inspect().await.expect("reads").history;
+    assert!(history.iter().filter(|past| past.ended == "abandoned").count() >= 15, "{history:?}");
+
+    let guard = clock.passing(lock.acquire()).await.expect("free");
+    let previous = guard.previous().map(|past| (past.ended, past.token));
+    assert_eq!(previous, Some(("expired".to_owned(), crashed.token())));
+}

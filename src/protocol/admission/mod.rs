@@ -195,7 +195,8 @@ impl SeenTurns {
 
     pub(crate) fn note(&mut self, record: &Record) {
         if self.ids.is_empty() || self.ids.len() > Self::CAPACITY {
-            let oldest = record.history.first().filter(|_| record.history.len() == MAX_HISTORY);
+            let oldest =
+                record.recent_history().first().filter(|_| record.history.len() == MAX_HISTORY);
             *self = Self { from: oldest.map(|tenure| tenure.token), ids: BTreeSet::new() };
         }
         self.ids.extend(record.history.iter().map(|tenure| tenure.id));
