@@ -313,6 +313,12 @@ impl Handoffs {
         }
     }
 
+    /// The calls that wait in the line of a contender.
+    pub(super) fn calls_behind(&self, leader: &Call) -> impl Iterator<Item = &Call> {
+        let line = self.line_of(&leader.terms).map(|line| &self.lines[line].calls);
+        line.into_iter().flatten().map(|(_, call)| call)
+    }
+
     /// Removes some of the calls that wait behind a contender.
     pub(super) fn take_behind(
         &mut self,

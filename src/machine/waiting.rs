@@ -33,7 +33,11 @@ const SHORT_TURN: u32 = 10;
 const MAX_IN_VAIN: u32 = 9;
 /// With this many waiters behind it, only one of [`RARELY`] holders lists ticket objects.
 const LONG_QUEUE: usize = 6;
-const RARELY: u128 = 8;
+const RARELY: u64 = 8;
+/// With short turns, a waiter that has this many ahead of it may already be the holder at its next poll.
+const NEAR: usize = 3;
+/// A call that is ready to wait this long can also wait for the check of the store.
+const CHECK_TIME: Duration = Duration::from_secs(30);
 
 /// What all calls share, while there are any.
 #[derive(Clone, Debug, Default)]
@@ -138,6 +142,10 @@ impl Local {
         moment: &mut Moment<'_>,
     ) -> Progress {
         let Some(record) = self.known.record.clone() else { return Progress::Reads };
+        if !moment.process.store().is_known_fit && self.has_time_for_check(index, moment) {
+            // The first write needs the check. If it began only then, it would delay the takeover of a dead holder.
+            return Progress::Asks(Question::Fitness);
+        }
         let (rival, now) = (self.rival(), moment.now.boot);
         let Wanted { call, place, failing, .. } = &mut self.wanted[index];
         *failing = None;
@@ -169,21 +177,36 @@ impl Local {
         Progress::Closed(until)
     }
 
+    /// Whether a call, or one that waits in a line behind it, will wait for longer than the check of the store takes.
+    fn has_time_for_check(&self, index: usize, moment: &Moment<'_>) -> bool {
+        let call = &self.wanted[index].call;
+        let has_time = |call: &Call| !call.wait.is_over(moment.after(CHECK_TIME));
+        has_time(call) || self.handoffs.calls_behind(call).any(has_time)
+    }
+
     /// The first in the queue lists the ticket objects that its release will add. So does the last one of a
     /// queue, if its turn came before it saw itself first.
     pub(super) fn list_if_next(&mut self, index: usize, record: &Record, moment: &Moment<'_>) {
-        let Wanted { call, place, .. } = &mut self.wanted[index];
-        let is_next = match record.waiters.first() {
-            Some(first) => first.id == call.id,
-            None => place.had_object && record.lease(call.id).is_some(),
-        };
-        if is_next && call.kind == Kind::Lock && place.listed.is_none() {
-            place.listed = Some(Box::default());
-            if record.waiters.len() <= LONG_QUEUE
-                || moment.process.rng().bits().is_multiple_of(RARELY)
-            {
-                self.list_tickets(index, record);
+        let Wanted { call, place, .. } = &self.wanted[index];
+        if call.kind != Kind::Lock || place.listed.is_some() {
+            return;
+        }
+
+        let lists = match record.waiters.iter().position(|ticket| ticket.id == call.id) {
+            None => {
+                record.waiters.is_empty() && place.had_object && record.lease(call.id).is_some()
             }
+            Some(ahead) if record.waiters.len() <= LONG_QUEUE => ahead == 0,
+            Some(ahead) => {
+                // Short turns follow each other faster than polls, so many waiters never see themselves first. If
+                // too few of them list, the queue runs dry, and all owners of ticket objects race for the lock.
+                let is_near = ahead == 0 || (ahead <= NEAR && has_short_turns(record, moment));
+                let turn = record.token.get() + ahead as u64;
+                is_near && turn.is_multiple_of(RARELY)
+            }
+        };
+        if lists {
+            self.list_tickets(index, record);
         }
     }
 
@@ -277,10 +300,7 @@ impl Local {
     ) -> Option<Progress> {
         let Wanted { call, place, session, sent, .. } = &mut self.wanted[index];
         let (record, store) = (self.known.record.as_ref()?, moment.process.store());
-        let times = hold_times(&record.history);
-        let is_short = times
-            .get(times.len() / 2)
-            .is_some_and(|median| *median < store.round_trip * SHORT_TURN);
+        let is_short = has_short_turns(record, moment);
         let conflicts =
             (is_short || place.lost_races > 1) && self.held.is_empty() && draft.record.is_none();
         if !conflicts || call.kind != Kind::Lock || place.had_object || !store.has_ticket_objects {
@@ -373,6 +393,12 @@ impl Local {
             self.chores.push(Step::DeleteTickets(dead, self.timeout()));
         }
     }
+}
+
+fn has_short_turns(record: &Record, moment: &Moment<'_>) -> bool {
+    let times = hold_times(&record.history);
+    let limit = moment.process.store().round_trip * SHORT_TURN;
+    times.get(times.len() / 2).is_some_and(|median| *median < limit)
 }
 
 pub(super) fn precedence(moment: &Moment<'_>) -> Duration {

@@ -49,6 +49,9 @@ impl Contention {
     /// On a store at this distance. It refuses writes of one object in quicker succession than `interval`.
     async fn at(processes: usize, round_trip: Duration, interval: Option<Duration>) -> Self {
         let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+        // A new record would start its tokens from the real time, and they decide who lists ticket objects.
+        let free = include_str!("golden/free.json");
+        objects.put(&"x.lock".into(), free.into()).await.expect("is created");
         objects.answer_after(&clock, round_trip);
         if let Some(interval) = interval {
             objects.limit_writes(&clock, interval);
@@ -287,6 +290,9 @@ async fn many_contenders_take_turns_as_fast_as_few() {
     println!("{} turns in 20 s with {each:.1} requests each", all);
     assert!(all >= 200, "{all} turns: {turns:?}");
     assert!(requests.total() <= all * 12, "{each} requests: {requests:?}");
+    // If the queue ran dry, the waiters would race to write their tickets themselves.
+    let writes = contention.writes.load(Ordering::Relaxed);
+    assert!(writes <= all + 1, "{writes} writes for {all} turns");
     assert!(turns.iter().all(|turns| *turns > 0), "{turns:?}");
     stop.store(true, Ordering::Relaxed);
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use leaselock::clock::{BootTime, Clock, ClockReading};
 use leaselock::{Lock, Store};
+use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
 
@@ -150,4 +151,27 @@ async fn short_leases_are_taken_over_within_a_second_lease() {
     for until_crash in [19.0, 35.0, 58.0, 67.0, 127.0, 301.0] {
         pair.assert_in_time(seconds(3.0), seconds(until_crash)).await;
     }
+}
+
+/// The check of a store takes many round trips. They must not come on top of the wait for the lease.
+#[tokio::test]
+async fn waiter_checks_a_new_store_while_it_waits_for_the_lease_to_end() {
+    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+    let holder = clock.process(objects.as_store()).open().await.expect("opens");
+    let _crashed = holder.lock("x").auto_renew(false).acquire().await.expect("is free");
+    let line = CountingStore::new(objects.as_store());
+    line.answer_after(&clock, Duration::from_millis(100));
+    let waiter = clock.process(line.as_store()).check_preconditions(true);
+    let lock = waiter.open().await.expect("opens").lock("x");
+
+    // A caller with little patience does not pay for the check of a lock that it does not get.
+    let impatient = clock.passing(lock.acquire_timeout(Duration::from_secs(1))).await;
+    assert!(impatient.is_busy());
+    assert_eq!(line.counts().writes(), 0);
+
+    let began = clock.now().boot;
+    let _guard = clock.passing(lock.acquire()).await.expect("takes over");
+    let took = clock.now().boot.since(began);
+    assert!(line.counts().writes() > 100, "the store was not checked");
+    assert!(took <= Duration::from_secs(36), "{took:?}");
 }
