@@ -3,6 +3,7 @@
 use std::any::Any;
 use std::time::Duration;
 
+use leaselock::clock::Clock as _;
 use leaselock::{
     Break, BreakOutcome, ErrorKind, LeasePhase, LeaseWatch, LockInfo, LossReason, Quorum,
     ReleaseOutcome, Store,
@@ -10,6 +11,7 @@ use leaselock::{
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::CountingStore;
+use tokio::task::JoinHandle;
 
 const TTL: Duration = Duration::from_secs(30);
 /// The longest time between two renewals.
@@ -82,6 +84,22 @@ impl World {
     async fn break_first(&self) -> BreakOutcome {
         let order = Break::expecting(self.info().await.holders[0].token).by("ops");
         self.process().await.lock("x").break_lease(order).await.expect("breaks")
+    }
+
+    /// Starts a break whose writes of the lock's record wait until the test lets them go. Those of sessions do not.
+    async fn start_slow_break<F>(
+        &self,
+        order: impl FnOnce(Store) -> F,
+    ) -> (CountingStore, JoinHandle<leaselock::Result<BreakOutcome>>)
+    where
+        F: Future<Output = leaselock::Result<BreakOutcome>> + Send + 'static,
+    {
+        let line = CountingStore::new(self.objects.as_store()).ignoring(".leaselock");
+        let operator = self.clock.process(line.as_store()).open().await.expect("opens");
+        line.hold_puts();
+        let breaking = tokio::spawn(order(operator));
+        line.wait_for_held(1).await;
+        (line, breaking)
     }
 
     async fn assert_ended_as_broken(&self) {
@@ -249,4 +267,115 @@ async fn break_does_not_prolong_an_expired_lease() {
         world.clock.pass(TTL + POLL).await;
         assert_eq!(world.break_first().await.pending, None, "{kind:?}");
     }
+}
+
+async fn force_lock(operator: Store) -> leaselock::Result<BreakOutcome> {
+    operator.lock("x").break_lease(Break::force().by("ops")).await
+}
+
+#[tokio::test]
+async fn retried_break_spares_the_successor_of_the_holder_that_it_meant() {
+    let world = World::new();
+    let lock = world.process().await.lock("x");
+    let meant = lock.acquire().await.expect("is free");
+    let (line, slow) = world.start_slow_break(force_lock).await;
+
+    // Another operator is faster, and the holder obeys.
+    world.break_first().await;
+    let token = meant.token();
+    meant.release().await.expect("ends");
+    let successor = lock.acquire().await.expect("is free");
+
+    line.release_puts();
+    let outcome = slow.await.expect("no panic").expect("breaks");
+    assert_eq!(outcome.holder.map(|holder| holder.token), Some(token));
+    successor.confirm().await.expect("was not meant");
+}
+
+#[tokio::test]
+async fn retried_break_keeps_the_result_of_the_next_run() {
+    let world = World::new();
+    let once = world.process().await.once("x");
+    let start = async || match once.start().await.expect("starts") {
+        leaselock::once::Start::Run(run) => run,
+        leaselock::once::Start::Done(done) => panic!("{done:?}"),
+    };
+    let force =
+        |operator: Store| async move { operator.once("x").break_lease(Break::force()).await };
+    let meant = start().await;
+    let (line, slow) = world.start_slow_break(force).await;
+
+    // Another operator is faster, the run stops, and the next one does the work.
+    force(world.process().await).await.expect("breaks");
+    meant.fail("stopped").await.expect("ends");
+    start().await.finish(&2).await.expect("is recorded");
+
+    line.release_puts();
+    slow.await.expect("no panic").expect("breaks");
+    assert!(once.inspect().await.expect("reads").done.is_some(), "the work would be done again");
+}
+
+#[tokio::test]
+async fn repeated_breaks_do_not_prolong_the_wait_for_a_holder_that_hangs() {
+    let world = World::new();
+    let (_, _hangs) = hold(world.process().await, Kind::Fair).await;
+    let next = tokio::spawn(hold(world.process().await, Kind::Fair));
+    for _ in 0..3 {
+        assert_eq!(world.break_first().await.pending, Some(TTL));
+        world.clock.pass(TTL / 3).await;
+    }
+    assert!(!next.is_finished());
+
+    world.clock.pass(POLL).await;
+    assert!(next.is_finished(), "the wait counts from the first break");
+}
+
+#[tokio::test]
+async fn h48_history_shows_a_break_that_has_reached_only_the_session() {
+    let world = World::new();
+    let guard = world.process().await.lock("x").fair().acquire().await.expect("is free");
+    let _never_lands = world.start_slow_break(force_lock).await;
+    world.clock.pass(RENEWAL).await;
+    assert!(!guard.is_held());
+    assert!(!world.info().await.holders[0].broken);
+
+    assert_eq!(guard.release().await.expect("ends"), ReleaseOutcome::AlreadyLost(broken()));
+    world.assert_ended_as_broken().await;
+}
+
+/// A waiter that has just come would otherwise have to watch the entry for a whole TTL.
+#[tokio::test]
+async fn broken_holder_that_stops_after_its_deadline_still_releases() {
+    for kind in [Kind::Plain, Kind::Unshared] {
+        let world = World::new();
+        let (watch, guard) = hold(world.process().await, kind).await;
+        world.break_first().await;
+        world.clock.pass(TTL).await;
+        assert!(watch.status().boot_deadline < world.clock.now().boot.since_origin());
+
+        drop(guard);
+        run_ready_tasks().await;
+        assert!(world.info().await.holders.is_empty(), "{kind:?}");
+    }
+}
+
+/// The end of its session would let the others take its shards at once, before their wait for the lease is over.
+#[tokio::test]
+async fn h47_broken_worker_leaves_its_session_open_while_its_work_goes_on() {
+    let world = World::new();
+    let mut worker = world.process().await.shards("x", 1).join().await.expect("joins");
+    let shard = worker.next().await.expect("is a member");
+    world.break_first().await;
+    world.clock.pass(RENEWAL).await;
+    assert_eq!(shard.watch().status().phase, LeasePhase::Lost(broken()));
+
+    // The task of the worker ends at the deadline, and drops the last handle of the session.
+    drop(worker);
+    world.clock.pass(TTL - RENEWAL).await;
+    let group = world.process().await.shards("x", 1);
+    assert_eq!(group.members().await.expect("reads").len(), 1, "its session was released");
+
+    let mut next = group.join().await.expect("joins");
+    let moved = world.clock.passing(next.next()).await.expect("is a member");
+    assert!(moved.token() > shard.token());
 }

@@ -816,3 +816,20 @@ async fn h43_new_member_does_not_make_an_overdue_lease_held() {
     world.pass(TTL).await;
     assert!(guard.is_held());
 }
+
+#[tokio::test]
+async fn member_that_joins_later_continues_after_a_pause_too() {
+    let world = World::of(3);
+    world.set(&[(2, Line::Down)]);
+    let guard = world.acquire().await;
+    guard.allow_pause(2 * TTL);
+    world.set(&[(2, Line::Up)]);
+    world.pass(45 * SECOND).await;
+    assert_eq!(world.members[2].holder(), Some(guard.token()));
+
+    // The majority now needs the member that has joined.
+    world.set(&[(0, Line::Down)]);
+    world.clock.advance(100 * TTL);
+    assert!(!guard.is_held());
+    world.passing(guard.recover()).await.expect("no other holder came");
+}

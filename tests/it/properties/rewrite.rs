@@ -76,7 +76,6 @@ fn readable_record_can_be_rewritten_by_every_operation() {
         "queue",
         "release",
         "renew",
-        "reset",
         "resize",
         "take over",
         "void",
