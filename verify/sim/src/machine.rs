@@ -26,10 +26,11 @@ pub(crate) struct Machine {
     pub(crate) incarnation: u32,
     /// Until this time the process may miss deadlines, because of a slow or faulty network.
     pub(crate) late_until: Time,
-    /// Until then it may wait for the check of the store. That time comes on top of all limits.
-    pub(crate) checks_until: Time,
-    /// How long that lasts after such a request. The process may wait for its answer for a sixth of its TTL.
+    /// How long that lasts after such a request. "A request times out [...] after TTL/6 at the latest."
     pub(crate) recovery: Duration,
+    /// When it first began to check the store, and until when it may wait for a check.
+    pub(crate) check_began: Option<Time>,
+    pub(crate) checks_until: Time,
     /// The last pause, clock change or freeze.
     pub(crate) disturbed_at: Option<Time>,
     /// Users that have not finished.
@@ -140,6 +141,7 @@ impl World {
         machine.clock.thaw(now);
         machine.incarnation += 1;
         machine.disturbed_at = None;
+        machine.check_began = None;
         machine.shutting_down = false;
         machine.shut_down = false;
         machine.wake_at = None;
@@ -157,7 +159,7 @@ impl World {
         machine.shutting_down = false;
         let sleepers = std::mem::take(&mut machine.sleepers);
         self.note(Some(process), Kind::Dead, || "dies".into());
-        self.referee.process_died(process);
+        self.referee.process_died(self.now, process);
         sleepers.into_values().collect()
     }
 
@@ -220,6 +222,7 @@ impl Machine {
             state: State::Dead,
             incarnation: 0,
             late_until: Duration::ZERO,
+            check_began: None,
             checks_until: Duration::ZERO,
             recovery: plan
                 .on_slowest_clock(process.ttl / 6 + Duration::from_secs(2))

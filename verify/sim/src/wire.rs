@@ -20,6 +20,9 @@ use crate::world::World;
 
 /// The store's client fails a listing after this time. The library sets no limit of its own.
 const LISTING: Duration = Duration::from_secs(30);
+/// The check of a store waits 30 s for a request without an answer, by a clock that may be slow. Promise 4 does not
+/// apply meanwhile, because its condition is that "the store answers".
+const UNANSWERED_CHECK: Duration = Duration::from_secs(35);
 
 /// A request that was sent.
 #[derive(Debug)]
@@ -117,9 +120,9 @@ impl World {
         let plan = Arc::clone(&self.plan);
         let machine = &mut self.machines[process];
         let writes = matches!(operation, Operation::Put { .. });
-        if operation.key().contains(".leaselock/check-") {
-            // The check waits for a lost request for 30 s, by a clock that may be slow.
-            machine.checks_until = self.now + Duration::from_secs(35);
+        if is_check(operation) {
+            machine.check_began.get_or_insert(self.now);
+            machine.checks_until = machine.checks_until.max(self.now);
         }
         let mut nth = 0;
         if operation.is_of_interest() {
@@ -160,6 +163,9 @@ impl World {
         if !route.plain || is_slow(&route, plan.ttl) {
             let machine = &mut self.machines[process];
             machine.late_until = machine.late_until.max(self.now + machine.recovery);
+            if is_check(operation) {
+                machine.checks_until = self.now + UNANSWERED_CHECK;
+            }
         }
         (route, nth)
     }
@@ -277,6 +283,9 @@ impl World {
             self.counts.add("answers lost");
             let machine = &mut self.machines[process];
             machine.late_until = machine.late_until.max(self.now + machine.recovery);
+            if is_check(&request.operation) {
+                machine.checks_until = self.now + UNANSWERED_CHECK;
+            }
             self.note(Some(process), Kind::Lost, || format!("the answer to #{number}"));
             if lists {
                 let reply = Err(failure(Failure::Generic, &"".into()));
@@ -299,6 +308,11 @@ impl World {
         self.note(Some(process), Kind::Answered, || format!("#{number}"));
         Some((process, sender))
     }
+}
+
+/// Whether a request belongs to the check of the store.
+fn is_check(operation: &Operation) -> bool {
+    operation.key().contains(".leaselock/check-")
 }
 
 /// Whether the round trip may need retries, even without a fault.

@@ -149,8 +149,8 @@ impl Referee {
         self.calls[call].user
     }
 
-    pub(crate) fn process_died(&mut self, process: usize) {
-        self.shards_died(process);
+    pub(crate) fn process_died(&mut self, now: Time, process: usize) {
+        self.shards_died(now, process);
         for call in self.calls.iter_mut().filter(|call| call.process == process) {
             if call.state == CallState::Pending {
                 call.state = CallState::Dead;
@@ -235,6 +235,10 @@ impl Referee {
         let only = waiter.map(|waiter| &self.calls[waiter]);
         let waiter = self.calls.iter().find(|call| {
             let machine = &machines[call.process];
+            // "Conditional writes must work. The library checks that", and cannot write before. But a waiter must
+            // not put the check off until the lease has ended.
+            let is_checking = machine.checks_until > died
+                && machine.check_began.is_some_and(|began| began <= died + self.grace());
             call.lock == lock
                 && only.is_none_or(|only| std::ptr::eq(only, *call))
                 && call.mode == Mode::Forever
@@ -243,7 +247,8 @@ impl Referee {
                 && call.began < died
                 && call.incarnation == machine.incarnation
                 && machine.state == State::Running
-                && machine.late_until.max(machine.checks_until) <= died
+                && machine.late_until <= died
+                && !is_checking
                 && machine.disturbed_at.is_none_or(|at| at <= died)
         });
         let Some(waiter) = waiter else { return };
@@ -331,7 +336,8 @@ impl Referee {
         // A process tries to undo an entry for at least 0.9 of its lease. Its clock may be fast,
         // and it pauses between attempts. After that the entry expires.
         let patience = ttl.mul_f64(0.7);
-        // An acquisition that ended before its call has been undone since. A vote ends with its round.
+        // An acquisition that ended before its call has been undone since. A vote ends with its round, so its time
+        // counts from its write. If the store fails to answer for that long, "the lock is free when the lease expires".
         let vote =
             tracked.acquisitions.get(&id).filter(|_| tracked.quorum_role == QuorumRole::Member);
         let ended = vote.map_or(landed, |vote| vote.sent);

@@ -34,14 +34,10 @@ impl Referee {
             .acquisitions
             .iter()
             .filter(|(other, past)| **other != id && (since..=own.landed).contains(&past.landed));
-        // The history has 16 tenures, and abandoned ones say nothing about work.
+        // An abandoned hold had no guard, which is checked when it ends. So it says nothing about work.
         let mut before: Vec<_> = before.collect();
         before.sort_by_key(|(_, past)| past.token);
-        let last = before
-            .into_iter()
-            .rev()
-            .take(16)
-            .find(|(_, past)| past.ended != Some(Ended::Abandoned));
+        let last = before.into_iter().rev().find(|(_, past)| past.ended != Some(Ended::Abandoned));
         let is_right = match (&told, last) {
             (Some(told), Some((last, past))) => {
                 told.id == *last && past.ended.as_ref().is_none_or(|how| told.ended == how.as_str())
@@ -92,7 +88,8 @@ impl Referee {
         let is_own = call.is_none_or(|call| self.calls[call].process == writer.process);
         match (writer.operator, lease.released_at) {
             (true, _) => Some(Ended::Broken),
-            // The mark may be in its session only.
+            // A break whose mark has reached only the session is not complete, and its caller was not told otherwise.
+            // The holder may not have read that mark yet, and contenders never do.
             _ if self.sessions.is_marked(lease.id) => {
                 lease.session.is_none().then_some(Ended::Broken)
             }

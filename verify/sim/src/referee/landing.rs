@@ -24,7 +24,8 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Whether it may remove this entry while its holder trusts it.
+    /// Whether it may remove this entry while its holder trusts it. The guarantees do not promise "exclusion after a
+    /// break that frees the lock at once", which is one with `--now` or "of a lease that nothing renews".
     pub(super) fn may_free(self, lease: &Lease) -> bool {
         let is_renewed = lease.session.is_some() || lease.renews_at.is_some() || lease.renewals > 0;
         self.operator && (breaks_now(self.process) || !is_renewed)
@@ -49,7 +50,7 @@ impl Referee {
             return self.latch_landed(now, process, name, body);
         }
         if key == ShardGroup::KEY {
-            return self.shards_landed(now, process, body);
+            return self.shards_landed(now, writer, body);
         }
         let Some(lock) = self.lock_of(key) else {
             return self.session_landed(now, writer, key, body);
@@ -179,9 +180,15 @@ impl Referee {
         let before = tracked.record.iter().flat_map(|record| &record.holders);
         let left = before.filter(|lease| record.lease(lease.id).is_none());
         let call = |id| tracked.acquisitions.get(id).and_then(|acquisition| acquisition.call);
+        let marks = tracked.record.iter().flat_map(|record| &record.breaks);
+        let marked: Vec<_> = marks.map(|mark| mark.id).collect();
         let left: Vec<_> = left
             .map(|lease| {
-                (lease.id, self.end_of(lease, call(&lease.id), writer), writer.may_free(lease))
+                let end = match marked.contains(&lease.id) {
+                    true => Some(Ended::Broken),
+                    false => self.end_of(lease, call(&lease.id), writer),
+                };
+                (lease.id, end, writer.may_free(lease))
             })
             .collect();
         for (id, proven, is_freed) in left {

@@ -37,6 +37,13 @@ pub(super) struct Sessions {
     poll_pending: bool,
 }
 
+/// The write that has opened or renewed a session.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Renewal {
+    pub(super) sent: Time,
+    pub(super) landed: Time,
+}
+
 #[derive(Debug)]
 struct TrackedSession {
     /// The process that owns it.
@@ -47,11 +54,13 @@ struct TrackedSession {
     lease: Option<Lease>,
     /// Time of its owner's last write.
     renewed: Time,
+    last_renewal: Renewal,
     /// Whether a lock's record names it, so that others rely on it.
     named: bool,
     /// Whether its owner has deleted its record.
     deleted: bool,
-    /// Whether its record is only a late copy of its creation. A late copy of its deletion may remove that.
+    /// Whether its record is only a late copy of its creation. A late copy of its deletion may remove that:
+    /// the guarantees do not rule out late writes, and all locks under the session have ended with it before.
     is_copy: bool,
 }
 
@@ -69,6 +78,11 @@ impl Sessions {
     /// Time of the last renewal of an open session.
     pub(super) fn renewed(&self, session: HolderId) -> Option<Time> {
         self.all.get(&session).filter(|tracked| tracked.is_open).map(|tracked| tracked.renewed)
+    }
+
+    /// The last renewal of a session, which may have ended since.
+    pub(super) fn last_renewal(&self, session: HolderId) -> Renewal {
+        self.all.get(&session).map(|tracked| tracked.last_renewal).unwrap_or_default()
     }
 
     pub(super) fn note_marks(&mut self, writer: Writer, record: &Record) {
@@ -96,7 +110,7 @@ impl Referee {
     /// A write of a session's record has landed.
     pub(super) fn session_landed(&mut self, now: Time, writer: Writer, key: &str, body: &Bytes) {
         let Some(session) = session_of(key) else { return };
-        let Writer { process, operator, .. } = writer;
+        let Writer { process, operator, sent } = writer;
         let record = match Record::decode_of(Kind::Session, body) {
             Ok(record) => record,
             Err(fault) => {
@@ -114,6 +128,7 @@ impl Referee {
                 is_open,
                 lease: record.holders.first().cloned(),
                 renewed: now,
+                last_renewal: Renewal { sent, landed: now },
                 named: false,
                 deleted: false,
                 is_copy: false,
@@ -125,19 +140,23 @@ impl Referee {
         let (named, deleted) = (tracked.named, std::mem::take(&mut tracked.deleted));
         tracked.is_copy = deleted;
         let lease = std::mem::replace(&mut tracked.lease, record.holders.first().cloned());
+        // Others may add the store's stamp to the lease, which moves no deadline to a later time.
         let is_same =
             lease.zip(record.holders.first()).is_some_and(|(old, new)| old.is_same_write(new));
         if owner == process {
             tracked.renewed = now;
         }
+        if is_open && !is_same {
+            tracked.last_renewal = Renewal { sent, landed: now };
+        }
         match (was_open, is_open) {
-            (true, true) if operator => self.counts.add("sessions told of a break"),
+            (true, true) if operator && is_same => self.counts.add("sessions told of a break"),
             (true, false) if owner == process => self.counts.add("sessions released"),
             (true, false) => self.counts.add("sessions ended by contenders"),
             (true, true) if owner != process && is_same => {
                 self.counts.add("sessions with news");
             }
-            (true, true) if owner != process => {
+            (true, true) if operator || owner != process => {
                 self.violate(now, "only its owner renews a session", || {
                     format!("p{process} wrote {session} of p{owner}")
                 });

@@ -10,7 +10,7 @@ use leaselock::record::{Kind, Record};
 use leaselock::{HolderId, LeaseStatus, LeaseWatch};
 
 use super::guards::is_trusted;
-use super::{Check, Referee};
+use super::{Check, Referee, Writer};
 use crate::clock::Time;
 use crate::events::{Event, Events};
 use crate::machine::{Machine, State};
@@ -28,6 +28,10 @@ pub(super) struct ShardGroup {
     highest: BTreeMap<u32, u64>,
     /// The members on record.
     members: BTreeMap<HolderId, GroupMember>,
+    /// The members that have left the record.
+    departed: BTreeMap<HolderId, GroupMember>,
+    /// When each process died last.
+    deaths: BTreeMap<usize, Time>,
     guards: Vec<TrackedShard>,
     /// Whether an event since the last poll may affect a guard.
     poll_pending: bool,
@@ -49,9 +53,9 @@ struct GroupMember {
     joined: Time,
     /// Whether its process has died since. The next start of that process does not continue it.
     is_dead: bool,
-    /// The member before it on record, which watches it, and since when.
-    watcher: HolderId,
-    watched_since: Time,
+    /// Since when the record has named it as silent.
+    reported: Option<Time>,
+    left: Option<Time>,
 }
 
 /// The guard of one shard.
@@ -67,7 +71,8 @@ struct TrackedShard {
 
 impl Referee {
     /// A write of the group's record has landed.
-    pub(super) fn shards_landed(&mut self, now: Time, process: usize, body: &Bytes) {
+    pub(super) fn shards_landed(&mut self, now: Time, writer: Writer, body: &Bytes) {
+        let process = writer.process;
         let record = match Record::decode_of(Kind::Semaphore, body) {
             Ok(record) => record,
             Err(fault) => {
@@ -76,28 +81,9 @@ impl Referee {
             }
         };
         self.shards.poll_pending = true;
-        let mut members = BTreeMap::new();
-        let mut last = record.holders.last().map(|lease| lease.id);
-        for lease in &record.holders {
-            let Some(session) = lease.session else { continue };
-            self.sessions.mark_named(session);
-            let known = self.shards.members.get(&lease.id).copied();
-            let watcher = last.replace(lease.id).unwrap_or(lease.id);
-            let new = GroupMember {
-                process,
-                session,
-                joined: now,
-                is_dead: false,
-                watcher,
-                watched_since: now,
-            };
-            let member = known.filter(|known| known.watcher == watcher);
-            let moved = known.map(|known| GroupMember { watcher, watched_since: now, ..known });
-            members.insert(lease.id, member.or(moved).unwrap_or(new));
-        }
-        self.shards.members = members;
         let assignment = record.payload.as_ref().map(leaselock::Payload::deserialize::<Assignment>);
         let assignment = assignment.and_then(Result::ok).unwrap_or_default();
+        self.note_members(now, writer, &record, &assignment.silent);
         for shard in self.shards.assigned.values_mut() {
             shard.is_current = false;
         }
@@ -128,6 +114,29 @@ impl Referee {
             self.counts.add("shards assigned");
             let assigned = AssignedShard { member, session, is_current: true };
             self.shards.assigned.insert((shard, token), assigned);
+        }
+    }
+
+    fn note_members(&mut self, now: Time, writer: Writer, record: &Record, silent: &[HolderId]) {
+        let group = &mut self.shards;
+        let mut before = std::mem::take(&mut group.members);
+        for lease in &record.holders {
+            let Some(session) = lease.session else { continue };
+            self.sessions.mark_named(session);
+            let mut member = before.remove(&lease.id).unwrap_or(GroupMember {
+                process: writer.process,
+                session,
+                joined: now,
+                // The write with which a worker joins may land after its death.
+                is_dead: group.deaths.get(&writer.process).is_some_and(|died| writer.sent <= *died),
+                reported: None,
+                left: None,
+            });
+            member.reported = silent.contains(&lease.id).then(|| member.reported.unwrap_or(now));
+            group.members.insert(lease.id, member);
+        }
+        for (id, member) in before {
+            group.departed.insert(id, GroupMember { left: Some(now), ..member });
         }
     }
 
@@ -178,7 +187,8 @@ impl Referee {
         }
     }
 
-    pub(super) fn shards_died(&mut self, process: usize) {
+    pub(super) fn shards_died(&mut self, now: Time, process: usize) {
+        self.shards.deaths.insert(process, now);
         for guard in self.shards.guards.iter_mut().filter(|guard| guard.process == process) {
             guard.over = true;
         }
@@ -243,6 +253,7 @@ impl Referee {
         Duration::from_secs_f64(lease * self.slow_second) + self.round_trip * 4
     }
 
+    /// Demands of every worker that can do so that it has removed the dead member `id`.
     pub(super) fn check_shards_moved(
         &mut self,
         now: Time,
@@ -250,39 +261,75 @@ impl Referee {
         machines: &[Machine],
         events: &mut Events,
     ) {
-        let members = &self.shards.members;
-        let Some(dead) = members.get(&id) else {
+        let Some(dead) = self.shards.members.get(&id) else {
             return self.counts.add("dead workers replaced");
         };
-        // The next live member before it watches it, if that one is not disturbed.
-        let (mut member, mut since) = (dead, died);
-        loop {
-            since = since.max(member.watched_since);
-            let Some(watcher) = members.get(&member.watcher).filter(|_| member.watcher != id)
-            else {
-                return;
-            };
-            member = watcher;
-            if member.process != dead.process || member.joined > died {
-                break;
+        // "A request of a dead process can arrive late", and the lease counts from the last renewal.
+        let since = died.max(self.sessions.last_renewal(dead.session).landed);
+
+        // A worker that joins or recovers from now on has no earlier deadline than this.
+        let mut next_check = now + self.until_shards_move();
+        for (&survivor, member) in &self.shards.members {
+            let Some(undisturbed) = self.undisturbed_since(now, member, machines) else { continue };
+            let since = since.max(undisturbed);
+            let hidden_until = self.hidden_until(survivor, id, since);
+            let visible = dead.reported.map_or(hidden_until, |reported| reported.min(hidden_until));
+            let due = since.max(visible) + self.until_shards_move();
+            if due <= now {
+                let (process, survivor) = (dead.process, member.process);
+                return self.violate(now, "the shards of a dead worker move in time", || {
+                    let died = died.as_secs_f64();
+                    format!("p{process} died at {died:.3} s, and p{survivor} has not removed {id}")
+                });
             }
+            next_check = next_check.min(due);
         }
+        events.add(next_check, Event::Check(Check::Shards { member: id, died }));
+    }
+
+    /// Since when a worker has been running with a store that answers, which is the condition of promise 4. `None`
+    /// if it does not work now.
+    fn undisturbed_since(
+        &self,
+        now: Time,
+        member: &GroupMember,
+        machines: &[Machine],
+    ) -> Option<Time> {
         let machine = &machines[member.process];
         let disturbed = machine.disturbed_at.unwrap_or_default().max(machine.late_until);
-        // A disturbance may cost a worker its session. It then watches nobody, although the store still shows it.
-        let is_lost = |renewed| {
-            !disturbed.is_zero() && now >= renewed + self.ttl && disturbed + self.ttl >= renewed
+        // A disturbance may cost a worker its session, and "a holder that lost its lease writes nothing more". This
+        // excuses only that worker, and only if it stopped renewing around the time of the disturbance.
+        let renewed = self.sessions.last_renewal(member.session).sent;
+        let has_lost_session =
+            !disturbed.is_zero() && now >= renewed + self.ttl && disturbed + self.ttl >= renewed;
+        let works = !member.is_dead
+            && machine.state == State::Running
+            && !self.sessions.is_over(member.session)
+            && !has_lost_session;
+        works.then_some(disturbed.max(member.joined))
+    }
+
+    /// Until when the members between `survivor` and `dead` in the ring may keep the survivor from looking at the
+    /// dead one, if it has been watching since `since`.
+    ///
+    /// A worker has one read "in each renewal interval", so it relies on those members while they renew. It gets one
+    /// TTL to notice that they have stopped, however many they are. The guarantees would allow more: "twice the TTL
+    /// and a poll, for each dead holder".
+    fn hidden_until(&self, survivor: HolderId, dead: HolderId, since: Time) -> Time {
+        let is_between = |id: HolderId| match survivor < dead {
+            true => survivor < id && id < dead,
+            false => survivor < id || id < dead,
         };
-        let has_session = self.sessions.renewed(member.session).is_some_and(|at| !is_lost(at));
-        let works = !member.is_dead && machine.state == State::Running && has_session;
-        let due = since.max(if works { disturbed } else { now }) + self.until_shards_move();
-        if now < due {
-            return events.add(due, Event::Check(Check::Shards { member: id, died }));
+        let mut until = since;
+        for (&id, member) in self.shards.members.iter().chain(&self.shards.departed) {
+            if is_between(id) {
+                let last_sign =
+                    self.sessions.last_renewal(member.session).landed.max(member.joined);
+                let noticed = last_sign.max(since) + self.ttl.mul_f64(self.slow_second);
+                until = until.max(member.left.map_or(noticed, |left| left.min(noticed)));
+            }
         }
-        let (process, watcher) = (dead.process, member.process);
-        self.violate(now, "the shards of a dead worker move in time", || {
-            format!("p{process} died at {:.3} s, and p{watcher} watches it", died.as_secs_f64())
-        });
+        until
     }
 }
 
