@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import contextvars
 import ctypes
 import gc
 import inspect
@@ -16,6 +17,9 @@ from conftest import PATIENCE, eventually
 
 # No lease expires during a test, so only a release can free a lock.
 LONG = 3600
+
+# Far more than any call has: see `run_cancelled_at`.
+MAX_POINTS = 1000
 
 
 class Cancelled(Exception):
@@ -73,10 +77,12 @@ def waits(store, stack):
 )
 def test_cancelled_thread_stops_waiting_and_leaves_no_lock(form):
     store = leaselock.open("memory:///")
+    begun = []
     raised = []
 
     def work():
         try:
+            begun.append(True)
             wait()
         except Cancelled as error:
             # Its traceback keeps alive everything that the cancelled frames refer to.
@@ -93,6 +99,7 @@ def test_cancelled_thread_stops_waiting_and_leaves_no_lock(form):
         thread = threading.Thread(target=work, daemon=True)
         places = []
         thread.start()
+        eventually("the thread has begun", lambda: begun)
         eventually("the thread waits", is_waiting)
         cancel(thread)
         thread.join(PATIENCE)
@@ -124,7 +131,8 @@ def run_cancelled_at(point, work):
     gc.disable()
     sys.setprofile(profile)
     try:
-        work()
+        # What a cancelled call leaves in context variables would give the next one more points.
+        contextvars.copy_context().run(work)
     except Cancelled as error:
         return error
     except leaselock.ResultMissing as error:
@@ -174,7 +182,7 @@ def test_exception_at_any_point_is_raised_and_leaves_no_lock(form):
     # Imports happen now, and not while they could be cancelled.
     FORMS[form](store.lock("first"))
 
-    for point in itertools.count():
+    for point in range(MAX_POINTS):
         lock = store.lock(f"point/{point}", ttl=LONG)
         # Both the lock object and the traceback stay alive, and neither may keep the lease.
         error = run_cancelled_at(point, lambda: FORMS[form](lock))
@@ -182,20 +190,20 @@ def test_exception_at_any_point_is_raised_and_leaves_no_lock(form):
         store.lock(lock.name).acquire(timeout=PATIENCE).release()
         if error is None:
             break
-    assert point > 0, "nothing was cancelled"
+    assert point > 0 and error is None, "not every point was tried"
 
 
 def test_exception_at_any_point_of_once_leaves_no_run():
     store = leaselock.open("memory:///")
     store.once("first").run(lambda: None)
 
-    for point in itertools.count():
+    for point in range(MAX_POINTS):
         once = store.once(f"point/{point}", ttl=LONG)
         error = run_cancelled_at(point, lambda: once.run(lambda: None))
         eventually(f"the run has ended after point {point}", lambda: once.inspect()["state"] in ("absent", "free", "done"))
         if error is None:
             break
-    assert point > 0, "nothing was cancelled"
+    assert point > 0 and error is None, "not every point was tried"
 
 
 def test_exception_while_a_time_is_converted_is_raised(store):
