@@ -187,7 +187,8 @@ impl Store {
     /// directory. You may keep other objects below it.
     ///
     /// All users of a lock must have the same prefix. The lock `a/x` of `s3://lake` and the lock `x` of `s3://lake/a`
-    /// share a record but not their sessions, so they **do not exclude each other** under a session or in a queue.
+    /// share a record but not their sessions, so each refuses the record as unreadable while the other holds it
+    /// under a session or waits in its queue.
     pub fn prefix(&self) -> &Path {
         &self.client.store.prefix
     }

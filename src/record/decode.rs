@@ -86,6 +86,7 @@ impl Record {
             waiters: fields.list("waiters", MAX_WAITERS, "at most 64 waiters", ticket)?,
             wanted_since: fields.optional("wanted_since", Fields::time)?,
             breaks: fields.optional("breaks", marks)?.unwrap_or_default(),
+            name_parts: fields.lenient("name_parts", Value::as_u64),
             history: fields.list("history", MAX_HISTORY, "at most 16 tenures", tenure)?,
             unknown: fields.rest,
         })

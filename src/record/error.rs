@@ -19,6 +19,15 @@ impl RecordError {
         Self { path: path.into(), fault: fault.into(), may_be_newer: false }
     }
 
+    /// A record whose writer had another prefix. It is valid, so it must not be replaced as if it were damaged.
+    pub(crate) fn other_prefix(written: u64, own: u64) -> Self {
+        let fault = format!(
+            "its users call it by a name of {written} parts and this process by one of {own}, so their \
+             stores have different prefixes: open the store with the same URL and prefix everywhere"
+        );
+        Self { may_be_newer: true, ..Self::new("name_parts", fault) }
+    }
+
     /// A document of `size` bytes. Its format was not read.
     pub(crate) fn oversized(size: impl Display, limit: usize) -> Self {
         Self { may_be_newer: true, ..Self::new("", too_large(size, limit)) }

@@ -172,6 +172,10 @@ pub struct Record {
     /// The holders that an operator has ordered to stop. A session has those under it, until its next renewal.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub breaks: Vec<BreakMark>,
+    /// How many parts the name had for the process that wrote the record, if the record names sessions: 2 for
+    /// `payments/42`. It says where those sessions are. Only `storage/` sets and checks it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) name_parts: Option<u64>,
     /// The last tenures, oldest first.
     pub history: Vec<SharedTenure>,
     #[serde(flatten)]
@@ -299,6 +303,7 @@ impl Record {
             waiters: Vec::new(),
             wanted_since: None,
             breaks: Vec::new(),
+            name_parts: None,
             unknown: UnknownFields::new(),
         }
     }
@@ -366,6 +371,11 @@ impl Record {
     /// Since when another process has waited, by its wall clock. `None` if none has said so.
     pub(crate) fn waited_for_since(&self) -> Option<WallTime> {
         self.waiters.iter().map(|ticket| ticket.since).chain(self.wanted_since).min()
+    }
+
+    /// Whether a holder or a waiter depends on a session.
+    pub(crate) fn names_sessions(&self) -> bool {
+        !self.waiters.is_empty() || self.holders.iter().any(|lease| lease.session.is_some())
     }
 
     /// The number of permits that are held.

@@ -19,6 +19,7 @@ mod requests;
 mod tickets;
 mod time;
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -185,7 +186,7 @@ impl RecordStore {
         }
         let oversized = || RecordError::oversized(fetched.meta.size, kind.max_bytes());
         let body = fetched.body.as_deref().ok_or_else(oversized);
-        let (record, damage) = match body.and_then(|body| Record::decode_of(kind, body)) {
+        let (record, damage) = match body.and_then(|body| self.decode(key, body)) {
             Ok(mut record) => {
                 // Only the store has records.
                 if let Some(response) = &fetched.response {
@@ -210,6 +211,26 @@ impl RecordStore {
         Ok(Read { record, damage, version: Some(version), last_modified, ..empty(false, now) })
     }
 
+    /// Decodes a record, and refuses one whose sessions this process could not find.
+    ///
+    /// The lock `a/x` below the prefix `p` and the lock `x` below `p/a` have one record, but each process keeps
+    /// sessions below its own prefix. A contender would look for the holder's session in the wrong place, take
+    /// its absence for its end, and enter beside the holder (hazard H56).
+    fn decode(&self, key: &Path, body: &[u8]) -> Result<Record, RecordError> {
+        let mut record = Record::decode_of(key::kind_of(key), body)?;
+        match record.name_parts.take() {
+            Some(written) if written != self.name_parts(key) => {
+                Err(RecordError::other_prefix(written, self.name_parts(key)))
+            }
+            _ => Ok(record),
+        }
+    }
+
+    /// How many parts of `key` lie below the prefix.
+    fn name_parts(&self, key: &Path) -> u64 {
+        key.prefix_match(&self.prefix).map_or(0, |below| below.count() as u64)
+    }
+
     /// Writes `record` if the object still is the `expected` version, or absent if that is `None`.
     ///
     /// No other function writes records.
@@ -220,7 +241,11 @@ impl RecordStore {
         record: &Record,
         policy: RetryPolicy,
     ) -> WriteOutcome {
-        let body = match encode(key, record) {
+        let mut record = Cow::Borrowed(record);
+        if record.names_sessions() {
+            record.to_mut().name_parts = Some(self.name_parts(key));
+        }
+        let body = match encode(key, &record) {
             Ok(body) => body,
             Err(error) => return WriteOutcome::Failed(error),
         };

@@ -267,3 +267,29 @@ async fn quorum_refuses_two_spellings_of_one_store() {
         quorum(one, other).await.expect(other);
     }
 }
+
+#[tokio::test]
+async fn h56_nested_prefixes_never_give_one_record_two_holders() {
+    let objects = std::sync::Arc::new(object_store::memory::InMemory::new());
+    let open = async |prefix: &str| {
+        let builder = Store::from_object_store(objects.clone()).check_preconditions(false);
+        builder.prefix(prefix).open().await.expect("opens")
+    };
+    let (outer, inner) = (open("p").await.lock("a/x"), open("p/a").await.lock("x"));
+
+    for (first, second) in [(&outer, &inner), (&inner, &outer)] {
+        let guard = first.clone().fair().acquire().await.expect("is free");
+        for contender in [second.clone(), second.clone().fair()] {
+            let error = contender.try_acquire().await.expect_err("is held");
+            assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
+            assert!(format!("{error:#}").contains("different prefixes"), "{error:#}");
+        }
+        guard.confirm().await.expect("was not touched");
+        guard.release().await.expect("releases");
+
+        // Without a session, both names mean the same lock.
+        let guard = first.acquire().await.expect("is free");
+        assert_eq!(second.try_acquire().await.expect_err("is held").kind(), ErrorKind::Busy);
+        guard.release().await.expect("releases");
+    }
+}
