@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use leaselock::{Break, Store};
+use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::load::fitted_seconds;
 use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshotter};
@@ -30,7 +31,7 @@ async fn every_step_of_a_lock_is_counted() {
     let lock = store.lock("x").ttl(fitted_seconds(1)).store_clock(false);
 
     let guard = lock.acquire().await.expect("acquires");
-    drop(lock.try_acquire().await.expect("is answered"));
+    assert!(lock.try_acquire().await.is_busy());
     objects.fail_next_puts(1, FailKind::AfterGeneric);
     guard.renew().await.expect("renews");
     lock.break_lease(Break::force().now()).await.expect("breaks");

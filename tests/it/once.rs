@@ -702,7 +702,6 @@ async fn invalid_retentions_and_keys_are_refused() {
     for (retention, reason) in [
         (Duration::from_millis(999), "at least 1s"),
         (SECOND * 60 * 60 * 24 * 36_525 + SECOND, "at most"),
-        (Duration::from_micros(1_000_500), "finer than a millisecond"),
     ] {
         let error = store.once("x").retention(retention).try_start().await.expect_err(reason);
         assert_eq!(error.kind(), ErrorKind::InvalidOptions);

@@ -315,7 +315,7 @@ fn no_increment_is_lost_during_store_errors(backend: Backend) {
 fn loops_of_one_machine_hand_the_lock_on_without_a_request() {
     let sandbox = Sandbox::new();
     let script = r#"for _ in 1 2 3 4 5 6 7 8 9 10; do
-        "$0" run a -- sh -c 'echo "$LEASELOCK_TOKEN" >> tokens; sleep 0.02' || exit
+        LEASELOCK_HOST_HANDOFF=true "$0" run a -- sh -c 'echo "$LEASELOCK_TOKEN" >> tokens; sleep 0.02' || exit
     done"#;
     let start = |()| under(&sandbox, &["sh", "-c", script], &[]).spawn().unwrap();
     for mut shell in [(); 3].map(start) {
