@@ -210,3 +210,39 @@ fn overwritten_object_holds_the_body_or_is_deleted() {
         assert!(body.is_none_or(|body| body == BODIES[0]));
     });
 }
+
+/// sshfs 3.7.3 can list a directory without a name that is being renamed, and then repeat that listing from its cache.
+/// Beside a busy writer, 4 of 2,016 reads took a living object for deleted.
+#[test]
+fn share_that_repeats_an_incomplete_listing_hides_no_object() {
+    use std::fs;
+
+    use crate::file_system::FileSystem;
+    use crate::object::DirectoryObject;
+
+    let directory = tempfile::tempdir().unwrap();
+    let tag = "0".repeat(32);
+    fs::write(directory.path().join(format!("v.{tag}")), "").unwrap();
+    let file_system = FileSystem { is_local: false, mount: "fuse.sshfs host:/srv".to_owned() };
+    let object = DirectoryObject { path: directory.path().to_owned(), file_system: &file_system };
+    assert_eq!(object.observe().unwrap().unwrap().current(), None, "it never gets a reference");
+
+    let (paused, listings) = channel();
+    let (go_on, resume) = channel();
+    let observed = thread::scope(|scope| {
+        let reader = scope.spawn(|| {
+            PAUSES.set(Some(PausedThread { paused, resume }));
+            let observed = object.observe();
+            PAUSES.set(None);
+            observed
+        });
+        for (listing, ()) in listings.iter().enumerate() {
+            if listing == 5 {
+                fs::write(directory.path().join(format!("now.{tag}")), "").unwrap();
+            }
+            go_on.send(()).unwrap();
+        }
+        reader.join().unwrap()
+    });
+    assert!(observed.unwrap().unwrap().current().is_some());
+}

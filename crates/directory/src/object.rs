@@ -136,31 +136,31 @@ pub(crate) struct DirectoryObject<'a> {
 impl DirectoryObject<'_> {
     /// Lists the directory until its state is consistent. Returns `None` if there is no directory.
     pub(crate) fn observe(&self) -> io::Result<Option<ObservedObject>> {
-        if self.file_system.lists_late() {
-            // A change by this machine refreshes the listing. A user without write permission sees changes
-            // late. If a process is killed here, the next one removes the directory.
-            let name = self.path.join("look");
-            if matches!(found(fs::create_dir(&name)), Ok(None)) {
-                // The server has no such directory. The cache would list it until it expires.
-                return Ok(None);
-            }
-            let _ = fs::remove_dir(&name);
-        }
-        let mut before = None;
+        // The versions of the last listings that had no reference, and how many in a row showed just these.
+        let mut without_reference: Option<(BTreeSet<Tag>, u32)> = None;
         for attempt in 0..MAX_LISTINGS {
             pause_before(attempt);
-            let Some((references, versions)) = self.list()? else { return Ok(None) };
-            match references[..] {
-                [reference] => {
-                    return Ok(Some(ObservedObject { reference: Some(reference), versions }));
-                }
-                // One listing can miss a reference that is renamed meanwhile. Two equal ones show that there
-                // is none.
-                [] if before.as_ref() == Some(&versions) => {
-                    return Ok(Some(ObservedObject { reference: None, versions }));
-                }
-                _ => before = Some(versions),
+            if self.file_system.lists_late() && !self.refresh_listing() {
+                return Ok(None);
             }
+
+            let Some((references, versions)) = self.list()? else { return Ok(None) };
+            if let [reference] = references[..] {
+                return Ok(Some(ObservedObject { reference: Some(reference), versions }));
+            }
+            if !references.is_empty() {
+                without_reference = None;
+                continue;
+            }
+
+            let repeats = match without_reference {
+                Some((before, repeats)) if before == versions => repeats + 1,
+                _ => 1,
+            };
+            if repeats >= self.listings_that_prove_absence(&versions) {
+                return Ok(Some(ObservedObject { reference: None, versions }));
+            }
+            without_reference = Some((versions, repeats));
         }
         Err(io::Error::new(
             // The cache of a share may have seen a rename half done, so a retry may help there.
@@ -172,6 +172,29 @@ impl DirectoryObject<'_> {
             "two versions are current: the directory was copied during a write, or this file system lets two \
              writers win. If that lasts, keep only the newer now.* and its v.*",
         ))
+    }
+
+    /// Makes the cache of sshfs forget the listing, by changing the directory. Returns false if the server has no such
+    /// directory, which the cache would list until it expires.
+    ///
+    /// A user without write permission sees changes late. If a process is killed here, the next one tidies up.
+    fn refresh_listing(&self) -> bool {
+        let name = self.path.join("look");
+        if matches!(found(fs::create_dir(&name)), Ok(None)) {
+            return false;
+        }
+        let _ = fs::remove_dir(&name);
+        true
+    }
+
+    /// How many equal listings without a reference show that there is none.
+    ///
+    /// One listing can miss a reference that is renamed meanwhile. On a local disk a second one settles that. A share
+    /// may answer it from its cache, though, which other processes of this machine can fill with the same incomplete
+    /// listing. A holder would then take its record for deleted, so we keep asking for a while. That is rarely
+    /// needed for a deleted object, because its versions go before its reference does.
+    fn listings_that_prove_absence(&self, versions: &BTreeSet<Tag>) -> u32 {
+        if self.file_system.is_local || versions.is_empty() { 2 } else { QUICK_LISTINGS + 10 }
     }
 
     fn list(&self) -> io::Result<Option<(Vec<Reference>, BTreeSet<Tag>)>> {
