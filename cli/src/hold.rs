@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{Fuse, FusedFuture};
-use leaselock::once::{Completed, Run};
+use leaselock::once::{Completed, Recording, Run};
 use leaselock::{
-    ErrorKind, FencingToken, LeasePhase, LeaseStatus, LockInfo, LossReason, Once, ReleaseOutcome,
+    ErrorKind, FencingToken, LeasePhase, LeaseStatus, LockInfo, LossReason, ReleaseOutcome,
 };
 use serde_json::json;
 
@@ -21,13 +21,12 @@ use crate::clock::{self, Moment};
 use crate::display;
 use crate::exit::{self, Failure};
 use crate::held::HeldGuard;
-use crate::hold::pipes::{Line, Pipes};
+use crate::hold::pipes::{Line, Pipes, WorkResult};
 use crate::metrics::{self, Stopwatch};
 use crate::request::{self, AcquireOutcome, AcquireRequest};
 use crate::secrets;
 use crate::signals::{self, Signals};
 use crate::stores;
-use crate::success::{self, Recording, WorkResult};
 use crate::waiting;
 
 mod pipes;
@@ -114,7 +113,7 @@ impl Holder<'_> {
 
                     let ended = match (ManuallyDrop::into_inner(held), line) {
                         (HeldGuard::Run(run), LastLine::Finish(result)) => {
-                            self.finish(request.once(), run, &result).await
+                            self.finish(run, &result).await
                         }
                         (held, LastLine::Release(reason)) => Ok(self.release(held, reason).await),
                         (_, LastLine::Finish(_)) => unreachable!("only a run accepts `finish`"),
@@ -281,10 +280,10 @@ impl Holder<'_> {
     }
 
     /// Answers `finish`. The exit code is 0 exactly if the success is on record.
-    async fn finish(&mut self, once: &Once, run: Run, result: &WorkResult) -> Result<u8, Failure> {
+    async fn finish(&mut self, run: Run, result: &WorkResult) -> Result<u8, Failure> {
         let recording = tokio::select! {
             biased;
-            recording = success::record(once, run, result) => Ok(recording),
+            recording = run.record(result.as_ref().map_err(String::clone)) => Ok(recording),
             signal = self.signals.repeated_request() => Err(signals::name(signal)),
         };
         let Recording { outcome, .. } = recording.map_err(|signal| {

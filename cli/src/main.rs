@@ -51,7 +51,6 @@ mod stderr;
 mod stop_times;
 mod store_settings;
 mod stores;
-mod success;
 mod supervise;
 mod terminal;
 #[cfg(feature = "test-clock")]

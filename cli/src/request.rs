@@ -209,15 +209,6 @@ impl AcquireRequest {
         Ok((vec![record], 1))
     }
 
-    /// The key of `--once`.
-    ///
-    /// # Panics
-    /// If this is a request for a lock, which never leads to a run.
-    pub(crate) fn once(&self) -> &Once {
-        let Self::Once(once) = self else { unreachable!("only a request with --once has a run") };
-        once
-    }
-
     /// The number of permits, of a semaphore.
     pub(crate) fn permits(&self) -> Option<u32> {
         match self {

@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use futures::future::OptionFuture;
-use leaselock::once::Run;
+use leaselock::once::{Recording, Run};
 use leaselock::{ErrorKind, FencingToken, ReleaseOutcome, Store};
 
 use crate::args::{ElectArgs, GlobalArgs, RunArgs};
@@ -24,7 +24,6 @@ use crate::signals::{self, Signals};
 use crate::status_file::StatusDirectory;
 use crate::stop_times::StopPolicy;
 use crate::stores;
-use crate::success::{self, Recording};
 use crate::supervise::{Cause, Ended, Outcome};
 use crate::terminal::{self, CtrlC};
 use crate::waiting;
@@ -326,10 +325,10 @@ impl Terms<'_> {
 
     /// Records the success of `--once`. Returns the reason if the lease was lost before.
     async fn record_success(&mut self, run: Run) -> Result<Option<String>, Failure> {
-        let result = Ok(serde_json::json!({ "exit_code": 0 }));
+        let result = serde_json::json!({ "exit_code": 0 });
         let Recording { outcome, loss } = tokio::select! {
             biased;
-            recording = success::record(self.request.once(), run, &result) => recording,
+            recording = run.record(Ok(&result)) => recording,
             signal = self.signals.repeated_request() => {
                 let (name, signal) = (&self.job.name, signals::name(signal));
                 let message = format!("{name}: {signal}: the success may not have been recorded");

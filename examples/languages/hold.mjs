@@ -36,6 +36,9 @@ export class LostError extends Error {
  */
 export async function once(key, { fingerprint, waitMs = 10_000, signal } = {}, work) {
   signal?.throwIfAborted();
+  // JavaScript turns missing values and objects into texts that different requests would share.
+  if (/\b(undefined|null|NaN)\b|\[object /.test(key)) throw new TypeError(`the key ${key} identifies nothing`);
+  if (fingerprint !== undefined && typeof fingerprint !== "string") fingerprint = JSON.stringify(fingerprint);
   const options = ["--quiet", "--once", "--deadlines", `--wait=${waitMs}ms`];
   if (fingerprint !== undefined) options.push(`--fingerprint=${fingerprint}`);
   const hold = spawn("leaselock", ["hold", ...options, "--", key]);

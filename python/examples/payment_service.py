@@ -62,7 +62,9 @@ async def charge(key: str, payment: Payment, *, guard: leaselock.Run) -> Receipt
     answer = await provider.post(
         "/charges", json=payment.model_dump(mode="json"), headers={"Idempotency-Key": guard.key}
     )
-    if answer.is_client_error:
+    # 409 says that an earlier attempt with this key is still under way at the provider, and 429 that it is busy. If we
+    # reported these as refusals, the client would pay again under a new key.
+    if answer.is_client_error and answer.status_code not in (408, 409, 429):
         # An exception records nothing, so the client can try again, for example with another card.
         raise HTTPException(402, f"the provider refused the payment: {answer.text}")
     return Receipt.model_validate(answer.raise_for_status().json())

@@ -6,9 +6,11 @@ from ._names import Template
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, Callable
+    from typing import Any, Callable, TypeVar
 
     from . import _leaselock
+
+    T = TypeVar("T")
 
 
 class Decorated:
@@ -35,6 +37,12 @@ class Decorated:
         bound = self._shown.bind(*arguments, **named)
         bound.apply_defaults()
         return bound.arguments
+
+    def with_defaults(self, arguments: Any, named: Any) -> tuple[Any, Any]:
+        """The arguments of a call, with those that it has left to their defaults."""
+        bound = self._shown.bind(*arguments, **named)
+        bound.apply_defaults()
+        return bound.args, bound.kwargs
 
     def call(self, guard: _leaselock.Leased, arguments: Any, named: Any) -> Any:
         import inspect
@@ -63,6 +71,31 @@ def refuse_generator(work: Callable[..., Any]) -> None:
         raise TypeError("a generator runs after its call, without the lease: use a with block in it")
 
 
+def refuse_unfinished(result: T) -> T:
+    """Refuse a coroutine or a generator as the result of work, because its body would only run afterwards.
+
+    This happens if another decorator hides that a function is `async` or has a `yield`. The body would run without
+    the lock, or `Once` would record it as done although it never ran.
+    """
+    import inspect
+
+    # A generator expression is only a lazy result. The function that made it has done its work.
+    is_generator = (
+        inspect.isgenerator(result)
+        and result.gi_code.co_name != "<genexpr>"
+        and inspect.getgeneratorstate(result) == inspect.GEN_CREATED
+    )
+    if is_generator or inspect.isasyncgen(result):
+        raise TypeError("the work returned a generator, which would run after the lease: use a with block in it")
+    if inspect.iscoroutine(result):
+        result.close()
+        raise TypeError(
+            "the work returned a coroutine, which would run after the lease: "
+            "decorate the async function directly, or use the asyncio form"
+        )
+    return result
+
+
 def locked(self: _leaselock.Lock, work: Callable[..., Any]) -> Callable[..., Any]:
     """Decorate a function or a coroutine function: it runs under the lock.
 
@@ -83,7 +116,7 @@ def locked(self: _leaselock.Lock, work: Callable[..., Any]) -> Callable[..., Any
 
     def under_lock(*arguments: Any, **named: Any) -> Any:
         with lock_for(arguments, named) as guard:
-            return decorated.call(guard, arguments, named)
+            return refuse_unfinished(decorated.call(guard, arguments, named))
 
     async def under_lock_async(*arguments: Any, **named: Any) -> Any:
         async with lock_for(arguments, named) as guard:

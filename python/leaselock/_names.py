@@ -37,12 +37,14 @@ escape.__annotations__ = {}  # help() would show them as quoted texts.
 
 
 def check_key(key: str) -> None:
-    """Refuse a key into which an f-string has put a value that identifies nothing."""
+    """Refuse a key into which the program has put a value that identifies nothing, or no value at all."""
     import re
 
-    if "None" in key.split("/"):
+    if re.search(r"\{[A-Za-z_][^{}]*\}", key):
+        raise InvalidName(f"only a decorator fills in {key!r}, so all callers would share one result: use an f-string")
+    if re.search(r"(?<![A-Za-z0-9])None(?![A-Za-z0-9])", key):
         raise InvalidName(
-            f"the key {key!r} has the part 'None', so all callers that lack this value would share one result: "
+            f"the key {key!r} has the word 'None', so all callers that lack this value would share one result: "
             "check for the missing value first"
         )
     if re.search(MEMORY_ADDRESS, key):
@@ -94,6 +96,7 @@ class Template:
         return filled
 
     def _text_of(self, field: str, value: Any, spec: str, conversion: Optional[str]) -> str:
+        import datetime
         import enum
         import pathlib
         import re
@@ -103,6 +106,10 @@ class Template:
             value = value.value  # The text of a member differs between versions of Python.
         if value is None:
             raise self._refusal(field, "is None", "check for the missing value before the call")
+        if spec == "escape" and isinstance(value, (str, bytes)) and value:
+            return escape(value)  # Users may write anything, even "None".
+        if isinstance(value, datetime.datetime) and value.tzinfo and not (spec or conversion):
+            value = value.astimezone(datetime.timezone.utc)  # One instant has many texts.
         if conversion:
             value = string.Formatter().convert_field(value, conversion)
         elif not (has_fixed_form(value) or isinstance(value, (str, pathlib.PurePath))):
@@ -111,8 +118,8 @@ class Template:
             raise self._refusal(field, f"is a {type(value).__name__}, whose text may not identify it", advice)
 
         text = format(value, "" if spec == "escape" else spec)
-        if not text.strip():
-            raise self._refusal(field, "is empty", "check for the missing value before the call")
+        if text.strip() in ("", "None"):
+            raise self._refusal(field, f"is {text!r}", "check for the missing value before the call")
         if re.search(MEMORY_ADDRESS, text):
             raise self._refusal(field, "contains a memory address", f"name its id, as in {{{field}.id}}")
         return escape(text) if spec == "escape" else text

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from contextvars import ContextVar
 
-from ._decorators import Decorated, refuse_generator
+from ._decorators import Decorated, refuse_unfinished
 from ._leaselock import NativeOnce
-from ._names import fields_of
+from ._names import check_key
 from ._reload import keep_first_classes
-from .errors import Deadlock, InvalidName
+from .errors import Deadlock
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -31,6 +31,7 @@ class Once(NativeOnce):
     def __init__(self, store: Store, key: str, **options: Any) -> None:
         self._store = store
         self._options = options
+        self._is_filled_in = False
 
     def __reduce__(self) -> tuple[Any, ...]:
         import functools
@@ -53,14 +54,13 @@ class Once(NativeOnce):
         - `ResultMissing`: the work is done, but its result was not stored.
         - `FingerprintMismatch`: the work was done for another request.
         - `Timeout`: another process runs it for more than `timeout` seconds.
-        - `Lost`: the lease was lost before the result was recorded.
+        - `Lost`: the lease was lost, and the success could not be recorded.
         - `Unconfirmed`: the store has not confirmed the record.
         - `Deadlock`: the call comes from the work of this same key.
 
         If the work had returned in this call, the exception has `has_result`
         set, and the value in `result`.
         """
-        self._check_work(work)
         return self._for_call(self.key, arguments, named)._run(lambda _: work(*arguments, **named))
 
     async def run_async(
@@ -70,7 +70,6 @@ class Once(NativeOnce):
 
         If the lease is lost, cancel `work` and raise `Lost`.
         """
-        self._check_work(work)
         return await self._for_call(self.key, arguments, named)._run_async(lambda _: work(*arguments, **named))
 
     def __call__(self, work: Callable[..., T]) -> Callable[..., T]:
@@ -97,7 +96,10 @@ class Once(NativeOnce):
             )
 
         def once_for(arguments: Any, named: Any) -> Once:
-            return self._for_call(template.fill(decorated.values(arguments, named)), arguments, named)
+            key = template.fill(decorated.values(arguments, named))
+            filled = self._for_call(key, *decorated.with_defaults(arguments, named))
+            filled._is_filled_in = True
+            return filled
 
         def once(*arguments: Any, **named: Any) -> Any:
             return once_for(arguments, named)._run(lambda run: decorated.call(run, arguments, named))
@@ -117,21 +119,10 @@ class Once(NativeOnce):
             options["fingerprint"] = "null" if request is None else request
         return Once(self._store, key, **options)
 
-    def _check_work(self, work: Callable[..., Any]) -> None:
-        import inspect
-
-        refuse_generator(work)
-        if "{" not in self.key:
-            return
-        try:
-            unfilled = set(fields_of(self.key)) & set(inspect.signature(work).parameters)
-        except ValueError:  # The braces are plain text, or the function has no signature.
-            return
-        if unfilled:
-            raise InvalidName(
-                f"only a decorator fills in {self.key!r}, so all calls of run() would share one result: "
-                "use an f-string"
-            )
+    def _check_key(self) -> None:
+        """`start` calls this. The decorator has judged the values themselves, which is more exact."""
+        if not self._is_filled_in:
+            check_key(self.key)
 
     def _check_for_own_wait(self) -> None:
         import warnings
@@ -150,8 +141,8 @@ class Once(NativeOnce):
 
     def _run(self, work: Callable[[Run], T]) -> T:
         self._check_for_own_wait()
-        # No function is called until the block has begun. Python raises the exception that cancels a thread after a
-        # call, and its traceback would keep the run alive with nobody to end it.
+        # Between `start` and the `with` block we call no function, not even `isinstance`. Python raises the exception
+        # that cancels a thread after a call, and its traceback would keep the run alive with nobody to end it.
         started: Any = self.start()
         if started.__class__ is dict:
             recorded: T = started["result"]
@@ -160,7 +151,9 @@ class Once(NativeOnce):
         with started as run:
             entered = ENCLOSING_RUNS.set((*ENCLOSING_RUNS.get(), (self, run, present_worker())))
             try:
-                result = refuse_coroutine(work(run))
+                result = refuse_unfinished(work(run))
+                if hasattr(type(result), "__await__"):
+                    raise TypeError("the work returned something that has yet to be awaited: use run_async")
             except BaseException as error:
                 run._raised(type(error).__name__).wait()
                 raise
@@ -170,6 +163,9 @@ class Once(NativeOnce):
         return result
 
     async def _run_async(self, work: Callable[[Run], Awaitable[T]]) -> T:
+        import asyncio
+        import inspect
+
         from ._asyncio import run_async
 
         self._check_for_own_wait()
@@ -187,9 +183,14 @@ class Once(NativeOnce):
             task = present_worker()
             enclosing = [(once, its, task if worker == caller else worker) for once, its, worker in ENCLOSING_RUNS.get()]
             ENCLOSING_RUNS.set((*enclosing, (self, run, task)))
+            # A plain function has done its work when it returns. If the work hands back a coroutine or a future
+            # instead of awaiting it, it is done only when that is.
             answer: Any = work(run)
-            # A plain function has done its work by now. Failing to await its value would repeat that work.
-            results.append(refuse_coroutine(await answer) if hasattr(answer, "__await__") else answer)
+            if hasattr(type(answer), "__await__"):
+                answer = await answer
+            while asyncio.isfuture(answer) or inspect.iscoroutine(answer):
+                answer = await answer
+            results.append(refuse_unfinished(answer))
 
         try:
             await run_async(run, working())
@@ -220,16 +221,6 @@ def present_worker() -> object:
     if asyncio is not None and asyncio._get_running_loop() is not None:
         return asyncio.current_task() or threading.get_ident()
     return threading.get_ident()
-
-
-def refuse_coroutine(result: T) -> T:
-    """A coroutine has not done its work yet. Recording it as done would skip that work forever."""
-    import types
-
-    if isinstance(result, types.CoroutineType):
-        result.close()
-        raise TypeError("the work returned a coroutine that nobody awaits: use run_async, or await it")
-    return result
 
 
 for _method in (Once.__init__, Once.run, Once.run_async, Once.__call__, Once.__reduce__):

@@ -61,16 +61,17 @@ impl NativeOnce {
     /// dict: result, token, at. Raises `Timeout` if another process runs it for
     /// more than `timeout` seconds, `FingerprintMismatch` if it has run for
     /// another request, and `ResultMissing` if its result was not stored.
-    fn start(&self, py: Python<'_>) -> PyResult<Call> {
+    fn start(slf: &Bound<'_, Self>) -> PyResult<Call> {
+        let (py, this) = (slf.py(), slf.get());
+        slf.call_method0("_check_key")?;
         let names = py.import("leaselock._names")?;
-        names.call_method1("check_key", (&self.key,))?;
-        let mut once = self.once(py)?;
-        if let Some(request) = self.options.object(py, "fingerprint")? {
+        let mut once = this.once(py)?;
+        if let Some(request) = this.options.object(py, "fingerprint")? {
             once = once
                 .fingerprint(convert::bytes(&names.call_method1("fingerprint_of", (request,))?)?);
         }
 
-        let (key, options) = (self.key.clone(), self.options.clone());
+        let (key, options) = (this.key.clone(), this.options.clone());
         let limit = options.timeout.map(|time| time.0);
         let work = async move { once.start_timeout(limit).await };
         Ok(Call::new(work, move |py, start| match start {
@@ -197,8 +198,8 @@ impl Run {
     }
 
     /// Records that the work is done, with its result. Raises `ResultMissing`
-    /// if only the success could be recorded, `Lost` if the lease was lost
-    /// before, and `Unconfirmed` if the store has not confirmed the record.
+    /// if only the success could be recorded, `Lost` if the lease was lost and
+    /// another run came first, and `Unconfirmed` if the store has not answered.
     /// Each of these exceptions has the value as its attribute `result`.
     fn finish(&self, result: &Bound<'_, PyAny>) -> PyResult<Call> {
         let py = result.py();
@@ -212,13 +213,9 @@ impl Run {
                 (Err(format!("{error} (encode= and decode= store other types)")), Some(error))
             }
         };
-        let mut recording = async move {
-            match storable {
-                Ok(value) => run.finish(&value).await,
-                Err(why) => run.finish_without_result(why).await,
-            }
-        }
-        .boxed();
+        let mut recording =
+            async move { run.record(storable.as_ref().map_err(String::clone)).await.outcome }
+                .boxed();
         // The first poll begins the write, and after that nothing stops it. Otherwise a task that is cancelled
         // right now would drop the run unrecorded, and the next caller would do the work again.
         if let Some(outcome) = py.detach(|| recording.as_mut().now_or_never()) {

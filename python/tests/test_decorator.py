@@ -106,3 +106,11 @@ def test_users_of_a_filled_in_lock_exclude_only_themselves(store):
         asyncio.run(visit(None))
     with pytest.raises(ValueError, match="usr"):
         store.lock("users/{usr}")(lambda user: None)
+
+
+def test_coroutine_behind_a_plain_wrapper_does_not_run_without_the_lock(store):
+    async def work():
+        raise AssertionError("it runs without the lock")
+
+    with pytest.raises(TypeError, match="would run after the lease"):
+        store.lock("x")(lambda: work())()

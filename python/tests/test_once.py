@@ -114,22 +114,36 @@ def test_work_that_has_not_run_is_not_recorded_as_done(store):
     async def pay():
         raise AssertionError("nobody awaits it")
 
-    async def forgets_to_await():
-        return pay()
-
     def generate():
         yield
+
+    async def generate_async():
+        yield
+
+    class Awaitable:
+        __await__ = never
 
     once = store.once("x")
     for call in [
         lambda: once.run(pay),
         lambda: once.run(generate),
+        lambda: once.run(lambda: generate_async()),
+        lambda: once.run(Awaitable),
         lambda: once(generate),
-        lambda: asyncio.run(once.run_async(forgets_to_await)),
+        lambda: asyncio.run(once.run_async(generate)),
     ]:
-        with pytest.raises(TypeError, match="coroutine|generator"):
+        with pytest.raises(TypeError, match="coroutine|generator|awaited"):
             call()
     assert once.inspect()["state"] == "free"
+
+
+def test_future_that_the_work_returns_is_part_of_the_work(store):
+    async def forgets_to_await(charge):
+        return asyncio.get_running_loop().run_in_executor(None, charge)
+
+    with pytest.raises(ZeroDivisionError):
+        asyncio.run(store.once("x").run_async(forgets_to_await, lambda: 1 / 0))
+    assert asyncio.run(store.once("x").run_async(forgets_to_await, lambda: 7)) == 7
 
 
 def test_plain_function_in_run_async_is_not_repeated(store):
@@ -165,9 +179,19 @@ def test_work_that_returns_after_a_break_is_done(store):
     assert pay() == store.once("x").run(never) == "receipt"
 
 
-def test_receipt_survives_a_lost_lease(store):
+def test_work_that_outlives_its_lease_is_done_unless_another_run_came_first(store):
+    @store.once("x", max_hold=0.05)
+    def pay(guard):
+        eventually("the lease has ended", lambda: not guard.is_held)
+        return "receipt"
+
+    assert pay() == store.once("x", timeout=0).run(never) == "receipt"
+
+
+def test_receipt_survives_if_another_run_came_first(store):
     def pay():
         store.once("x").break_lease(force=True, now=True)
+        store.once("x").start().finish("another receipt")
         return "receipt"
 
     with pytest.raises(leaselock.Lost) as raised:
@@ -197,14 +221,14 @@ def test_value_that_identifies_nothing_is_refused_before_the_work(store, key, va
     assert list(store.list_once()) == []
 
 
-@pytest.mark.parametrize("value", ["", " ", 1.0, {"a", "b"}, Decimal(5), Receipt(Decimal(5)), b"x"], ids=type)
+@pytest.mark.parametrize("value", ["", " ", "None", 1.0, {"a", "b"}, Decimal(5), Receipt(Decimal(5)), b"x"], ids=type)
 def test_value_without_a_dependable_text_is_refused(store, value):
     with pytest.raises(leaselock.InvalidName, match="could share"):
         store.once("pay/id-{key}")(lambda key: never())(value)
 
 
 def test_key_that_was_filled_in_wrongly_or_not_at_all_is_refused(store):
-    for key in [f"pay/{None}", f"pay/{object()}/7", "pay/{order}"]:
+    for key in [f"pay/{None}", f"pay:{None}.json", f"pay/{object()}/7", "pay/{order}", "pay/{other.id}"]:
         with pytest.raises(leaselock.InvalidName):
             store.once(key).run(lambda order: never(), 7)
 
@@ -217,6 +241,9 @@ def test_values_that_identify_the_work_are_filled_in(store):
         ("a/{key}", uuid.UUID(int=7), "a/00000000-0000-0000-0000-000000000007"),
         ("a/{key}-{part}", day, "a/2026-11-22-1"),
         ("a/{key:%Y-%m}", day, "a/2026-11"),
+        ("a/{key}", datetime.datetime.fromisoformat("2026-11-22T13:00+01:00"), "a/2026-11-22 12:00:00+00:00"),
+        ("a/{key:escape}", "None", "a/None"),
+        ("a/{key:escape}", b" ", "a/=20"),
         ("a/{key}", Plan.BASIC, "a/basic"),
         ("a/{key[id]}", {"id": "x"}, "a/x"),
         ("a/{key.amount!s}", Receipt(Decimal("5.10")), "a/5.10"),
@@ -246,10 +273,10 @@ def test_escaped_texts_get_locks_of_their_own(url):
 
 def test_same_key_with_another_amount_is_an_error(store):
     @store.once("pay/{key}", fingerprint=lambda key, who, amount: {"who": who, "amount": amount})
-    def pay(key, who, amount):
+    def pay(key, who, amount=Decimal("5.1")):
         return str(amount)
 
-    assert pay(7, "cy", Decimal("5.1")) == pay(7, amount=Decimal("5.10"), who="cy") == "5.1"
+    assert pay(7, "cy") == pay(7, "cy", Decimal("5.1")) == pay(7, amount=Decimal("5.10"), who="cy") == "5.1"
     for other in [("cy", Decimal(500)), ("cy", None), ("di", Decimal("5.1"))]:
         with pytest.raises(leaselock.FingerprintMismatch):
             pay(7, *other)

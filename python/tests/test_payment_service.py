@@ -30,7 +30,7 @@ class Provider(http.server.ThreadingHTTPServer):
         #: By user, so that a second charge shows even if it came with another key.
         self.charges = collections.Counter()
         self.requests = collections.Counter()
-        #: Runs once, at the worst moment: after a charge, and before the service hears of it.
+        #: Runs once, at the worst moment: after a charge, and before the service hears of it. It may return a status.
         self.accident = None
 
 
@@ -44,12 +44,11 @@ class ProviderRequest(http.server.BaseHTTPRequestHandler):
                 provider.charges[payment["user"]] += 1
                 provider.receipts[key] = {"charge": f"ch_{len(provider.receipts)}", "amount": payment["amount"]}
             accident, provider.accident = provider.accident, None
-        if accident:
-            accident(key)
+        status = accident and accident(key)
 
         body = json.dumps(provider.receipts[key]).encode()
         try:
-            self.send_response_only(200)
+            self.send_response_only(status or 200)
             self.send_header("Content-Length", str(len(body)))
             self.end_headers()
             self.wfile.write(body)
@@ -138,9 +137,17 @@ def test_kills_and_lost_leases_after_the_charge_do_not_charge_again(start, provi
     store = leaselock.open(minio)
     receipts = {}
 
-    # An operator takes the lease away, as if the process were dead.
-    provider.accident = lambda key: store.once(key).break_lease(force=True, now=True)
+    # An operator takes the lease away as if the process were dead, and another run begins, which then hangs.
+    def take_over(key):
+        store.once(key).break_lease(force=True, now=True)
+        rivals.append(store.once(key, ttl=SHORT_TTL, max_hold=SHORT_TTL).start())
+
+    rivals = []
+    provider.accident = take_over
     receipts["broken"] = victim.pay("broken")
+
+    provider.accident = lambda key: 409  # The provider says that the charge is still under way.
+    receipts["under way"] = victim.pay("under way")
 
     # The process freezes until its lease has expired and another one has made the payment.
     is_frozen = threading.Event()

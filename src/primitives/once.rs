@@ -20,6 +20,7 @@ use crate::protocol::once::Finish;
 use crate::record::escape::sha256_hex;
 use crate::record::{Explanation, Kind, Payload, StoredResult, cut_to_fit};
 use crate::types::error::{Error, ErrorKind, Result};
+use crate::types::holder::HolderId;
 
 tokio::task_local! {
     /// The runs whose work is being polled right now, outermost first. It needs no tokio runtime.
@@ -31,7 +32,7 @@ tokio::task_local! {
 /// The first caller runs the work under a lease, and then records that it is done, with its result. All other
 /// callers wait for that and get the same result. If the work fails, the next caller runs it again.
 ///
-/// **A crash can repeat the work.** If the process dies or loses its lease between the work and the record, nobody
+/// **A crash can repeat the work.** If the process dies, or is paused beyond its lease, between the work and the record, nobody
 /// knows that the work happened, and the next caller runs it again. No lock can close this gap. For a payment,
 /// close it at the provider: send the *key* as the idempotency key, so that the provider recognises the second
 /// attempt. The fencing token is of no use there, because every attempt gets a new one.
@@ -108,14 +109,24 @@ pub enum Start {
 #[must_use = "the lease is released when the run is dropped"]
 pub struct Run {
     guard: LockGuard,
-    retention: Option<Duration>,
-    fingerprint: Option<String>,
+    once: Box<Once>,
 }
 
 impl fmt::Debug for Run {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Run").field("guard", &self.guard).finish_non_exhaustive()
     }
+}
+
+/// The result of [`Run::record`].
+#[derive(Debug)]
+#[must_use = "the success may not be on record"]
+pub struct Recording {
+    /// As from [`Run::finish`]. The success is on record after `Ok`, and after
+    /// [`ResultMissing`](ErrorKind::ResultMissing).
+    pub outcome: Result<()>,
+    /// Set if the run had lost its lease, whether or not its success is on record now.
+    pub loss: Option<Error>,
 }
 
 impl Once {
@@ -177,8 +188,8 @@ impl Once {
     /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the work was done before, and its result does not fit `T`.
     ///
     /// Once the work has begun:
-    /// - [`Lost`](ErrorKind::Lost): the lease was lost, and the result is not on record. Another process may
-    ///   have recorded its own.
+    /// - [`Lost`](ErrorKind::Lost): the lease was lost. Either the work was dropped, or it has returned and its
+    ///   success is not on record, because another run came first or the store is out of reach.
     /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the result may be on record. Call again to find out.
     /// - [`ShutDown`](ErrorKind::ShutDown): the lease was released, and the work may have been dropped midway.
     /// - Any other error says that the work was done. Its result is not on record, and the lease expires.
@@ -290,8 +301,8 @@ impl Once {
 
         match self.target.acquire(&self.options, limit).await? {
             AcquireOutcome::Acquired(guard) => {
-                let fingerprint = self.fingerprint.clone();
-                Ok(Start::Run(Run { guard, retention, fingerprint }))
+                let once = Box::new(Self { retention, ..self.clone() });
+                Ok(Start::Run(Run { guard, once }))
             }
             AcquireOutcome::Done(done) => {
                 let done = Completed::from(*done);
@@ -339,8 +350,8 @@ impl Once {
 
         let mut enclosing = ENCLOSING_RUNS.try_with(Vec::clone).unwrap_or_default();
         enclosing.push(self.target.clone());
-        // `LockGuard::run` discards the output of work that has outlived its lease. We keep it, because a run that
-        // was told to stop can still record its success.
+        // `LockGuard::run` discards the output of work that has outlived its lease. We keep it, because its success
+        // can often still be recorded.
         let mut returned = None;
         let working = async { returned = Some(work(&run.guard).await) };
         let lease = run.guard.run(ENCLOSING_RUNS.scope(enclosing, working)).await;
@@ -364,6 +375,24 @@ impl Once {
             (None, Ok(())) => {
                 unreachable!("`LockGuard::run` succeeds only after its work has returned")
             }
+        }
+    }
+
+    /// Records the success of a run that has lost its lease, by taking the key again and finishing that new run at
+    /// once. `entries` are what the lost run may have left on record.
+    ///
+    /// Nothing here needs the lost lease. The new run is an ordinary one, so it begins only if no other run is under
+    /// way or has finished.
+    async fn record_late(mut self, entries: Vec<HolderId>, finish: Finish) -> Result<()> {
+        // The work is over, so its entry need not keep us waiting until it expires.
+        self.expire(&entries).await?;
+
+        // These options are for the work, and there is none.
+        self.options.max_hold = None;
+        self.target.dead_if = None;
+        match self.target.acquire(&self.options, Wait::No).await? {
+            AcquireOutcome::Acquired(guard) => guard.finish(finish).await,
+            _ => Err(Error::new(ErrorKind::Lost, "another run came first")),
         }
     }
 
@@ -402,6 +431,9 @@ impl Run {
     /// Records the result and releases the lease, with one write. The guard is invalid at once. The library
     /// retries for as long as the lease would have lasted.
     ///
+    /// If the lease was lost, the work is done all the same, and the next caller would repeat it. So the library then
+    /// takes the key again and records the success under a new token, unless another run came first.
+    ///
     /// # Errors
     /// - [`ResultMissing`](ErrorKind::ResultMissing): **the success is on record**, but without the result,
     ///   which breaks the rules of [`Once::run`].
@@ -413,33 +445,69 @@ impl Run {
         self,
         result: &T,
     ) -> Result<()> {
-        match Payload::result_of(result) {
-            Ok(result) => self.record(StoredResult::Value(result)).await,
-            Err(error) => self.finish_without_result(format!("{error:#}")).await,
-        }
+        self.record(Ok(result)).await.outcome
     }
 
-    /// Records that the work is done, although its result cannot be stored, for example because your encoder has
-    /// failed. Later callers are told `why`, which is cut after 1,024 bytes.
+    /// As [`finish`](Self::finish), for programs that encode results themselves or report a lost lease.
     ///
-    /// # Errors
-    /// Always fails, so that this caller learns the same as later ones:
-    /// - [`ResultMissing`](ErrorKind::ResultMissing): **the success is on record.**
-    /// - Others as [`Once::run`] once the work has begun.
+    /// `result` is the value, or else the reason why there is none to store, for example because your encoder has
+    /// failed. Later callers are told that reason, which is cut after 1,024 bytes.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the write.
-    pub async fn finish_without_result(self, why: impl Into<String>) -> Result<()> {
-        let why = cut_to_fit(why.into());
-        tracing::warn!(key = self.guard.name(), why, "work was done whose result cannot be stored");
-        let missing = result_missing(self.guard.name(), &why);
-        self.record(StoredResult::Missing(why)).await?;
-        Err(missing)
+    pub async fn record<T: Serialize + DeserializeOwned + PartialEq>(
+        self,
+        result: Result<&T, String>,
+    ) -> Recording {
+        let finish = self.success(result);
+        let Self { guard, once } = self;
+        let missing = match &finish.result {
+            StoredResult::Missing(why) => Some(result_missing(once.key(), why)),
+            StoredResult::Value(_) => None,
+        };
+
+        let entries = guard.watch().holders();
+        let mut outcome = guard.finish(finish.clone()).await;
+        let loss = outcome.clone().err().filter(|error| error.kind() == ErrorKind::Lost);
+        if let Some(loss) = &loss {
+            let client = Arc::clone(&once.target.client);
+            outcome = match client.call(once.record_late(entries, finish)).await {
+                Err(error) if error.kind() != ErrorKind::Unconfirmed => Err(loss.clone()),
+                late => late,
+            };
+        }
+
+        if let (Ok(()), Some(missing)) = (&outcome, missing) {
+            tracing::warn!(error = %missing, "a result was not stored");
+            outcome = Err(missing);
+        }
+        Recording { outcome, loss }
     }
 
-    async fn record(self, result: StoredResult) -> Result<()> {
-        let Self { guard, retention, fingerprint } = self;
-        guard.finish(Finish { result, fingerprint, retention }).await
+    /// Only the first step of [`finish`](Self::finish), for the simulation. Its referee has to know of each
+    /// acquisition, so it could not judge the second one.
+    #[doc(hidden)]
+    pub async fn finish_under_lease(self, result: &String) -> Result<()> {
+        let finish = self.success(Ok(result));
+        self.guard.finish(finish).await
+    }
+
+    /// What to record for this result.
+    fn success<T: Serialize + DeserializeOwned + PartialEq>(
+        &self,
+        result: Result<&T, String>,
+    ) -> Finish {
+        let stored = result
+            .and_then(|value| Payload::result_of(value).map_err(|error| format!("{error:#}")));
+        let result = match stored {
+            Ok(value) => StoredResult::Value(value),
+            Err(why) => StoredResult::Missing(cut_to_fit(why)),
+        };
+        Finish {
+            result,
+            fingerprint: self.once.fingerprint.clone(),
+            retention: self.once.retention,
+        }
     }
 
     /// Ends the run as failed, so that the next caller runs the work. The history says `failed` with this reason,

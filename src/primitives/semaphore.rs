@@ -29,7 +29,7 @@ use crate::types::error::{Error, ErrorKind, Result};
 /// let licences = store.semaphore("licences/solver", 4);
 /// let one = licences.acquire().await?;
 /// let three = licences.acquire_many(3).await?; // all or none
-/// assert!(licences.try_acquire().await?.acquired().is_none());
+/// assert_eq!(licences.try_acquire().await.unwrap_err().kind(), leaselock::ErrorKind::Busy);
 /// three.release().await?;
 /// one.release().await?;
 /// # Ok(())

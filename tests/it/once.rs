@@ -351,12 +351,12 @@ async fn break_stops_only_a_run_and_forget_erases_only_a_result(test_store: Test
     let order = Break::expecting(first).now().reason("stuck").by("ops");
     let broken = operator.break_lease(order).await.expect("ends it");
     assert_eq!(broken.holder.expect("who").token, first);
+    let second = start_run(&once).await;
     let error = run.finish(&1).await.expect_err("was ended");
     assert_eq!(error.kind(), ErrorKind::Lost);
     assert!(error.to_string().contains("broken by ops: stuck"), "{error}");
 
     // The operator has read the token, and the run finishes before the break arrives.
-    let second = start_run(&once).await;
     let token = second.guard().token();
     second.finish(&2).await.expect("records");
     for order in [Break::expecting(token), Break::force(), Break::force().now()] {
@@ -528,6 +528,30 @@ async fn h55_run_that_was_told_to_stop_still_records_its_success() {
         assert!(matches!(again, Ok(Outcome::AlreadyDone(7))), "{again:?}");
         let line = operator.inspect().await.expect("reads").history.remove(0);
         assert_eq!((line.ended.as_str(), line.reason.as_deref()), ("finished", Some("hangs")));
+    }
+}
+
+#[tokio::test]
+async fn work_that_outlives_its_lease_is_done_if_no_other_run_came_first() {
+    for is_broken in [false, true] {
+        let (world, clock) = (World::new(), ManualClock::new());
+        let once = world.process(&clock).await.once("x").fingerprint("5 cents");
+        let other = world.process(&clock).await.once("x");
+        let work = async |guard: &leaselock::LockGuard| {
+            if is_broken {
+                other.break_lease(Break::force().now()).await.expect("breaks");
+            } else {
+                // Work that blocks its thread cannot be dropped at its deadline.
+                clock.advance(LONG);
+                assert!(!guard.is_held());
+            }
+            Ok::<_, Infallible>(7)
+        };
+
+        let outcome = clock.passing(once.run(work)).await;
+        assert!(matches!(outcome, Ok(Outcome::Ran(7))), "{outcome:?}");
+        let done = other.inspect().await.expect("reads").done.expect("is done");
+        assert!(stored(&done) == "7" && done.fingerprint.is_some(), "{done:?}");
     }
 }
 

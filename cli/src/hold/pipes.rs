@@ -11,12 +11,14 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::clock;
 use crate::output;
-use crate::success::WorkResult;
 
 /// How long the last events wait for their reader.
 const AT_EXIT: Duration = Duration::from_secs(2);
 /// Bytes. A result has at most 64 KiB as compact JSON, but escapes and spaces can make its line much longer.
 const LONGEST_LINE: u64 = 1024 * 1024;
+
+/// What the work has returned, or why that cannot be stored.
+pub(super) type WorkResult = Result<Value, String>;
 
 pub(super) enum Line {
     Confirm,
@@ -89,7 +91,8 @@ fn read_lines(lines: &mpsc::Sender<Line>) -> io::Result<()> {
 /// `is_cut` says that `line` is only the beginning of a line that was too long.
 fn parse(line: &[u8], is_cut: bool) -> Line {
     let text = line.trim_ascii();
-    let end_of_word = text.iter().position(u8::is_ascii_whitespace).unwrap_or(text.len());
+    let end_of_word =
+        text.iter().position(|byte| !byte.is_ascii_alphabetic()).unwrap_or(text.len());
     let (word, rest) = text.split_at(end_of_word);
     let rest = rest.trim_ascii();
 

@@ -37,7 +37,7 @@ impl User {
             return self.report_lost_run(run, number).await;
         }
         self.with_world(|world| world.guard_releasing(number));
-        let finished = run.finish(&result).await;
+        let finished = run.finish_under_lease(&result).await;
         self.with_world(|world| {
             world.run_finished(number, &result, &finished);
             if let Err(error) = finished {
@@ -121,7 +121,7 @@ impl User {
             3 => {
                 let limit = self.rng.up_to(self.plan.round_trip());
                 let clock = self.clock.clone();
-                let mut finishing = pin!(run.finish(&result));
+                let mut finishing = pin!(run.finish_under_lease(&result));
                 tokio::select! {
                     biased;
                     finished = &mut finishing => {
@@ -134,7 +134,7 @@ impl User {
                 }
             }
             _ => {
-                let finished = run.finish(&result).await;
+                let finished = run.finish_under_lease(&result).await;
                 self.with_world(|world| world.run_finished(number, &result, &finished));
             }
         }
@@ -155,7 +155,7 @@ impl User {
                 });
             }
         }
-        let finished = run.finish(&"too late".to_owned()).await;
+        let finished = run.finish_under_lease(&"too late".to_owned()).await;
         let kind = finished.as_ref().err().map(leaselock::Error::kind);
         let refused = matches!(kind, Some(ErrorKind::Lost | ErrorKind::ShutDown));
         self.with_world(|world| {
