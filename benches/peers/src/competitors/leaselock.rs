@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use async_trait::async_trait;
-use leaselock::{ErrorKind, Lock, LockGuard, ReleaseOutcome, Store};
+use leaselock::{Lock, LockGuard, ReleaseOutcome, Store};
 use metrics::{
     Counter, Gauge, Histogram, Key, KeyName, Label, Metadata, Recorder, SharedString, Unit,
 };
@@ -56,16 +56,28 @@ impl Leaselock {
         match self.waiting {
             Waiting::Fair => Ok(lock.fair().acquire().await?),
             Waiting::TryAgain => loop {
-                match lock.try_acquire().await {
-                    Err(error) if error.kind() == ErrorKind::Busy => {
-                        tokio::time::sleep(RETRY_INTERVAL).await;
-                    }
-                    attempt => return Ok(attempt?),
+                match try_acquire(&lock).await? {
+                    Some(guard) => return Ok(guard),
+                    None => tokio::time::sleep(RETRY_INTERVAL).await,
                 }
             },
             Waiting::Default => Ok(lock.acquire().await?),
         }
     }
+}
+
+/// `None` if the lock is busy.
+#[cfg(not(feature = "busy-is-no-error"))]
+async fn try_acquire(lock: &Lock) -> Result<Option<LockGuard>> {
+    match lock.try_acquire().await {
+        Err(error) if error.kind() == leaselock::ErrorKind::Busy => Ok(None),
+        attempt => Ok(Some(attempt?)),
+    }
+}
+
+#[cfg(feature = "busy-is-no-error")]
+async fn try_acquire(lock: &Lock) -> Result<Option<LockGuard>> {
+    Ok(lock.try_acquire().await?.acquired())
 }
 
 #[async_trait]
