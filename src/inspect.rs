@@ -5,13 +5,13 @@ use std::time::{Duration, SystemTime};
 
 use serde::Serialize;
 
-use crate::protocol::expiry::{StoreTime, is_past};
+use crate::protocol::expiry::{StoreTime, is_result_expired};
 use crate::record::{
     self, Kind, Mode, PastHolder, Payload, Record, StoredResult, ms, rfc3339_or_null,
     to_pretty_json,
 };
 use crate::runtime::clock::WallTime;
-use crate::storage::{RecordStore, StoreNow};
+use crate::storage::{RecordStore, StoreTimeBounds};
 use crate::types::error::{Error, ErrorKind};
 use crate::types::holder::{HolderId, Owner};
 use crate::types::token::FencingToken;
@@ -188,23 +188,24 @@ impl LockInfo {
         name: &str,
         record: &Record,
         last_modified: Option<WallTime>,
-        now: Option<StoreNow>,
+        now: Option<StoreTimeBounds>,
         store: &RecordStore,
     ) -> Self {
         let (mut info, own) =
             (Self::of_record(name, record, last_modified, now), store.clock.now());
-        let time = now.zip(last_modified).map(|(StoreNow { at_least, at, .. }, last_modified)| {
-            let wall = own.wall.minus(own.boot.since(at));
-            StoreTime { at_least, at, wall, last_modified, margin: store.time_margin() }
-        });
+        let time =
+            now.zip(last_modified).map(|(StoreTimeBounds { at_least, at, .. }, last_modified)| {
+                let wall = own.wall.minus(own.boot.since(at));
+                StoreTime { at_least, at, wall, last_modified, margin: store.time_margin() }
+            });
         // A lease under a session does not age with this record.
-        let ended = |lease: &record::Lease| {
+        let ended = |lease: &record::HolderEntry| {
             lease.own_ttl().and(time).is_some_and(|time| time.end_of(lease) == Some(time.at))
         };
         if info.state == LockState::Held && record.holders.iter().all(ended) {
             info.state = LockState::Expired;
         }
-        if record.done.as_ref().is_some_and(|done| is_past(done, time)) {
+        if record.done.as_ref().is_some_and(|done| is_result_expired(done, time)) {
             info.state = LockState::Free;
         }
         info
@@ -214,9 +215,10 @@ impl LockInfo {
         name: &str,
         record: &Record,
         last_modified: Option<WallTime>,
-        now: Option<StoreNow>,
+        now: Option<StoreTimeBounds>,
     ) -> Self {
-        let age = |lease: &record::Lease| Some(now?.at_least.since(lease.stamp(last_modified?)));
+        let age =
+            |lease: &record::HolderEntry| Some(now?.at_least.since(lease.stamp(last_modified?)));
         let state = match (record.holders.is_empty(), &record.done) {
             (false, _) => LockState::Held,
             (true, Some(_)) => LockState::Done,
@@ -231,7 +233,11 @@ impl LockInfo {
             waiters: record.waiters.iter().map(waiter).collect(),
             payload: record.payload.clone(),
             done: record.done.clone().map(Into::into),
-            history: record.history.iter().map(|tenure| PastHolder::of(tenure)).collect(),
+            history: record
+                .history
+                .iter()
+                .map(|tenure| PastHolder::from_history_entry(tenure))
+                .collect(),
             last_modified: last_modified.map(Into::into),
             ..Self::absent(name)
         }
@@ -278,8 +284,8 @@ impl Error {
     }
 }
 
-impl From<record::Done> for Completed {
-    fn from(done: record::Done) -> Self {
+impl From<record::OnceResult> for Completed {
+    fn from(done: record::OnceResult) -> Self {
         let (result, result_missing) = match done.result {
             StoredResult::Value(value) => (Some(value), None),
             StoredResult::Missing(why) => (None, Some(why)),
@@ -296,7 +302,7 @@ impl From<record::Done> for Completed {
     }
 }
 
-fn holder(record: &Record, lease: &record::Lease, age: Option<Duration>) -> HolderInfo {
+fn holder(record: &Record, lease: &record::HolderEntry, age: Option<Duration>) -> HolderInfo {
     HolderInfo {
         id: lease.id,
         token: lease.token,
@@ -340,7 +346,7 @@ mod tests {
         let record = Record::decode_of(Kind::Lock, &body).expect("is a lock");
         let stored: serde_json::Value = serde_json::from_slice(&body).expect("is JSON");
         let now = record.holders[0].renewed_at;
-        let read = StoreNow { at_least: now, at_most: now, at: BootTime::default() };
+        let read = StoreTimeBounds { at_least: now, at_most: now, at: BootTime::default() };
         let info = LockInfo::of_record("a", &record, Some(now), Some(read)).to_json();
         let mut info: serde_json::Value = serde_json::from_str(&info).expect("is JSON");
         let holder = info["holders"][0].as_object_mut().expect("is there");

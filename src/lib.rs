@@ -100,15 +100,20 @@ mod blocking;
 mod driver;
 pub mod fencing;
 mod inspect;
+#[cfg(feature = "__internals")]
+#[doc(hidden)]
+pub mod internals;
 mod lease;
 mod lease_store;
-// For the model checker.
-#[doc(hidden)]
-pub mod machine;
+// The items of `machine`, `protocol` and `record` are `pub` so that `internals` can export them.
+#[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
+mod machine;
 mod primitives;
-pub mod protocol;
+#[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
+mod protocol;
 mod quorum;
-pub mod record;
+#[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
+mod record;
 mod runtime;
 mod storage;
 mod store;
@@ -138,14 +143,10 @@ pub use primitives::shards::{Member, Shard, ShardWorker, Shards};
 pub use primitives::{election, once};
 pub use quorum::{Quorum, QuorumInfo, QuorumLock, QuorumMember};
 pub use record::escape::escape;
-pub use record::{PastHolder, Payload};
+pub use record::{EndReason, Kind, Mode, PastHolder, Payload};
 pub use runtime::clock;
 pub use runtime::tasks::TaskRuntime;
 pub use storage::conditional_store::{ConditionalStore, StoredObject};
-// For the fuzz targets.
-#[cfg(feature = "__http")]
-#[doc(hidden)]
-pub use storage::cloud::connector::date_of;
 pub use storage::diagnosis;
 pub use store::{Store, StoreBuilder, open};
 pub use types::error::{Error, ErrorKind, Result};

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
-use leaselock::record::{Kind, Mode};
 use leaselock::{HolderInfo, LockInfo, LockState, Owner, QuorumInfo, WaiterInfo};
+use leaselock::{Kind, Mode};
 use nix::unistd::{User, gethostname, getuid};
 use unicode_width::UnicodeWidthStr;
 

@@ -39,7 +39,13 @@ fn table(info: &LockInfo) -> String {
         let held = past.to.duration_since(past.from).unwrap_or_default();
         let by = past.by.iter().map(|by| format!("by {by}"));
         let details = by.chain(past.reason.clone()).collect::<Vec<_>>().join(": ");
-        lines.push(row(past.from, held, &past.ended, past.token, &holder(&past.owner, &details)));
+        lines.push(row(
+            past.from,
+            held,
+            past.ended.as_str(),
+            past.token,
+            &holder(&past.owner, &details),
+        ));
     }
     for present in &info.holders {
         let (from, state) = (present.acquired_at, info.state.to_string());

@@ -256,7 +256,7 @@ impl Holder<'_> {
         match &status.phase {
             phase if *phase == before.phase => {}
             LeasePhase::Held => self.pipes.send(json!({ "event": "recovered" })),
-            _ => self.warn("at_risk", status.trouble.as_deref().unwrap_or("a renewal is late")),
+            _ => self.warn("at_risk", status.last_error.as_deref().unwrap_or("a renewal is late")),
         }
     }
 
@@ -321,7 +321,7 @@ impl Holder<'_> {
     }
 
     fn report_loss(&mut self, reason: &LossReason) {
-        self.send_lost(reason.word(), &format!("the lease was lost: {reason}"));
+        self.send_lost(reason.as_str(), &format!("the lease was lost: {reason}"));
     }
 
     fn report_abandonment(&mut self, cause: &str) {

@@ -32,7 +32,7 @@ fn yields(after: Duration, wanted: BoxFuture<'static, ()>) -> BoxFuture<'static,
 /// How the hold before this one ended.
 fn previous(held: &HeldGuard) -> [(&'static str, Option<OsString>); 3] {
     let past = held.previous();
-    let ended = past.as_ref().map_or("none", |past| &past.ended);
+    let ended = past.as_ref().map_or("none", |past| past.ended.as_str());
     [
         ("LEASELOCK_PREVIOUS", Some(ended.into())),
         ("LEASELOCK_PREVIOUS_TOKEN", past.as_ref().map(|past| past.token.to_string().into())),

@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal};
 
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use leaselock::record::Kind;
+use leaselock::Kind;
 use leaselock::{LockInfo, LockState, Store};
 use rustix::termios::tcgetwinsize;
 

@@ -3,7 +3,7 @@
 use std::env;
 use std::ffi::OsString;
 
-use leaselock::record::Mode;
+use leaselock::Mode;
 use leaselock::{FencingToken, HolderInfo, LockInfo, LockState};
 use nix::unistd::getppid;
 

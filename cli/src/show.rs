@@ -1,7 +1,7 @@
 //! `leaselock show`: all about one lock.
 
+use leaselock::Kind;
 use leaselock::once::Completed;
-use leaselock::record::Kind;
 use leaselock::{HolderInfo, LockInfo, LockState, PastHolder, Store, WaiterInfo};
 
 use crate::args::{GlobalArgs, ShowArgs};
@@ -165,7 +165,7 @@ fn past_holder_line(past: &PastHolder) -> String {
         past.token,
         display::owner(&past.owner),
         display::duration(past.to.duration_since(past.from).unwrap_or_default()),
-        display::printable(&past.ended),
+        display::printable(past.ended.as_str()),
     );
     if let Some(by) = &past.by {
         text.push_str(&format!(" by {}", display::printable(by)));

@@ -381,5 +381,5 @@ fn is_overdue(status: &LeaseStatus) -> bool {
 
 fn trouble(status: &LeaseStatus) -> String {
     let usual = "the store has not confirmed a renewal in time";
-    secrets::redact(status.trouble.as_deref().unwrap_or(usual))
+    secrets::redact(status.last_error.as_deref().unwrap_or(usual))
 }

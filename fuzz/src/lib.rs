@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use leaselock::ErrorKind;
-use leaselock::date_of;
-use leaselock::record::key::{key_of, record_name};
-use leaselock::record::{Kind, Record};
+use leaselock::internals::date_of;
+use leaselock::internals::record::key::{key_of, record_name};
+use leaselock::internals::record::{Kind, Record};
 use object_store::path::Path;
 use url::Url;
 

@@ -46,7 +46,7 @@ pub(crate) fn exception(class: &str, message: &str) -> PyErr {
 }
 
 fn with_reason(raised: PyErr, reason: &LossReason) -> PyErr {
-    with_attribute(raised, "reason", |py| reason.word().into_py_any(py))
+    with_attribute(raised, "reason", |py| reason.as_str().into_py_any(py))
 }
 
 /// Sets an attribute of the exception. Python pickles it with the exception.

@@ -7,13 +7,13 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::sync::{Semaphore, oneshot, watch};
 
-use crate::driver::session_handle::OwnSessions;
+use crate::driver::sessions::OwnSessions;
 use crate::driver::timer::Timer;
 use crate::driver::{Attached, RecordHandle, Slot, SlotState};
-use crate::lease::guard::{Command, Exit, LeaseWriter, LockGuard, ReleaseOutcome};
+use crate::lease::guard::{GuardCommand, LeaseBackend, LockGuard, ReleaseKind, ReleaseOutcome};
 use crate::lease::options::{LeaseConfig, LockOptions};
 use crate::lease::state::LeaseState;
-use crate::machine::{Local, StoreFacts};
+use crate::machine::{RecordMachine, StoreProfile};
 use crate::record::{Kind, key};
 use crate::runtime::clock::timeout;
 use crate::runtime::mutex::Mutex;
@@ -35,12 +35,12 @@ pub(crate) struct Client {
     pub(crate) store: Arc<RecordStore>,
     pub(crate) url: String,
     /// Starts tasks that no shutdown waits for.
-    pub(crate) untracked: Tasks,
+    pub(crate) detached_tasks: Tasks,
     /// The guards in their order, for a shutdown. Some of them may have ended.
     guards: Mutex<Vec<ListedGuard>>,
     closing: watch::Sender<bool>,
     /// Each task that a shutdown waits for has a receiver.
-    running: watch::Sender<()>,
+    shutdown_token: watch::Sender<()>,
     /// Whether the writes of other processes on this host wake its waiters.
     pub(super) has_bell: bool,
     /// Whether it hands leases to other processes of this host, and takes theirs.
@@ -51,7 +51,7 @@ pub(crate) struct Client {
     pub(super) releases: Semaphore,
     pub(super) ticket_rights: Mutex<TicketRights>,
     /// The last options, checked. Thousands of calls and guards usually have the same.
-    terms: Mutex<Option<(LockOptions, Arc<LeaseConfig>)>>,
+    lease_config: Mutex<Option<(LockOptions, Arc<LeaseConfig>)>>,
 }
 
 #[derive(Debug, Default)]
@@ -72,7 +72,7 @@ pub(super) enum TicketRights {
     Denied,
 }
 
-type ListedGuard = (Kind, Weak<LeaseState>, Weak<dyn LeaseWriter>);
+type ListedGuard = (Kind, Weak<LeaseState>, Weak<dyn LeaseBackend>);
 
 /// The result of a shutdown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -96,10 +96,10 @@ impl Client {
         Self {
             store: Arc::new(store),
             url,
-            untracked: tasks,
+            detached_tasks: tasks,
             guards: Mutex::default(),
             closing: watch::Sender::default(),
-            running: watch::Sender::default(),
+            shutdown_token: watch::Sender::default(),
             has_bell,
             has_host_handoff,
             records: Mutex::default(),
@@ -107,7 +107,7 @@ impl Client {
             sessions: OwnSessions::default(),
             releases: Semaphore::new(RELEASES_AT_ONCE),
             ticket_rights: Mutex::default(),
-            terms: Mutex::default(),
+            lease_config: Mutex::default(),
         }
     }
 
@@ -130,7 +130,7 @@ impl Client {
         }
         *last_number += 1;
         let name = Arc::from(name);
-        let open = Box::new((Local::new(Arc::clone(&name)), Attached::default()));
+        let open = Box::new((RecordMachine::new(Arc::clone(&name)), Attached::default()));
         let slot = Arc::new(Slot {
             number: *last_number,
             name,
@@ -156,19 +156,19 @@ impl Client {
     /// # Errors
     /// As [`LockOptions::check`].
     pub(super) fn terms(&self, options: &LockOptions) -> Result<Arc<LeaseConfig>> {
-        let mut last = self.terms.lock();
+        let mut last = self.lease_config.lock();
         match &*last {
             Some((same, terms)) if same == options => Ok(Arc::clone(terms)),
             _ => Ok(Arc::clone(&last.insert((options.clone(), options.check()?.into())).1)),
         }
     }
 
-    pub(super) fn facts(&self) -> StoreFacts {
-        StoreFacts {
+    pub(super) fn facts(&self) -> StoreProfile {
+        StoreProfile {
             round_trip: self.store.round_trip(),
             write_time: self.store.write_time(),
             margin: self.store.time_margin(),
-            is_known_fit: self.store.is_known_fit(),
+            is_verified: self.store.is_verified(),
             has_ticket_objects: *self.ticket_rights.lock() != TicketRights::Denied,
             has_host_handoff: self.has_host_handoff,
         }
@@ -176,13 +176,13 @@ impl Client {
 
     /// Starts a task that a shutdown waits for.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.untracked.spawn(self.counted(task));
+        self.detached_tasks.spawn(self.counted(task));
     }
 
     /// Like [`spawn`](Self::spawn), but runs the task on this thread up to its first wait: for a caller that
     /// waits for the result.
     pub(crate) fn spawn_inline(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.untracked.spawn_inline(self.counted(task));
+        self.detached_tasks.spawn_inline(self.counted(task));
     }
 
     fn counted<F: Future<Output = ()>>(&self, task: F) -> impl Future<Output = ()> + use<F> {
@@ -209,7 +209,7 @@ impl Client {
 
     /// Keeps a shutdown waiting until the result is dropped.
     pub(crate) fn running(&self) -> watch::Receiver<()> {
-        self.running.subscribe()
+        self.shutdown_token.subscribe()
     }
 
     /// As [`call`](Self::call), for work that only reads and waits. A shutdown drops it, and so does the caller.
@@ -246,7 +246,7 @@ impl Client {
         &self,
         kind: Kind,
         state: Arc<LeaseState>,
-        writer: Arc<dyn LeaseWriter>,
+        writer: Arc<dyn LeaseBackend>,
     ) -> LockGuard {
         let guards = &mut *self.guards.lock();
         if guards.len() == guards.capacity() {
@@ -254,7 +254,7 @@ impl Client {
             guards.reserve(guards.len());
         }
         guards.push((kind, Arc::downgrade(&state), Arc::downgrade(&writer)));
-        LockGuard { state, writer }
+        LockGuard { state, backend: writer }
     }
 
     /// Lets the records of the lost guards under `session` remove their entries (hazard H36).
@@ -287,10 +287,10 @@ impl Client {
             let Some((state, writer)) = state.zip(writer.upgrade()) else { continue };
             if state.begin_release() == Ok(true) {
                 let (done, answer) = oneshot::channel();
-                writer.submit(Command::Exit(Exit::Release, Some(done)), false);
+                writer.submit(GuardCommand::Release(ReleaseKind::Release, Some(done)), false);
                 answers.push(answer);
-            } else if state.stop_broken() {
-                writer.submit(Command::Exit(Exit::Release, None), false);
+            } else if state.acknowledge_break() {
+                writer.submit(GuardCommand::Release(ReleaseKind::Release, None), false);
             }
         }
         let outcomes = join_all(answers).await;
@@ -305,17 +305,17 @@ impl Client {
             self.records.lock().slots.iter().flat_map(HashMap::values).cloned().collect();
         slots.sort_unstable_by_key(|slot| slot.number);
         for slot in slots {
-            RecordHandle { client: Arc::clone(&self), slot }.update(false, |it| it.refuse_calls());
+            RecordHandle { client: Arc::clone(&self), slot }.drive(false, |it| it.refuse_calls());
         }
         let (send, report) = oneshot::channel();
-        self.untracked.clone().spawn(async move {
+        self.detached_tasks.clone().spawn(async move {
             let mut report = ShutdownReport::default();
             let released = async {
                 // Sessions come last, because locks are held under them, and do not count.
                 report = self.release_all(|kind, _| kind != Kind::Session).await;
                 self.release_all(|kind, _| kind == Kind::Session).await;
                 // Guards that were dropped before may still release their locks.
-                self.running.closed().await;
+                self.shutdown_token.closed().await;
             };
             if let Err(late) = timeout(&*self.store.clock, SHUTDOWN_TIMEOUT, released).await {
                 tracing::warn!(%late, "the store was shut down with writes under way");

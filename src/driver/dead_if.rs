@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 
-use crate::driver::{AcquireOutcome, AcquireRequest};
+use crate::driver::{AcquireOutcome, LockTarget};
 use crate::inspect::HolderInfo;
-use crate::machine::{Edit, Known, LeaseConfig, Wait};
+use crate::machine::{LeaseConfig, Snapshot, Update, Wait};
 use crate::protocol::expiry::session;
 use crate::protocol::lock::{break_lease, may_be_declared_dead};
-use crate::record::BreakMark;
+use crate::record::PendingBreak;
 use crate::runtime::clock::timeout;
 use crate::types::error::Result;
 use crate::types::holder::Owner;
@@ -31,7 +31,7 @@ impl DeadIf {
     /// Asks while the call waits. A call that does not wait is repeated after one round of questions.
     pub(super) async fn beside(
         &self,
-        target: &AcquireRequest,
+        target: &LockTarget,
         terms: Arc<LeaseConfig>,
         wait: Wait,
     ) -> Result<AcquireOutcome> {
@@ -39,18 +39,18 @@ impl DeadIf {
         let outcome = tokio::select! {
             biased;
             outcome = call.reply() => outcome?,
-            never = self.keep_asking(target, waiter, wait), if wait != Wait::No => match never {},
+            never = self.keep_asking(target, waiter, wait), if wait != Wait::Try => match never {},
         };
-        let (AcquireOutcome::Outside(..), Wait::No) = (&outcome, wait) else { return Ok(outcome) };
+        let (AcquireOutcome::Busy(..), Wait::Try) = (&outcome, wait) else { return Ok(outcome) };
         self.ask(target, waiter).await?;
         target.new_call(terms, wait)?.reply().await
     }
 
-    async fn keep_asking(&self, target: &AcquireRequest, waiter: &Owner, wait: Wait) -> Infallible {
+    async fn keep_asking(&self, target: &LockTarget, waiter: &Owner, wait: Wait) -> Infallible {
         let clock = &target.client.store.clock;
         let now = clock.now().boot;
         // A short wait has its first question halfway.
-        let mut pause = wait.cut(now.plus(PAUSE.0 * 2)).since(now) / 2;
+        let mut pause = wait.clamp_to_deadline(now.plus(PAUSE.0 * 2)).since(now) / 2;
         loop {
             clock.sleep_until(clock.now().boot.plus(pause)).await;
             pause = (pause * 2).clamp(PAUSE.0, PAUSE.1);
@@ -61,8 +61,8 @@ impl DeadIf {
     }
 
     /// Asks about the holders that the call has seen last, so a question costs no request.
-    async fn ask(&self, target: &AcquireRequest, waiter: &Owner) -> Result<()> {
-        let (known, clock) = (target.record()?.known(), &*target.client.store.clock);
+    async fn ask(&self, target: &LockTarget, waiter: &Owner) -> Result<()> {
+        let (known, clock) = (target.record()?.snapshot(), &*target.client.store.clock);
         let Some(record) = &known.record else { return Ok(()) };
         for (lease, holder) in record.holders.iter().zip(known.info(&target.name).holders) {
             if !may_be_declared_dead(record, lease) {
@@ -76,21 +76,21 @@ impl DeadIf {
     }
 }
 
-async fn force_release(target: &AcquireRequest, dead: HolderInfo, waiter: &Owner) -> Result<()> {
+async fn force_release(target: &LockTarget, dead: HolderInfo, waiter: &Owner) -> Result<()> {
     let (by, reason) = (Some(waiter.to_string()), Some("found dead".to_owned()));
-    let marks = [BreakMark { id: dead.id, by, reason }];
+    let marks = [PendingBreak { id: dead.id, by, reason }];
     // Hazard H48: after a wrong answer, a holder under a session learns of its loss only there.
     if let Some(session) = dead.session {
         let marks = marks.clone();
-        let tell = move |known: &Known, _| {
+        let tell = move |known: &Snapshot, _| {
             let open = known.record.as_ref().filter(|record| !record.holders.is_empty());
-            Ok(open.and_then(|record| session::tell(record, &marks)))
+            Ok(open.and_then(|record| session::add_breaks(record, &marks)))
         };
-        target.client.session_record(session)?.edit(Edit::UNHURRIED, tell).await?;
+        target.client.session_record(session)?.update(Update::DEFAULT, tell).await?;
     }
-    let released = target.rewrite(Edit::UNHURRIED, move |found, now| {
+    let released = target.rewrite(Update::DEFAULT, move |found, now| {
         // Hazard H54: a hand-off to another process, a `resume` and a minimum hold all begin with a renewal.
-        let renewals = found.and_then(|found| Some(found.lease(dead.id)?.renewals));
+        let renewals = found.and_then(|found| Some(found.entry(dead.id)?.renewals));
         let unchanged = found.filter(|_| renewals == Some(dead.renewals));
         Ok(unchanged.map(|found| break_lease(found, &marks, |_| true, now)))
     });

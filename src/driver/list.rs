@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 
 use crate::driver::client::Client;
 use crate::inspect::{LockInfo, LockState};
-use crate::lease::options::UNHURRIED;
+use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
 use crate::record::{Kind, key};
 use crate::storage::RecordStore;
 use crate::types::error::{Error, ErrorKind, Result, shut_down};
@@ -101,13 +101,13 @@ impl Client {
 
 pub(crate) async fn read(store: Arc<RecordStore>, listed: Listed) -> Result<LockInfo> {
     let (name, key) = listed?;
-    let read = store.read(&key, None, false, UNHURRIED).await?;
-    if let Some(damage) = read.damage {
+    let read = store.read(&key, None, false, DEFAULT_REQUEST_TIMEOUT).await?;
+    if let Some(damage) = read.corruption {
         let (state, problem) = (LockState::Unreadable, Some(damage.0.to_string()));
         return Ok(LockInfo { name, state, problem, ..LockInfo::default() });
     }
     let Some(record) = read.record else { return Ok(LockInfo::absent(&name)) };
-    let now = store.time_for_free(read.now, UNHURRIED).await;
+    let now = store.time_without_request(read.now, DEFAULT_REQUEST_TIMEOUT).await;
     Ok(LockInfo::judged(&name, &record, read.last_modified, now, &store))
 }
 

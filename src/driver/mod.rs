@@ -5,16 +5,16 @@
 //!
 //! **Invariant.** No request is sent, no task runs and no guard is dropped while a record is locked.
 
-mod call;
+mod acquire;
 pub(crate) mod client;
 pub(crate) mod dead_if;
-pub(crate) mod edit;
+mod events;
+mod execute;
 pub(crate) mod host;
 pub(crate) mod list;
-mod notices;
-mod requests;
-pub(crate) mod session_handle;
+pub(crate) mod sessions;
 mod timer;
+pub(crate) mod update;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,19 +24,19 @@ use std::time::Duration;
 use object_store::path::Path;
 use tokio::sync::{oneshot, watch};
 
-pub(crate) use crate::driver::call::{AcquireOutcome, AcquireRequest, waiting_methods};
+pub(crate) use crate::driver::acquire::{AcquireOutcome, LockTarget, waiting_methods};
 use crate::driver::client::Client;
+use crate::driver::events::Caller;
+pub(crate) use crate::driver::execute::{fetch_store_time, initial_token};
 use crate::driver::host::{HostTurns, Listener};
-use crate::driver::notices::Caller;
-pub(crate) use crate::driver::requests::{ask_time, token_start};
-use crate::driver::session_handle::SessionHandle;
+use crate::driver::sessions::SessionHandle;
 use crate::lease::options::LeaseConfig;
 use crate::lease::state::{LeaseState, LossReason};
 use crate::machine::{
-    Call, Demand, Known, Local, Moment, NEVER, Number, PackedLocal, Step, StoreFacts, Surroundings,
-    Wait,
+    AcquireRequest, Action, Context, Environment, HostWaiters, IdleMachine, NEVER, OpId,
+    RecordMachine, Snapshot, StoreProfile, Wait,
 };
-use crate::record::{Lease, Record, Ticket};
+use crate::record::{HolderEntry, Record, Ticket};
 use crate::runtime::clock::{BootTime, ClockReading};
 use crate::runtime::mutex::Mutex;
 use crate::runtime::rng::Randomness;
@@ -65,19 +65,19 @@ struct Slot {
 
 #[derive(Default)]
 enum SlotState {
-    Open(Box<(Local, Attached)>),
+    Open(Box<(RecordMachine, Attached)>),
     /// With its only guard and its session.
-    Packed(Box<(PackedLocal, NumberedGuard, Arc<SessionHandle>)>),
+    Packed(Box<(IdleMachine, NumberedGuard, Arc<SessionHandle>)>),
     #[default]
     Stopped,
 }
 
-type NumberedGuard = (Number, Arc<LeaseState>);
+type NumberedGuard = (OpId, Arc<LeaseState>);
 
 /// What stands behind the numbers and ids of a machine.
 #[derive(Default)]
 struct Attached {
-    callers: BTreeMap<Number, Caller>,
+    callers: BTreeMap<OpId, Caller>,
     guards: Vec<NumberedGuard>,
     /// Open while calls or entries need them.
     sessions: Vec<Arc<SessionHandle>>,
@@ -91,14 +91,14 @@ struct Attached {
     alarm: Option<BootTime>,
 }
 
-/// A locked record. [`notices`] has its methods for callers and guards, and [`host`] those for other processes.
+/// A locked record. [`events`] has its methods for callers and guards, and [`host`] those for other processes.
 struct Locked<'a> {
-    local: &'a mut Local,
+    local: &'a mut RecordMachine,
     process: Process<'a>,
     now: ClockReading,
     /// Whether the news cannot change the next step.
     is_unchanged: bool,
-    steps: Vec<Step>,
+    steps: Vec<Action>,
     /// What has to happen after the unlock.
     later: Vec<Box<dyn FnOnce()>>,
 }
@@ -113,35 +113,35 @@ impl RecordHandle {
     /// Gives the machine a call, which may continue a `resumed` lease. `None` if the store or the record has stopped.
     fn add_call(
         &self,
-        call: Call,
+        call: AcquireRequest,
         session: Option<&Arc<SessionHandle>>,
-        resumed: Option<&Lease>,
+        resumed: Option<&HolderEntry>,
         caller: Caller,
-    ) -> Option<Number> {
-        self.update(true, |Locked { local, process, now, is_unchanged, .. }| {
+    ) -> Option<OpId> {
+        self.drive(true, |Locked { local, process, now, is_unchanged, .. }| {
             // A shutdown that begins after this check finds the call.
             self.client.ensure_open().ok()?;
             session.into_iter().for_each(|session| process.attached.keep(session));
             let is_patient = call.wait == Wait::Forever;
             let number = match resumed {
-                None => local.want(call, &Moment { now: *now, process, wake: None }),
+                None => local.acquire(call, &Context { now: *now, env: process, wake: None }),
                 Some(lease) => local.resume(call, lease),
             };
-            *is_unchanged = is_patient && local.is_behind_another_call(number);
+            *is_unchanged = is_patient && local.is_queued_behind_another(number);
             process.attached.callers.insert(number, caller);
             Some(number)
         })?
     }
 
     /// Gives the machine some news, and starts its next steps. With `here`, they begin on this thread.
-    fn update<T>(&self, here: bool, news: impl FnOnce(&mut Locked<'_>) -> T) -> Option<T> {
+    fn drive<T>(&self, here: bool, news: impl FnOnce(&mut Locked<'_>) -> T) -> Option<T> {
         let (output, steps) = self.decide(news)?;
         steps.into_iter().for_each(|step| self.start(step, here));
         Some(output)
     }
 
     /// Gives the machine some news, and returns its next steps. `None` if the record has stopped.
-    fn decide<T>(&self, news: impl FnOnce(&mut Locked<'_>) -> T) -> Option<(T, Vec<Step>)> {
+    fn decide<T>(&self, news: impl FnOnce(&mut Locked<'_>) -> T) -> Option<(T, Vec<Action>)> {
         let mut state = self.slot.state.lock();
         let Some(now) = despite_panics(|| self.client.store.clock.now()) else {
             drop(state);
@@ -173,8 +173,8 @@ impl RecordHandle {
     }
 
     /// What the store has last said of the record.
-    pub(crate) fn known(&self) -> Known {
-        self.update(false, |locked| locked.local.known().clone()).unwrap_or_default()
+    pub(crate) fn snapshot(&self) -> Snapshot {
+        self.drive(false, |locked| locked.local.known().clone()).unwrap_or_default()
     }
 
     /// Ends all calls and leases, because no task can run. A lease that nothing renews must not seem held.
@@ -184,13 +184,13 @@ impl RecordHandle {
         self.client.forget(&self.slot);
         self.client.timer.set(self, attached.alarm, None);
         for (_, state) in &attached.guards {
-            unless_it_panics(|| state.end(LossReason::KeeperStopped));
+            unless_it_panics(|| state.end(LossReason::DriverStopped));
         }
     }
 }
 
 impl SlotState {
-    fn open(&mut self, name: &Arc<str>, now: BootTime) -> Option<&mut (Local, Attached)> {
+    fn open(&mut self, name: &Arc<str>, now: BootTime) -> Option<&mut (RecordMachine, Attached)> {
         *self = match std::mem::take(self) {
             Self::Packed(packed) => {
                 let (local, guard, session) = *packed;
@@ -220,8 +220,8 @@ impl SlotState {
 
 impl Locked<'_> {
     /// Calls the machine.
-    fn with<T>(&mut self, call: impl FnOnce(&mut Local, &mut Moment<'_>) -> T) -> T {
-        call(self.local, &mut Moment { now: self.now, process: &mut self.process, wake: None })
+    fn with<T>(&mut self, call: impl FnOnce(&mut RecordMachine, &mut Context<'_>) -> T) -> T {
+        call(self.local, &mut Context { now: self.now, env: &mut self.process, wake: None })
     }
 
     fn later(&mut self, action: impl FnOnce() + 'static) {
@@ -238,10 +238,10 @@ impl Locked<'_> {
             self.take_host_turns();
             // If the bell is open before the next request, the calls need no further read for it.
             self.listen();
-            let (step, wake) = self.with(|local, moment| (local.next(moment), moment.wake));
+            let (step, wake) = self.with(|local, moment| (local.poll_action(moment), moment.wake));
             let is_done = step.is_none() && wake.is_none_or(|wake| wake > self.now.boot);
             match step {
-                Some(Step::CreateTicket(ticket, limit)) => self.create_ticket(ticket, limit),
+                Some(Action::CreateTicket(ticket, limit)) => self.create_ticket(ticket, limit),
                 step => self.steps.extend(step),
             }
             self.deliver();
@@ -265,7 +265,7 @@ impl Locked<'_> {
         let Process { record, attached } = &mut self.process;
         let guards = attached.guards.iter().filter(|(_, state)| state.changes_by_time());
         // A call must learn that its runtime or a session has ended. The timer checks all its records.
-        let calls = self.local.has_calls().then_some(NEVER);
+        let calls = self.local.has_acquisitions().then_some(NEVER);
         let next = guards.map(|(_, state)| state.next_event()).chain(wake).chain(calls).min();
         let is_early_enough =
             attached.alarm.is_some_and(|at| self.now.boot < at && Some(at) <= next);
@@ -281,7 +281,9 @@ impl Locked<'_> {
     /// Drops what the machine no longer needs.
     fn tidy(&mut self) {
         let Process { record, attached } = &mut self.process;
-        while let Some(unused) = attached.sessions.iter().position(|it| !self.local.uses(it.id)) {
+        while let Some(unused) =
+            attached.sessions.iter().position(|it| !self.local.uses_session(it.id))
+        {
             let session = attached.sessions.swap_remove(unused);
             self.later.push(Box::new(move || drop(session)));
         }
@@ -289,7 +291,7 @@ impl Locked<'_> {
             // Frees its memory: there may be thousands of records.
             attached.callers = BTreeMap::new();
         }
-        if self.local.has_last_writes() {
+        if self.local.has_unflushed_writes() {
             attached.running.get_or_insert_with(|| record.client.running());
         } else if let Some(running) = attached.running.take() {
             self.later(move || drop(running));
@@ -298,7 +300,7 @@ impl Locked<'_> {
 }
 
 impl Attached {
-    fn guard(&self, guard: Number) -> Option<&Arc<LeaseState>> {
+    fn guard(&self, guard: OpId) -> Option<&Arc<LeaseState>> {
         self.guards.iter().find(|(number, _)| *number == guard).map(|(_, state)| state)
     }
 
@@ -313,18 +315,18 @@ impl Attached {
     }
 }
 
-impl Surroundings for Process<'_> {
+impl Environment for Process<'_> {
     fn rng(&self) -> &dyn Randomness {
         &*self.record.client.store.rng
     }
 
-    fn store(&self) -> StoreFacts {
+    fn store(&self) -> StoreProfile {
         self.record.client.facts()
     }
 
-    fn loss(&self, guard: Number) -> Option<LossReason> {
+    fn loss(&self, guard: OpId) -> Option<LossReason> {
         let state = self.attached.guard(guard)?;
-        state.apply_clock();
+        state.refresh();
         state.loss()
     }
 
@@ -332,7 +334,7 @@ impl Surroundings for Process<'_> {
         let state = self.record.client.sessions.state(session)?;
         state
             .is_held()
-            .then(|| state.last_write())
+            .then(|| state.write_deadline())
             .or_else(|| state.is_live().then(BootTime::default))
     }
 
@@ -342,11 +344,16 @@ impl Surroundings for Process<'_> {
         session.state.is_held().then_some(session.id)
     }
 
-    fn demand(&self, terms: &LeaseConfig, now: BootTime) -> Demand {
-        self.attached.host.as_ref().map_or(Demand::None, |host| host.demand(terms, now))
+    fn host_waiters(&self, terms: &LeaseConfig, now: BootTime) -> HostWaiters {
+        self.attached.host.as_ref().map_or(HostWaiters::None, |host| host.demand(terms, now))
     }
 
-    fn edit(&mut self, edit: Number, known: &Known, now: ClockReading) -> Result<Option<Record>> {
+    fn apply_update(
+        &mut self,
+        edit: OpId,
+        known: &Snapshot,
+        now: ClockReading,
+    ) -> Result<Option<Record>> {
         match self.attached.callers.get_mut(&edit) {
             Some(Caller::Edit(decide, _)) => decide(known, now.wall),
             _ => Ok(None),

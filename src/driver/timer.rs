@@ -53,7 +53,7 @@ impl Timer {
 /// Starts the task, which runs until no alarm is left.
 pub(super) fn start(client: Arc<Client>) {
     let mut task = TimerTask { client: Arc::clone(&client), next_check: None, has_ended: false };
-    client.untracked.spawn(async move {
+    client.detached_tasks.spawn(async move {
         let mut panics = 0;
         while panics < MOST_PANICS && !task.has_ended {
             let rung = AssertUnwindSafe(task.ring()).catch_unwind().await;
@@ -84,7 +84,7 @@ impl TimerTask {
             .map(|(_, it)| it.clone())
             .collect();
         for record in due {
-            record.update(false, |_| {});
+            record.drive(false, |_| {});
         }
         let wakes = {
             let mut alarms = timer.alarms.lock();

@@ -265,10 +265,10 @@ impl<'a> FencedCall<'a> {
             let message = format!("{path} belongs to leaselock: a lock's record, or scratch");
             return Err(Error::new(ErrorKind::InvalidName, message));
         }
-        if store.is_known_fit_for_objects() {
+        if store.is_verified_for_objects() {
             return Ok(call);
         }
-        objects.run(async move { store.ensure_fit_for_objects().await }).await?;
+        objects.run(async move { store.ensure_verified_for_objects().await }).await?;
         // The timeout begins after the check.
         Ok(Self::new(objects, path))
     }
@@ -289,8 +289,9 @@ impl<'a> FencedCall<'a> {
     ) -> Result<WriteOutcome<ConflictingObject>> {
         let (store, path) = (Arc::clone(&self.objects.store), self.key.clone());
         let (expected, retry, pad) = (expected.cloned(), self.retry, self.pad);
-        let work =
-            async move { Ok(store.swap_object(&path, expected.as_ref(), &new, pad, retry).await) };
+        let work = async move {
+            Ok(store.compare_and_swap_object(&path, expected.as_ref(), &new, pad, retry).await)
+        };
         self.objects.run(work).await
     }
 

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::oneshot;
 
 use crate::lease::state::{LeasePhase, LeaseState, LeaseWatch, LossReason};
-use crate::protocol::once::Finish;
+use crate::protocol::once::Completion;
 use crate::record::{Explanation, PastHolder, Payload};
 use crate::types::error::{Error, ErrorKind, Result, shut_down};
 use crate::types::holder::HolderId;
@@ -40,7 +40,7 @@ use crate::types::token::FencingToken;
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct LockGuard {
     pub(crate) state: Arc<LeaseState>,
-    pub(crate) writer: Arc<dyn LeaseWriter>,
+    pub(crate) backend: Arc<dyn LeaseBackend>,
 }
 
 impl fmt::Debug for LockGuard {
@@ -67,7 +67,7 @@ pub enum ReleaseOutcome {
 /// What a guard asks for while it holds the lock.
 #[derive(Clone, Debug, PartialEq)]
 #[doc(hidden)]
-pub enum Order {
+pub enum LeaseOp {
     /// A renewal, with a new payload or without.
     Renew(Option<Box<Payload>>),
     /// The proof that the entry is on record.
@@ -81,7 +81,7 @@ pub enum Order {
 /// The last order of a guard.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[doc(hidden)]
-pub enum Exit {
+pub enum ReleaseKind {
     #[default]
     Release,
     /// A release that tells the history why it happened.
@@ -89,10 +89,10 @@ pub enum Exit {
     /// A release of a guard that no work has used.
     Abandon,
     /// The result of the work replaces the holder.
-    Finish(Box<Finish>),
+    Finish(Box<Completion>),
 }
 
-impl Exit {
+impl ReleaseKind {
     pub(crate) fn explained(explanation: Explanation) -> Self {
         Self::Explained(Box::new(explanation))
     }
@@ -103,16 +103,16 @@ impl Exit {
 }
 
 /// An order of a guard, with the receiver of its result.
-pub(crate) enum Command {
-    Order(Order, oneshot::Sender<Result<()>>),
-    Exit(Exit, Option<oneshot::Sender<Result<ReleaseOutcome>>>),
+pub(crate) enum GuardCommand {
+    Op(LeaseOp, oneshot::Sender<Result<()>>),
+    Release(ReleaseKind, Option<oneshot::Sender<Result<ReleaseOutcome>>>),
 }
 
 /// What writes for a guard: the machine of its record, a quorum, or a worker with shards.
-pub(crate) trait LeaseWriter: fmt::Debug + Send + Sync {
+pub(crate) trait LeaseBackend: fmt::Debug + Send + Sync {
     /// Executes a command. With `here`, the work runs on this thread up to its first wait. The caller needs no
     /// runtime (hazard H15). A writer that has ended drops the command.
-    fn submit(self: Arc<Self>, command: Command, here: bool);
+    fn submit(self: Arc<Self>, command: GuardCommand, here: bool);
 
     /// Learns that the guard was lost, which the guard itself reports only when it is dropped.
     fn handle_loss(&self) {}
@@ -150,7 +150,7 @@ impl LockGuard {
     /// # Errors
     /// As [`run`](Self::run).
     pub fn check(&self) -> Result<()> {
-        if self.is_held() { Ok(()) } else { Err(unheld(self.state.status().phase)) }
+        if self.is_held() { Ok(()) } else { Err(not_held_error(self.state.status().phase)) }
     }
 
     /// The time for which the lock is certainly held without another renewal; zero after its loss.
@@ -172,7 +172,7 @@ impl LockGuard {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn confirm(&self) -> Result<()> {
-        self.order(Order::Confirm).await
+        self.execute(LeaseOp::Confirm).await
     }
 
     /// The hold before this one, and how it [ended](PastHolder::ended). After `expired` or `broken`, the last
@@ -181,7 +181,7 @@ impl LockGuard {
     /// `None` for the first holder, and for a lock that was handed on within this machine, where the last
     /// holder released it.
     pub fn previous(&self) -> Option<PastHolder> {
-        self.state.previous().map(|tenure| PastHolder::of(&tenure))
+        self.state.previous().map(|tenure| PastHolder::from_history_entry(&tenure))
     }
 
     /// Since when another process has waited for the lock, by its wall clock. `None` if none is known to wait.
@@ -199,14 +199,14 @@ impl LockGuard {
     /// # Cancel safety
     /// Cancel safe.
     pub fn wanted(&self) -> impl Future<Output = SystemTime> + Send + 'static {
-        let (mut watch, writer) = (self.watch(), Arc::downgrade(&self.writer));
+        let (mut watch, writer) = (self.watch(), Arc::downgrade(&self.backend));
         async move {
             loop {
                 // The renewals of a session do not read the lock's record.
                 let is_unread = watch.wanted_since().is_none() && watch.is_under_session();
                 if let Some(writer) = writer.upgrade().filter(|_| is_unread) {
                     let (done, answer) = oneshot::channel();
-                    writer.submit(Command::Order(Order::Confirm, done), false);
+                    writer.submit(GuardCommand::Op(LeaseOp::Confirm, done), false);
                     let _ = answer.await;
                 }
                 if let Some(since) = watch.wanted_since() {
@@ -288,7 +288,7 @@ impl LockGuard {
     /// # Cancel safety
     /// Dropping the future does not stop the write, which completes in the background.
     pub async fn renew(&self) -> Result<()> {
-        self.order(Order::Renew(None)).await
+        self.execute(LeaseOp::Renew(None)).await
     }
 
     /// Sets the lock's payload, which others can read. The write also renews the lease.
@@ -299,16 +299,19 @@ impl LockGuard {
     /// # Cancel safety
     /// Dropping the future does not stop the write, which completes in the background.
     pub async fn set_payload(&self, payload: Payload) -> Result<()> {
-        self.order(Order::Renew(Some(Box::new(payload)))).await
+        self.execute(LeaseOp::Renew(Some(Box::new(payload)))).await
     }
 
     /// Begins an order at once. It succeeds only if the lease has outlasted it.
-    pub(crate) fn order(&self, order: Order) -> impl Future<Output = Result<()>> + Send + use<> {
+    pub(crate) fn execute(
+        &self,
+        order: LeaseOp,
+    ) -> impl Future<Output = Result<()>> + Send + use<> {
         let (state, (done, answer)) = (Arc::clone(&self.state), oneshot::channel());
-        Arc::clone(&self.writer).submit(Command::Order(order, done), true);
+        Arc::clone(&self.backend).submit(GuardCommand::Op(order, done), true);
         async move {
             let answer = answer.await;
-            state.apply_clock();
+            state.refresh();
             match (state.loss(), answer) {
                 (None, Ok(answer)) => answer,
                 (loss, _) => Err(lost_or_ended(loss)),
@@ -364,7 +367,7 @@ impl LockGuard {
     /// # Cancel safety
     /// Dropping the future does not stop the release; only its outcome is lost.
     pub async fn release(self) -> Result<ReleaseOutcome> {
-        self.exit(Exit::Release).await
+        self.release_as(ReleaseKind::Release).await
     }
 
     /// As [`release`](Self::release), and notes in the lock's [history](crate::LockInfo::history) why the hold
@@ -377,20 +380,20 @@ impl LockGuard {
     /// # Cancel safety
     /// As [`release`](Self::release).
     pub async fn release_with_reason(self, reason: impl Into<String>) -> Result<ReleaseOutcome> {
-        self.exit(Exit::explained(Explanation::released(reason.into()))).await
+        self.release_as(ReleaseKind::explained(Explanation::released(reason.into()))).await
     }
 
     /// Releases a lock that no work has used. The next holder learns how the hold before this one ended.
     pub(crate) fn abandon(self) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
-        self.exit(Exit::Abandon)
+        self.release_as(ReleaseKind::Abandon)
     }
 
     /// Ends the lease by recording the result of the work.
-    pub(crate) async fn finish(self, finish: Finish) -> Result<()> {
+    pub(crate) async fn finish(self, finish: Completion) -> Result<()> {
         if !self.state.is_live() && self.state.loss().is_none() {
             return Err(shut_down());
         }
-        match self.exit(Exit::Finish(Box::new(finish))).await? {
+        match self.release_as(ReleaseKind::Finish(Box::new(finish))).await? {
             ReleaseOutcome::Released => Ok(()),
             ReleaseOutcome::AlreadyLost(reason) => Err(lost(&reason)),
             ReleaseOutcome::Unconfirmed => {
@@ -401,14 +404,14 @@ impl LockGuard {
     }
 
     /// Ends the lease for this guard, and begins its last write at once. A broken entry needs one too.
-    pub(crate) fn exit(
+    pub(crate) fn release_as(
         &self,
-        exit: Exit,
+        exit: ReleaseKind,
     ) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
         let (begun, (done, answer)) = (self.state.begin_release(), oneshot::channel());
         let records_result = exit.records_result();
-        if begun.is_ok() || self.state.stop_broken() {
-            Arc::clone(&self.writer).submit(Command::Exit(exit, Some(done)), true);
+        if begun.is_ok() || self.state.acknowledge_break() {
+            Arc::clone(&self.backend).submit(GuardCommand::Release(exit, Some(done)), true);
         }
         async move {
             match (begun, answer.await) {
@@ -424,14 +427,15 @@ impl LockGuard {
 impl Drop for LockGuard {
     fn drop(&mut self) {
         let is_first = self.state.is_live() && self.state.begin_release() == Ok(true);
-        if is_first || self.state.stop_broken() {
-            Arc::clone(&self.writer).submit(Command::Exit(Exit::Release, None), false);
+        if is_first || self.state.acknowledge_break() {
+            Arc::clone(&self.backend)
+                .submit(GuardCommand::Release(ReleaseKind::Release, None), false);
         }
     }
 }
 
 /// The error for work whose lease is not held. Only a shutdown or a session releases a guard that is in use.
-pub(crate) fn unheld(phase: LeasePhase) -> Error {
+pub(crate) fn not_held_error(phase: LeasePhase) -> Error {
     match phase {
         LeasePhase::Lost(reason) => lost(&reason),
         LeasePhase::Released => Error::new(

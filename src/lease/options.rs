@@ -12,7 +12,7 @@ use crate::types::holder::{HolderId, Identity, Owner};
 
 pub(crate) const DEFAULT_TTL: Duration = Duration::from_secs(30);
 /// The timeout of a request on which no lease depends.
-pub(crate) const UNHURRIED: Duration = Duration::from_secs(15);
+pub(crate) const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Google Cloud Storage and R2 accept about one write per second and object. Renewals stay well below that,
 /// if the TTL allows.
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
@@ -31,7 +31,7 @@ pub struct LockOptions {
     pub note: Option<String>,
     pub identity: Option<String>,
     pub payload: Option<Payload>,
-    pub manual: bool,
+    pub manual_renewal: bool,
     pub no_store_clock: bool,
     pub no_local_handoff: bool,
     pub no_queue: bool,
@@ -58,9 +58,9 @@ pub struct LeaseConfig {
     pub store_clock: bool,
     pub polling: PollPolicy,
     /// Whether a lease can pass between calls. A payload, a limit or a minimum hold belongs to one holder alone.
-    pub hands_off: bool,
+    pub local_handoff: bool,
     /// Whether a call takes a ticket after a lost race, and then holds under its session.
-    pub queues_early: bool,
+    pub queue_on_contention: bool,
 }
 
 impl LeaseConfig {
@@ -70,8 +70,8 @@ impl LeaseConfig {
     }
 
     /// The longest usual time of one request.
-    pub(crate) fn usual_request(&self) -> Duration {
-        usual_request(self.ttl)
+    pub(crate) fn request_allowance(&self) -> Duration {
+        request_allowance(self.ttl)
     }
 }
 
@@ -81,7 +81,7 @@ pub(crate) fn until_renewal(every: Duration, rng: &dyn Randomness) -> Duration {
 }
 
 /// The longest usual time of one request under a lease of `ttl`.
-pub(crate) fn usual_request(ttl: Duration) -> Duration {
+pub(crate) fn request_allowance(ttl: Duration) -> Duration {
     USUAL_REQUEST.min(ttl / 6)
 }
 
@@ -99,10 +99,10 @@ impl LockOptions {
     pub fn check(&self) -> Result<LeaseConfig> {
         let ttl = self.rounded_ttl().unwrap_or(DEFAULT_TTL);
         within("the TTL", ttl, MIN_TTL, MAX_TTL)?;
-        let usual_request = usual_request(ttl);
+        let request_allowance = request_allowance(ttl);
         let renew_every = self.renew_every.unwrap_or_else(|| default_renewal(ttl));
         let with_jitter = renew_every.saturating_add(renew_every / 10);
-        let worst = with_jitter.saturating_add(usual_request);
+        let worst = with_jitter.saturating_add(request_allowance);
         if renew_every.is_zero() || worst >= holder_validity(ttl) {
             return invalid(format!(
                 "renewing every {renew_every:?} is too rare for a TTL of {ttl:?}: with jitter and a \
@@ -129,16 +129,16 @@ impl LockOptions {
         if self.identity.as_deref() == Some("") {
             return invalid("the identity is empty".to_owned());
         }
-        let is_personal = self.manual || self.payload.is_some() || self.identity.is_some();
+        let is_personal = self.manual_renewal || self.payload.is_some() || self.identity.is_some();
         let is_limited = self.min_hold.or(self.max_hold).or(self.heartbeat_every).is_some();
         Ok(LeaseConfig {
-            hands_off: !(self.no_local_handoff || is_personal || is_limited),
-            queues_early: !(self.no_queue
+            local_handoff: !(self.no_local_handoff || is_personal || is_limited),
+            queue_on_contention: !(self.no_queue
                 || is_personal
                 || self.renew_every.is_some()
                 || self.note.is_some()),
             ttl,
-            renew_every: (!self.manual).then_some(renew_every),
+            renew_every: (!self.manual_renewal).then_some(renew_every),
             at_risk_after: (ttl / 2).max(with_jitter),
             request_timeout: ttl / 6,
             max_hold: self.max_hold,

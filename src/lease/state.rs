@@ -21,7 +21,7 @@ pub use crate::lease::state::phase::{LeasePhase, LeaseStatus, LossReason};
 pub use crate::lease::state::watch::LeaseWatch;
 use crate::lease::state::watched::Watched;
 use crate::protocol::expiry::{holder_validity, remaining};
-use crate::record::SharedTenure;
+use crate::record::SharedHistoryEntry;
 use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL, Clock, ClockReading, WallTime};
 use crate::types::error::{Error, ErrorKind, with_causes};
 use crate::types::holder::HolderId;
@@ -36,12 +36,12 @@ pub(crate) struct LeaseState {
     entry: HolderId,
     pub(crate) token: FencingToken,
     clock: Arc<dyn Clock>,
-    pub(crate) terms: Arc<LeaseConfig>,
+    pub(crate) config: Arc<LeaseConfig>,
     acquired: ClockReading,
     /// The session under which it is held.
     session: Option<Arc<LeaseState>>,
     /// The hold before this one.
-    previous: Option<SharedTenure>,
+    previous: Option<SharedHistoryEntry>,
     facts: Watched<LeaseFacts>,
     /// The leases that a composite lease consists of.
     members: Option<Box<Members>>,
@@ -90,7 +90,7 @@ impl LeaseState {
             id,
             token,
             clock,
-            terms: Arc::clone(terms),
+            config: Arc::clone(terms),
             acquired: now,
             session: None,
             previous: None,
@@ -101,12 +101,12 @@ impl LeaseState {
     }
 
     /// The same, by an `entry` whose lease counts from `sent`.
-    pub(crate) fn on_record(
+    pub(crate) fn with_entry(
         mut self,
         entry: HolderId,
         sent: ClockReading,
         renewals: u64,
-        previous: Option<SharedTenure>,
+        previous: Option<SharedHistoryEntry>,
     ) -> Self {
         self.facts.lock().sent = sent;
         self.facts.lock().renewals = renewals;
@@ -119,7 +119,7 @@ impl LeaseState {
 
     /// How the hold before this one ended, if the record showed it. Of several members, it is the one that did
     /// not end well.
-    pub(crate) fn previous(&self) -> Option<SharedTenure> {
+    pub(crate) fn previous(&self) -> Option<SharedHistoryEntry> {
         let members = || self.members.as_ref()?.previous();
         self.previous.clone().or_else(members)
     }
@@ -138,7 +138,7 @@ impl LeaseState {
     /// answer, so it never claims more than they do.
     pub(crate) fn with_members(mut self, needed: usize, members: Vec<Arc<Self>>) -> Self {
         self.members = Some(Box::new(Members::new(needed, members)));
-        self.apply_clock();
+        self.refresh();
         self
     }
 
@@ -151,11 +151,11 @@ impl LeaseState {
             }
             members.add(member);
         }
-        self.apply_clock();
+        self.refresh();
     }
 
     pub(crate) fn is_held(&self) -> bool {
-        self.apply_clock();
+        self.refresh();
         let facts = self.facts.lock();
         facts.phase.is_live() && !self.is_overdue_by(&facts)
     }
@@ -163,13 +163,13 @@ impl LeaseState {
     /// Whether time changes its phase, other than through its session.
     pub(crate) fn changes_by_time(&self) -> bool {
         let facts = self.facts.lock();
-        let limit = self.terms.max_hold.or(self.terms.heartbeat_every).or(facts.first_ttl);
+        let limit = self.config.max_hold.or(self.config.heartbeat_every).or(facts.first_ttl);
         facts.phase.is_live() && (self.session.is_none() || limit.is_some())
     }
 
     /// The time to the end of the lease without another renewal; zero after its end.
     pub(crate) fn remaining(&self) -> Duration {
-        self.apply_clock();
+        self.refresh();
         let facts = self.facts.lock();
         if facts.phase.is_live() {
             self.time_left(&facts, self.clock.now())
@@ -179,7 +179,7 @@ impl LeaseState {
     }
 
     /// Updates the phase by the clocks.
-    pub(crate) fn apply_clock(&self) {
+    pub(crate) fn refresh(&self) {
         let now = self.clock.now();
         self.facts.modify(|facts| {
             if !facts.phase.is_live() {
@@ -215,7 +215,7 @@ impl LeaseState {
         match &self.session {
             Some(session) if session.status().phase == LeasePhase::AtRisk => LeasePhase::AtRisk,
             Some(_) => LeasePhase::Held,
-            None if now.since(facts.sent) >= self.terms.at_risk_after => LeasePhase::AtRisk,
+            None if now.since(facts.sent) >= self.config.at_risk_after => LeasePhase::AtRisk,
             None => facts.phase.clone(),
         }
     }
@@ -228,7 +228,7 @@ impl LeaseState {
         let age = now.since(sent);
         facts.renewals += u64::from(age < now.since(facts.sent));
         facts.sent = sent;
-        if age < self.terms.at_risk_after {
+        if age < self.config.at_risk_after {
             facts.phase = LeasePhase::Held;
         }
         true
@@ -236,7 +236,7 @@ impl LeaseState {
 
     fn ended_by_time(&self, facts: &LeaseFacts, now: ClockReading) -> Option<LossReason> {
         if let Some(session) = &self.session {
-            session.apply_clock();
+            session.refresh();
             if let Some((reason, _)) = self.break_in(&session.facts.lock()) {
                 return Some(reason.clone());
             }
@@ -249,7 +249,7 @@ impl LeaseState {
         // Another guard may have let the session outlast its deadline.
         let is_over = match &facts.late {
             Some(late) => late.is_over(now),
-            None => remaining(self.terms.ttl, self.sent(facts), now).is_zero(),
+            None => remaining(self.config.ttl, self.sent(facts), now).is_zero(),
         };
         if is_over || facts.first_ttl.is_some_and(|ttl| remaining(ttl, facts.sent, now).is_zero()) {
             return Some(facts.reason_of_expiry());
@@ -257,7 +257,7 @@ impl LeaseState {
         if self.max_hold(facts).is_some_and(|max| now.since(self.acquired) >= max) {
             return Some(LossReason::MaxHold);
         }
-        if self.terms.heartbeat_every.is_some_and(|every| now.since(facts.heartbeat) >= every) {
+        if self.config.heartbeat_every.is_some_and(|every| now.since(facts.heartbeat) >= every) {
             return Some(LossReason::NoProgress);
         }
         None
@@ -267,7 +267,7 @@ impl LeaseState {
     /// ended.
     pub(crate) fn extend(&self, sent: ClockReading) -> bool {
         // The old deadline may have passed before the answer came (hazard H11).
-        self.apply_clock();
+        self.refresh();
         self.facts.modify(|facts| {
             if !facts.phase.is_live() {
                 return false;
@@ -281,7 +281,7 @@ impl LeaseState {
     }
 
     /// Notes since when another process has waited.
-    pub(crate) fn note_waiters(&self, since: Option<WallTime>) {
+    pub(crate) fn on_waiters_seen(&self, since: Option<WallTime>) {
         self.facts.modify(|facts| std::mem::replace(&mut facts.wanted_since, since) != since);
     }
 
@@ -293,7 +293,7 @@ impl LeaseState {
     }
 
     /// Notes why a renewal failed, in case the lease ends before one succeeds.
-    pub(crate) fn record_failure(&self, error: &Error) {
+    pub(crate) fn on_renewal_failed(&self, error: &Error) {
         let cause = Some(with_causes(error));
         let reason = match error.kind() {
             ErrorKind::PermissionDenied | ErrorKind::MissingCredentials => {
@@ -305,7 +305,7 @@ impl LeaseState {
     }
 
     pub(crate) fn heartbeat(&self) {
-        self.apply_clock();
+        self.refresh();
         let now = self.clock.now();
         self.facts.lock().heartbeat = now;
     }
@@ -316,7 +316,7 @@ impl LeaseState {
     }
 
     fn max_hold(&self, facts: &LeaseFacts) -> Option<Duration> {
-        self.terms.max_hold?.checked_add(facts.hold_delay)
+        self.config.max_hold?.checked_add(facts.hold_delay)
     }
 
     /// Ends the lease as lost, unless it has ended before.
@@ -339,13 +339,13 @@ impl LeaseState {
     fn lose(&self, facts: &mut LeaseFacts, reason: LossReason, now: ClockReading) {
         facts.phase = LeasePhase::Lost(reason.clone());
         tracing::warn!(lock = %self.name, token = %self.token, %reason, "the lease is lost");
-        metrics::counter!("leaselock_lost_total", "reason" => reason.word()).increment(1);
+        metrics::counter!("leaselock_lost_total", "reason" => reason.as_str()).increment(1);
         metrics::histogram!("leaselock_hold_seconds").record(now.since(self.acquired));
     }
 
     /// Ends the lease for its guard, before the release is written. `false` if another call came first.
     pub(crate) fn begin_release(&self) -> Result<bool, LossReason> {
-        self.apply_clock();
+        self.refresh();
         let mut is_first = false;
         self.change_if_live(|facts, now| {
             if self.is_overdue_by(facts) {
@@ -380,15 +380,15 @@ impl LeaseState {
             let at_risk_after = self
                 .session
                 .as_ref()
-                .map_or(self.terms.at_risk_after, |session| session.terms.at_risk_after);
+                .map_or(self.config.at_risk_after, |session| session.config.at_risk_after);
             left = left.min(at_risk_after.saturating_sub(now.since(self.sent(&facts))));
         }
         now.boot.plus(left)
     }
 
     /// When the lease on record ends for its holder. No write of this acquisition begins later.
-    pub(crate) fn last_write(&self) -> BootTime {
-        self.sent(&self.facts.lock()).boot.plus(holder_validity(self.terms.ttl))
+    pub(crate) fn write_deadline(&self) -> BootTime {
+        self.sent(&self.facts.lock()).boot.plus(holder_validity(self.config.ttl))
     }
 
     fn sent(&self, facts: &LeaseFacts) -> ClockReading {
@@ -424,7 +424,7 @@ impl LeaseState {
             None => renewal(&facts),
         };
         let is_renewable =
-            boot == Some(self.sent(&facts).boot.plus(holder_validity(self.terms.ttl)));
+            boot == Some(self.sent(&facts).boot.plus(holder_validity(self.config.ttl)));
         let max_hold_end = self.max_hold(&facts).map(|max| self.acquired.boot.plus(max));
         LeaseStatus {
             ends_at_max_hold: max_hold_end.is_some() && boot == max_hold_end,
@@ -434,7 +434,7 @@ impl LeaseState {
             boot_deadline: boot.unwrap_or_default().since_origin(),
             wall_deadline: wall.unwrap_or_default().into(),
             wanted_since,
-            trouble,
+            last_error: trouble,
         }
     }
 
@@ -445,10 +445,10 @@ impl LeaseState {
 
     /// Every limit that ends the lease by time: its start and its length.
     fn limits(&self, facts: &LeaseFacts) -> impl Iterator<Item = (ClockReading, Duration)> {
-        let lease = Some((self.sent(facts), holder_validity(self.terms.ttl)));
+        let lease = Some((self.sent(facts), holder_validity(self.config.ttl)));
         let first = facts.first_ttl.map(|ttl| (facts.sent, holder_validity(ttl)));
         let max_hold = self.max_hold(facts).map(|max| (self.acquired, max));
-        let progress = self.terms.heartbeat_every.map(|every| (facts.heartbeat, every));
+        let progress = self.config.heartbeat_every.map(|every| (facts.heartbeat, every));
         [lease, first, max_hold, progress].into_iter().flatten()
     }
 }

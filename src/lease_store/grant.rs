@@ -12,8 +12,8 @@ use crate::lease::state::LossReason;
 use crate::primitives::detached::ended;
 use crate::primitives::methods::{common_setters, setters};
 use crate::protocol::expiry::{holder_validity, remaining};
-use crate::protocol::lock::{Gone, OwnEntry, confirm};
-use crate::record::{Lease, Mode, Payload, Record};
+use crate::protocol::lock::{EntryLost, OwnEntry, confirm};
+use crate::record::{HolderEntry, Mode, Payload, Record};
 use crate::runtime::clock::ClockReading;
 use crate::runtime::mutex::Mutex;
 use crate::types::error::Result;
@@ -111,10 +111,10 @@ pub(super) struct GrantState {
 }
 
 impl LeaseGrant {
-    pub(super) fn new(name: String, entry: &Lease, sent: ClockReading) -> Self {
+    pub(super) fn new(name: String, entry: &HolderEntry, sent: ClockReading) -> Self {
         let (confirmed, attempted) = (entry.renewals, entry.renewals);
         let state = GrantState { confirmed, sent, attempted, is_released: false, loss: None };
-        let Lease { id, token, ttl, .. } = *entry;
+        let HolderEntry { id, token, ttl, .. } = *entry;
         let options = LockOptions {
             owner: Some(entry.owner.label.clone()),
             note: entry.owner.note.clone(),
@@ -175,7 +175,7 @@ impl LeaseGrant {
     pub(super) fn check(&self) -> Result<()> {
         match &*self.state.lock() {
             GrantState { loss: Some(reason), .. } => Err(lost(reason)),
-            GrantState { is_released: true, .. } => Err(ended(Gone::Released)),
+            GrantState { is_released: true, .. } => Err(ended(EntryLost::Released)),
             _ => Ok(()),
         }
     }
@@ -183,10 +183,10 @@ impl LeaseGrant {
     /// The entry to expect in a record. Ends the lease if it is not there. Other tasks may renew during the read, so
     /// each count from the one `confirmed` before it is ours, up to the last attempt. Others are a clone's (hazard H22).
     pub(super) fn find(&self, found: &Record, confirmed: u64) -> OwnEntry {
-        let (mut state, mut own) = (self.state.lock(), OwnEntry::on_record(found, self.holder));
+        let (mut state, mut own) = (self.state.lock(), OwnEntry::from_record(found, self.holder));
         own.renewals = own.renewals.max(confirmed).min(state.attempted);
         match confirm(found, own) {
-            Err(Gone::Released) if state.is_released => {}
+            Err(EntryLost::Released) if state.is_released => {}
             Err(gone) if state.loss.is_none() => state.loss = Some(gone.into()),
             _ => {}
         }

@@ -17,20 +17,20 @@ use object_store::ObjectStore;
 use object_store::path::Path;
 
 use crate::driver::client::IDLE_RECORDS;
-use crate::driver::edit::RecordAccess;
 use crate::driver::list;
-use crate::driver::{ask_time, token_start};
+use crate::driver::update::RecordAccess;
+use crate::driver::{fetch_store_time, initial_token};
 use crate::fencing::Objects;
 use crate::inspect::LockInfo;
 use crate::lease::guard::{ReleaseOutcome, lost};
-use crate::lease::options::UNHURRIED;
+use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
 use crate::lease::state::LossReason;
 use crate::lease_store::grant::{LeaseGrant, LeaseRequest};
-use crate::machine::{Known, wrong_kind};
+use crate::machine::{Snapshot, wrong_kind};
 use crate::primitives::break_lease::{Break, BreakOutcome, Breaker};
-use crate::protocol::admission::Share;
-use crate::protocol::expiry::{LeaseVerdict, SessionStatus, Sessions, session};
-use crate::protocol::lock::{self, Acquire, AcquireDecision, OwnEntry, Renewal};
+use crate::protocol::admission::Access;
+use crate::protocol::expiry::{Expiry, SessionStatus, Sessions, session};
+use crate::protocol::lock::{self, AcquireDecision, AcquireParams, OwnEntry, Renewal};
 use crate::record::{Kind, Mode, Record, key};
 use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL, Clock, ClockReading, SystemClock};
 use crate::runtime::mutex::Mutex;
@@ -63,7 +63,7 @@ use crate::types::holder::{HolderId, Nonce, Owner};
 /// ```
 pub struct LeaseStore {
     records: Arc<RecordStore>,
-    known: Mutex<HashMap<Path, Known>>,
+    known: Mutex<HashMap<Path, Snapshot>>,
     /// The identities of acquisitions whose write may still land. The next call with equal terms continues one.
     in_doubt: Mutex<HashMap<EntryTerms, HolderId>>,
 }
@@ -137,23 +137,25 @@ impl LeaseStore {
                 Some(seen) => seen,
                 None => record.load().await?,
             };
-            ask_time(store, &mut seen, UNHURRIED).await;
+            fetch_store_time(store, &mut seen, DEFAULT_REQUEST_TIMEOUT).await;
             let (found, mut above) = (seen.readable(name)?, seen.token_floor());
             if let Some(found) = found {
                 // Its write has landed, and its lease has ended since.
-                call.id.take_if(|id| found.tenure(*id).is_some() || found.break_of(*id).is_some());
+                call.id.take_if(|id| {
+                    found.history_entry(*id).is_some() || found.break_of(*id).is_some()
+                });
             } else {
-                above = above.max(token_start(store, None, UNHURRIED).await?);
+                above = above.max(initial_token(store, None, DEFAULT_REQUEST_TIMEOUT).await?);
             }
-            let intent = Acquire {
+            let intent = AcquireParams {
                 kind,
-                want: Share { mode, ..Share::ALONE },
+                access: Access { mode, ..Access::EXCLUSIVE },
                 id: *call.id.get_or_insert_with(|| HolderId::from_random(store.rng.bits())),
                 ttl: config.ttl,
                 owner: config.owner.clone(),
                 identity: None,
                 payload: config.payload.clone(),
-                above,
+                token_floor: above,
                 reserve: 0,
                 // A break then waits for the holder (hazard H47).
                 renews_in: Some(config.ttl / 3),
@@ -162,7 +164,9 @@ impl LeaseStore {
             let evidence = seen.evidence(now, Some(store.time_margin()), &sessions);
             let next = match (lock::acquire(found, &evidence, &intent), found) {
                 (AcquireDecision::Write { record, .. }, _) => *record,
-                (AcquireDecision::AlreadyHeld, Some(own)) => lock::claim(own, &intent, now.wall),
+                (AcquireDecision::AlreadyHeld, Some(own)) => {
+                    lock::activate_grant(own, &intent, now.wall)
+                }
                 (AcquireDecision::CheckSession(id), _) => {
                     sessions.insert(id, self.check_session(name, id).await?);
                     continue;
@@ -182,7 +186,7 @@ impl LeaseStore {
             after_conflict = record.swap(&seen, &next).await?;
             if after_conflict.is_none() {
                 call.id = None;
-                let entry = next.lease(intent.id).expect("an acquisition writes its entry");
+                let entry = next.entry(intent.id).expect("an acquisition writes its entry");
                 return Ok(LeaseGrant::new(name.clone(), entry, now));
             }
         }
@@ -265,7 +269,7 @@ impl LeaseStore {
     pub async fn confirm(&self, lease: &LeaseGrant) -> Result<()> {
         let owner = lease.description()?;
         let renew_if_moved = |found: &Record, own: OwnEntry| {
-            let has_moved = found.lease(own.id)?.owner.known != owner;
+            let has_moved = found.entry(own.id)?.owner.known != owner;
             if has_moved && lease.check().is_ok() {
                 self.renewed(found, own, lease.ttl, &owner)
             } else {
@@ -338,12 +342,11 @@ impl LeaseStore {
         let (store, record) = (&self.records, self.record(Kind::Session, &id.to_string())?);
         loop {
             let mut seen = record.load().await?;
-            ask_time(store, &mut seen, UNHURRIED).await;
+            fetch_store_time(store, &mut seen, DEFAULT_REQUEST_TIMEOUT).await;
             let (found, now, margin) = (seen.readable(lock)?, self.now(), store.time_margin());
             let status =
                 session::status(found, &seen.evidence(now, Some(margin), &Sessions::new()));
-            let (SessionStatus::Open(LeaseVerdict::Expired(_)), Some(found)) = (status, found)
-            else {
+            let (SessionStatus::Open(Expiry::Expired(_)), Some(found)) = (status, found) else {
                 return Ok(status);
             };
             if record.save(&seen, &session::end(found, now.wall)).await? {
@@ -385,7 +388,7 @@ impl LeaseStore {
                 return Ok(Rewrite::Done);
             };
 
-            let renewals = OwnEntry::on_record(&next, lease.holder()).renewals;
+            let renewals = OwnEntry::from_record(&next, lease.holder()).renewals;
             lease.attempt(renewals);
             confirmed = lease.state.lock().confirmed;
             match record.swap(&seen, &next).await? {
@@ -417,12 +420,13 @@ struct PlainRecord<'a> {
 impl PlainRecord<'_> {
     /// Writes `record` over the version that was `judged`. If the store has another version, returns that one. The
     /// write has read it already, to find out whether it has landed.
-    async fn swap(&self, judged: &Known, record: &Record) -> Result<Option<Known>> {
+    async fn swap(&self, judged: &Snapshot, record: &Record) -> Result<Option<Snapshot>> {
         let Self { leases, key } = self;
-        let policy = RetryPolicy { request: UNHURRIED, until: leases.now().boot, attempts: 1 };
+        let policy =
+            RetryPolicy { request: DEFAULT_REQUEST_TIMEOUT, until: leases.now().boot, attempts: 1 };
         let mut record = record.clone();
         record.nonce = Nonce::from_random(leases.records.rng.bits());
-        match leases.records.swap(key, judged.version.as_ref(), &record, policy).await {
+        match leases.records.compare_and_swap(key, judged.version.as_ref(), &record, policy).await {
             WriteOutcome::Applied(_) => Ok(None),
             WriteOutcome::Conflict(read) => Ok(Some(self.remember(*read))),
             WriteOutcome::Failed(error) => Err(error),
@@ -434,7 +438,7 @@ impl PlainRecord<'_> {
     }
 
     /// Adds a read to what earlier ones have shown, such as for how long an entry has not changed.
-    fn remember(&self, read: Read) -> Known {
+    fn remember(&self, read: Read) -> Snapshot {
         let mut all = self.leases.known.lock();
         let known = all.remove(&self.key).unwrap_or_default().after_read(read);
         if all.len() >= IDLE_RECORDS {
@@ -446,16 +450,17 @@ impl PlainRecord<'_> {
 }
 
 impl RecordAccess for PlainRecord<'_> {
-    fn of_session(&self, id: HolderId) -> Result<Self> {
+    fn session_record(&self, id: HolderId) -> Result<Self> {
         self.leases.record(Kind::Session, &id.to_string())
     }
 
-    async fn load(&self) -> Result<Known> {
-        let read = self.leases.records.read(&self.key, None, false, UNHURRIED).await?;
+    async fn load(&self) -> Result<Snapshot> {
+        let read =
+            self.leases.records.read(&self.key, None, false, DEFAULT_REQUEST_TIMEOUT).await?;
         Ok(self.remember(read))
     }
 
-    async fn save(&self, judged: &Known, record: &Record) -> Result<bool> {
+    async fn save(&self, judged: &Snapshot, record: &Record) -> Result<bool> {
         Ok(self.swap(judged, record).await?.is_none())
     }
 }

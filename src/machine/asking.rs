@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use crate::machine::entering::{Progress, Wanted};
 use crate::machine::{
-    Alive, Call, Fact, Local, Moment, Notice, Number, Question, Step, Wait, may_pass,
+    AcquireRequest, Action, Context, Event, OpId, Query, QueryResult, RecordMachine,
+    SessionLiveness, Wait, is_transient,
 };
-use crate::protocol::expiry::{LeaseVerdict, SessionStatus, Sessions};
+use crate::protocol::expiry::{Expiry, SessionStatus, Sessions};
 use crate::record::{Kind, MAX_TTL};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
@@ -19,35 +20,37 @@ const FAILURES: u32 = 4;
 /// How long a waiter presumes that the session before it is alive while the queue moves, at most.
 const PRESUMED: Duration = Duration::from_secs(20);
 
-impl Local {
+impl RecordMachine {
     /// Asks for the call of this number, or with 0 for withdrawals.
-    pub(super) fn ask(&mut self, asker: Number, question: Question, moment: &Moment<'_>) -> Step {
+    pub(super) fn ask(&mut self, asker: OpId, question: Query, moment: &Context<'_>) -> Action {
         self.waiting.asking = Some(Box::new((question, asker, self.begin(moment))));
         self.waiting.is_undecided = true;
-        Step::Ask(question, self.read_timeout(moment))
+        Action::Query(question, self.read_timeout(moment))
     }
 
-    pub(super) fn learn_fact(&mut self, fact: Result<Fact>, moment: &Moment<'_>) {
+    pub(super) fn learn_fact(&mut self, fact: Result<QueryResult>, moment: &Context<'_>) {
         let Some((question, asker, begun)) = self.waiting.asking.take().map(|it| *it) else {
             return;
         };
         let index = self.wanted.iter().position(|wanted| wanted.number == asker);
-        let is_absent = self.known.record.is_none();
+        let is_absent = self.snapshot.record.is_none();
         match (fact, question) {
             // The check takes time, and the tokens of a new record start from the time of a read.
-            (Ok(Fact::Yes), Question::Fitness)
+            (Ok(QueryResult::Yes), Query::CheckStore)
                 if is_absent && self.wanted.iter().any(|it| it.call.kind != Kind::Session) =>
             {
                 self.poll_now()
             }
-            (Ok(Fact::Yes), _) => {}
-            (Ok(Fact::Time(now)), _) => {
-                (self.known.store_now, self.known.has_asked_time) = (now, true)
+            (Ok(QueryResult::Yes), _) => {}
+            (Ok(QueryResult::StoreTime(now)), _) => {
+                (self.snapshot.store_time, self.snapshot.has_asked_time) = (now, true)
             }
-            (Ok(Fact::FirstToken(token)), _) => self.known.first_token = is_absent.then_some(token),
-            (Ok(Fact::Session(id, alive)), _) => self.waiting.verdicts.push((id, alive)),
-            (Err(error), Question::OpenSession(..)) => match index {
-                Some(index) if self.wanted[index].call.share.queue => {
+            (Ok(QueryResult::InitialToken(token)), _) => {
+                self.snapshot.first_token = is_absent.then_some(token)
+            }
+            (Ok(QueryResult::Session(id, alive)), _) => self.waiting.verdicts.push((id, alive)),
+            (Err(error), Query::OpenSession(..)) => match index {
+                Some(index) if self.wanted[index].call.access.queue => {
                     // The opening has had the retries of its caller, and of those that have waited as long.
                     for wanted in &mut self.wanted {
                         wanted.failing.get_or_insert((begun.at.boot, 0));
@@ -58,12 +61,12 @@ impl Local {
                 Some(index) => {
                     // It tries again later: without a ticket, a busy queue would never let it in.
                     let Wanted { call, place, .. } = &mut self.wanted[index];
-                    (place.queues, place.queues_from) = (false, moment.after(call.terms.ttl / 2));
+                    (place.queues, place.queues_from) = (false, moment.after(call.config.ttl / 2));
                 }
                 None => {}
             },
             (Err(_), _) if asker == 0 => self.retries.fail(moment),
-            (Err(error), Question::Fitness) => {
+            (Err(error), Query::CheckStore) => {
                 self.calls_failed(&error, |wanted| wanted.number <= begun.after, moment)
             }
             (Err(error), _) => self.calls_failed(&error, |wanted| wanted.number == asker, moment),
@@ -75,14 +78,14 @@ impl Local {
         &mut self,
         index: usize,
         id: HolderId,
-        moment: &Moment<'_>,
+        moment: &Context<'_>,
     ) -> Progress {
         let Wanted { call, place, .. } = &mut self.wanted[index];
-        if let Some(until) = moment.process.session_end(id).filter(|end| moment.now.boot < *end) {
-            self.waiting.verdicts.push((id, Some(Alive { until, renewed_by: until })));
+        if let Some(until) = moment.env.session_end(id).filter(|end| moment.now.boot < *end) {
+            self.waiting.verdicts.push((id, Some(SessionLiveness { until, renewed_by: until })));
             return Progress::Again;
         }
-        let Some(record) = &self.known.record else { return Progress::Reads };
+        let Some(record) = &self.snapshot.record else { return Progress::Reads };
         let is_behind = record.waiters.first().is_some_and(|ticket| ticket.id != call.id);
         if let Some(lease) = record.holders.first().filter(|_| is_behind) {
             let until = moment.after(PRESUMED.min(lease.ttl));
@@ -94,7 +97,7 @@ impl Local {
                 place.presumed_under = Some(lease.id);
                 self.waiting
                     .verdicts
-                    .push((id, Some(Alive { until, renewed_by: moment.now.boot })));
+                    .push((id, Some(SessionLiveness { until, renewed_by: moment.now.boot })));
                 return Progress::Again;
             }
         }
@@ -103,14 +106,13 @@ impl Local {
             holders.chain(record.waiters.iter().map(|ticket| (Some(ticket.session), ticket.ttl)));
         let ttl =
             all.filter(|(of, _)| *of == Some(id)).map(|(_, ttl)| ttl).max().unwrap_or(MAX_TTL);
-        Progress::Asks(Question::Session { id, ttl, store_clock: call.terms.store_clock })
+        Progress::Asks(Query::Session { id, ttl, store_clock: call.config.store_clock })
     }
 
     /// The sessions of others, each alive until it has to be read again.
     pub(super) fn verdicts(&self) -> Sessions {
-        let open = |id, alive| {
-            SessionStatus::Open(LeaseVerdict::AliveUntil(self.trusted_until(id, alive)))
-        };
+        let open =
+            |id, alive| SessionStatus::Open(Expiry::AliveUntil(self.trusted_until(id, alive)));
         let verdicts = self.waiting.verdicts.iter();
         verdicts
             .map(|&(id, alive)| (id, alive.map_or(SessionStatus::Ended, |alive| open(id, alive))))
@@ -118,15 +120,15 @@ impl Local {
     }
 
     /// The session of a single holder is read after each renewal, so that its death shows soon.
-    fn trusted_until(&self, id: HolderId, alive: Alive) -> BootTime {
-        match self.known.record.as_ref().map(|record| &record.holders[..]) {
+    fn trusted_until(&self, id: HolderId, alive: SessionLiveness) -> BootTime {
+        match self.snapshot.record.as_ref().map(|record| &record.holders[..]) {
             Some([holder]) if holder.session == Some(id) => alive.renewed_by.min(alive.until),
             _ => alive.until,
         }
     }
 
     /// Verdicts last to the end of a decision. Otherwise one that needs many might never end.
-    pub(super) fn forget_old_verdicts(&mut self, moment: &Moment<'_>) {
+    pub(super) fn forget_old_verdicts(&mut self, moment: &Context<'_>) {
         if !std::mem::take(&mut self.waiting.is_undecided) {
             let mut verdicts = std::mem::take(&mut self.waiting.verdicts);
             verdicts.retain(|&(id, alive)| {
@@ -137,27 +139,32 @@ impl Local {
     }
 
     /// The timeout of a read. Limited waits leave their last request its usual time.
-    pub(super) fn read_timeout(&self, moment: &Moment<'_>) -> Duration {
+    pub(super) fn read_timeout(&self, moment: &Context<'_>) -> Duration {
         let timeout = self.timeout();
-        let left = |call: &Call| call.wait.cut(moment.after(timeout)).since(moment.now.boot);
-        let needed = self.wanted.iter().map(|it| left(&it.call).max(it.call.terms.usual_request()));
+        let left = |call: &AcquireRequest| {
+            call.wait.clamp_to_deadline(moment.after(timeout)).since(moment.now.boot)
+        };
+        let needed =
+            self.wanted.iter().map(|it| left(&it.call).max(it.call.config.request_allowance()));
         needed.max().map_or(timeout, |needed| needed.min(timeout))
     }
 
     /// The error for a call that has waited too long behind a request with the timeout of others.
-    pub(super) fn is_stalled(&self, wanted: &Wanted, moment: &mut Moment<'_>) -> Option<Error> {
+    pub(super) fn is_stalled(&self, wanted: &Wanted, moment: &mut Context<'_>) -> Option<Error> {
         let call = &wanted.call;
         // The check of a store comes on top of all limits.
         let asking = self
             .waiting
             .asking
             .as_deref()
-            .filter(|(question, ..)| !matches!(question, Question::Fitness));
+            .filter(|(question, ..)| !matches!(question, Query::CheckStore));
         let begun = self.writing.as_ref().map(|write| write.begun);
         let begun =
             begun.or(self.reading.map(|read| read.begun)).or(asking.map(|(.., begun)| *begun))?;
         let end = match call.wait {
-            Wait::Until(end) => end.max(begun.at.boot).plus(call.terms.usual_request() * 5 / 4),
+            Wait::Until(end) => {
+                end.max(begun.at.boot).plus(call.config.request_allowance() * 5 / 4)
+            }
             _ if wanted.contends_from <= begun.after => return None,
             _ => call.since.boot.max(begun.at.boot).plus(outage(call)),
         };
@@ -171,7 +178,7 @@ impl Local {
         &mut self,
         error: &Error,
         sent: impl Fn(&Wanted) -> bool,
-        moment: &Moment<'_>,
+        moment: &Context<'_>,
     ) {
         if self.wanted.is_empty() {
             return;
@@ -179,9 +186,9 @@ impl Local {
         self.waiting.retries.fail(moment);
         self.poll_now();
         let (now, resume, may_pass) =
-            (moment.now.boot, self.waiting.retries.resume, may_pass(error));
-        let gives_up = |call: &Call, (since, failures): (BootTime, u32)| match call.wait {
-            Wait::No => failures >= FAILURES,
+            (moment.now.boot, self.waiting.retries.resume, is_transient(error));
+        let gives_up = |call: &AcquireRequest, (since, failures): (BootTime, u32)| match call.wait {
+            Wait::Try => failures >= FAILURES,
             Wait::Until(end) => resume >= end,
             Wait::Forever => now.since(since.max(call.since.boot)) >= outage(call),
         };
@@ -199,11 +206,11 @@ impl Local {
             }
         }
         if self.waiting.retries.failures == FAILURES && !self.wanted.is_empty() {
-            self.notices.push(Notice::Outage(error.clone()));
+            self.take_events.push(Event::Outage(error.clone()));
         }
     }
 }
 
-fn outage(call: &Call) -> Duration {
-    (call.terms.request_timeout * 2).clamp(OUTAGE.0, OUTAGE.1)
+fn outage(call: &AcquireRequest) -> Duration {
+    (call.config.request_timeout * 2).clamp(OUTAGE.0, OUTAGE.1)
 }

@@ -17,12 +17,12 @@ use crate::machine::holding::Held;
 use crate::machine::intent::Intent;
 use crate::machine::waiting::precedence;
 use crate::machine::{
-    Call, Demand, Exit, LeaseConfig, Local, Moment, NEVER, NewLease, Notice, Number, Order, Reply,
-    Wait,
+    AcquireRequest, Context, Event, Grant, HostWaiters, LeaseConfig, LeaseOp, NEVER, OpId,
+    RecordMachine, ReleaseKind, Reply, Wait,
 };
 use crate::protocol::admission::handoff::{HandoffBatch, HandoffDecision};
 use crate::protocol::expiry::remaining;
-use crate::record::{Lease, Record};
+use crate::record::{HolderEntry, Record};
 use crate::storage::Version;
 use crate::types::time::{BootTime, ClockReading};
 use crate::types::token::FencingToken;
@@ -45,54 +45,54 @@ pub(super) struct Handoffs {
 #[derive(Clone, Debug)]
 pub(super) struct Line {
     terms: Arc<LeaseConfig>,
-    calls: VecDeque<(Number, Call)>,
+    calls: VecDeque<(OpId, AcquireRequest)>,
     /// No wait in it ends earlier.
     first_limit: BootTime,
 }
 
 /// What a process leaves to the next one of its host.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct SavedState {
+pub struct HandoffOffer {
     /// Most hand-offs leave it unchanged, so it is saved apart.
     #[serde(skip)]
     pub record: Option<Arc<Record>>,
     pub version: Version,
     pub at: BootTime,
     /// The lease of the record's holder. `None` if the lock is free.
-    pub lease: Option<SavedLease>,
+    pub lease: Option<OfferedLease>,
     pub not_before: BootTime,
     pub tokens: u64,
 }
 
 /// A lease without a guard. The last token of its batch is for the next guard.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct SavedLease {
+pub struct OfferedLease {
     pub sent: ClockReading,
     pub batch: HandoffBatch,
 }
 
-impl Local {
+impl RecordMachine {
     /// Whether a call waits behind a guard or a call with its terms, and so does not contend.
-    pub(super) fn waits_in_line(&self, call: &Call) -> bool {
-        call.hands_off()
-            && call.wait != Wait::No
-            && (self.handoffs.line_of(&call.terms).is_some() || self.has_leader(&call.terms))
+    pub(super) fn waits_in_line(&self, call: &AcquireRequest) -> bool {
+        call.can_hand_off()
+            && call.wait != Wait::Try
+            && (self.handoffs.line_of(&call.config).is_some() || self.has_leader(&call.config))
     }
 
-    pub(super) fn line_up(&mut self, number: Number, call: Call) {
-        let line = self.handoffs.line_of(&call.terms);
+    pub(super) fn line_up(&mut self, number: OpId, call: AcquireRequest) {
+        let line = self.handoffs.line_of(&call.config);
         let lines = &mut self.handoffs.lines;
         let line = line.unwrap_or_else(|| {
-            let terms = Arc::clone(&call.terms);
+            let terms = Arc::clone(&call.config);
             lines.push(Line { terms, calls: VecDeque::new(), first_limit: NEVER });
             lines.len() - 1
         });
-        lines[line].first_limit = call.wait.cut(lines[line].first_limit);
+        lines[line].first_limit = call.wait.clamp_to_deadline(lines[line].first_limit);
         lines[line].calls.push_back((number, call));
     }
 
     /// Whether the newest call has joined a line that was not empty.
-    pub(crate) fn is_behind_another_call(&self, call: Number) -> bool {
+    pub(crate) fn is_queued_behind_another(&self, call: OpId) -> bool {
         let is_last = |line: &Line| line.calls.back().is_some_and(|(last, _)| *last == call);
         self.handoffs.lines.iter().any(|line| line.calls.len() > 1 && is_last(line))
     }
@@ -103,11 +103,14 @@ impl Local {
             held.passes_to(terms) && (held.leaving.is_none() || self.retries.failures == 0)
         };
         self.held.iter().any(leads)
-            || self.wanted.iter().any(|it| it.call.hands_off() && is_same(&it.call.terms, terms))
+            || self
+                .wanted
+                .iter()
+                .any(|it| it.call.can_hand_off() && is_same(&it.call.config, terms))
     }
 
     /// Decides what becomes of released leases, and lets the first call of a line without a leader contend.
-    pub(super) fn hand_off(&mut self, moment: &mut Moment<'_>) {
+    pub(super) fn hand_off(&mut self, moment: &mut Context<'_>) {
         for place in (0..self.held.len()).rev() {
             if self.held[place].leaving.as_ref().is_some_and(|leaving| leaving.intent.is_none()) {
                 self.pass_on(place, moment);
@@ -130,7 +133,7 @@ impl Local {
         self.handoffs.lines.retain(|line| !line.calls.is_empty());
     }
 
-    fn pass_on(&mut self, place: usize, moment: &Moment<'_>) {
+    fn pass_on(&mut self, place: usize, moment: &Context<'_>) {
         let (held, now) = (&mut self.held[place], moment.now.boot);
         let Some(mut batch) = held.batch.as_deref().copied().filter(|_| held.may_pass(moment))
         else {
@@ -138,34 +141,37 @@ impl Local {
         };
         self.handoffs.tokens = batch.to_reserve();
         let line = self.handoffs.line_of(&held.terms);
-        let leaves = match moment.process.demand(&held.terms, now) {
-            Demand::None => false,
+        let leaves = match moment.env.host_waiters(&held.terms, now) {
+            HostWaiters::None => false,
             // Processes that all want the lock may all be busy.
-            Demand::Lately => line.is_none() && held.session.is_none() && batch.was_handed_off(),
-            Demand::Waits => line.is_none(),
-            Demand::IsNext => true,
+            HostWaiters::Recent => {
+                line.is_none() && held.session.is_none() && batch.was_handed_off()
+            }
+            HostWaiters::Waiting => line.is_none(),
+            HostWaiters::Overdue => true,
         };
         let decision =
-            if leaves || line.is_some() { batch.next(now) } else { HandoffDecision::Release };
+            if leaves || line.is_some() { batch.advance(now) } else { HandoffDecision::Release };
         if decision == HandoffDecision::Release {
             if line.is_some() || (leaves && batch.was_handed_off()) {
-                self.handoffs.not_before = now.plus(YIELD / 2 + moment.process.rng().up_to(YIELD));
+                self.handoffs.not_before = now.plus(YIELD / 2 + moment.env.rng().up_to(YIELD));
             }
             return held.leave_by(Intent::Exit);
         }
         if let Some(number) =
             held.leaving.as_mut().filter(|_| !leaves).and_then(|it| it.number.take())
         {
-            self.notices.push(Notice::Reply(number, Ok(Reply::Released(ReleaseOutcome::Released))));
+            self.take_events
+                .push(Event::Reply(number, Ok(Reply::Released(ReleaseOutcome::Released))));
         }
         // The next guard begins after the last write of this one.
-        if held.orders.iter().any(|(_, order, _)| *order != Order::Confirm)
+        if held.orders.iter().any(|(_, order, _)| *order != LeaseOp::Confirm)
             || (leaves && self.writing.is_some())
         {
             return;
         }
         // Another process cannot renew this session, and needs the record.
-        let leaves_session = leaves && (held.session.is_some() || self.known.is_blank());
+        let leaves_session = leaves && (held.session.is_some() || self.snapshot.is_unknown());
         if leaves_session || matches!(decision, HandoffDecision::Reserve(_)) {
             return held.leave_by(Intent::Reserve { tokens: self.handoffs.tokens, leaves_session });
         }
@@ -174,15 +180,15 @@ impl Local {
         match line.filter(|_| !leaves).and_then(|line| self.handoffs.lines[line].calls.pop_front())
         {
             Some((number, call)) => {
-                self.notices.push(Notice::Ended(std::mem::replace(&mut held.guard, number)));
+                self.take_events.push(Event::Ended(std::mem::replace(&mut held.guard, number)));
                 let grant = held.grant(call, batch.last_token(), None);
                 self.reply(number, Ok(Reply::Granted(grant)));
             }
             None => {
-                let lease = Some(SavedLease { sent: held.sent, batch });
-                let saved = self.save(now).map(|saved| SavedState { lease, ..saved });
-                self.notices.extend(
-                    saved.map(|saved| Notice::Left(release.unwrap_or_default(), saved.into())),
+                let lease = Some(OfferedLease { sent: held.sent, batch });
+                let saved = self.snapshot_offer(now).map(|saved| HandoffOffer { lease, ..saved });
+                self.take_events.extend(
+                    saved.map(|saved| Event::Offered(release.unwrap_or_default(), saved.into())),
                 );
                 self.remove(place, Ok(ReleaseOutcome::Released));
             }
@@ -191,24 +197,24 @@ impl Local {
 
     /// Until when a call sends nothing, because others have their turn.
     pub(super) fn rests_until(&self, wanted: &Wanted) -> BootTime {
-        let yields = wanted.call.hands_off().then_some(self.handoffs.not_before);
+        let yields = wanted.call.can_hand_off().then_some(self.handoffs.not_before);
         yields.max(wanted.place.behind_until).unwrap_or_default()
     }
 
     /// The number of tokens that a call reserves for those behind it.
-    pub(super) fn tokens_to_reserve(&self, call: &Call, moment: &Moment<'_>) -> u64 {
+    pub(super) fn tokens_to_reserve(&self, call: &AcquireRequest, moment: &Context<'_>) -> u64 {
         let is_followed = || {
-            self.handoffs.line_of(&call.terms).is_some()
-                || moment.process.demand(&call.terms, moment.now.boot) > Demand::None
+            self.handoffs.line_of(&call.config).is_some()
+                || moment.env.host_waiters(&call.config, moment.now.boot) > HostWaiters::None
         };
-        if call.hands_off() && is_followed() { self.handoffs.tokens } else { 0 }
+        if call.can_hand_off() && is_followed() { self.handoffs.tokens } else { 0 }
     }
 
     /// The calls that could continue a lease of another process, each with its terms.
-    pub fn contenders(&self) -> impl Iterator<Item = (Number, &Arc<LeaseConfig>)> {
+    pub fn contenders(&self) -> impl Iterator<Item = (OpId, &Arc<LeaseConfig>)> {
         let waiting =
-            self.wanted.iter().filter(|it| it.call.hands_off() && it.call.wait != Wait::No);
-        waiting.map(|wanted| (wanted.number, &wanted.call.terms))
+            self.wanted.iter().filter(|it| it.call.can_hand_off() && it.call.wait != Wait::Try);
+        waiting.map(|wanted| (wanted.number, &wanted.call.config))
     }
 
     /// Whether this process has a lease that could pass to calls with these terms.
@@ -218,7 +224,7 @@ impl Local {
 
     /// Notes whether an earlier process of this host is before a call. That one may be frozen, so the call
     /// contends as well after a while.
-    pub(crate) fn set_behind(&mut self, call: Number, is_behind: bool, moment: &Moment<'_>) {
+    pub(crate) fn set_behind_on_host(&mut self, call: OpId, is_behind: bool, moment: &Context<'_>) {
         let changes =
             |it: &Wanted| it.number == call && it.place.behind_until.is_some() != is_behind;
         if let Some(index) = self.wanted.iter().position(changes) {
@@ -229,14 +235,15 @@ impl Local {
     }
 
     /// What the next process of this host needs to know.
-    pub fn save(&self, at: BootTime) -> Option<SavedState> {
+    pub fn snapshot_offer(&self, at: BootTime) -> Option<HandoffOffer> {
         let Handoffs { not_before, tokens, .. } = self.handoffs;
-        let (record, version) = (Some(self.known.record.clone()?), self.known.version.clone()?);
-        Some(SavedState { record, version, at, lease: None, not_before, tokens })
+        let (record, version) =
+            (Some(self.snapshot.record.clone()?), self.snapshot.version.clone()?);
+        Some(HandoffOffer { record, version, at, lease: None, not_before, tokens })
     }
 
     /// Whether a saved state can be loaded now. The answer to a write could be older than that state.
-    pub fn may_load(&self) -> bool {
+    pub fn can_accept_offer(&self) -> bool {
         self.writing.is_none()
     }
 
@@ -244,11 +251,11 @@ impl Local {
     /// Without one, or if the lease is not `for_use`, this returns the number of its release.
     pub fn load(
         &mut self,
-        saved: SavedState,
+        saved: HandoffOffer,
         terms: &Arc<LeaseConfig>,
         for_use: bool,
-        moment: &Moment<'_>,
-    ) -> Option<Number> {
+        moment: &Context<'_>,
+    ) -> Option<OpId> {
         let record = saved.record?;
         (self.handoffs.not_before, self.handoffs.tokens) = (saved.not_before, saved.tokens);
         self.void_read();
@@ -259,24 +266,24 @@ impl Local {
             || !self.held.is_empty()
         {
             // Only the store can say what became of these writes.
-            self.known.forget();
+            self.snapshot.forget();
         } else {
-            self.known = std::mem::take(&mut self.known).after_write(
+            self.snapshot = std::mem::take(&mut self.snapshot).after_write(
                 Arc::clone(&record),
                 saved.version,
                 saved.at,
             );
-            (self.known.seen_by, self.waiting.reads_from) = (self.number(), 0);
+            (self.snapshot.seen_by, self.waiting.reads_from) = (self.number(), 0);
         }
-        let (SavedLease { sent, batch }, lease) = saved.lease.zip(record.holders.first())?;
+        let (OfferedLease { sent, batch }, lease) = saved.lease.zip(record.holders.first())?;
         let mut held = Held::new(self.number(), Arc::clone(terms), lease, sent);
         let is_usable =
             for_use && moment.now.boot.since(saved.at) < MAX_LEFT && held.is_sound(moment);
         let suits =
-            |it: &Wanted| is_usable && it.call.hands_off() && is_same(&it.call.terms, terms);
+            |it: &Wanted| is_usable && it.call.can_hand_off() && is_same(&it.call.config, terms);
         let Some(index) = self.wanted.iter().position(suits) else {
             self.held.push(held);
-            return self.exit(self.last_number, Exit::Release);
+            return self.release(self.last_number, ReleaseKind::Release);
         };
         let Wanted { number, call, .. } = self.withdraw(index, moment);
         (held.guard, held.batch) = (number, Some(batch.into()));
@@ -286,13 +293,13 @@ impl Local {
     }
 
     /// Continues a detached lease, which an edit has renewed since the call began.
-    pub(crate) fn resume(&mut self, call: Call, lease: &Lease) -> Number {
+    pub(crate) fn resume(&mut self, call: AcquireRequest, lease: &HolderEntry) -> OpId {
         let number = self.number();
-        let held = Held::new(number, Arc::clone(&call.terms), lease, call.since);
-        let grant = NewLease { renewals: 0, ..held.grant(call, lease.token, None) };
+        let held = Held::new(number, Arc::clone(&call.config), lease, call.since);
+        let grant = Grant { renewals: 0, ..held.grant(call, lease.token, None) };
         self.reply(number, Ok(Reply::Granted(grant)));
         self.held.push(held);
-        if !self.known.is_blank() {
+        if !self.snapshot.is_unknown() {
             // Another task may have resumed or released the lease since.
             self.holders_learn();
         }
@@ -305,7 +312,7 @@ impl Handoffs {
         self.lines.iter().position(|line| is_same(&line.terms, terms) && !line.calls.is_empty())
     }
 
-    pub(super) fn cancel(&mut self, call: Number) {
+    pub(super) fn cancel(&mut self, call: OpId) {
         for Line { calls, .. } in &mut self.lines {
             if let Ok(index) = calls.binary_search_by_key(&call, |(number, _)| *number) {
                 calls.remove(index);
@@ -314,31 +321,38 @@ impl Handoffs {
     }
 
     /// The calls that wait in the line of a contender.
-    pub(super) fn calls_behind(&self, leader: &Call) -> impl Iterator<Item = &Call> {
-        let line = self.line_of(&leader.terms).map(|line| &self.lines[line].calls);
+    pub(super) fn calls_behind(
+        &self,
+        leader: &AcquireRequest,
+    ) -> impl Iterator<Item = &AcquireRequest> {
+        let line = self.line_of(&leader.config).map(|line| &self.lines[line].calls);
         line.into_iter().flatten().map(|(_, call)| call)
     }
 
     /// Removes some of the calls that wait behind a contender.
     pub(super) fn take_behind(
         &mut self,
-        leader: &Call,
-        chosen: impl Fn(&Call) -> bool,
-    ) -> Vec<Number> {
+        leader: &AcquireRequest,
+        chosen: impl Fn(&AcquireRequest) -> bool,
+    ) -> Vec<OpId> {
         let line = self
-            .line_of(&leader.terms)
-            .filter(|_| leader.hands_off() && leader.wait == Wait::Forever);
+            .line_of(&leader.config)
+            .filter(|_| leader.can_hand_off() && leader.wait == Wait::Forever);
         let calls = line.map(|line| self.lines[line].take(chosen));
         calls.into_iter().flatten().map(|(number, _)| number).collect()
     }
 }
 
 impl Line {
-    fn take(&mut self, chosen: impl Fn(&Call) -> bool) -> VecDeque<(Number, Call)> {
+    fn take(
+        &mut self,
+        chosen: impl Fn(&AcquireRequest) -> bool,
+    ) -> VecDeque<(OpId, AcquireRequest)> {
         let taken;
         (taken, self.calls) =
             std::mem::take(&mut self.calls).into_iter().partition(|(_, call)| chosen(call));
-        self.first_limit = self.calls.iter().fold(NEVER, |first, (_, call)| call.wait.cut(first));
+        self.first_limit =
+            self.calls.iter().fold(NEVER, |first, (_, call)| call.wait.clamp_to_deadline(first));
         taken
     }
 }
@@ -349,18 +363,18 @@ impl Held {
         &mut self,
         record: &Record,
         token: FencingToken,
-        moment: &Moment<'_>,
+        moment: &Context<'_>,
     ) {
         let (contested, write_time) =
-            (self.is_contested(record, moment), moment.process.store().write_time);
+            (self.is_contested(record, moment), moment.env.store().write_time);
         self.batch = Some(
             HandoffBatch::new(token, record.token, contested, moment.now.boot, write_time).into(),
         );
     }
 
-    pub(super) fn has_reserved(&mut self, record: &Record, moment: &Moment<'_>) {
+    pub(super) fn has_reserved(&mut self, record: &Record, moment: &Context<'_>) {
         let contested = self.is_contested(record, moment);
-        self.batch.iter_mut().for_each(|batch| batch.has_reserved(record.token, contested));
+        self.batch.iter_mut().for_each(|batch| batch.on_tokens_reserved(record.token, contested));
         self.leaving.iter_mut().for_each(|leaving| leaving.intent = None);
     }
 
@@ -369,9 +383,9 @@ impl Held {
     }
 
     /// Whether others wait at the store. Processes of this host get the lease without it.
-    fn is_contested(&self, record: &Record, moment: &Moment<'_>) -> bool {
+    fn is_contested(&self, record: &Record, moment: &Context<'_>) -> bool {
         let mut hosts = record.waiters.iter().map(|ticket| &ticket.owner.host);
-        hosts.any(|host| *host != self.terms.owner.host || !moment.process.store().has_host_handoff)
+        hosts.any(|host| *host != self.terms.owner.host || !moment.env.store().has_host_handoff)
     }
 
     fn passes_to(&self, terms: &Arc<LeaseConfig>) -> bool {
@@ -379,17 +393,24 @@ impl Held {
     }
 
     /// An unused first guard is not handed on: the next holder has to learn how the hold before it ended.
-    fn may_pass(&self, moment: &Moment<'_>) -> bool {
-        let is_used = self.leaving.as_ref().is_some_and(|leaving| leaving.exit == Exit::Release);
+    fn may_pass(&self, moment: &Context<'_>) -> bool {
+        let is_used =
+            self.leaving.as_ref().is_some_and(|leaving| leaving.exit == ReleaseKind::Release);
         // A hand-off writes nothing, so the history would never get the holder's reason.
-        if self.leaving.as_ref().is_some_and(|leaving| matches!(leaving.exit, Exit::Explained(_))) {
+        if self
+            .leaving
+            .as_ref()
+            .is_some_and(|leaving| matches!(leaving.exit, ReleaseKind::Explained(_)))
+        {
             return false;
         }
-        (is_used || self.was_handed_off()) && !self.own.unresolved && self.is_sound(moment)
+        (is_used || self.was_handed_off())
+            && !self.own.has_ambiguous_renewal
+            && self.is_sound(moment)
     }
 
     /// Whether the lease is held, and not at risk.
-    fn is_sound(&self, moment: &Moment<'_>) -> bool {
+    fn is_sound(&self, moment: &Context<'_>) -> bool {
         match self.session {
             Some(session) => {
                 moment.holds(session)

@@ -8,14 +8,15 @@ use crate::lease::state::LossReason;
 use crate::machine::intent::Intent;
 use crate::machine::withdrawing::Withdrawal;
 use crate::machine::{
-    Begun, Call, Draft, Exit, LeaseConfig, Local, MAX_CONFLICTS, Moment, NewLease, Notice, Number,
-    Order, Party, Reply, Setbacks, Step, WriteOutcome, Writing, may_pass, too_many_conflicts,
+    AcquireRequest, Action, Begun, Context, Draft, Event, Grant, LeaseConfig, LeaseOp,
+    MAX_CONFLICTS, OpId, Party, RecordMachine, ReleaseKind, Reply, Setbacks, WriteOutcome, Writing,
+    is_transient, too_many_conflicts,
 };
 use crate::protocol::admission::ListedTickets;
 use crate::protocol::admission::handoff::HandoffBatch;
 use crate::protocol::expiry::holder_validity;
-use crate::protocol::lock::{Gone, OwnEntry, confirm};
-use crate::record::{BreakMark, Kind, Lease, Record, SharedTenure};
+use crate::protocol::lock::{EntryLost, OwnEntry, confirm};
+use crate::record::{HolderEntry, Kind, PendingBreak, Record, SharedHistoryEntry};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, ClockReading, WallTime};
@@ -27,7 +28,7 @@ const ATTEMPTS: u32 = 3;
 /// An entry on record, and its present guard.
 #[derive(Clone, Debug)]
 pub(super) struct Held {
-    pub(super) guard: Number,
+    pub(super) guard: OpId,
     pub(super) terms: Arc<LeaseConfig>,
     pub(super) own: OwnEntry,
     pub(super) session: Option<HolderId>,
@@ -44,18 +45,18 @@ pub(super) struct Held {
     /// The ticket objects that its release adds to the queue.
     pub(super) listed: Option<Box<ListedTickets>>,
     /// Each with the number of its failures.
-    pub(super) orders: Vec<(Number, Order, u32)>,
+    pub(super) orders: Vec<(OpId, LeaseOp, u32)>,
     pub(super) leaving: Option<Box<Leaving>>,
     /// A broken entry keeps others out until its guard has ended (hazard H47).
-    pub(super) broken: Option<Box<BreakMark>>,
+    pub(super) broken: Option<Box<PendingBreak>>,
 }
 
 /// The last order of a guard.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Leaving {
     /// `None` after the reply.
-    pub(super) number: Option<Number>,
-    pub(super) exit: Exit,
+    pub(super) number: Option<OpId>,
+    pub(super) exit: ReleaseKind,
     /// `None` while a hand-off is possible without a write.
     pub(super) intent: Option<Intent>,
     /// No write begins later. It is set once, because renewals of a session would move it.
@@ -65,23 +66,23 @@ pub(super) struct Leaving {
     may_have_landed: bool,
 }
 
-impl Local {
+impl RecordMachine {
     /// Adds an order of a guard. `None` if its lease has ended.
-    pub fn order(&mut self, guard: Number, order: Order) -> Option<Number> {
+    pub fn submit(&mut self, guard: OpId, order: LeaseOp) -> Option<OpId> {
         let (number, held) = self.ordered_by(guard)?;
         held.orders.push((number, order, 0));
         Some(number)
     }
 
     /// Adds the last order of a guard, which no longer trusts its lease. `None` if the lease has ended.
-    pub fn exit(&mut self, guard: Number, exit: Exit) -> Option<Number> {
+    pub fn release(&mut self, guard: OpId, exit: ReleaseKind) -> Option<OpId> {
         let (number, held) = self.ordered_by(guard)?;
         held.leaving = Some(Box::new(Leaving { number: Some(number), exit, ..Leaving::default() }));
         Some(number)
     }
 
     /// Leaves the entry of this guard on record, for another process.
-    pub fn detach(&mut self, guard: Number) {
+    pub fn detach(&mut self, guard: OpId) {
         if let Some(place) =
             self.held.iter().position(|held| held.guard == guard && held.leaving.is_none())
         {
@@ -94,7 +95,7 @@ impl Local {
         self.held.iter().any(|held| held.session.is_some() && held.leaving.is_some())
     }
 
-    fn ordered_by(&mut self, guard: Number) -> Option<(Number, &mut Held)> {
+    fn ordered_by(&mut self, guard: OpId) -> Option<(OpId, &mut Held)> {
         let number = self.number();
         let held =
             self.held.iter_mut().find(|held| held.guard == guard && held.leaving.is_none())?;
@@ -104,9 +105,9 @@ impl Local {
     }
 
     /// Ends the leases that are over, and answers the orders that need no write.
-    pub(super) fn settle_holders(&mut self, moment: &mut Moment<'_>) {
+    pub(super) fn settle_holders(&mut self, moment: &mut Context<'_>) {
         for place in (0..self.held.len()).rev() {
-            match moment.process.loss(self.held[place].guard) {
+            match moment.env.loss(self.held[place].guard) {
                 None => {}
                 Some(reason @ LossReason::Broken { .. }) => self.mark_broken(place, reason),
                 Some(reason) => {
@@ -118,10 +119,12 @@ impl Local {
             let is_written =
                 self.writing.as_ref().is_some_and(|it| it.intent_of(held.own.id).is_some());
             held.orders.retain(|(number, order, _)| {
-                let stops = *order == Order::StopRenewals && !is_written;
+                let stops = *order == LeaseOp::StopRenewals && !is_written;
                 held.renews_in.take_if(|_| stops);
-                let is_done = stops || (*order == Order::Confirm && *number <= self.known.answers);
-                self.notices.extend(is_done.then_some(Notice::Reply(*number, Ok(Reply::Executed))));
+                let is_done =
+                    stops || (*order == LeaseOp::Confirm && *number <= self.snapshot.answers);
+                self.take_events
+                    .extend(is_done.then_some(Event::Reply(*number, Ok(Reply::Executed))));
                 !is_done
             });
             if held.leaving.is_some() && !is_written {
@@ -135,7 +138,7 @@ impl Local {
     }
 
     /// One write with all that is due for entries and withdrawals, or the read that they need.
-    pub(super) fn step_of_holders(&mut self, moment: &mut Moment<'_>) -> Option<Step> {
+    pub(super) fn step_of_holders(&mut self, moment: &mut Context<'_>) -> Option<Action> {
         self.settle_withdrawals(moment);
         if self.held.is_empty() && self.withdrawals.is_empty() {
             self.retries = Setbacks::default();
@@ -147,9 +150,9 @@ impl Local {
         let mut draft = Draft::default();
         let mut reads = false;
         for held in &self.held {
-            reads |= held.orders.iter().any(|(_, order, _)| *order == Order::Confirm);
+            reads |= held.orders.iter().any(|(_, order, _)| *order == LeaseOp::Confirm);
             let Some(intent) = held.due(moment) else { continue };
-            let Some(found) = draft.on(&self.known) else { return self.read(false, moment) };
+            let Some(found) = draft.on(&self.snapshot) else { return self.read(false, moment) };
             match held.apply(found, intent, moment) {
                 Ok(record) => {
                     draft.add(record.into(), held.own.id, intent, held.last_write(moment))
@@ -172,7 +175,7 @@ impl Local {
         &mut self,
         write: &Writing,
         outcome: &WriteOutcome,
-        moment: &Moment<'_>,
+        moment: &Context<'_>,
     ) {
         let failure = match outcome {
             WriteOutcome::Applied(_) => {
@@ -209,7 +212,7 @@ impl Local {
                 WriteOutcome::Conflict(read) => {
                     held.recognise(&write.record, read.record.as_deref())
                 }
-                WriteOutcome::Unknown(_) => held.own.unresolved = true,
+                WriteOutcome::Unknown(_) => held.own.has_ambiguous_renewal = true,
                 WriteOutcome::Failed(_) => {}
             }
             if let Some(error) = &failure {
@@ -218,18 +221,18 @@ impl Local {
         }
     }
 
-    fn has_landed(&mut self, place: usize, intent: Intent, write: &Writing, moment: &Moment<'_>) {
+    fn has_landed(&mut self, place: usize, intent: Intent, write: &Writing, moment: &Context<'_>) {
         let held = &mut self.held[place];
-        let Some(lease) = write.record.lease(held.own.id).filter(|_| intent != Intent::Exit) else {
+        let Some(lease) = write.record.entry(held.own.id).filter(|_| intent != Intent::Exit) else {
             self.contention.released(&write.record, held.own.id, moment.now.boot);
             return self.remove(place, Ok(ReleaseOutcome::Released));
         };
         if lease.renewals != held.own.renewals {
             (held.sent, held.renews_in) = (write.begun.at, lease.renews_in());
-            (held.session, held.first_ttl) = (lease.session, lease.first_ttl);
-            self.notices.push(Notice::Renewed(held.guard, held.sent));
+            (held.session, held.first_ttl) = (lease.session, lease.provisional_ttl);
+            self.take_events.push(Event::Renewed(held.guard, held.sent));
         }
-        held.own = held.own.having_written(Some(lease));
+        held.own = held.own.after_write(Some(lease));
         match intent {
             Intent::Order(number) => {
                 held.orders.retain(|(other, ..)| *other != number);
@@ -240,14 +243,14 @@ impl Local {
         }
     }
 
-    fn has_failed(&mut self, place: usize, intent: Intent, error: &Error, moment: &Moment<'_>) {
+    fn has_failed(&mut self, place: usize, intent: Intent, error: &Error, moment: &Context<'_>) {
         let held = &mut self.held[place];
-        self.notices.push(Notice::RenewalFailed(held.guard, error.clone()));
+        self.take_events.push(Event::RenewalFailed(held.guard, error.clone()));
         held.orders.retain_mut(|(number, _, failures)| {
             let is_meant = intent == Intent::Order(*number);
             *failures += u32::from(is_meant);
-            let gives_up = is_meant && (*failures >= ATTEMPTS || !may_pass(error));
-            self.notices.extend(gives_up.then(|| Notice::Reply(*number, Err(error.clone()))));
+            let gives_up = is_meant && (*failures >= ATTEMPTS || !is_transient(error));
+            self.take_events.extend(gives_up.then(|| Event::Reply(*number, Err(error.clone()))));
             !gives_up
         });
         let Some(leaving) = &mut held.leaving else { return };
@@ -262,15 +265,15 @@ impl Local {
     }
 
     /// Notes a failed read. Orders fail that needed it.
-    pub(super) fn holders_not_read(&mut self, begun: Begun, error: &Error, moment: &Moment<'_>) {
-        let is_blank = self.known.is_blank();
+    pub(super) fn holders_not_read(&mut self, begun: Begun, error: &Error, moment: &Context<'_>) {
+        let is_blank = self.snapshot.is_unknown();
         if is_blank || !self.withdrawals.is_empty() {
             self.retries.fail(moment);
         }
         for held in &mut self.held {
             held.orders.retain(|(number, order, _)| {
-                let fails = *number <= begun.after && (is_blank || *order == Order::Confirm);
-                self.notices.extend(fails.then(|| Notice::Reply(*number, Err(error.clone()))));
+                let fails = *number <= begun.after && (is_blank || *order == LeaseOp::Confirm);
+                self.take_events.extend(fails.then(|| Event::Reply(*number, Err(error.clone()))));
                 !fails
             });
         }
@@ -278,11 +281,11 @@ impl Local {
 
     /// Ends the leases whose entries the known record no longer has.
     pub(super) fn holders_learn(&mut self) {
-        let record = self.known.record.clone();
+        let record = self.snapshot.record.clone();
         if let Some(record) = record.as_ref().filter(|_| !self.held.is_empty()) {
-            self.notices.push(Notice::Wanted(record.waited_for_since()));
+            self.take_events.push(Event::WaitersSeen(record.waited_for_since()));
             if record.kind == Kind::Session && !record.breaks.is_empty() {
-                self.notices.push(Notice::Breaks(record.breaks.clone()));
+                self.take_events.push(Event::BreaksSeen(record.breaks.clone()));
             }
         }
         for place in (0..self.held.len()).rev() {
@@ -293,14 +296,14 @@ impl Local {
                     self.remove(place, Ok(ReleaseOutcome::Released));
                     continue;
                 }
-                Some((record, Err(gone @ Gone::Broken { .. })))
-                    if record.lease(held.own.id).is_some() =>
+                Some((record, Err(gone @ EntryLost::Broken { .. })))
+                    if record.entry(held.own.id).is_some() =>
                 {
                     self.mark_broken(place, gone.into());
                     continue;
                 }
                 Some((_, Err(gone))) => gone.into(),
-                None if self.known.damage.is_some() => LossReason::RecordUnreadable,
+                None if self.snapshot.corruption.is_some() => LossReason::RecordUnreadable,
                 None => LossReason::RecordDeleted,
             };
             self.remove(place, Ok(ReleaseOutcome::AlreadyLost(reason)));
@@ -310,18 +313,18 @@ impl Local {
     fn mark_broken(&mut self, place: usize, loss: LossReason) {
         let held = &mut self.held[place];
         for (number, ..) in held.orders.drain(..) {
-            self.notices.push(Notice::Reply(number, Err(lost(&loss))));
+            self.take_events.push(Event::Reply(number, Err(lost(&loss))));
         }
         if let (None, LossReason::Broken { by, reason }) = (&held.broken, loss.clone()) {
-            held.broken = Some(Box::new(BreakMark { id: held.own.id, by, reason }));
+            held.broken = Some(Box::new(PendingBreak { id: held.own.id, by, reason }));
             (held.renews_in, held.batch) = (None, None);
             held.leave_by(Intent::Exit);
-            self.notices.push(Notice::Lost(held.guard, loss));
+            self.take_events.push(Event::Lost(held.guard, loss));
         }
     }
 
     /// Ends a lease whose entry may stay on record. Its session would keep it forever (hazards H26, H36).
-    fn give_up(&mut self, place: usize, outcome: Result<ReleaseOutcome>, moment: &Moment<'_>) {
+    fn give_up(&mut self, place: usize, outcome: Result<ReleaseOutcome>, moment: &Context<'_>) {
         let held = &self.held[place];
         if held.session.is_some() {
             self.withdrawals.push(Withdrawal::of_entry(held, moment));
@@ -335,13 +338,13 @@ impl Local {
         // A broken run can still record its result, so its caller needs the true outcome of that write.
         let records_result = held.leaving.as_ref().is_some_and(|it| it.exit.records_result());
         if let (Some(mark), false) = (held.broken, records_result) {
-            let BreakMark { by, reason, .. } = *mark;
+            let PendingBreak { by, reason, .. } = *mark;
             outcome = Ok(ReleaseOutcome::AlreadyLost(LossReason::Broken { by, reason }));
         }
         let mut reason = LossReason::Expired;
         if let Ok(ReleaseOutcome::AlreadyLost(loss)) = &outcome {
             reason = loss.clone();
-            self.notices.push(Notice::Lost(held.guard, loss.clone()));
+            self.take_events.push(Event::Lost(held.guard, loss.clone()));
         }
         for (number, ..) in held.orders {
             self.reply(number, Err(lost(&reason)));
@@ -349,24 +352,24 @@ impl Local {
         if let Some((number, leaving)) = held.leaving.and_then(|it| Some((it.number?, it))) {
             self.reply(number, leaving.reply(outcome));
         }
-        self.notices.push(Notice::Ended(held.guard));
+        self.take_events.push(Event::Ended(held.guard));
     }
 }
 
 impl Held {
     /// An entry with a lease of its own, which counts from `sent`.
     pub(super) fn new(
-        guard: Number,
+        guard: OpId,
         terms: Arc<LeaseConfig>,
-        lease: &Lease,
+        lease: &HolderEntry,
         sent: ClockReading,
     ) -> Self {
         Self {
             guard,
             terms,
-            own: OwnEntry { id: lease.id, renewals: lease.renewals, unresolved: false },
+            own: OwnEntry { id: lease.id, renewals: lease.renewals, has_ambiguous_renewal: false },
             session: lease.session,
-            first_ttl: lease.first_ttl,
+            first_ttl: lease.provisional_ttl,
             sent,
             renews_in: lease.renews_in(),
             began: sent,
@@ -382,13 +385,22 @@ impl Held {
     /// The lease for the guard of `call`.
     pub(super) fn grant(
         &self,
-        call: Call,
+        call: AcquireRequest,
         token: FencingToken,
-        previous: Option<SharedTenure>,
-    ) -> NewLease {
+        previous: Option<SharedHistoryEntry>,
+    ) -> Grant {
         let Self { own: OwnEntry { id: entry, renewals, .. }, sent, session, first_ttl, .. } =
             *self;
-        NewLease { call, entry, token, sent, renewals, session, first_ttl, previous }
+        Grant {
+            request: call,
+            entry,
+            token,
+            valid_from: sent,
+            renewals,
+            session,
+            provisional_ttl: first_ttl,
+            previous,
+        }
     }
 
     /// What is left of the minimum hold.
@@ -397,12 +409,12 @@ impl Held {
     }
 
     /// When the lease ends for its holder. A broken holder may stop later.
-    fn last_write(&self, moment: &Moment<'_>) -> BootTime {
+    fn last_write(&self, moment: &Context<'_>) -> BootTime {
         if let Some(until) = self.leaving.as_ref().and_then(|leaving| leaving.until) {
             return until;
         }
         let end = match self.session {
-            Some(session) => moment.process.session_end(session).unwrap_or_default(),
+            Some(session) => moment.env.session_end(session).unwrap_or_default(),
             None => self.sent.boot.plus(holder_validity(self.terms.ttl)),
         };
         if self.broken.is_some() { end.max(moment.after(self.terms.request_timeout)) } else { end }
@@ -411,33 +423,33 @@ impl Held {
     /// Counts a refused write that had landed before another process changed the rest of the record (hazard H27).
     fn recognise(&mut self, tried: &Record, found: Option<&Record>) {
         let Some(record) = found else { return };
-        let lease = record.lease(self.own.id);
+        let lease = record.entry(self.own.id);
         if tried
-            .lease(self.own.id)
+            .entry(self.own.id)
             .zip(lease)
             .is_some_and(|(tried, lease)| tried.is_same_write(lease))
         {
-            self.own = self.own.having_written(lease);
+            self.own = self.own.after_write(lease);
         }
     }
 
     /// Checks that the entry is on record. One renewal may be in doubt: another one is a clone's (hazard H22).
-    fn find_in(&mut self, record: &Record) -> Result<(), Gone> {
+    fn find_in(&mut self, record: &Record) -> Result<(), EntryLost> {
         let lease = &record.holders[confirm(record, self.own)?];
         if lease.renewals != self.own.renewals {
-            self.own = self.own.having_written(Some(lease));
+            self.own = self.own.after_write(Some(lease));
         }
         Ok(())
     }
 
     /// Whether its own last write has removed the entry. The history may have forgotten a release.
-    fn has_left(&self, record: &Record, gone: &Gone) -> bool {
+    fn has_left(&self, record: &Record, gone: &EntryLost) -> bool {
         self.leaving.as_ref().is_some_and(|leaving| match (&leaving.exit, gone) {
-            (Exit::Finish(_), gone) => *gone == Gone::Finished,
-            (_, Gone::TakenOver(_)) => {
+            (ReleaseKind::Finish(_), gone) => *gone == EntryLost::Finished,
+            (_, EntryLost::TakenOver(_)) => {
                 leaving.may_have_landed && record.may_have_forgotten(self.own.id)
             }
-            (_, gone) => *gone == Gone::Released,
+            (_, gone) => *gone == EntryLost::Released,
         })
     }
 }

@@ -3,11 +3,11 @@
 use std::borrow::Cow;
 
 use crate::machine::holding::Held;
-use crate::machine::{Exit, Known, Moment, Number, Order};
-use crate::protocol::expiry::Rule;
-use crate::protocol::lock::{Gone, Renewal, downgrade, release, remove, renew};
+use crate::machine::{Context, LeaseOp, OpId, ReleaseKind, Snapshot};
+use crate::protocol::expiry::ExpiryRule;
+use crate::protocol::lock::{EntryLost, Renewal, downgrade, release, remove, renew};
 use crate::protocol::once::finish;
-use crate::record::{Ended, Record};
+use crate::record::{EndReason, Record};
 use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, ClockReading};
 
@@ -24,7 +24,7 @@ pub(super) enum Intent {
         tokens: u64,
         leaves_session: bool,
     },
-    Order(Number),
+    Order(OpId),
     Exit,
     Withdraw,
 }
@@ -37,12 +37,12 @@ pub(super) struct Draft {
     pub(super) intents: Vec<(HolderId, Intent)>,
     /// When the write is of no more use.
     pub(super) until: Option<BootTime>,
-    pub(super) takeover: Option<Rule>,
+    pub(super) takeover: Option<ExpiryRule>,
 }
 
 impl Draft {
     /// The record as the intents so far leave it.
-    pub(super) fn on<'a>(&'a self, known: &'a Known) -> Option<&'a Record> {
+    pub(super) fn on<'a>(&'a self, known: &'a Snapshot) -> Option<&'a Record> {
         self.record.as_deref().or(known.record.as_deref())
     }
 
@@ -61,8 +61,8 @@ impl Draft {
 
 impl Held {
     /// What the next write has to do for it.
-    pub(super) fn due(&self, moment: &mut Moment<'_>) -> Option<Intent> {
-        let writes = |order: &Order| matches!(order, Order::Renew(_) | Order::Downgrade);
+    pub(super) fn due(&self, moment: &mut Context<'_>) -> Option<Intent> {
+        let writes = |order: &LeaseOp| matches!(order, LeaseOp::Renew(_) | LeaseOp::Downgrade);
         if let Some((number, ..)) = self.orders.iter().find(|(_, order, _)| writes(order)) {
             return Some(Intent::Order(*number));
         }
@@ -79,8 +79,8 @@ impl Held {
         &self,
         found: &Record,
         intent: Intent,
-        moment: &Moment<'_>,
-    ) -> Result<Record, Gone> {
+        moment: &Context<'_>,
+    ) -> Result<Record, EntryLost> {
         let (own, now) = (self.own, moment.now.wall);
         let order = self.orders.iter().find(|(number, ..)| intent == Intent::Order(*number));
         let mut with = Renewal::default();
@@ -88,34 +88,39 @@ impl Held {
             (Intent::Exit, _, Some(leaving)) => {
                 return self.leave(found, &leaving.exit, moment.now);
             }
-            (_, Some(Order::Downgrade), _) => return downgrade(found, own, now),
-            (_, Some(Order::Renew(payload)), _) => with.payload = payload.as_deref(),
+            (_, Some(LeaseOp::Downgrade), _) => return downgrade(found, own, now),
+            (_, Some(LeaseOp::Renew(payload)), _) => with.payload = payload.as_deref(),
             (Intent::Reserve { tokens, leaves_session }, ..) => {
                 (with.reserve, with.leaves_session) = (tokens, leaves_session)
             }
             _ => {}
         }
         if self.session.is_none() || with.leaves_session {
-            with.next_in = self.terms.until_renewal(moment.process.rng());
+            with.next_in = self.terms.until_renewal(moment.env.rng());
         }
         renew(found, own, with, now)
     }
 
-    fn leave(&self, found: &Record, exit: &Exit, now: ClockReading) -> Result<Record, Gone> {
+    fn leave(
+        &self,
+        found: &Record,
+        exit: &ReleaseKind,
+        now: ClockReading,
+    ) -> Result<Record, EntryLost> {
         let mut found = match &self.listed {
             Some(listed) => Cow::Owned(listed.added_to(found, now.boot)),
             None => Cow::Borrowed(found),
         };
         if let Some(mark) = &self.broken {
             // The session may have the mark before the record does.
-            found.to_mut().mark(mark);
+            found.to_mut().add_break(mark);
         }
         if let Some(at) = self.granted_at {
             // Waiters plan by the lengths of past holds, so both ends must come from one clock.
             let own = found.to_mut().holders.iter_mut().filter(|lease| lease.id == self.own.id);
             own.for_each(|lease| lease.acquired_at = at);
         }
-        if let Exit::Explained(explanation) = exit {
+        if let ReleaseKind::Explained(explanation) = exit {
             for lease in &mut found.to_mut().holders {
                 if lease.id == self.own.id {
                     lease.explanation = Some(explanation.clone());
@@ -123,9 +128,9 @@ impl Held {
             }
         }
         match exit {
-            Exit::Finish(result) => finish(&found, self.own, result, now.wall),
-            Exit::Abandon if !self.was_handed_off() => {
-                Ok(remove(&found, self.own.id, Ended::Abandoned, now.wall))
+            ReleaseKind::Finish(result) => finish(&found, self.own, result, now.wall),
+            ReleaseKind::Abandon if !self.was_handed_off() => {
+                Ok(remove(&found, self.own.id, EndReason::Abandoned, now.wall))
             }
             _ => release(&found, self.own, self.rest_of_hold(now), now.wall),
         }

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::machine::Number;
-use crate::protocol::expiry::{Evidence, Observations, Sessions, StoreTime, contender_wait};
-use crate::record::{Lease, Record, RecordError, Remains};
-use crate::storage::{Read, StoreNow, Version};
+use crate::machine::OpId;
+use crate::protocol::expiry::{Evidence, Observations, Sessions, StoreTime, takeover_delay};
+use crate::record::{HolderEntry, Record, RecordError, SalvagedFields};
+use crate::storage::{Read, StoreTimeBounds, Version};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::time::{BootTime, ClockReading, WallTime};
 use crate::types::token::FencingToken;
@@ -16,23 +16,23 @@ pub(super) const UNSTAMPED: WallTime = WallTime::from_micros(i64::MAX);
 
 /// One version of a record. Losing it costs requests and waiting, never safety.
 #[derive(Clone, Debug, Default)]
-pub struct Known {
+pub struct Snapshot {
     /// `None` if it is absent or damaged.
     pub record: Option<Arc<Record>>,
-    pub(crate) damage: Option<Box<(RecordError, Remains)>>,
+    pub(crate) corruption: Option<Box<(RecordError, SalvagedFields)>>,
     pub(crate) version: Option<Version>,
     pub(crate) last_modified: Option<WallTime>,
-    pub(crate) store_now: Option<StoreNow>,
+    pub(crate) store_time: Option<StoreTimeBounds>,
     pub(crate) observations: Observations,
     /// The largest token of this version and of all that were seen before.
-    pub(crate) highest: Option<FencingToken>,
+    pub(crate) max_token: Option<FencingToken>,
     /// When this version was first seen, and when last.
-    pub(crate) since: BootTime,
-    pub(crate) received: BootTime,
+    pub(crate) first_seen: BootTime,
+    pub(crate) last_seen: BootTime,
     /// The last number before its request began. Only those up to it can take it for an answer.
-    pub(super) answers: Number,
+    pub(super) answers: OpId,
     /// The last number before it arrived. Those up to it try a write without another read.
-    pub(super) seen_by: Number,
+    pub(super) seen_by: OpId,
     /// Whether this process wrote it, and has not read it since.
     pub(super) is_own: bool,
     /// Where tokens start if the record is absent.
@@ -40,29 +40,33 @@ pub struct Known {
     pub(super) has_asked_time: bool,
 }
 
-impl Known {
+impl Snapshot {
     /// What is known after this read.
     pub(crate) fn after_read(self, read: Read) -> Self {
         if read.is_unchanged {
             return Self {
-                store_now: read.now,
-                received: read.received,
+                store_time: read.now,
+                last_seen: read.received,
                 has_asked_time: false,
                 ..self
             };
         }
-        let Read { record, damage, version, last_modified, .. } = read;
+        let Read { record, corruption: damage, version, last_modified, .. } = read;
         // Equal damage has an equal version, so its stamp counts too.
         let is_same = self.has_version(version.as_ref()) && self.last_modified == last_modified;
-        let since = if is_same { self.since } else { read.received };
+        let since = if is_same { self.first_seen } else { read.received };
         let next = self.followed_by(record, version, read.received);
-        Self { damage, last_modified, store_now: read.now, since, ..next }
+        Self { corruption: damage, last_modified, store_time: read.now, first_seen: since, ..next }
     }
 
     /// What is known after this write has landed.
     pub(super) fn after_write(self, record: Arc<Record>, version: Version, now: BootTime) -> Self {
-        let store_now = self.store_now;
-        Self { store_now, is_own: true, ..self.followed_by(Some(record), Some(version), now) }
+        let store_now = self.store_time;
+        Self {
+            store_time: store_now,
+            is_own: true,
+            ..self.followed_by(Some(record), Some(version), now)
+        }
     }
 
     fn followed_by(
@@ -71,29 +75,29 @@ impl Known {
         version: Option<Version>,
         received: BootTime,
     ) -> Self {
-        let Self { mut observations, mut highest, .. } = self;
+        let Self { mut observations, max_token: mut highest, .. } = self;
         if let Some(record) = &record {
-            observations.note(record, received);
+            observations.observe(record, received);
             highest = highest.max(Some(record.token));
         }
         Self {
             record,
             version,
             observations,
-            highest,
-            since: received,
-            received,
+            max_token: highest,
+            first_seen: received,
+            last_seen: received,
             ..Self::default()
         }
     }
 
     /// Forgets all but the largest token.
     pub(super) fn forget(&mut self) {
-        *self = Self { highest: self.highest, ..Self::default() };
+        *self = Self { max_token: self.max_token, ..Self::default() };
     }
 
     /// Whether the store has said nothing yet.
-    pub(crate) fn is_blank(&self) -> bool {
+    pub(crate) fn is_unknown(&self) -> bool {
         self.seen_by == 0
     }
 
@@ -110,20 +114,20 @@ impl Known {
     /// # Errors
     /// It is damaged, and counts as held (hazard H10).
     pub(crate) fn readable(&self, name: &str) -> Result<Option<&Record>> {
-        match &self.damage {
+        match &self.corruption {
             Some(damage) => Err(unreadable(name, damage.0.clone())),
             None => Ok(self.record.as_deref()),
         }
     }
 
     /// The oldest entry.
-    pub(crate) fn holder(&self) -> Option<&Lease> {
+    pub(crate) fn holder(&self) -> Option<&HolderEntry> {
         self.record.as_ref()?.holders.first()
     }
 
     /// A token that the next one must exceed (hazard H9).
     pub fn token_floor(&self) -> FencingToken {
-        self.highest.max(self.first_token).unwrap_or(FencingToken::ZERO)
+        self.max_token.max(self.first_token).unwrap_or(FencingToken::ZERO)
     }
 
     /// The facts by which to judge its entries. The store's clock counts only with the `margin` of its stamps.
@@ -133,22 +137,24 @@ impl Known {
         margin: Option<Duration>,
         sessions: &'a Sessions,
     ) -> Evidence<'a> {
-        let store = self.store_now.zip(margin).map(|(StoreNow { at_least, at, .. }, margin)| {
-            let wall = now.wall.minus(now.boot.since(at));
-            let last_modified = self.last_modified.unwrap_or(UNSTAMPED);
-            StoreTime { at_least, at, wall, last_modified, margin }
-        });
+        let store =
+            self.store_time.zip(margin).map(|(StoreTimeBounds { at_least, at, .. }, margin)| {
+                let wall = now.wall.minus(now.boot.since(at));
+                let last_modified = self.last_modified.unwrap_or(UNSTAMPED);
+                StoreTime { at_least, at, wall, last_modified, margin }
+            });
         Evidence { now, observations: &self.observations, store, identity: None, sessions }
     }
 
     /// Whether the store's time is worth its requests: a lease or a result has expired by this wall clock.
-    pub(crate) fn lacks_time(&self, now: WallTime, margin: Duration) -> bool {
+    pub(crate) fn needs_store_time(&self, now: WallTime, margin: Duration) -> bool {
         let Some(record) = &self.record else { return false };
         let stamp = self.last_modified.unwrap_or(UNSTAMPED);
-        let end = |lease: &Lease| Some(lease.stamp(stamp).plus(contender_wait(lease.own_ttl()?)));
+        let end =
+            |lease: &HolderEntry| Some(lease.stamp(stamp).plus(takeover_delay(lease.own_ttl()?)));
         let result = record.done.as_ref().and_then(|done| Some(stamp.plus(done.retention?)));
         let mut ends = record.holders.iter().filter_map(end).chain(result);
-        self.store_now.is_none() && !self.has_asked_time && ends.any(|end| now >= end.plus(margin))
+        self.store_time.is_none() && !self.has_asked_time && ends.any(|end| now >= end.plus(margin))
     }
 }
 

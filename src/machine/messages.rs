@@ -6,12 +6,12 @@ use std::time::Duration;
 use crate::lease::guard::ReleaseOutcome;
 use crate::lease::options::LeaseConfig;
 use crate::lease::state::LossReason;
-use crate::machine::{Known, SavedState};
-use crate::protocol::admission::{ListedTickets, SeenTurns, Share};
-use crate::protocol::expiry::Rule;
-use crate::record::{BreakMark, Done, Kind, Record, SharedTenure, Ticket};
+use crate::machine::{HandoffOffer, Snapshot};
+use crate::protocol::admission::{Access, ListedTickets, SeenIds};
+use crate::protocol::expiry::ExpiryRule;
+use crate::record::{Kind, OnceResult, PendingBreak, Record, SharedHistoryEntry, Ticket};
 use crate::runtime::rng::Randomness;
-use crate::storage::{Read, RetryPolicy, StoreNow, Version, WriteOutcome};
+use crate::storage::{Read, RetryPolicy, StoreTimeBounds, Version, WriteOutcome};
 use crate::types::error::{Error, Result};
 use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, ClockReading, WallTime};
@@ -19,29 +19,34 @@ use crate::types::token::FencingToken;
 
 /// Identifies a call, an order or an edit. A guard has the number of its call. Numbers rise, so they show what
 /// came before a request even while the clocks stand still.
-pub type Number = u64;
+pub type OpId = u64;
 
 /// What the machine asks of its process. No method waits or sends a request.
-pub trait Surroundings {
+pub trait Environment {
     /// The source of ids, nonces and jitter.
     fn rng(&self) -> &dyn Randomness;
     /// What the process has learned about the store.
-    fn store(&self) -> StoreFacts;
+    fn store(&self) -> StoreProfile;
     /// Why this guard has lost its lease. Only the guard judges its deadline.
-    fn loss(&self, guard: Number) -> Option<LossReason>;
+    fn loss(&self, guard: OpId) -> Option<LossReason>;
     /// Until when this process holds the session: a past time if a late renewal may continue it. `None` after its end.
     fn session_end(&self, session: HolderId) -> Option<BootTime>;
     /// The session that calls with this TTL share, if it is open.
     fn shared_session(&mut self, ttl: Duration) -> Option<HolderId>;
     /// Whether other processes of this host want a lease with these terms.
-    fn demand(&self, terms: &LeaseConfig, now: BootTime) -> Demand;
+    fn host_waiters(&self, terms: &LeaseConfig, now: BootTime) -> HostWaiters;
     /// The record that an [`Edit`] makes of the known one. `None` leaves it as it is.
-    fn edit(&mut self, edit: Number, known: &Known, now: ClockReading) -> Result<Option<Record>>;
+    fn apply_update(
+        &mut self,
+        edit: OpId,
+        known: &Snapshot,
+        now: ClockReading,
+    ) -> Result<Option<Record>>;
 }
 
 /// What a process has learned about its store.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct StoreFacts {
+pub struct StoreProfile {
     /// How long a read usually takes.
     pub round_trip: Duration,
     /// How long a write usually takes.
@@ -49,7 +54,7 @@ pub struct StoreFacts {
     /// The resolution of its stamps.
     pub margin: Duration,
     /// Whether it has passed the check of its conditions.
-    pub is_known_fit: bool,
+    pub is_verified: bool,
     /// Whether it lets this process create and delete ticket objects.
     pub has_ticket_objects: bool,
     /// Whether the processes of this host hand its leases to each other.
@@ -58,22 +63,22 @@ pub struct StoreFacts {
 
 /// How much other processes of this host want a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Demand {
+pub enum HostWaiters {
     /// This process is in no line with others.
     None,
     /// None of them waits now.
-    Lately,
+    Recent,
     /// One waits.
-    Waits,
+    Waiting,
     /// One waits, and comes before further tasks of this process.
-    IsNext,
+    Overdue,
 }
 
 /// How long a call waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
     /// One read, and one attempt if the lock is free.
-    No,
+    Try,
     /// Until this time.
     Until(BootTime),
     /// As long as another owner holds the lock.
@@ -82,13 +87,13 @@ pub enum Wait {
 
 /// A call that wants a lease.
 #[derive(Clone, Debug)]
-pub struct Call {
+pub struct AcquireRequest {
     /// New for this call.
     pub id: HolderId,
     pub kind: Kind,
     /// A call that queues without a session of its own uses the shared one.
-    pub share: Share,
-    pub terms: Arc<LeaseConfig>,
+    pub access: Access,
+    pub config: Arc<LeaseConfig>,
     pub role: Role,
     pub since: ClockReading,
     pub wait: Wait,
@@ -98,41 +103,41 @@ pub struct Call {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// It has no quorum.
-    Alone,
+    Single,
     /// It only finds out whether it could enter.
-    Survey,
+    PreVote,
     /// It enters with exactly the token after this one.
     Vote(FencingToken),
     /// It enters with this token, which a majority has issued.
     Join(FencingToken),
 }
 
-/// A change that needs no lease, such as a break. [`Surroundings::edit`] decides it.
+/// A change that needs no lease, such as a break. [`Environment::edit`] decides it.
 #[derive(Clone, Copy, Debug)]
-pub struct Edit {
+pub struct Update {
     /// Whether the decision needs a request that began after it.
-    pub reads_first: bool,
+    pub needs_fresh_read: bool,
     /// Whether the record has existed, so that only the store may deny it (hazard H30).
-    pub existed: bool,
+    pub expect_present: bool,
     /// The timeout of each request.
-    pub request: Duration,
+    pub request_timeout: Duration,
     /// The time for all attempts of one write.
-    pub total: Duration,
+    pub total_timeout: Duration,
 }
 
 /// What the process has to do for the machine. Durations are timeouts.
 #[derive(Clone, Debug)]
-pub enum Step {
-    /// Read the record, `unless` it has this version. [`Answer::Read`] follows.
+pub enum Action {
+    /// Read the record, `unless` it has this version. [`Response::Read`] follows.
     Read { unless: Option<Version>, existed: bool, limit: Duration },
-    /// [`Answer::Write`] follows.
+    /// [`Response::Write`] follows.
     Write(Write),
     /// [`Answer::Fact`] follows.
-    Ask(Question, Duration),
-    /// Create the object, and keep it until [`Notice::TicketUsed`]. [`Answer::NoTicket`] follows a failure.
+    Query(Query, Duration),
+    /// Create the object, and keep it until [`Event::TicketUsed`]. [`Answer::NoTicket`] follows a failure.
     CreateTicket(Box<Ticket>, Duration),
-    /// List the new ticket objects for the release of this entry. [`Answer::Tickets`] follows a success.
-    ListTickets(HolderId, SeenTurns, Duration),
+    /// List the new ticket objects for the release of this entry. [`Response::Tickets`] follows a success.
+    ListTickets(HolderId, SeenIds, Duration),
     /// Delete the ticket objects of these dead acquisitions.
     DeleteTickets(Vec<HolderId>, Duration),
 }
@@ -151,13 +156,13 @@ pub struct Write {
 
 /// What a call needs to know beside the record.
 #[derive(Clone, Copy, Debug)]
-pub enum Question {
+pub enum Query {
     /// Does the store keep conditions?
-    Fitness,
+    CheckStore,
     /// What time is it at the store?
-    Time,
+    StoreTime,
     /// Where do the tokens of a new record start?
-    FirstToken(Option<StoreNow>),
+    InitialToken(Option<StoreTimeBounds>),
     /// Is this session alive? The process ends it if it has expired (hazard H25).
     Session { id: HolderId, ttl: Duration, store_clock: bool },
     /// Can the shared session of this TTL be opened?
@@ -166,28 +171,28 @@ pub enum Question {
 
 /// The result of a [`Step`].
 #[derive(Clone, Debug)]
-pub enum Answer {
+pub enum Response {
     Read(Result<Box<Read>>),
     Write(WriteOutcome),
-    Fact(Result<Fact>),
-    NoTicket(HolderId),
+    Query(Result<QueryResult>),
+    TicketFailed(HolderId),
     Tickets(HolderId, ListedTickets),
 }
 
 /// The answer to a [`Question`].
 #[derive(Clone, Copy, Debug)]
-pub enum Fact {
+pub enum QueryResult {
     /// The store is fit, or the session is open.
     Yes,
-    Time(Option<StoreNow>),
-    FirstToken(FencingToken),
+    StoreTime(Option<StoreTimeBounds>),
+    InitialToken(FencingToken),
     /// `None` after the end of the session.
-    Session(HolderId, Option<Alive>),
+    Session(HolderId, Option<SessionLiveness>),
 }
 
 /// What is known of an open session.
 #[derive(Clone, Copy, Debug)]
-pub struct Alive {
+pub struct SessionLiveness {
     /// It expires then, unless its owner renews it.
     pub until: BootTime,
     /// Its owner should have renewed it by then.
@@ -196,85 +201,85 @@ pub struct Alive {
 
 /// What callers and guards have to learn, in this order.
 #[derive(Clone, Debug)]
-pub enum Notice {
+pub enum Event {
     /// The only reply to this call, order or edit.
-    Reply(Number, Result<Reply>),
+    Reply(OpId, Result<Reply>),
     /// The store acknowledged a renewal that was sent after this reading.
-    Renewed(Number, ClockReading),
-    RenewalFailed(Number, Error),
-    Lost(Number, LossReason),
+    Renewed(OpId, ClockReading),
+    RenewalFailed(OpId, Error),
+    Lost(OpId, LossReason),
     /// The machine no longer knows this guard.
-    Ended(Number),
+    Ended(OpId),
     /// For all guards: since when another process has waited.
-    Wanted(Option<WallTime>),
+    WaitersSeen(Option<WallTime>),
     /// For the guard of a session: the broken entries under it (hazard H48).
-    Breaks(Vec<BreakMark>),
+    BreaksSeen(Vec<PendingBreak>),
     /// The object of this ticket can be deleted.
     TicketUsed(HolderId),
-    TookOver(Rule),
+    TookOver(ExpiryRule),
     /// Calls go on although several requests in a row have failed.
     Outage(Error),
     /// The lease is for the next process of this host. The release with this number has no reply yet.
-    Left(Number, Box<SavedState>),
+    Offered(OpId, Box<HandoffOffer>),
 }
 
 /// The end of a call, an order or an edit.
 #[derive(Clone, Debug)]
 pub enum Reply {
-    Granted(NewLease),
+    Granted(Grant),
     /// The call did not enter. The record lets it in at that time, or now if there is none.
-    Outside(Box<Known>, Option<BootTime>),
+    Busy(Box<Snapshot>, Option<BootTime>),
     /// The work has a result already.
-    Done(Box<Done>),
+    Done(Box<OnceResult>),
     /// The order was executed.
     Executed,
     Released(ReleaseOutcome),
     /// The record after an edit, and a reading before its write if there was one.
-    Edited(Box<Known>, Option<ClockReading>),
+    Updated(Box<Snapshot>, Option<ClockReading>),
 }
 
 /// A lease for a new guard.
 #[derive(Clone, Debug)]
-pub struct NewLease {
-    pub call: Call,
+pub struct Grant {
+    pub request: AcquireRequest,
     /// The id on record. It differs from that of the call after a hand-off.
     pub entry: HolderId,
     pub token: FencingToken,
     /// A reading before the write from which the lease counts.
-    pub sent: ClockReading,
+    pub valid_from: ClockReading,
     pub renewals: u64,
     pub session: Option<HolderId>,
-    pub first_ttl: Option<Duration>,
-    pub previous: Option<SharedTenure>,
+    pub provisional_ttl: Option<Duration>,
+    pub previous: Option<SharedHistoryEntry>,
 }
 
 impl Wait {
     /// `at`, or the end of the wait if that is earlier.
-    pub(crate) fn cut(self, at: BootTime) -> BootTime {
+    pub(crate) fn clamp_to_deadline(self, at: BootTime) -> BootTime {
         match self {
             Self::Until(end) => at.min(end),
-            Self::No | Self::Forever => at,
+            Self::Try | Self::Forever => at,
         }
     }
 
     /// Whether the wait has ended.
     pub(crate) fn is_over(self, now: BootTime) -> bool {
         match self {
-            Self::No => true,
+            Self::Try => true,
             Self::Until(end) => now >= end,
             Self::Forever => false,
         }
     }
 }
 
-impl Call {
+impl AcquireRequest {
     /// Whether it wants a lock with a lease of its own.
     pub(super) fn is_plain(&self) -> bool {
-        self.kind == Kind::Lock && self.share == Share::ALONE && self.role == Role::Alone
+        self.kind == Kind::Lock && self.access == Access::EXCLUSIVE && self.role == Role::Single
     }
 
     /// Whether its lease can pass between calls with equal terms.
-    pub(crate) fn hands_off(&self) -> bool {
-        self.is_plain() && self.terms.hands_off
+    pub(crate) fn can_hand_off(&self) -> bool {
+        self.is_plain() && self.config.local_handoff
     }
 }

@@ -9,6 +9,8 @@
 //! - A lease counts from before its write was sent. A lost lease is not renewed.
 //! - An id that may have left the record is not written again (hazard H2).
 
+#![allow(missing_docs, unreachable_pub)]
+
 mod asking; // Questions beside the record, and failures of calls.
 mod entering; // `want`, `step_of_calls`, `settle_calls`: the way of an uncontended call.
 mod handoff; // `hand_off`: calls with equal terms share one lease.
@@ -25,28 +27,28 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use crate::lease::guard::{Exit, Order};
-use crate::lease::options::UNHURRIED;
-pub use crate::lease::options::{LeaseConfig, LockOptions};
+pub use crate::lease::guard::{LeaseOp, ReleaseKind};
+use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
+pub use crate::lease::options::LeaseConfig;
 use crate::machine::entering::Wanted;
-pub(crate) use crate::machine::entering::{other_limit, wrong_kind};
+pub(crate) use crate::machine::entering::{limit_mismatch, wrong_kind};
 use crate::machine::handoff::Handoffs;
-pub use crate::machine::handoff::{SavedLease, SavedState};
+pub use crate::machine::handoff::{HandoffOffer, OfferedLease};
 use crate::machine::holding::Held;
 use crate::machine::intent::{Draft, Intent};
-pub use crate::machine::known::Known;
+pub use crate::machine::known::Snapshot;
 pub(crate) use crate::machine::known::unreadable;
 pub use crate::machine::messages::*;
-pub(crate) use crate::machine::packed::PackedLocal;
+pub(crate) use crate::machine::packed::IdleMachine;
 use crate::machine::waiting::{Contention, Waiting};
 use crate::machine::withdrawing::Withdrawal;
-use crate::protocol::expiry::Rule;
-pub use crate::record::remains::Remains;
+use crate::protocol::expiry::ExpiryRule;
+
 use crate::record::{Kind, Record};
 use crate::runtime::backoff::RETRYING;
 pub use crate::runtime::rng::Randomness;
 use crate::storage::is_full;
-pub use crate::storage::{Read, RetryPolicy, StoreNow, Version, WriteOutcome};
+pub use crate::storage::{RetryPolicy, Version, WriteOutcome};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::{HolderId, Nonce};
 use crate::types::time::{BootTime, ClockReading};
@@ -59,10 +61,10 @@ pub(crate) const NEVER: BootTime = BootTime::new(Duration::MAX);
 
 /// All that one process knows of one record, holds there and wants there.
 #[derive(Clone, Debug, Default)]
-pub struct Local {
+pub struct RecordMachine {
     /// For messages.
     name: Arc<str>,
-    known: Known,
+    snapshot: Snapshot,
     /// Entries on record, each with its guard.
     held: Vec<Held>,
     /// Calls that contend at the store, in their order.
@@ -70,7 +72,7 @@ pub struct Local {
     /// Entries and tickets that nobody uses.
     withdrawals: Vec<Withdrawal>,
     /// Each with the number of its conflicts.
-    edits: VecDeque<(Number, Edit, u32)>,
+    edits: VecDeque<(OpId, Update, u32)>,
     handoffs: Handoffs,
     waiting: Waiting,
     contention: Contention,
@@ -82,17 +84,17 @@ pub struct Local {
     doubt: Option<Option<Version>>,
     /// Whether the last request was for orders of guards.
     has_served_orders: bool,
-    last_number: Number,
+    last_number: OpId,
     /// Steps for which nothing waits.
-    chores: Vec<Step>,
-    notices: Vec<Notice>,
+    chores: Vec<Action>,
+    take_events: Vec<Event>,
 }
 
 /// One moment of the process. It collects the time at which the machine needs the next one.
 #[allow(missing_debug_implementations, reason = "it only borrows the process")]
-pub struct Moment<'a> {
+pub struct Context<'a> {
     pub now: ClockReading,
-    pub process: &'a mut dyn Surroundings,
+    pub env: &'a mut dyn Environment,
     /// When to call [`Local::next`] again, unless something happens before.
     pub wake: Option<BootTime>,
 }
@@ -110,7 +112,7 @@ enum Party {
 struct Begun {
     at: ClockReading,
     /// The last number before it.
-    after: Number,
+    after: OpId,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -126,7 +128,7 @@ struct Writing {
     party: Party,
     record: Arc<Record>,
     intents: Vec<(HolderId, Intent)>,
-    takeover: Option<Rule>,
+    takeover: Option<ExpiryRule>,
 }
 
 /// The failures and conflicts of one party since its last success.
@@ -139,16 +141,16 @@ struct Setbacks {
     one_by_one: bool,
 }
 
-impl Local {
+impl RecordMachine {
     /// A record of which nothing is known.
     pub fn new(name: Arc<str>) -> Self {
         Self { name, ..Self::default() }
     }
 
     /// The next step. Call it after each input and at [`Moment::wake`], until there is none.
-    pub fn next(&mut self, moment: &mut Moment<'_>) -> Option<Step> {
+    pub fn poll_action(&mut self, moment: &mut Context<'_>) -> Option<Action> {
         moment.wake = None;
-        self.settle(moment);
+        self.advance(moment);
         if self.writing.is_some() || self.release_awaits_listing(moment) {
             return self.chores.pop();
         }
@@ -167,7 +169,7 @@ impl Local {
         self.step_of_others(moment).or_else(|| self.chores.pop())
     }
 
-    fn step_of_others(&mut self, moment: &mut Moment<'_>) -> Option<Step> {
+    fn step_of_others(&mut self, moment: &mut Context<'_>) -> Option<Action> {
         if self.reading.is_some() {
             return None;
         }
@@ -175,48 +177,48 @@ impl Local {
     }
 
     /// Does all that needs no request.
-    pub(crate) fn settle(&mut self, moment: &mut Moment<'_>) {
+    pub(crate) fn advance(&mut self, moment: &mut Context<'_>) {
         self.settle_holders(moment);
         self.settle_calls(moment);
         self.hand_off(moment);
     }
 
     /// Takes the result of a step.
-    pub fn answer(&mut self, answer: Answer, moment: &mut Moment<'_>) {
+    pub fn handle_response(&mut self, answer: Response, moment: &mut Context<'_>) {
         match answer {
-            Answer::Read(read) => match (self.end_read(), read) {
+            Response::Read(read) => match (self.end_read(), read) {
                 (Some(begun), Ok(read)) => {
                     self.learn(begun, moment, |known| known.after_read(*read))
                 }
                 (Some(begun), Err(error)) => self.read_failed(begun, &error, moment),
                 (None, _) => {}
             },
-            Answer::Write(outcome) => self.end_write(outcome, moment),
-            Answer::Fact(fact) => self.learn_fact(fact, moment),
-            Answer::NoTicket(id) => self.lacks_ticket_object(id),
-            Answer::Tickets(id, listed) => self.has_listed(id, listed),
+            Response::Write(outcome) => self.end_write(outcome, moment),
+            Response::Query(fact) => self.learn_fact(fact, moment),
+            Response::TicketFailed(id) => self.lacks_ticket_object(id),
+            Response::Tickets(id, listed) => self.has_listed(id, listed),
         }
     }
 
     /// Adds a change that needs no lease.
-    pub fn edit(&mut self, edit: Edit) -> Number {
+    pub fn update(&mut self, edit: Update) -> OpId {
         let number = self.number();
         self.edits.push_back((number, edit, 0));
         number
     }
 
     /// Removes and returns what callers and guards have to learn. Deliver it before the next call of `next`.
-    pub fn notices(&mut self) -> Vec<Notice> {
-        std::mem::take(&mut self.notices)
+    pub fn notices(&mut self) -> Vec<Event> {
+        std::mem::take(&mut self.take_events)
     }
 
     /// What the store has last said.
-    pub fn known(&self) -> &Known {
-        &self.known
+    pub fn known(&self) -> &Snapshot {
+        &self.snapshot
     }
 
     /// Whether a shutdown has to wait: a write is under way, or something has to leave the record.
-    pub fn has_last_writes(&self) -> bool {
+    pub fn has_unflushed_writes(&self) -> bool {
         self.writing.is_some()
             || !self.edits.is_empty()
             || self.withdrawals.iter().any(|it| !it.is_absent)
@@ -224,53 +226,60 @@ impl Local {
     }
 
     /// Whether a call waits.
-    pub fn has_calls(&self) -> bool {
+    pub fn has_acquisitions(&self) -> bool {
         !self.wanted.is_empty() || !self.handoffs.lines.is_empty()
     }
 
     /// Whether a call or an entry needs this session.
-    pub fn uses(&self, session: HolderId) -> bool {
+    pub fn uses_session(&self, session: HolderId) -> bool {
         let held = self.held.iter().map(|held| held.session);
         held.chain(self.wanted.iter().map(|wanted| wanted.session)).any(|id| id == Some(session))
     }
 
-    fn number(&mut self) -> Number {
+    fn number(&mut self) -> OpId {
         self.last_number += 1;
         self.last_number
     }
 
-    fn reply(&mut self, to: Number, reply: Result<Reply>) {
-        self.notices.push(Notice::Reply(to, reply));
+    fn reply(&mut self, to: OpId, reply: Result<Reply>) {
+        self.take_events.push(Event::Reply(to, reply));
     }
 
-    fn begin(&self, moment: &Moment<'_>) -> Begun {
+    fn begin(&self, moment: &Context<'_>) -> Begun {
         Begun { at: moment.now, after: self.last_number }
     }
 
     /// The timeout of a request: the shortest one of all who may wait for it.
     fn timeout(&self) -> Duration {
         let held = self.held.iter().map(|held| &held.terms);
-        let wanted = self.wanted.iter().map(|wanted| &wanted.call.terms);
+        let wanted = self.wanted.iter().map(|wanted| &wanted.call.config);
         let terms = held.chain(wanted).chain(self.withdrawals.iter().map(|it| &it.terms));
-        let edits = self.edits.iter().map(|(_, edit, _)| edit.request);
-        terms.map(|terms| terms.request_timeout).chain(edits).min().unwrap_or(UNHURRIED)
+        let edits = self.edits.iter().map(|(_, edit, _)| edit.request_timeout);
+        terms
+            .map(|terms| terms.request_timeout)
+            .chain(edits)
+            .min()
+            .unwrap_or(DEFAULT_REQUEST_TIMEOUT)
     }
 
     /// Begins a read, unless one is under way.
-    fn read(&mut self, is_conditional: bool, moment: &Moment<'_>) -> Option<Step> {
+    fn read(&mut self, is_conditional: bool, moment: &Context<'_>) -> Option<Action> {
         if self.reading.is_some() {
             return None;
         }
         self.reading = Some(Reading { begun: self.begin(moment), is_void: false });
-        let unless =
-            self.known.version.clone().filter(|_| is_conditional && self.known.damage.is_none());
+        let unless = self
+            .snapshot
+            .version
+            .clone()
+            .filter(|_| is_conditional && self.snapshot.corruption.is_none());
         // A login page must not end a lease, or hide a ticket (hazard H30).
         let is_used =
             !self.withdrawals.is_empty() || self.wanted.iter().any(|it| it.sent.is_some());
         let existed = !self.held.is_empty()
-            || self.edits.iter().any(|(_, edit, _)| edit.existed)
-            || (is_used && self.known.version.is_some());
-        Some(Step::Read { unless, existed, limit: self.read_timeout(moment) })
+            || self.edits.iter().any(|(_, edit, _)| edit.expect_present)
+            || (is_used && self.snapshot.version.is_some());
+        Some(Action::Read { unless, existed, limit: self.read_timeout(moment) })
     }
 
     fn end_read(&mut self) -> Option<Begun> {
@@ -281,7 +290,7 @@ impl Local {
         self.reading.iter_mut().for_each(|reading| reading.is_void = true);
     }
 
-    fn read_failed(&mut self, begun: Begun, error: &Error, moment: &Moment<'_>) {
+    fn read_failed(&mut self, begun: Begun, error: &Error, moment: &Context<'_>) {
         while self.edits.front().is_some_and(|(number, ..)| *number <= begun.after) {
             self.end_edit(Err(error.clone()));
         }
@@ -290,11 +299,11 @@ impl Local {
     }
 
     /// Begins the write of a draft, if an intent has changed it.
-    fn write(&mut self, party: Party, draft: Draft, moment: &Moment<'_>) -> Option<Step> {
+    fn write(&mut self, party: Party, draft: Draft, moment: &Context<'_>) -> Option<Action> {
         let Draft { record, intents, until, takeover } = draft;
         let mut record = record?;
-        record.nonce = Nonce::from_random(moment.process.rng().bits());
-        if moment.process.store().has_host_handoff {
+        record.nonce = Nonce::from_random(moment.env.rng().bits());
+        if moment.env.store().has_host_handoff {
             for (id, _) in &intents {
                 record.remove_pid_if_reserved(*id);
             }
@@ -309,24 +318,24 @@ impl Local {
             held.map(|held| held.terms.request_timeout).min().unwrap_or_else(|| self.timeout());
         let write = Write {
             record: Arc::clone(&record),
-            before: self.known.record.clone(),
-            expected: self.known.version.clone(),
+            before: self.snapshot.record.clone(),
+            expected: self.snapshot.version.clone(),
             policy: RetryPolicy { request, until: until?, attempts },
             closes_session: record.kind == Kind::Session && is_exit,
         };
         self.void_read();
         self.writing =
             Some(Box::new(Writing { begun: self.begin(moment), party, record, intents, takeover }));
-        Some(Step::Write(write))
+        Some(Action::Write(write))
     }
 
-    fn end_write(&mut self, outcome: WriteOutcome, moment: &Moment<'_>) {
+    fn end_write(&mut self, outcome: WriteOutcome, moment: &Context<'_>) {
         let Some(write) = self.writing.take() else { return };
         if matches!(outcome, WriteOutcome::Unknown(_)) {
-            self.doubt = Some(self.known.version.clone());
+            self.doubt = Some(self.snapshot.version.clone());
         }
         // The record may have come and gone, so the next one needs a later start (hazard H9).
-        self.known.first_token = None;
+        self.snapshot.first_token = None;
         match write.party {
             Party::Holders => self.holders_wrote(&write, &outcome, moment),
             Party::Calls => self.calls_wrote(&write, &outcome, moment),
@@ -357,25 +366,33 @@ impl Local {
     }
 
     /// Replaces what is known by the answer to a request.
-    fn learn(&mut self, begun: Begun, moment: &Moment<'_>, next: impl FnOnce(Known) -> Known) {
-        let before = self.known.received;
-        let known = next(std::mem::take(&mut self.known));
-        self.known = Known { answers: begun.after, seen_by: self.last_number, ..known };
+    fn learn(
+        &mut self,
+        begun: Begun,
+        moment: &Context<'_>,
+        next: impl FnOnce(Snapshot) -> Snapshot,
+    ) {
+        let before = self.snapshot.last_seen;
+        let known = next(std::mem::take(&mut self.snapshot));
+        self.snapshot = Snapshot { answers: begun.after, seen_by: self.last_number, ..known };
         // The write in doubt has landed, or never will.
-        self.doubt.take_if(|expected| !self.known.has_version(expected.as_ref()));
+        self.doubt.take_if(|expected| !self.snapshot.has_version(expected.as_ref()));
         self.holders_learn();
         self.calls_learn(before, moment);
     }
 
-    fn step_of_edits(&mut self, moment: &mut Moment<'_>) -> Option<Step> {
+    fn step_of_edits(&mut self, moment: &mut Context<'_>) -> Option<Action> {
         while let Some(&(number, edit, _)) = self.edits.front() {
-            if self.known.is_blank() || (edit.reads_first && self.known.answers < number) {
+            if self.snapshot.is_unknown()
+                || (edit.needs_fresh_read && self.snapshot.answers < number)
+            {
                 // Only a full read shows the stamp of an own write.
-                return self.read(!self.known.is_own, moment);
+                return self.read(!self.snapshot.is_own, moment);
             }
-            match moment.process.edit(number, &self.known, moment.now) {
+            match moment.env.apply_update(number, &self.snapshot, moment.now) {
                 Ok(Some(record)) => {
-                    let (record, until) = (Some(record.into()), Some(moment.after(edit.total)));
+                    let (record, until) =
+                        (Some(record.into()), Some(moment.after(edit.total_timeout)));
                     let draft = Draft { record, until, ..Draft::default() };
                     return self.write(Party::Edit, draft, moment);
                 }
@@ -387,12 +404,15 @@ impl Local {
 
     fn end_edit(&mut self, written: Result<Option<ClockReading>>) {
         if let Some((number, ..)) = self.edits.pop_front() {
-            self.reply(number, written.map(|sent| Reply::Edited(self.known.clone().into(), sent)));
+            self.reply(
+                number,
+                written.map(|sent| Reply::Updated(self.snapshot.clone().into(), sent)),
+            );
         }
     }
 }
 
-impl Moment<'_> {
+impl Context<'_> {
     /// Whether `time` has come. If not, the machine wakes up then: so no decision by time is missed.
     fn has_come(&mut self, time: BootTime) -> bool {
         if self.now.boot < time {
@@ -410,7 +430,7 @@ impl Moment<'_> {
     }
 
     fn holds(&self, session: HolderId) -> bool {
-        self.process.session_end(session).is_some_and(|end| self.now.boot < end)
+        self.env.session_end(session).is_some_and(|end| self.now.boot < end)
     }
 }
 
@@ -422,9 +442,9 @@ impl Writing {
 
 impl Setbacks {
     /// Begins a pause. The first one may last for a round trip: distant stores limit the writes of an object.
-    fn fail(&mut self, moment: &Moment<'_>) {
-        let range = RETRYING.at_least(moment.process.store().round_trip);
-        self.resume = moment.after(range.pause(self.failures, moment.process.rng()));
+    fn fail(&mut self, moment: &Context<'_>) {
+        let range = RETRYING.at_least(moment.env.store().round_trip);
+        self.resume = moment.after(range.pause(self.failures, moment.env.rng()));
         self.failures = self.failures.saturating_add(1);
     }
 
@@ -439,7 +459,7 @@ impl Setbacks {
 }
 
 /// Whether another attempt may succeed.
-pub(crate) fn may_pass(error: &Error) -> bool {
+pub(crate) fn is_transient(error: &Error) -> bool {
     error.kind() == ErrorKind::Unavailable && !is_full(error)
 }
 

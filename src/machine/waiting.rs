@@ -9,12 +9,12 @@ use crate::machine::entering::{Progress, Wanted};
 use crate::machine::intent::Intent;
 use crate::machine::polling::{Forecast, PollSchedule};
 use crate::machine::{
-    Alive, Begun, Call, Draft, Local, Moment, NEVER, Notice, Number, Question, Setbacks, Step,
-    Wait, Writing,
+    AcquireRequest, Action, Begun, Context, Draft, Event, NEVER, OpId, Query, RecordMachine,
+    SessionLiveness, Setbacks, Wait, Writing,
 };
-use crate::protocol::admission::{ListedTickets, SeenTurns};
-use crate::protocol::lock::announce_wait;
-use crate::record::{Kind, Lease, MAX_WAITERS, Mode, Record, Ticket, hold_times};
+use crate::protocol::admission::{ListedTickets, SeenIds};
+use crate::protocol::lock::set_waiter_hint;
+use crate::record::{HolderEntry, Kind, MAX_WAITERS, Mode, Record, Ticket, hold_times};
 use crate::runtime::backoff::QUEUEING;
 use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, WallTime};
@@ -44,17 +44,17 @@ const CHECK_TIME: Duration = Duration::from_secs(30);
 pub(super) struct Waiting {
     pub(super) retries: Setbacks,
     /// Calls decide only after a request that began after this number.
-    pub(super) reads_from: Number,
+    pub(super) reads_from: OpId,
     /// Calls sleep only after a request that began after this number, when the bell was open.
-    pub(super) bell_opened: Number,
+    pub(super) bell_opened: OpId,
     /// The question under way, and the call that has asked it.
-    pub(super) asking: Option<Box<(Question, Number, Begun)>>,
+    pub(super) asking: Option<Box<(Query, OpId, Begun)>>,
     /// The sessions of others. `None` after the end of one.
-    pub(super) verdicts: Vec<(HolderId, Option<Alive>)>,
+    pub(super) verdicts: Vec<(HolderId, Option<SessionLiveness>)>,
     /// Whether the last decision stopped at a question.
     pub(super) is_undecided: bool,
     pub(super) polls: Option<Box<PollSchedule>>,
-    pub(super) turns: SeenTurns,
+    pub(super) turns: SeenIds,
 }
 
 /// Signs that other processes want the lock. They outlast a call.
@@ -87,23 +87,25 @@ pub(super) struct Place {
     pub(super) behind_until: Option<BootTime>,
 }
 
-impl Local {
+impl RecordMachine {
     /// Lets the calls read the record before their next decision.
     pub fn poll_now(&mut self) {
         self.waiting.reads_from = self.number();
     }
 
     /// Whether a call waits for its turn, and polls at its full pace.
-    pub(crate) fn has_polling_calls(&self) -> bool {
-        let Some(record) = &self.known.record else { return false };
+    pub(crate) fn is_polling(&self) -> bool {
+        let Some(record) = &self.snapshot.record else { return false };
         self.wanted.iter().any(|Wanted { call, place, .. }| {
-            call.wait != Wait::No && place.behind_until.is_none() && record.lease(call.id).is_none()
+            call.wait != Wait::Try
+                && place.behind_until.is_none()
+                && record.entry(call.id).is_none()
         })
     }
 
     /// Whether the record shows a holder or a waiter of another process, whose next write may let a call in.
     pub(crate) fn knows_other_processes(&self) -> bool {
-        let Some(record) = &self.known.record else { return false };
+        let Some(record) = &self.snapshot.record else { return false };
         let is_own = |id| {
             self.held.iter().any(|held| held.own.id == id)
                 || self.wanted.iter().any(|wanted| wanted.call.id == id)
@@ -114,22 +116,22 @@ impl Local {
     }
 
     /// Notes that from now on, the writes of other processes on this host wake the calls.
-    pub(crate) fn on_bell_opened(&mut self) {
+    pub(crate) fn on_wakeups_enabled(&mut self) {
         self.waiting.bell_opened = self.number();
     }
 
     /// Reads the record if the bell was still closed when the last request began. A write just after that request
     /// has rung in vain, and the calls would sleep until their next poll.
-    pub(super) fn read_after_bell_opened(&mut self, moment: &Moment<'_>) -> Option<Step> {
-        if self.known.answers >= self.waiting.bell_opened {
+    pub(super) fn read_after_bell_opened(&mut self, moment: &Context<'_>) -> Option<Action> {
+        if self.snapshot.answers >= self.waiting.bell_opened {
             return None;
         }
         self.read(true, moment)
     }
 
     /// The oldest holder of another process.
-    pub(crate) fn rival(&self) -> Option<HolderId> {
-        let mut holders = self.known.record.as_ref()?.holders.iter().map(|lease| lease.id);
+    pub(crate) fn remote_holder(&self) -> Option<HolderId> {
+        let mut holders = self.snapshot.record.as_ref()?.holders.iter().map(|lease| lease.id);
         holders.find(|id| self.held.iter().all(|held| held.own.id != *id))
     }
 
@@ -139,21 +141,22 @@ impl Local {
         index: usize,
         until: BootTime,
         draft: &mut Draft,
-        moment: &mut Moment<'_>,
+        moment: &mut Context<'_>,
     ) -> Progress {
-        let Some(record) = self.known.record.clone() else { return Progress::Reads };
-        if !moment.process.store().is_known_fit && self.has_time_for_check(index, moment) {
+        let Some(record) = self.snapshot.record.clone() else { return Progress::Reads };
+        if !moment.env.store().is_verified && self.has_time_for_check(index, moment) {
             // The first write needs the check. If it began only then, it would delay the takeover of a dead holder.
-            return Progress::Asks(Question::Fitness);
+            return Progress::Asks(Query::CheckStore);
         }
-        let (rival, now) = (self.rival(), moment.now.boot);
+        let (rival, now) = (self.remote_holder(), moment.now.boot);
         let Wanted { call, place, failing, .. } = &mut self.wanted[index];
         *failing = None;
         let is_overtaken = place.follow(rival, &record);
         // A ticket would pass earlier processes of this host.
-        let races = call.terms.queues_early && rival.is_some() && place.behind_until.is_none();
+        let races =
+            call.config.queue_on_contention && rival.is_some() && place.behind_until.is_none();
         // Only a write right after a poll has a chance on a busy record.
-        let has_waited = |since| self.known.received.since(since) >= call.terms.ttl / 2;
+        let has_waited = |since| self.snapshot.last_seen.since(since) >= call.config.ttl / 2;
         let is_patient = !has_waited(call.since.boot);
         if now >= place.queues_from && !place.queues {
             if races && is_overtaken {
@@ -168,9 +171,9 @@ impl Local {
             return Progress::Again;
         }
         let may_announce = !is_patient && place.announced.is_none_or(has_waited);
-        if may_announce && let Some(told) = announce_wait(&record, call.since.wall) {
+        if may_announce && let Some(told) = set_waiter_hint(&record, call.since.wall) {
             place.announced = Some(now);
-            let write_until = moment.after(call.terms.request_timeout);
+            let write_until = moment.after(call.config.request_timeout);
             draft.add(told.into(), call.id, Intent::Announce, write_until);
         }
         self.list_if_next(index, &record, moment);
@@ -178,15 +181,15 @@ impl Local {
     }
 
     /// Whether a call, or one that waits in a line behind it, will wait for longer than the check of the store takes.
-    fn has_time_for_check(&self, index: usize, moment: &Moment<'_>) -> bool {
+    fn has_time_for_check(&self, index: usize, moment: &Context<'_>) -> bool {
         let call = &self.wanted[index].call;
-        let has_time = |call: &Call| !call.wait.is_over(moment.after(CHECK_TIME));
+        let has_time = |call: &AcquireRequest| !call.wait.is_over(moment.after(CHECK_TIME));
         has_time(call) || self.handoffs.calls_behind(call).any(has_time)
     }
 
     /// The first in the queue lists the ticket objects that its release will add. So does the last one of a
     /// queue, if its turn came before it saw itself first.
-    pub(super) fn list_if_next(&mut self, index: usize, record: &Record, moment: &Moment<'_>) {
+    pub(super) fn list_if_next(&mut self, index: usize, record: &Record, moment: &Context<'_>) {
         let Wanted { call, place, .. } = &self.wanted[index];
         if call.kind != Kind::Lock || place.listed.is_some() {
             return;
@@ -194,7 +197,7 @@ impl Local {
 
         let lists = match record.waiters.iter().position(|ticket| ticket.id == call.id) {
             None => {
-                record.waiters.is_empty() && place.had_object && record.lease(call.id).is_some()
+                record.waiters.is_empty() && place.had_object && record.entry(call.id).is_some()
             }
             Some(ahead) if record.waiters.len() <= LONG_QUEUE => ahead == 0,
             Some(ahead) => {
@@ -211,15 +214,15 @@ impl Local {
     }
 
     /// The next poll, if it is due. The call at `index` is the first one that waits.
-    pub(super) fn poll(&mut self, index: usize, moment: &mut Moment<'_>) -> Option<Step> {
+    pub(super) fn poll(&mut self, index: usize, moment: &mut Context<'_>) -> Option<Action> {
         self.waiting.retries = Setbacks::default();
-        let (record, now) = (self.known.record.as_deref()?, moment.now.boot);
+        let (record, now) = (self.snapshot.record.as_deref()?, moment.now.boot);
         let ahead = |it: &Wanted| record.waiters.iter().position(|ticket| ticket.id == it.call.id);
         let first =
             self.wanted[index..].iter().min_by_key(|it| ahead(it).unwrap_or(MAX_WAITERS))?;
         // A ticket object is added behind the others.
         let ahead = ahead(first).or(first.place.has_object().then_some(record.waiters.len()));
-        let policies = self.wanted.iter().map(|wanted| wanted.call.terms.polling);
+        let policies = self.wanted.iter().map(|wanted| wanted.call.config.polling);
         let policy = policies.min_by_key(|policy| policy.longest)?;
         self.waiting.polls.take_if(|polls| polls.policy != policy);
         let polls = self.waiting.polls.get_or_insert_with(|| PollSchedule::new(policy).into());
@@ -228,14 +231,14 @@ impl Local {
                 record,
                 lease.id,
                 ahead,
-                &first.call.terms.owner,
-                moment.process.store().round_trip,
+                &first.call.config.owner,
+                moment.env.store().round_trip,
             );
-            polls.expect(forecast, self.known.observations.since(lease).unwrap_or(now), now);
+            polls.expect(forecast, self.snapshot.observations.since(lease).unwrap_or(now), now);
         }
-        let mut next = polls.next(now, moment.process.rng());
+        let mut next = polls.next(now, moment.env.rng());
         if self.wanted.iter().all(|wanted| wanted.place.behind_until.is_some()) {
-            next = next.max(self.known.received.plus(precedence(moment)));
+            next = next.max(self.snapshot.last_seen.plus(precedence(moment)));
         }
         if !moment.has_come(next) {
             return None;
@@ -245,8 +248,8 @@ impl Local {
     }
 
     /// Leaves a free lock to an earlier waiter for a while, and then reads again.
-    pub(super) fn give_way(&self, index: usize, moment: &mut Moment<'_>) -> Option<Progress> {
-        let (place, known) = (&self.wanted[index].place, &self.known);
+    pub(super) fn give_way(&self, index: usize, moment: &mut Context<'_>) -> Option<Progress> {
+        let (place, known) = (&self.wanted[index].place, &self.snapshot);
         let record = known.record.as_ref().filter(|record| record.holders.is_empty())?;
         let time = if place.behind_until.is_some() {
             precedence(moment)
@@ -254,25 +257,25 @@ impl Local {
             && place.rival.is_none()
             && place.announced.is_none()
         {
-            let seen = moment.now.wall.minus(moment.now.boot.since(known.since));
+            let seen = moment.now.wall.minus(moment.now.boot.since(known.first_seen));
             GIVE_WAY.saturating_sub(seen.since(record.history.last()?.to))
         } else {
             return None;
         };
-        let end = known.since.plus(time);
-        (known.received < end)
+        let end = known.first_seen.plus(time);
+        (known.last_seen < end)
             .then(|| if moment.has_come(end) { Progress::Reads } else { Progress::DraftsOrWaits })
     }
 
     /// Notes that another process wrote first. The second time, calls take a ticket, or pause if they wanted one.
-    pub(super) fn lost_race(&mut self, write: &Writing, moment: &Moment<'_>) {
+    pub(super) fn lost_race(&mut self, write: &Writing, moment: &Context<'_>) {
         for Wanted { call, place, failing, .. } in &mut self.wanted {
             *failing = None;
             if write.intent_of(call.id).is_some() {
                 (place.lost_races, place.listed) = (place.lost_races + 1, None);
                 if place.lost_races > 1
                     && moment.now.boot >= place.queues_from
-                    && call.terms.queues_early
+                    && call.config.queue_on_contention
                 {
                     place.queues = true;
                     self.contention.note(moment.now.boot);
@@ -285,7 +288,7 @@ impl Local {
             let retries = &mut self.waiting.retries;
             retries.conflicts += 1;
             if let Some(pauses) = retries.conflicts.checked_sub(2) {
-                retries.resume = moment.after(QUEUEING.pause(pauses, moment.process.rng()));
+                retries.resume = moment.after(QUEUEING.pause(pauses, moment.env.rng()));
                 self.poll_now();
             }
         }
@@ -296,17 +299,17 @@ impl Local {
         &mut self,
         index: usize,
         draft: &Draft,
-        moment: &Moment<'_>,
+        moment: &Context<'_>,
     ) -> Option<Progress> {
         let Wanted { call, place, session, sent, .. } = &mut self.wanted[index];
-        let (record, store) = (self.known.record.as_ref()?, moment.process.store());
+        let (record, store) = (self.snapshot.record.as_ref()?, moment.env.store());
         let is_short = has_short_turns(record, moment);
         let conflicts =
             (is_short || place.lost_races > 1) && self.held.is_empty() && draft.record.is_none();
         if !conflicts || call.kind != Kind::Lock || place.had_object || !store.has_ticket_objects {
             return None;
         }
-        let (terms, now) = (&call.terms, moment.now);
+        let (terms, now) = (&call.config, moment.now);
         let mut ticket = Ticket::new(
             call.id,
             (*session)?,
@@ -319,14 +322,14 @@ impl Local {
         ticket.earliest_token = Some(record.token.next());
         sent.get_or_insert(now);
         (place.in_vain, place.had_object, place.lost_races) = (Some(0), true, 0);
-        self.waiting.turns.note(record);
-        self.chores.push(Step::CreateTicket(ticket.into(), terms.request_timeout));
+        self.waiting.turns.observe(record);
+        self.chores.push(Action::CreateTicket(ticket.into(), terms.request_timeout));
         Some(Progress::Again)
     }
 
     pub(super) fn lacks_ticket_object(&mut self, id: HolderId) {
         let wanted = self.wanted.iter_mut().find(|wanted| wanted.call.id == id);
-        self.notices.extend(wanted.and_then(Wanted::drop_object));
+        self.take_events.extend(wanted.and_then(Wanted::drop_object));
     }
 
     /// Lists ticket objects after a lost race, and from time to time in a process that never reads.
@@ -334,10 +337,10 @@ impl Local {
         &mut self,
         index: usize,
         record: &Record,
-        moment: &Moment<'_>,
+        moment: &Context<'_>,
     ) {
         let Contention { until, unread } = &mut self.contention;
-        *unread = if self.known.is_own { *unread % UNREAD + 1 } else { 0 };
+        *unread = if self.snapshot.is_own { *unread % UNREAD + 1 } else { 0 };
         if record.kind == Kind::Lock && (*unread == UNREAD || moment.now.boot < *until) {
             self.list_tickets(index, record);
         }
@@ -347,18 +350,18 @@ impl Local {
         let Wanted { call, place, .. } = &mut self.wanted[index];
         place.listed = Some(Box::default());
         let mut turns = self.waiting.turns.clone();
-        turns.note(record);
-        self.chores.push(Step::ListTickets(call.id, turns, call.terms.request_timeout));
+        turns.observe(record);
+        self.chores.push(Action::ListTickets(call.id, turns, call.config.request_timeout));
     }
 
     /// Whether a release waits for its listing: without a queue, and only in the first two round trips of a hold.
     /// Otherwise all owners of ticket objects would race for the free lock, and use up a limit of the store.
-    pub(super) fn release_awaits_listing(&self, moment: &mut Moment<'_>) -> bool {
+    pub(super) fn release_awaits_listing(&self, moment: &mut Context<'_>) -> bool {
         let [held] = &self.held[..] else { return false };
-        let limit = || held.terms.request_timeout.min(moment.process.store().round_trip * 2);
+        let limit = || held.terms.request_timeout.min(moment.env.store().round_trip * 2);
         held.leaving.as_ref().is_some_and(|leaving| leaving.intent == Some(Intent::Exit))
             && held.listed.as_deref() == Some(&ListedTickets::default())
-            && self.known.record.as_ref().is_some_and(|record| record.waiters.is_empty())
+            && self.snapshot.record.as_ref().is_some_and(|record| record.waiters.is_empty())
             && (held.session.is_some() || moment.now.boot < self.contention.until)
             && !moment.has_come(held.began.boot.plus(limit()))
     }
@@ -373,36 +376,36 @@ impl Local {
 
     /// Remembers who had a turn, so that an old listing brings nobody back (hazard H46).
     pub(super) fn follow_turns(&mut self) {
-        let record = self.known.record.as_ref().filter(|record| record.kind == Kind::Lock);
+        let record = self.snapshot.record.as_ref().filter(|record| record.kind == Kind::Lock);
         if let Some(record) = record.filter(|_| self.wanted.iter().any(|it| it.place.queues)) {
-            self.waiting.turns.note(record);
+            self.waiting.turns.observe(record);
         }
     }
 
     /// Deletes the ticket objects of dead owners that a write has removed. They would return from a list.
     pub(super) fn delete_dead_tickets(&mut self, after: &Record) {
-        let Some(before) = self.known.record.as_ref().filter(|it| it.kind == Kind::Lock) else {
+        let Some(before) = self.snapshot.record.as_ref().filter(|it| it.kind == Kind::Lock) else {
             return;
         };
         let holders = before.holders.iter().filter(|lease| lease.session.is_some());
         let ids =
             holders.map(|lease| lease.id).chain(before.waiters.iter().map(|ticket| ticket.id));
         let dead: Vec<_> =
-            ids.filter(|id| after.ticket(*id).is_none() && after.lease(*id).is_none()).collect();
+            ids.filter(|id| after.ticket(*id).is_none() && after.entry(*id).is_none()).collect();
         if !dead.is_empty() {
-            self.chores.push(Step::DeleteTickets(dead, self.timeout()));
+            self.chores.push(Action::DeleteTickets(dead, self.timeout()));
         }
     }
 }
 
-fn has_short_turns(record: &Record, moment: &Moment<'_>) -> bool {
+fn has_short_turns(record: &Record, moment: &Context<'_>) -> bool {
     let times = hold_times(&record.history);
-    let limit = moment.process.store().round_trip * SHORT_TURN;
+    let limit = moment.env.store().round_trip * SHORT_TURN;
     times.get(times.len() / 2).is_some_and(|median| *median < limit)
 }
 
-pub(super) fn precedence(moment: &Moment<'_>) -> Duration {
-    PRECEDENCE.0.max(moment.process.store().round_trip.saturating_mul(PRECEDENCE.1))
+pub(super) fn precedence(moment: &Context<'_>) -> Duration {
+    PRECEDENCE.0.max(moment.env.store().round_trip.saturating_mul(PRECEDENCE.1))
 }
 
 impl Contention {
@@ -419,10 +422,10 @@ impl Contention {
 }
 
 impl Place {
-    pub(super) fn new(call: &Call) -> Self {
-        let may_queue = call.is_plain() && call.wait != Wait::No;
+    pub(super) fn new(call: &AcquireRequest) -> Self {
+        let may_queue = call.is_plain() && call.wait != Wait::Try;
         let queues_from = if may_queue { BootTime::default() } else { NEVER };
-        Self { queues: call.share.queue, queues_from, ..Self::default() }
+        Self { queues: call.access.queue, queues_from, ..Self::default() }
     }
 
     pub(super) fn has_object(&self) -> bool {
@@ -463,12 +466,12 @@ impl Place {
     /// Notes when another process granted the ticket: after the read that arrived at `before`, and before now.
     pub(super) fn note_grant(
         &mut self,
-        lease: Option<&Lease>,
+        lease: Option<&HolderEntry>,
         before: BootTime,
-        moment: &Moment<'_>,
+        moment: &Context<'_>,
     ) {
         if let Some(lease) = lease.filter(|lease| lease.session.is_some() && lease.renewals == 0) {
-            let (now, store) = (moment.now, moment.process.store());
+            let (now, store) = (moment.now, moment.env.store());
             let travel = store.write_time.max(store.round_trip);
             let earliest = now.wall.minus(now.boot.since(before) + travel * 2);
             let is_possible = (earliest..=now.wall).contains(&lease.acquired_at);
@@ -479,7 +482,7 @@ impl Place {
 
 impl Wanted {
     /// Gives up its ticket object, if it has one.
-    pub(super) fn drop_object(&mut self) -> Option<Notice> {
-        self.place.in_vain.take().map(|_| Notice::TicketUsed(self.call.id))
+    pub(super) fn drop_object(&mut self) -> Option<Event> {
+        self.place.in_vain.take().map(|_| Event::TicketUsed(self.call.id))
     }
 }

@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 
-use crate::driver::edit::RecordAccess;
-use crate::driver::session_handle::unreadable_session;
-use crate::driver::{AcquireRequest, ask_time, token_start};
+use crate::driver::sessions::unreadable_session;
+use crate::driver::update::RecordAccess;
+use crate::driver::{LockTarget, fetch_store_time, initial_token};
 use crate::inspect::HolderInfo;
-use crate::lease::options::UNHURRIED;
-use crate::machine::{Edit, Known, MAX_CONFLICTS, too_many_conflicts, unreadable};
+use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
+use crate::machine::{MAX_CONFLICTS, Snapshot, Update, too_many_conflicts, unreadable};
 use crate::primitives::lock::Lock;
 use crate::primitives::once::Once;
-use crate::protocol::expiry::{LeaseVerdict, Sessions, judge, session};
-use crate::protocol::lock::{Gone, break_lease, reason_gone, remove};
-use crate::record::{BreakMark, Ended, Kind, Lease, MAX_TEXT, Record, key};
+use crate::protocol::expiry::{Expiry, Sessions, check_expiry, session};
+use crate::protocol::lock::{EntryLost, break_lease, remove, why_entry_is_lost};
+use crate::record::{EndReason, HolderEntry, Kind, MAX_TEXT, PendingBreak, Record, key};
 use crate::storage::{RecordStore, check_counter};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::{HolderId, Owner};
@@ -161,8 +161,8 @@ impl Once {
     }
 }
 
-async fn run(target: &AcquireRequest, order: Break, store_clock: bool) -> Result<BreakOutcome> {
-    let (handle, AcquireRequest { client, kind, name, .. }) = (target.record()?, target.clone());
+async fn run(target: &LockTarget, order: Break, store_clock: bool) -> Result<BreakOutcome> {
+    let (handle, LockTarget { client, kind, name, .. }) = (target.record()?, target.clone());
     let work = async move {
         let (store, name) = (&client.store, &name);
         Breaker { store, handle, name, order, store_clock }.execute(kind).await
@@ -170,20 +170,20 @@ async fn run(target: &AcquireRequest, order: Break, store_clock: bool) -> Result
     target.client.call(work).await
 }
 
-async fn expire(target: &AcquireRequest, holders: &[HolderId]) -> Result<()> {
+async fn expire(target: &LockTarget, holders: &[HolderId]) -> Result<()> {
     let (record, holders, store) =
         (target.record()?, holders.to_vec(), target.client.store.clone());
     let (found, sessions) = std::sync::mpsc::channel();
-    let decide = move |known: &Known, now| {
+    let decide = move |known: &Snapshot, now| {
         let Some(record) = &known.record else { return Ok(None) };
         let dead = record.holders.iter().find(|it| holders.contains(&it.session.unwrap_or(it.id)));
         let _ = found.send(dead.and_then(|lease| lease.session));
-        Ok(dead.map(|lease| remove(record, lease.id, Ended::Expired, now)))
+        Ok(dead.map(|lease| remove(record, lease.id, EndReason::Expired, now)))
     };
     let work = async move {
         let (clock, mut backoff) = (&store.clock, store.backoff());
         for attempt in 1.. {
-            match record.edit(Edit::UNHURRIED, decide.clone()).await {
+            match record.update(Update::DEFAULT, decide.clone()).await {
                 Ok(_) => break,
                 Err(error)
                     if error.kind() == ErrorKind::Unavailable && attempt < EXPIRE_ATTEMPTS =>
@@ -196,7 +196,7 @@ async fn expire(target: &AcquireRequest, holders: &[HolderId]) -> Result<()> {
         let Some(session) = sessions.try_iter().flatten().next() else { return Ok(()) };
         // A session without a record has ended.
         let key = key::key_of(Kind::Session, &store.prefix, &session.to_string())?;
-        store.delete(&key, UNHURRIED).await;
+        store.delete(&key, DEFAULT_REQUEST_TIMEOUT).await;
         Ok(())
     };
     target.client.call(work).await
@@ -223,8 +223,8 @@ impl<R: RecordAccess> Breaker<'_, R> {
     pub(crate) async fn execute(&self, kind: Kind) -> Result<BreakOutcome> {
         let Self { store, handle, name, order, .. } = self;
         let by = Some(author(order.by.as_deref(), order.reason.as_deref())?);
-        store.ensure_rewritable().await?;
-        let mark = |holder: &HolderInfo| BreakMark {
+        store.ensure_basic_check().await?;
+        let mark = |holder: &HolderInfo| PendingBreak {
             id: holder.id,
             by: by.clone(),
             reason: order.reason.clone(),
@@ -232,7 +232,7 @@ impl<R: RecordAccess> Breaker<'_, R> {
         let (mut meant, mut repaired) = (Vec::<HolderInfo>::new(), false);
         for _ in 0..MAX_CONFLICTS {
             let known = handle.load().await?;
-            let (token, record) = match (known.record.as_deref(), known.damage.as_deref()) {
+            let (token, record) = match (known.record.as_deref(), known.corruption.as_deref()) {
                 (None, None) => return Err(not_held(name, "it has no record")),
                 (Some(&Record { token, .. }), _) if order.only_unreadable => {
                     return Ok(BreakOutcome {
@@ -244,7 +244,8 @@ impl<R: RecordAccess> Breaker<'_, R> {
                 }
                 (Some(record), _) => {
                     // A holder may have obeyed an earlier attempt. Its successor is not meant.
-                    let is_broken = |id| matches!(reason_gone(record, id), Gone::Broken { .. });
+                    let is_broken =
+                        |id| matches!(why_entry_is_lost(record, id), EntryLost::Broken { .. });
                     if !meant.iter().any(|holder| is_broken(holder.id)) {
                         check_expected(name, record, order.expected)?;
                         meant = known.info(name).holders;
@@ -261,7 +262,7 @@ impl<R: RecordAccess> Breaker<'_, R> {
                     let sessions = self.tell_sessions(record, &marks).await?;
                     repaired |= sessions.values().any(|fate| *fate == SessionFate::Repaired);
                     let all = order.now || self.has_expired(known.clone()).await;
-                    let at_once = |lease: &Lease| {
+                    let at_once = |lease: &HolderEntry| {
                         let session = lease.session.and_then(|id| sessions.get(&id));
                         all || !lease.is_renewed()
                             || session.is_some_and(|fate| *fate != SessionFate::Open)
@@ -275,7 +276,9 @@ impl<R: RecordAccess> Breaker<'_, R> {
                     }
                     let issued =
                         known.token_floor().max(remains.token.unwrap_or(FencingToken::ZERO));
-                    let start = token_start(store, known.store_now, UNHURRIED).await?.max(issued);
+                    let start = initial_token(store, known.store_time, DEFAULT_REQUEST_TIMEOUT)
+                        .await?
+                        .max(issued);
                     check_counter(&key::key_of(kind, &store.prefix, name)?, start)?;
                     try_join_all(remains.sessions.iter().map(|id| self.tell(*id, None))).await?;
                     repaired = true;
@@ -285,7 +288,7 @@ impl<R: RecordAccess> Breaker<'_, R> {
             if handle.save(&known, &record).await? {
                 tracing::warn!(lock = %name, by, reason = ?order.reason, "broke a lease");
                 let pending =
-                    meant.iter().filter_map(|holder| Some(record.lease(holder.id)?.ttl)).max();
+                    meant.iter().filter_map(|holder| Some(record.entry(holder.id)?.ttl)).max();
                 let holder = meant.into_iter().next();
                 return Ok(BreakOutcome { token, holder, pending, repaired });
             }
@@ -294,15 +297,16 @@ impl<R: RecordAccess> Breaker<'_, R> {
     }
 
     /// Whether a newcomer could take over. Then there is no holder to wait for.
-    async fn has_expired(&self, mut known: Known) -> bool {
+    async fn has_expired(&self, mut known: Snapshot) -> bool {
         if !self.store_clock {
             return false;
         }
         let (store, sessions) = (self.store, Sessions::new());
-        ask_time(store, &mut known, UNHURRIED).await;
+        fetch_store_time(store, &mut known, DEFAULT_REQUEST_TIMEOUT).await;
         let evidence = known.evidence(store.clock.now(), Some(store.time_margin()), &sessions);
         known.record.iter().flat_map(|record| &record.holders).all(|lease| {
-            lease.own_ttl().is_some() && matches!(judge(lease, &evidence), LeaseVerdict::Expired(_))
+            lease.own_ttl().is_some()
+                && matches!(check_expiry(lease, &evidence), Expiry::Expired(_))
         })
     }
 
@@ -310,13 +314,13 @@ impl<R: RecordAccess> Breaker<'_, R> {
     async fn tell_sessions(
         &self,
         record: &Record,
-        marks: &[BreakMark],
+        marks: &[PendingBreak],
     ) -> Result<BTreeMap<HolderId, SessionFate>> {
         let waiters = record.waiters.iter().filter(|_| self.order.expected.is_none());
         let mut sessions: BTreeMap<_, _> =
             waiters.map(|ticket| (ticket.session, Vec::new())).collect();
         for mark in marks {
-            if let Some(session) = record.lease(mark.id).and_then(|lease| lease.session) {
+            if let Some(session) = record.entry(mark.id).and_then(|lease| lease.session) {
                 sessions.entry(session).or_default().push(mark.clone());
             }
         }
@@ -327,17 +331,17 @@ impl<R: RecordAccess> Breaker<'_, R> {
 
     /// Writes `marks` into a session. Ends it if they are unknown, or if it has expired. By force, replaces a
     /// damaged record.
-    async fn tell(&self, session: HolderId, marks: Option<&[BreakMark]>) -> Result<SessionFate> {
+    async fn tell(&self, session: HolderId, marks: Option<&[PendingBreak]>) -> Result<SessionFate> {
         let (store, name) = (self.store, session.to_string());
         let key = key::key_of(Kind::Session, &store.prefix, &name)?;
-        let handle = self.handle.of_session(session)?;
+        let handle = self.handle.session_record(session)?;
         for _ in 0..MAX_CONFLICTS {
             let known = handle.load().await?;
             let now = store.clock.now();
-            let (fate, record) = match (known.record.as_deref(), known.damage.as_deref()) {
+            let (fate, record) = match (known.record.as_deref(), known.corruption.as_deref()) {
                 (Some(record), _) if !record.holders.is_empty() => match marks {
                     Some(marks) if !self.has_expired(known.clone()).await => {
-                        (SessionFate::Open, session::tell(record, marks))
+                        (SessionFate::Open, session::add_breaks(record, marks))
                     }
                     _ => (SessionFate::Ended, Some(session::end(record, now.wall))),
                 },
@@ -403,13 +407,13 @@ fn check_expected(name: &str, record: &Record, expected: Option<FencingToken>) -
 }
 
 fn is_held_with(record: &Record, id: HolderId, token: FencingToken) -> bool {
-    record.lease(id).is_some_and(|lease| record.may_have_issued(lease, token))
+    record.entry(id).is_some_and(|lease| record.may_have_issued(lease, token))
 }
 
 /// Refuses to free a lease at once on the strength of a token, if a later holder may have it. The operator only knows
 /// that the holder of that token has ended, and the later one would work beside the next.
 fn check_not_handed_off(name: &str, record: &Record, meant: &[HolderInfo]) -> Result<()> {
-    let mut leases = meant.iter().filter_map(|holder| record.lease(holder.id));
+    let mut leases = meant.iter().filter_map(|holder| record.entry(holder.id));
     let Some(lease) = leases.find(|lease| record.may_have_handed_off(lease)) else { return Ok(()) };
 
     let message = format!(

@@ -7,15 +7,15 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use crate::driver::AcquireRequest;
-use crate::lease::guard::{LockGuard, Order, lost};
+use crate::driver::LockTarget;
+use crate::lease::guard::{LeaseOp, LockGuard, lost};
 use crate::lease::options::{LeaseConfig, LockOptions};
 use crate::lease::state::LossReason;
-use crate::machine::{Edit, Known, wrong_kind};
+use crate::machine::{Snapshot, Update, wrong_kind};
 use crate::primitives::lock::Lock;
 use crate::protocol::expiry::remaining;
-use crate::protocol::lock::{Gone, OwnEntry, Renewal, reason_gone, release, renew};
-use crate::record::{Lease, Record};
+use crate::protocol::lock::{EntryLost, OwnEntry, Renewal, release, renew, why_entry_is_lost};
+use crate::record::{HolderEntry, Record};
 use crate::types::error::{Error, ErrorKind, Result, shut_down};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
@@ -72,12 +72,12 @@ impl LockGuard {
     /// # Cancel safety
     /// Dropping the future before it is done releases the lock.
     pub async fn detach(self) -> Result<DetachedLease> {
-        if !self.writer.can_detach() {
+        if !self.backend.can_detach() {
             let message = "cannot detach a shared lease: acquire the lock with auto_renew(false)";
             return Err(Error::new(ErrorKind::InvalidOptions, message));
         }
         // A renewal that lands later would look like a clone's to the next process (hazard H12).
-        self.order(Order::StopRenewals).await?;
+        self.execute(LeaseOp::StopRenewals).await?;
         let status = self.state.status();
         if !self.state.begin_release().map_err(|reason| lost(&reason))? {
             return Err(shut_down());
@@ -86,7 +86,7 @@ impl LockGuard {
             name: self.name().to_owned(),
             holder: self.id(),
             token: self.token(),
-            ttl: self.state.terms.ttl,
+            ttl: self.state.config.ttl,
             deadline: status.wall_deadline,
         })
     }
@@ -122,26 +122,26 @@ impl Lock {
         let caller = Arc::new(());
         let waits = Arc::downgrade(&caller);
         let record = self.target.record()?;
-        let written = record.edit(Edit::UNHURRIED, move |known, now| {
+        let written = record.update(Update::DEFAULT, move |known, now| {
             // After a dropped call, another one may have resumed the lease. A renewal would end its guard.
             if waits.strong_count() == 0 {
                 return Ok(None);
             }
             let found = on_record(&target, known, holder)?;
-            let lease = found.lease(holder);
+            let lease = found.entry(holder);
             let terms = lease.map(|lease| terms_of(&options, lease)).transpose()?;
             let next_in = terms.as_ref().and_then(|terms| terms.until_renewal(&*rng));
             let payload = options.payload.as_ref();
             let with = Renewal { payload, next_in, ..Renewal::default() };
             let mut renewed =
-                renew(found, OwnEntry::on_record(found, holder), with, now).map_err(ended)?;
+                renew(found, OwnEntry::from_record(found, holder), with, now).map_err(ended)?;
             if let Some(terms) = &terms {
                 renewed.set_holder(holder, &terms.owner, terms.identity.as_ref());
             }
             Ok(Some(renewed))
         });
         let (record, decided) = written.await?.written().expect("the caller has waited");
-        let lease = record.lease(holder).expect("a renewal keeps its entry");
+        let lease = record.entry(holder).expect("a renewal keeps its entry");
         metrics::counter!("leaselock_renewals_total").increment(1);
         let terms = terms_of(&self.options, lease)?;
         client.ensure_open()?;
@@ -164,15 +164,15 @@ impl Lock {
     pub async fn release_detached(&self, holder: HolderId) -> Result<()> {
         let target = self.target.clone();
         let record = self.target.record()?;
-        let written = record.edit(Edit::UNHURRIED, move |known, now| {
+        let written = record.update(Update::DEFAULT, move |known, now| {
             let found = on_record(&target, known, holder)?;
-            match release(found, OwnEntry::on_record(found, holder), None, now) {
-                Err(Gone::Released) => Ok(None),
+            match release(found, OwnEntry::from_record(found, holder), None, now) {
+                Err(EntryLost::Released) => Ok(None),
                 released => released.map(Some).map_err(ended),
             }
         });
         if let Some((record, _)) = written.await?.written() {
-            if let gone @ Gone::Broken { .. } = reason_gone(&record, holder) {
+            if let gone @ EntryLost::Broken { .. } = why_entry_is_lost(&record, holder) {
                 return Err(ended(gone));
             }
             tracing::info!(lock = %self.name(), %holder, "released");
@@ -182,16 +182,12 @@ impl Lock {
 }
 
 /// The record, if it can have a detached lease of `holder`.
-fn on_record<'a>(
-    target: &AcquireRequest,
-    known: &'a Known,
-    holder: HolderId,
-) -> Result<&'a Record> {
+fn on_record<'a>(target: &LockTarget, known: &'a Snapshot, holder: HolderId) -> Result<&'a Record> {
     let found = known.readable(&target.name)?.ok_or_else(|| lost(&LossReason::RecordDeleted))?;
     if found.kind != target.kind {
         return Err(wrong_kind(&target.name, target.kind, found.kind));
     }
-    if found.lease(holder).is_some_and(|lease| lease.session.is_some()) {
+    if found.entry(holder).is_some_and(|lease| lease.session.is_some()) {
         let message = format!("{holder} is under a session, which its own process renews");
         return Err(Error::new(ErrorKind::InvalidOptions, message));
     }
@@ -199,7 +195,7 @@ fn on_record<'a>(
 }
 
 /// The options with the TTL on record, by which others judge the lease.
-fn terms_of(options: &LockOptions, lease: &Lease) -> Result<LeaseConfig> {
+fn terms_of(options: &LockOptions, lease: &HolderEntry) -> Result<LeaseConfig> {
     if let Some(ttl) = options.rounded_ttl().filter(|ttl| *ttl != lease.ttl) {
         let message = format!("the TTL is {ttl:?}, but the lease has {:?}", lease.ttl);
         return Err(Error::new(ErrorKind::InvalidOptions, message));
@@ -207,9 +203,9 @@ fn terms_of(options: &LockOptions, lease: &Lease) -> Result<LeaseConfig> {
     LockOptions { ttl: Some(lease.ttl), ..options.clone() }.check()
 }
 
-pub(crate) fn ended(gone: Gone) -> Error {
+pub(crate) fn ended(gone: EntryLost) -> Error {
     match gone {
-        Gone::Released => Error::new(ErrorKind::Lost, "the lease has been released"),
+        EntryLost::Released => Error::new(ErrorKind::Lost, "the lease has been released"),
         gone => lost(&gone.into()),
     }
 }

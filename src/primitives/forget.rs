@@ -3,13 +3,13 @@
 //! This is apart from a break on purpose. An operator who wants to stop a hung run must never erase the success of
 //! a run that finished a moment earlier, and one who wants to erase a result must never stop a run.
 
-use crate::driver::edit::RecordAccess;
+use crate::driver::update::RecordAccess;
 use crate::inspect::Completed;
 use crate::machine::{MAX_CONFLICTS, too_many_conflicts};
 use crate::primitives::break_lease::author;
 use crate::primitives::once::Once;
 use crate::protocol::once::forget;
-use crate::record::{BreakMark, Done, Record};
+use crate::record::{OnceResult, PendingBreak, Record};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
@@ -64,19 +64,19 @@ impl Once {
         let by = Some(author(by.as_deref(), reason.as_deref())?);
         let (record, key) = (self.target.record()?, self.key().to_owned());
         let store = self.target.client.store.clone();
-        let line = BreakMark { id: HolderId::from_random(store.rng.bits()), by, reason };
+        let line = PendingBreak { id: HolderId::from_random(store.rng.bits()), by, reason };
 
         let work = async move {
-            store.ensure_rewritable().await?;
+            store.ensure_basic_check().await?;
 
             // Every attempt means the result that the first one saw. The work may run again between two attempts,
             // and its new result must stay.
-            let mut meant: Option<Done> = None;
+            let mut meant: Option<OnceResult> = None;
             for _ in 0..MAX_CONFLICTS {
                 let known = record.load().await?;
                 let found =
                     known.readable(&key)?.ok_or_else(|| no_result(&key, "it has never run"))?;
-                if let (Some(done), Some(_)) = (&meant, found.tenure(line.id)) {
+                if let (Some(done), Some(_)) = (&meant, found.history_entry(line.id)) {
                     // An earlier attempt has landed, although its answer was lost.
                     return Ok(done.clone().into());
                 }
@@ -101,7 +101,7 @@ fn expected_result<'a>(
     key: &str,
     record: &'a Record,
     expected: Option<FencingToken>,
-) -> Result<&'a Done> {
+) -> Result<&'a OnceResult> {
     let Some(done) = &record.done else {
         return Err(match record.holders.first() {
             Some(run) => no_result(key, &format!("{} is running it", *run.owner))

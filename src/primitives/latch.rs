@@ -8,8 +8,8 @@ use serde::Serialize;
 
 use crate::driver::RecordHandle;
 use crate::driver::client::Client;
-use crate::lease::options::UNHURRIED;
-use crate::machine::{Edit, Known, Wait, wrong_kind};
+use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
+use crate::machine::{Snapshot, Update, Wait, wrong_kind};
 use crate::primitives::outage::StoreOutage;
 use crate::protocol::latch::{arrive, is_open};
 use crate::record::{Arrival, Kind, MAX_MEMBERS, to_pretty_json};
@@ -138,7 +138,7 @@ impl Latch {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn wait_timeout(&self, limit: impl Into<Option<Duration>>) -> Result<LatchInfo> {
-        let wait = Wait::of(limit.into(), &*self.client.store.clock);
+        let wait = Wait::from_timeout(limit.into(), &*self.client.store.clock);
         self.client.call_cancellable(Box::pin(self.clone().poll(self.record()?, wait))).await
     }
 
@@ -185,7 +185,7 @@ impl Latch {
                 Err(error) => error,
             };
             let before = arrived;
-            arrived = record.known().record.map_or(0, |found| found.arrived.len());
+            arrived = record.snapshot().record.map_or(0, |found| found.arrived.len());
             if arrived > before {
                 outage.end();
             }
@@ -197,26 +197,29 @@ impl Latch {
     }
 
     /// Returns the record after the arrival.
-    async fn write(&self, record: &RecordHandle, member: String) -> Result<Known> {
+    async fn write(&self, record: &RecordHandle, member: String) -> Result<Snapshot> {
         let (latch, store) = (self.clone(), Arc::clone(&self.client.store));
-        if !store.is_known_fit() {
+        if !store.is_verified() {
             // The check outlasts its caller.
-            self.client.call(async move { store.ensure_fit().await }).await?;
+            self.client.call(async move { store.ensure_verified().await }).await?;
         }
-        let edited = record.edit(Edit::UNHURRIED, move |known, now| {
+        let edited = record.update(Update::DEFAULT, move |known, now| {
             latch.matching(known)?;
             Ok(arrive(known.record.as_deref(), latch.needed, &member, now))
         });
-        Ok(edited.await?.known)
+        Ok(edited.await?.snapshot)
     }
 
     async fn poll(self, record: RecordHandle, wait: Wait) -> Result<LatchInfo> {
         let clock = &self.client.store.clock;
         let mut pauses = Backoff::new(POLLING, Arc::clone(&self.client.store.rng));
-        let (mut outage, mut known, mut arrived) = (StoreOutage::default(), Known::default(), 0);
+        let (mut outage, mut known, mut arrived) = (StoreOutage::default(), Snapshot::default(), 0);
         loop {
             let sent = clock.now().boot;
-            let limit = wait.cut(sent.plus(UNHURRIED)).since(sent).max(USUAL_REQUEST);
+            let limit = wait
+                .clamp_to_deadline(sent.plus(DEFAULT_REQUEST_TIMEOUT))
+                .since(sent)
+                .max(USUAL_REQUEST);
             let polled = record.poll(&mut known, limit).await.and_then(|()| self.matching(&known));
             let now = clock.now().boot;
             match polled {
@@ -236,11 +239,11 @@ impl Latch {
                 Err(error) if outage.allows_retry(&error, now, wait) => {}
                 Err(error) => return Err(error),
             }
-            clock.sleep_until(wait.cut(now.plus(pauses.next()))).await;
+            clock.sleep_until(wait.clamp_to_deadline(now.plus(pauses.next()))).await;
         }
     }
 
-    fn info(&self, known: &Known) -> Result<LatchInfo> {
+    fn info(&self, known: &Snapshot) -> Result<LatchInfo> {
         let found = known.readable(&self.name)?;
         if let Some(other) = found.filter(|record| record.kind != Kind::Latch) {
             return Err(wrong_kind(&self.name, Kind::Latch, other.kind));
@@ -256,7 +259,7 @@ impl Latch {
     }
 
     /// As [`info`](Self::info), but refuses another number of members.
-    fn matching(&self, known: &Known) -> Result<LatchInfo> {
+    fn matching(&self, known: &Snapshot) -> Result<LatchInfo> {
         let info = self.info(known)?;
         let (name, stored) = (&self.name, info.needed);
         if stored != self.needed {

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::driver::AcquireRequest;
+use crate::driver::LockTarget;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
 use crate::machine::Wait;
@@ -27,7 +27,7 @@ use crate::types::error::Result;
 /// ```
 #[derive(Clone)]
 pub struct Lock {
-    pub(super) target: AcquireRequest,
+    pub(super) target: LockTarget,
     pub(super) options: LockOptions,
 }
 
@@ -41,7 +41,7 @@ impl fmt::Debug for Lock {
 }
 
 impl Lock {
-    pub(crate) fn new(target: AcquireRequest) -> Self {
+    pub(crate) fn new(target: LockTarget) -> Self {
         Self { target, options: LockOptions::default() }
     }
 
@@ -55,7 +55,7 @@ impl Lock {
     /// write.
     #[must_use]
     pub fn fair(mut self) -> Self {
-        self.target.want.queue = true;
+        self.target.access.queue = true;
         self
     }
 
@@ -76,7 +76,7 @@ impl Lock {
 
         /// Whether the library renews the lease in the background. On by default. Turn it off for functions
         /// whose threads freeze between calls, and call [`LockGuard::renew`].
-        auto_renew(on: bool) { manual: !on }
+        auto_renew(on: bool) { manual_renewal: !on }
 
         /// Whether a waiter joins the queue of [`fair`](Self::fair) after it has lost one race for the lock.
         /// On by default. Turn it off if waiters crash often: each dead waiter delays the queue by one TTL.
@@ -144,7 +144,7 @@ impl Lock {
     /// # Cancel safety
     /// As [`acquire`](Self::acquire).
     pub async fn try_acquire(&self) -> Result<LockGuard> {
-        self.target.guard(&self.options, Wait::No).await
+        self.target.guard(&self.options, Wait::Try).await
     }
 
     /// As [`acquire`](Self::acquire), waiting for at most `limit`. A limit of zero does not wait; `None` waits forever.
@@ -157,7 +157,7 @@ impl Lock {
     /// # Cancel safety
     /// As [`acquire`](Self::acquire).
     pub async fn acquire_timeout(&self, limit: impl Into<Option<Duration>>) -> Result<LockGuard> {
-        self.target.guard(&self.options, Wait::of(limit.into(), &**self.clock())).await
+        self.target.guard(&self.options, Wait::from_timeout(limit.into(), &**self.clock())).await
     }
 
     /// Acquires the lock, runs `work`, and releases the lock. A loss of the lease drops the work at once.

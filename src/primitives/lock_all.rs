@@ -15,15 +15,14 @@ use std::time::{Duration, SystemTime};
 use futures::future::{FutureExt, join_all, select_all, try_join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
 
-use crate::driver::{AcquireRequest, waiting_methods};
+use crate::driver::{LockTarget, waiting_methods};
 use crate::fencing::{Fence, Objects};
-use crate::lease::guard::{Exit, LockGuard, ReleaseOutcome};
+use crate::lease::guard::{LockGuard, ReleaseKind, ReleaseOutcome};
 use crate::lease::options::{LeaseConfig, LockOptions};
 use crate::lease::state::{LeaseWatch, LossReason};
 use crate::machine::Wait;
 use crate::primitives::methods::common_setters;
-use crate::record::Explanation;
-use crate::record::{Kind, PastHolder, key};
+use crate::record::{EndReason, Explanation, Kind, PastHolder, key};
 use crate::runtime::clock::{Clock, timeout};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::token::FencingToken;
@@ -51,7 +50,7 @@ use crate::types::token::FencingToken;
 #[derive(Clone)]
 pub struct MultiLock {
     /// Each lock has this request, with its name.
-    target: AcquireRequest,
+    target: LockTarget,
     names: BTreeSet<String>,
     options: LockOptions,
 }
@@ -66,7 +65,7 @@ impl fmt::Debug for MultiLock {
 }
 
 impl MultiLock {
-    pub(crate) fn new(target: AcquireRequest, names: BTreeSet<String>) -> Self {
+    pub(crate) fn new(target: LockTarget, names: BTreeSet<String>) -> Self {
         Self { target, names, options: LockOptions::default() }
     }
 
@@ -102,7 +101,7 @@ impl MultiLock {
         loop {
             let mut guards = Vec::with_capacity(self.names.len());
             let answer = self.acquire_each(limit, &mut guards).await;
-            self.release(guards, terms.usual_request()).await;
+            self.release(guards, terms.request_allowance()).await;
             if let Some(all) = answer? {
                 return Ok(all);
             }
@@ -132,7 +131,7 @@ impl MultiLock {
             LockOptions { no_local_handoff: true, no_queue: true, ..self.options.clone() };
         let mut losses = FuturesUnordered::new();
         for name in &self.names {
-            let request = AcquireRequest { name: name.clone(), ..self.target.clone() };
+            let request = LockTarget { name: name.clone(), ..self.target.clone() };
             let contending = request.guard(&options, limit);
             let guard = tokio::select! {
                 biased;
@@ -233,7 +232,7 @@ impl MultiLockGuard {
     /// [`LockGuard::previous`].
     pub fn previous(&self) -> Option<PastHolder> {
         let all = self.guards.iter().filter_map(LockGuard::previous);
-        all.max_by_key(|past| matches!(past.ended.as_str(), "expired" | "broken"))
+        all.max_by_key(|past| matches!(past.ended, EndReason::Expired | EndReason::Broken))
     }
 
     /// Since when another process has waited for one of the locks: see [`LockGuard::wanted_since`].
@@ -282,7 +281,7 @@ impl MultiLockGuard {
     /// Dropping the future does not stop the release.
     pub async fn release(self) -> Result<ReleaseOutcome> {
         let all = self.guards.len();
-        release_all(self.guards, all, Exit::Release).await
+        release_all(self.guards, all, ReleaseKind::Release).await
     }
 
     /// As [`release`](Self::release), with a reason for the history of each lock: see
@@ -295,7 +294,8 @@ impl MultiLockGuard {
     /// As [`release`](Self::release).
     pub async fn release_with_reason(self, reason: impl Into<String>) -> Result<ReleaseOutcome> {
         let all = self.guards.len();
-        release_all(self.guards, all, Exit::explained(Explanation::released(reason.into()))).await
+        release_all(self.guards, all, ReleaseKind::explained(Explanation::released(reason.into())))
+            .await
     }
 }
 
@@ -306,13 +306,13 @@ impl MultiLockGuard {
 pub(crate) async fn release_all(
     guards: Vec<LockGuard>,
     needed: usize,
-    exit: Exit,
+    exit: ReleaseKind,
 ) -> Result<ReleaseOutcome> {
     let (mut released, mut not_lost) = (0, guards.len());
     let (mut loss, mut failure) = (None, None);
     // A dropped future stops no release.
     let mut answers: FuturesUnordered<_> =
-        guards.into_iter().map(|guard| guard.exit(exit.clone())).collect();
+        guards.into_iter().map(|guard| guard.release_as(exit.clone())).collect();
     while let Some(answer) = answers.next().await {
         match answer {
             Ok(ReleaseOutcome::Released) => released += 1,

@@ -9,14 +9,14 @@ use base64::engine::general_purpose::STANDARD;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::driver::{AcquireOutcome, AcquireRequest};
+use crate::driver::{AcquireOutcome, LockTarget};
 pub use crate::inspect::Completed;
 use crate::inspect::LockInfo;
-use crate::lease::guard::{Exit, LockGuard, ReleaseOutcome};
+use crate::lease::guard::{LockGuard, ReleaseKind, ReleaseOutcome};
 use crate::lease::options::{LockOptions, check_retention};
 use crate::machine::Wait;
 use crate::primitives::methods::{common_setters, setters};
-use crate::protocol::once::Finish;
+use crate::protocol::once::Completion;
 use crate::record::escape::sha256_hex;
 use crate::record::{Explanation, Kind, Payload, StoredResult, cut_to_fit};
 use crate::types::error::{Error, ErrorKind, Result};
@@ -24,7 +24,7 @@ use crate::types::holder::HolderId;
 
 tokio::task_local! {
     /// The runs whose work is being polled right now, outermost first. It needs no tokio runtime.
-    static ENCLOSING_RUNS: Vec<AcquireRequest>;
+    static ENCLOSING_RUNS: Vec<LockTarget>;
 }
 
 /// Work that runs once under a key. Cheap to clone. Nothing is sent before the first run.
@@ -57,7 +57,7 @@ tokio::task_local! {
 /// ```
 #[derive(Clone)]
 pub struct Once {
-    pub(super) target: AcquireRequest,
+    pub(super) target: LockTarget,
     retention: Option<Duration>,
     /// The digest of the caller's fingerprint.
     fingerprint: Option<String>,
@@ -130,7 +130,7 @@ pub struct Recording {
 }
 
 impl Once {
-    pub(crate) fn new(target: AcquireRequest) -> Self {
+    pub(crate) fn new(target: LockTarget) -> Self {
         Self { target, retention: None, fingerprint: None, options: LockOptions::default() }
     }
 
@@ -259,7 +259,7 @@ impl Once {
     /// # Cancel safety
     /// As [`start`](Self::start).
     pub async fn try_start(&self) -> Result<Start> {
-        self.contend(Wait::No).await
+        self.contend(Wait::Try).await
     }
 
     /// As [`start`](Self::start), waiting for at most `limit`. A limit of zero does not wait; `None` waits
@@ -272,7 +272,7 @@ impl Once {
     /// # Cancel safety
     /// As [`start`](Self::start).
     pub async fn start_timeout(&self, limit: impl Into<Option<Duration>>) -> Result<Start> {
-        self.contend(Wait::of(limit.into(), &*self.target.client.store.clock)).await
+        self.contend(Wait::from_timeout(limit.into(), &*self.target.client.store.clock)).await
     }
 
     /// Reads the record once. The state is [`Held`](crate::LockState::Held) during a run,
@@ -309,14 +309,14 @@ impl Once {
                 self.check_fingerprint(&done)?;
                 Ok(Start::Done(Box::new(done)))
             }
-            AcquireOutcome::Outside(known, _) => Err(Error::busy(*known.info(self.key()))),
+            AcquireOutcome::Busy(known, _) => Err(Error::busy(*known.info(self.key()))),
         }
     }
 
     fn is_called_by_own_work(&self) -> bool {
         let own = &self.target.client;
-        let address = |target: &AcquireRequest| target.client.store.identity.map(|it| it.address);
-        let is_same_record = |run: &AcquireRequest| {
+        let address = |target: &LockTarget| target.client.store.identity.map(|it| it.address);
+        let is_same_record = |run: &LockTarget| {
             // The work may have opened the store again. Each store in memory is a new one, and has no identity.
             let is_reopened = address(&self.target).is_some()
                 && address(&self.target) == address(run)
@@ -365,7 +365,8 @@ impl Once {
                 Err(error) => Err(error),
             },
             (Some(Err(failure)), Ok(())) => {
-                if let Err(error) = run.guard.exit(Exit::explained(Explanation::failed(None))).await
+                if let Err(error) =
+                    run.guard.release_as(ReleaseKind::explained(Explanation::failed(None))).await
                 {
                     tracing::warn!(key = self.key(), %error, "the lease of a failed run has to expire");
                 }
@@ -383,14 +384,14 @@ impl Once {
     ///
     /// Nothing here needs the lost lease. The new run is an ordinary one, so it begins only if no other run is under
     /// way or has finished.
-    async fn record_late(mut self, entries: Vec<HolderId>, finish: Finish) -> Result<()> {
+    async fn record_late(mut self, entries: Vec<HolderId>, finish: Completion) -> Result<()> {
         // The work is over, so its entry need not keep us waiting until it expires.
         self.expire(&entries).await?;
 
         // These options are for the work, and there is none.
         self.options.max_hold = None;
         self.target.dead_if = None;
-        match self.target.acquire(&self.options, Wait::No).await? {
+        match self.target.acquire(&self.options, Wait::Try).await? {
             AcquireOutcome::Acquired(guard) => guard.finish(finish).await,
             _ => Err(Error::new(ErrorKind::Lost, "another run came first")),
         }
@@ -496,14 +497,14 @@ impl Run {
     fn success<T: Serialize + DeserializeOwned + PartialEq>(
         &self,
         result: Result<&T, String>,
-    ) -> Finish {
+    ) -> Completion {
         let stored = result
             .and_then(|value| Payload::result_of(value).map_err(|error| format!("{error:#}")));
         let result = match stored {
             Ok(value) => StoredResult::Value(value),
             Err(why) => StoredResult::Missing(cut_to_fit(why)),
         };
-        Finish {
+        Completion {
             result,
             fingerprint: self.once.fingerprint.clone(),
             retention: self.once.retention,
@@ -519,7 +520,9 @@ impl Run {
     /// # Cancel safety
     /// Dropping the future does not stop the release.
     pub async fn fail(self, reason: impl Into<String>) -> Result<ReleaseOutcome> {
-        self.guard.exit(Exit::explained(Explanation::failed(Some(reason.into())))).await
+        self.guard
+            .release_as(ReleaseKind::explained(Explanation::failed(Some(reason.into()))))
+            .await
     }
 
     /// Releases the lease without a result or a failure, for work that has not begun. The next caller runs it.

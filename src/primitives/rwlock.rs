@@ -3,12 +3,12 @@
 use std::fmt;
 use std::ops::Deref;
 
-use crate::driver::{AcquireRequest, waiting_methods};
-use crate::lease::guard::{LockGuard, Order, ReleaseOutcome};
+use crate::driver::{LockTarget, waiting_methods};
+use crate::lease::guard::{LeaseOp, LockGuard, ReleaseOutcome};
 use crate::lease::options::LockOptions;
 use crate::machine::Wait;
 use crate::primitives::methods::{common_setters, record_methods};
-use crate::protocol::admission::Share;
+use crate::protocol::admission::Access;
 use crate::record::Mode;
 use crate::types::error::Result;
 
@@ -43,7 +43,7 @@ use crate::types::error::Result;
 /// ```
 #[derive(Clone)]
 pub struct RwLock {
-    target: AcquireRequest,
+    target: LockTarget,
     options: LockOptions,
 }
 
@@ -62,8 +62,8 @@ impl fmt::Debug for RwLock {
 pub struct RwLockWriteGuard(LockGuard);
 
 impl RwLock {
-    pub(crate) fn new(mut target: AcquireRequest) -> Self {
-        target.want.queue = true;
+    pub(crate) fn new(mut target: LockTarget) -> Self {
+        target.access.queue = true;
         Self { target, options: LockOptions::default() }
     }
 
@@ -102,8 +102,8 @@ impl RwLock {
     }
 
     async fn contend(&self, mode: Mode, limit: Wait) -> Result<LockGuard> {
-        let want = Share { mode, ..self.target.want };
-        let target = AcquireRequest { want, ..self.target.clone() };
+        let want = Access { mode, ..self.target.access };
+        let target = LockTarget { access: want, ..self.target.clone() };
         target.guard(&self.options, limit).await
     }
 }
@@ -126,7 +126,7 @@ impl RwLockWriteGuard {
     // guard only proves that no other writer holds the lock, which its type no longer shows.
     #[doc(hidden)]
     pub async fn downgrade_in_place(&self) -> Result<()> {
-        self.0.order(Order::Downgrade).await
+        self.0.execute(LeaseOp::Downgrade).await
     }
 
     /// Releases the lock: see [`LockGuard::release`].

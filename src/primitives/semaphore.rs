@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-use crate::driver::{AcquireRequest, waiting_methods};
+use crate::driver::{LockTarget, waiting_methods};
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
-use crate::machine::{Edit, Wait, other_limit, wrong_kind};
+use crate::machine::{Update, Wait, limit_mismatch, wrong_kind};
 use crate::primitives::methods::{common_setters, record_methods};
-use crate::protocol::admission::Share;
+use crate::protocol::admission::Access;
 use crate::protocol::lock::resize;
 use crate::record::{Kind, MAX_PERMITS, Mode};
 use crate::types::error::{Error, ErrorKind, Result};
@@ -37,7 +37,7 @@ use crate::types::error::{Error, ErrorKind, Result};
 /// ```
 #[derive(Clone)]
 pub struct Semaphore {
-    target: AcquireRequest,
+    target: LockTarget,
     options: LockOptions,
 }
 
@@ -52,14 +52,14 @@ impl fmt::Debug for Semaphore {
 }
 
 impl Semaphore {
-    pub(crate) fn new(target: AcquireRequest, limit: u32) -> Self {
-        let want = Share { mode: Mode::Shared, limit, queue: true, ..Share::ALONE };
-        Self { target: AcquireRequest { want, ..target }, options: LockOptions::default() }
+    pub(crate) fn new(target: LockTarget, limit: u32) -> Self {
+        let want = Access { mode: Mode::Shared, limit, queue: true, ..Access::EXCLUSIVE };
+        Self { target: LockTarget { access: want, ..target }, options: LockOptions::default() }
     }
 
     /// The number of permits that this handle was opened with.
     pub fn limit(&self) -> u32 {
-        self.target.want.limit
+        self.target.access.limit
     }
 
     common_setters!(ttl owner note max_hold polling dead_if);
@@ -104,7 +104,7 @@ impl Semaphore {
         check_limit(limit)?;
         let target = self.target.clone();
         let before = self.limit();
-        let written = self.target.rewrite(Edit::UNHURRIED, move |found, now| match found {
+        let written = self.target.rewrite(Update::DEFAULT, move |found, now| match found {
             None => {
                 let message = format!("the semaphore {:?} has no record yet", target.name);
                 Err(Error::new(ErrorKind::NotHeld, message))
@@ -114,13 +114,13 @@ impl Semaphore {
             }
             Some(found) if found.limit == limit => Ok(None),
             Some(found) if found.limit != before => {
-                Err(other_limit(&target.name, before, found.limit))
+                Err(limit_mismatch(&target.name, before, found.limit))
             }
             Some(found) => Ok(Some(resize(found, limit, now))),
         });
         written.await?;
         let mut resized = self.clone();
-        resized.target.want.limit = limit;
+        resized.target.access.limit = limit;
         Ok(resized)
     }
 
@@ -138,8 +138,8 @@ impl Semaphore {
                 format!("cannot acquire {permits} permits: the number must be 1 to {total}");
             return Err(Error::new(ErrorKind::InvalidOptions, message));
         }
-        let want = Share { permits, ..self.target.want };
-        let target = AcquireRequest { want, ..self.target.clone() };
+        let want = Access { permits, ..self.target.access };
+        let target = LockTarget { access: want, ..self.target.clone() };
         target.guard(&self.options, limit).await
     }
 }

@@ -7,10 +7,10 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::driver::AcquireRequest;
+use crate::driver::LockTarget;
 use crate::driver::client::Client;
-use crate::driver::session_handle::{SessionHandle, open_session};
-use crate::lease::guard::{Exit, ReleaseOutcome};
+use crate::driver::sessions::{SessionHandle, open_session};
+use crate::lease::guard::{ReleaseKind, ReleaseOutcome};
 use crate::lease::options::LockOptions;
 use crate::lease::state::{LeaseWatch, LossReason};
 use crate::machine::Wait;
@@ -113,8 +113,8 @@ impl Session {
         Semaphore::new(self.target(Kind::Semaphore, name), limit)
     }
 
-    fn target(&self, kind: Kind, name: impl Into<String>) -> AcquireRequest {
-        AcquireRequest { session: Some(Arc::clone(&self.open)), ..self.client.target(kind, name) }
+    fn target(&self, kind: Kind, name: impl Into<String>) -> LockTarget {
+        LockTarget { session: Some(Arc::clone(&self.open)), ..self.client.target(kind, name) }
     }
 
     /// Whether the lease is held now, by this process's clocks.
@@ -158,7 +158,7 @@ impl Session {
         let own = Arc::clone(&client);
         let work = async move {
             own.release_all(|_, state| state.is_under(&open.state)).await;
-            open.guard.exit(Exit::Release).await
+            open.guard.release_as(ReleaseKind::Release).await
         };
         client.call(work).await
     }

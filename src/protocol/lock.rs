@@ -12,10 +12,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::admission::{self, Admission, Share, grant_waiters};
-use crate::protocol::expiry::{Evidence, Rule, is_past};
+use crate::protocol::admission::{self, Access, Admission, grant_waiters};
+use crate::protocol::expiry::{Evidence, ExpiryRule, is_result_expired};
 use crate::record::{
-    BreakMark, Ended, Kind, Lease, MAX_TTL, MAX_WAITERS, MIN_TTL, Mode, Payload, Record, Ticket,
+    EndReason, HolderEntry, Kind, MAX_TTL, MAX_WAITERS, MIN_TTL, Mode, Payload, PendingBreak,
+    Record, Ticket,
 };
 use crate::types::holder::{HolderId, Identity, Owner};
 use crate::types::time::{BootTime, WallTime};
@@ -23,11 +24,11 @@ use crate::types::token::FencingToken;
 
 /// The intent of a contender.
 #[derive(Clone, Debug)]
-pub struct Acquire {
+pub struct AcquireParams {
     /// The primitive. A record of another kind stays unchanged.
     pub kind: Kind,
     /// The share of the lock, and how to wait for it.
-    pub want: Share,
+    pub access: Access,
     /// The identity of this acquisition. All attempts of one call have the same.
     pub id: HolderId,
     /// The lease's duration.
@@ -41,7 +42,7 @@ pub struct Acquire {
     /// The new token must be larger than this one, whatever the record says. It is the largest token that
     /// this process has seen under the name. Without a record, it is at least the upper bound of the store's
     /// time in microseconds, so that tokens still rise after a record was deleted (hazard H9).
-    pub above: FencingToken,
+    pub token_floor: FencingToken,
     /// The number of tokens to reserve for hand-offs inside the process.
     pub reserve: u64,
     /// The time until the first automatic renewal, if there is one. It goes on record for others.
@@ -56,7 +57,7 @@ pub enum AcquireDecision {
         /// The record with the contender as holder.
         record: Box<Record>,
         /// The rule by which a former holder's lease has expired, if there was one.
-        takeover: Option<Rule>,
+        takeover: Option<ExpiryRule>,
     },
     /// The contender is already on record: an earlier write of this acquisition has landed (hazards H1, H2,
     /// H6), or a release has granted its ticket.
@@ -64,7 +65,7 @@ pub enum AcquireDecision {
     /// The work was done and its result is still valid, so there is nothing to acquire.
     Done,
     /// Another holder or an earlier waiter has the lock. Without a renewal, its lease ends at this time.
-    HeldUntil(BootTime),
+    BusyUntil(BootTime),
     /// The lock is held, and this record has a ticket of the contender. Write it over the version that was
     /// read.
     Queue(Box<Record>),
@@ -82,27 +83,27 @@ pub enum AcquireDecision {
 pub fn acquire(
     found: Option<&Record>,
     evidence: &Evidence<'_>,
-    intent: &Acquire,
+    intent: &AcquireParams,
 ) -> AcquireDecision {
     let now = evidence.now.wall;
     let Some(found) = found else {
-        let mut record = Record::free(intent.kind, intent.want.limit, intent.above);
+        let mut record = Record::free(intent.kind, intent.access.limit, intent.token_floor);
         add_holder(&mut record, now, intent);
         return AcquireDecision::Write { record: Box::new(record), takeover: None };
     };
     if found.kind != intent.kind {
         return AcquireDecision::WrongKind(found.kind);
     }
-    if found.limit != intent.want.limit {
+    if found.limit != intent.access.limit {
         return AcquireDecision::LimitMismatch(found.limit);
     }
-    if found.lease(intent.id).is_some() {
+    if found.entry(intent.id).is_some() {
         return AcquireDecision::AlreadyHeld;
     }
-    if found.done.as_ref().is_some_and(|done| !is_past(done, evidence.store)) {
+    if found.done.as_ref().is_some_and(|done| !is_result_expired(done, evidence.store)) {
         return AcquireDecision::Done;
     }
-    match admission::admit(found, evidence, intent.id, &intent.want) {
+    match admission::admit(found, evidence, intent.id, &intent.access) {
         Ok(Admission::Open { mut record, takeover }) => {
             record.done = None;
             record.waiters.retain(|ticket| ticket.id != intent.id);
@@ -121,12 +122,12 @@ fn enqueue_or_wait(
     record: Cow<'_, Record>,
     until: BootTime,
     now: WallTime,
-    intent: &Acquire,
+    intent: &AcquireParams,
 ) -> AcquireDecision {
-    let Acquire { id, ttl, want, .. } = *intent;
+    let AcquireParams { id, ttl, access: want, .. } = *intent;
     let has_room = record.waiters.len() < MAX_WAITERS;
     let session = want.session.filter(|_| want.queue && has_room && record.ticket(id).is_none());
-    let Some(session) = session else { return AcquireDecision::HeldUntil(until) };
+    let Some(session) = session else { return AcquireDecision::BusyUntil(until) };
     let owner = intent.owner.clone();
     let ticket = Ticket::new(id, session, want.mode, want.permits, ttl, now, owner);
     let mut record = record.into_owned();
@@ -134,12 +135,12 @@ fn enqueue_or_wait(
     AcquireDecision::Queue(Box::new(record))
 }
 
-fn add_holder(record: &mut Record, now: WallTime, intent: &Acquire) {
-    record.token = record.token.max(intent.above).next();
+fn add_holder(record: &mut Record, now: WallTime, intent: &AcquireParams) {
+    record.token = record.token.max(intent.token_floor).next();
     let owner = intent.owner.clone();
-    let mut lease = Lease::acquired(intent.id, record.token, intent.ttl, now, owner);
-    (lease.mode, lease.permits) = (intent.want.mode, intent.want.permits);
-    lease.session = intent.want.session;
+    let mut lease = HolderEntry::acquired(intent.id, record.token, intent.ttl, now, owner);
+    (lease.mode, lease.permits) = (intent.access.mode, intent.access.permits);
+    lease.session = intent.access.session;
     lease.identity.clone_from(&intent.identity);
     // A lease under a session is not renewed itself.
     lease.renews_at = intent.renews_in.filter(|_| lease.session.is_none()).map(|by| now.plus(by));
@@ -152,10 +153,10 @@ fn add_holder(record: &mut Record, now: WallTime, intent: &Acquire) {
 
 /// The record in which a contender renews its entry before it trusts it. A granted ticket gets all that the queue
 /// has no room for. An entry never returns to a record, so no other holder has come in between (hazard H41).
-pub fn claim(found: &Record, intent: &Acquire, now: WallTime) -> Record {
+pub fn activate_grant(found: &Record, intent: &AcquireParams, now: WallTime) -> Record {
     let mut record = found.clone();
     for lease in record.holders.iter_mut().filter(|lease| lease.id == intent.id) {
-        lease.session = intent.want.session.and(lease.session);
+        lease.session = intent.access.session.and(lease.session);
         lease.renew(now, intent.renews_in.filter(|_| lease.session.is_none()));
         (lease.owner.known, lease.identity) = (intent.owner.clone(), intent.identity.clone());
     }
@@ -165,7 +166,7 @@ pub fn claim(found: &Record, intent: &Acquire, now: WallTime) -> Record {
 
 /// The reason why a holder may no longer use its entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Gone {
+pub enum EntryLost {
     /// An earlier copy of its release has landed.
     Released,
     /// The result of its work was recorded.
@@ -191,33 +192,33 @@ pub struct OwnEntry {
     /// The number of acknowledged renewals.
     pub renewals: u64,
     /// Whether one more renewal may have landed.
-    pub unresolved: bool,
+    pub has_ambiguous_renewal: bool,
 }
 
 impl OwnEntry {
     /// The state of a detached lease on record. The process that resumes it continues its count of renewals,
     /// and trusts that no other process does.
-    pub fn on_record(found: &Record, id: HolderId) -> Self {
-        let renewals = found.lease(id).map_or(0, |lease| lease.renewals);
-        Self { id, renewals, unresolved: false }
+    pub fn from_record(found: &Record, id: HolderId) -> Self {
+        let renewals = found.entry(id).map_or(0, |lease| lease.renewals);
+        Self { id, renewals, has_ambiguous_renewal: false }
     }
 
     /// The state after a write of this entry has landed.
-    pub fn having_written(self, lease: Option<&Lease>) -> Self {
+    pub fn after_write(self, lease: Option<&HolderEntry>) -> Self {
         let renewals = lease.map_or(self.renewals, |lease| lease.renewals);
-        Self { renewals, unresolved: false, ..self }
+        Self { renewals, has_ambiguous_renewal: false, ..self }
     }
 
-    fn is_held_by(self, lease: &Lease) -> bool {
+    fn is_held_by(self, lease: &HolderEntry) -> bool {
         lease.id == self.id && lease.released_at.is_none() && self.wrote(lease)
     }
 
     /// Whether this holder can have written the entry. A virtual machine that is cloned while it holds a lock
     /// leaves two processes with the same identity and token. No fence can distinguish them. Only the count
     /// of renewals reveals the clone (hazard H22).
-    fn wrote(self, lease: &Lease) -> bool {
-        let next = Lease::renewals_after(self.renewals);
-        lease.renewals == self.renewals || (self.unresolved && lease.renewals == next)
+    fn wrote(self, lease: &HolderEntry) -> bool {
+        let next = HolderEntry::renewals_after(self.renewals);
+        lease.renewals == self.renewals || (self.has_ambiguous_renewal && lease.renewals == next)
     }
 }
 
@@ -246,7 +247,7 @@ pub fn renew(
     own: OwnEntry,
     with: Renewal<'_>,
     now: WallTime,
-) -> Result<Record, Gone> {
+) -> Result<Record, EntryLost> {
     let mut record = found.clone();
     let lease = entry(&mut record, own)?;
     lease.renew(now, with.next_in);
@@ -272,9 +273,9 @@ pub fn release(
     own: OwnEntry,
     linger: Option<Duration>,
     now: WallTime,
-) -> Result<Record, Gone> {
+) -> Result<Record, EntryLost> {
     if found.break_of(own.id).is_some() {
-        return Ok(remove(found, own.id, Ended::Released, now));
+        return Ok(remove(found, own.id, EndReason::Released, now));
     }
     let mut record = found.clone();
     let lease = entry(&mut record, own)?;
@@ -287,7 +288,7 @@ pub fn release(
             lease.session = None;
         }
         None => {
-            record.retire_holder(own.id, Ended::Released, now);
+            record.move_holder_to_history(own.id, EndReason::Released, now);
             grant_waiters(&mut record, now);
         }
     }
@@ -295,14 +296,16 @@ pub fn release(
 }
 
 /// The place of a holder's entry in the record, or the reason why the holder may no longer use it.
-pub fn confirm(found: &Record, own: OwnEntry) -> Result<usize, Gone> {
+pub fn confirm(found: &Record, own: OwnEntry) -> Result<usize, EntryLost> {
     let place = found.holders.iter().position(|lease| own.is_held_by(lease));
-    place.filter(|_| found.break_of(own.id).is_none()).ok_or_else(|| reason_gone(found, own.id))
+    place
+        .filter(|_| found.break_of(own.id).is_none())
+        .ok_or_else(|| why_entry_is_lost(found, own.id))
 }
 
 /// The record with the news that a process without a ticket waits for the holders. `None` if they can know
 /// that already.
-pub fn announce_wait(found: &Record, since: WallTime) -> Option<Record> {
+pub fn set_waiter_hint(found: &Record, since: WallTime) -> Option<Record> {
     let is_news = !found.holders.is_empty() && found.waited_for_since().is_none();
     let mut record = is_news.then(|| found.clone())?;
     record.wanted_since = Some(since);
@@ -311,7 +314,7 @@ pub fn announce_wait(found: &Record, since: WallTime) -> Option<Record> {
 
 /// Decides on a downgrade of a writer's own entry to a reader's. The same write grants the lock to readers at
 /// the head of the queue.
-pub fn downgrade(found: &Record, own: OwnEntry, now: WallTime) -> Result<Record, Gone> {
+pub fn downgrade(found: &Record, own: OwnEntry, now: WallTime) -> Result<Record, EntryLost> {
     let mut record = found.clone();
     let lease = entry(&mut record, own)?;
     lease.mode = Mode::Shared;
@@ -320,38 +323,41 @@ pub fn downgrade(found: &Record, own: OwnEntry, now: WallTime) -> Result<Record,
 }
 
 /// A holder's own entry, if it was neither released nor broken.
-fn entry(record: &mut Record, own: OwnEntry) -> Result<&mut Lease, Gone> {
+fn entry(record: &mut Record, own: OwnEntry) -> Result<&mut HolderEntry, EntryLost> {
     let place = confirm(record, own)?;
     Ok(&mut record.holders[place])
 }
 
-pub(crate) fn reason_gone(found: &Record, id: HolderId) -> Gone {
-    if let Some(BreakMark { by, reason, .. }) = found.break_of(id).cloned() {
-        return Gone::Broken { by, reason };
+pub(crate) fn why_entry_is_lost(found: &Record, id: HolderId) -> EntryLost {
+    if let Some(PendingBreak { by, reason, .. }) = found.break_of(id).cloned() {
+        return EntryLost::Broken { by, reason };
     }
-    if let Some(lease) = found.lease(id) {
-        return if lease.released_at.is_some() { Gone::Released } else { Gone::Cloned };
+    if let Some(lease) = found.entry(id) {
+        return if lease.released_at.is_some() { EntryLost::Released } else { EntryLost::Cloned };
     }
-    match found.tenure(id) {
+    match found.history_entry(id) {
         Some(tenure)
-            if matches!(tenure.ended, Ended::Released | Ended::Failed | Ended::Abandoned) =>
+            if matches!(
+                tenure.ended,
+                EndReason::Released | EndReason::Failed | EndReason::Abandoned
+            ) =>
         {
-            Gone::Released
+            EntryLost::Released
         }
-        Some(tenure) if tenure.ended == Ended::Finished => Gone::Finished,
-        Some(tenure) if tenure.ended == Ended::Broken => {
-            Gone::Broken { by: tenure.by.clone(), reason: tenure.reason.clone() }
+        Some(tenure) if tenure.ended == EndReason::Finished => EntryLost::Finished,
+        Some(tenure) if tenure.ended == EndReason::Broken => {
+            EntryLost::Broken { by: tenure.by.clone(), reason: tenure.reason.clone() }
         }
-        _ => Gone::TakenOver(found.holders.first().map(|lease| lease.token)),
+        _ => EntryLost::TakenOver(found.holders.first().map(|lease| lease.token)),
     }
 }
 
 /// The record without the entry and the ticket of `id`. The same write grants the lock to the first waiters.
 ///
 /// It is also written if `id` is not on record. A late write of `id` then finds another version (hazard H2).
-pub fn remove(found: &Record, id: HolderId, ended: Ended, now: WallTime) -> Record {
+pub fn remove(found: &Record, id: HolderId, ended: EndReason, now: WallTime) -> Record {
     let mut record = found.clone();
-    record.retire_holder(id, ended, now);
+    record.move_holder_to_history(id, ended, now);
     record.waiters.retain(|ticket| ticket.id != id);
     grant_waiters(&mut record, now);
     record
@@ -360,12 +366,12 @@ pub fn remove(found: &Record, id: HolderId, ended: Ended, now: WallTime) -> Reco
 /// The record after an operator's break. A marked entry stays until its holder releases it or its time is over,
 /// unless it ends `at_once` (hazard H47).
 ///
-/// The session of an entry must [have the mark](super::expiry::session::tell) before `now`. Its later renewals then
+/// The session of an entry must [have the mark](super::expiry::session::add_breaks) before `now`. Its later renewals then
 /// no longer count for the holder, so the entry ends by time (hazard H48).
 pub fn break_lease(
     found: &Record,
-    marks: &[BreakMark],
-    at_once: impl Fn(&Lease) -> bool,
+    marks: &[PendingBreak],
+    at_once: impl Fn(&HolderEntry) -> bool,
     now: WallTime,
 ) -> Record {
     let mut record = found.clone();
@@ -373,13 +379,13 @@ pub fn break_lease(
         let Some(place) = record.holders.iter().position(|lease| lease.id == mark.id) else {
             continue;
         };
-        let (is_new, lease) = (record.mark(mark), &mut record.holders[place]);
+        let (is_new, lease) = (record.add_break(mark), &mut record.holders[place]);
         if at_once(lease) {
-            record.retire_holder(mark.id, Ended::Broken, now);
+            record.move_holder_to_history(mark.id, EndReason::Broken, now);
         } else if is_new && lease.session.is_some() {
             // Contenders count from here, however long they have seen the entry.
-            lease.renewals = Lease::renewals_after(lease.renewals);
-            lease.first_ttl = Some(lease.ttl);
+            lease.renewals = HolderEntry::renewals_after(lease.renewals);
+            lease.provisional_ttl = Some(lease.ttl);
             (lease.renewed_at, lease.expires_at) = (now, now.plus(lease.ttl));
         }
     }
@@ -390,7 +396,7 @@ pub fn break_lease(
 /// Whether the death of the owner on record may end an entry (hazard H54). A cut label or host could name another
 /// job. A minimum hold is meant to outlast its holder. A lease that may have passed to another process has no
 /// process id, while one that only passes between tasks ends with their process.
-pub(crate) fn may_be_declared_dead(found: &Record, lease: &Lease) -> bool {
+pub(crate) fn may_be_declared_dead(found: &Record, lease: &HolderEntry) -> bool {
     let is_cut = lease.owner.label.ends_with(Owner::CUT) || lease.owner.host.ends_with(Owner::CUT);
     let may_have_moved = found.may_have_handed_off(lease) && lease.owner.pid.is_none();
     !may_have_moved && !is_cut && lease.released_at.is_none()
@@ -410,21 +416,21 @@ mod tests {
     //! `tests/it/properties/decisions.rs` has the rules that hold for every record.
 
     use super::*;
-    use crate::protocol::expiry::contender_wait;
+    use crate::protocol::expiry::takeover_delay;
     use crate::protocol::testing::{
         self, NOW, TTL, acquired, decide_after, id, own, released, renewal, token,
     };
 
-    fn intent(number: u128) -> Acquire {
+    fn intent(number: u128) -> AcquireParams {
         testing::intent(Kind::Lock, number, 100)
     }
 
-    fn decide(found: Option<&Record>, intent: &Acquire) -> AcquireDecision {
+    fn decide(found: Option<&Record>, intent: &AcquireParams) -> AcquireDecision {
         watch(found, intent, Duration::ZERO)
     }
 
     /// Decides `watched` after the read.
-    fn watch(found: Option<&Record>, intent: &Acquire, watched: Duration) -> AcquireDecision {
+    fn watch(found: Option<&Record>, intent: &AcquireParams, watched: Duration) -> AcquireDecision {
         decide_after(found, watched, |found, evidence| acquire(found, evidence, intent))
     }
 
@@ -435,16 +441,16 @@ mod tests {
     #[test]
     fn contender_waits_for_a_lease_and_then_takes_over() {
         let held = held_by(1);
-        let end = NOW.boot.plus(contender_wait(TTL));
-        assert_eq!(decide(Some(&held), &intent(2)), AcquireDecision::HeldUntil(end));
-        let decision = watch(Some(&held), &intent(2), contender_wait(TTL));
+        let end = NOW.boot.plus(takeover_delay(TTL));
+        assert_eq!(decide(Some(&held), &intent(2)), AcquireDecision::BusyUntil(end));
+        let decision = watch(Some(&held), &intent(2), takeover_delay(TTL));
         let AcquireDecision::Write { record, takeover } = decision else { panic!("expired") };
-        assert_eq!(takeover, Some(Rule::Observation));
+        assert_eq!(takeover, Some(ExpiryRule::Observation));
         assert_eq!(record.token, held.token.next());
         assert_eq!(record.holders.len(), 1);
         assert_eq!(record.holders[0].id, id(2));
-        let tenure = record.tenure(id(1)).unwrap();
-        assert_eq!((tenure.ended.clone(), tenure.token), (Ended::Expired, held.token));
+        let tenure = record.history_entry(id(1)).unwrap();
+        assert_eq!((tenure.ended.clone(), tenure.token), (EndReason::Expired, held.token));
         assert_eq!(tenure.owner.note, None, "notes would fill the history");
     }
 
@@ -454,10 +460,10 @@ mod tests {
         let held = held_by(1);
         let lingering = release(&held, own(1), Some(rest), NOW.wall).unwrap();
         assert_eq!(lingering.holders[0].ttl, rest);
-        assert_eq!(renewal(&lingering, own(1)), Err(Gone::Released));
-        assert!(matches!(decide(Some(&lingering), &intent(2)), AcquireDecision::HeldUntil(_)));
-        let record = acquired(watch(Some(&lingering), &intent(2), contender_wait(rest)));
-        assert_eq!(record.tenure(id(1)).unwrap().ended, Ended::Released);
+        assert_eq!(renewal(&lingering, own(1)), Err(EntryLost::Released));
+        assert!(matches!(decide(Some(&lingering), &intent(2)), AcquireDecision::BusyUntil(_)));
+        let record = acquired(watch(Some(&lingering), &intent(2), takeover_delay(rest)));
+        assert_eq!(record.history_entry(id(1)).unwrap().ended, EndReason::Released);
     }
 
     #[test]
@@ -472,18 +478,21 @@ mod tests {
         let held = held_by(1);
         let by = Some("ops".to_owned());
         let reason = Some("stuck".to_owned());
-        let mark = BreakMark { id: id(1), by: by.clone(), reason: reason.clone() };
+        let mark = PendingBreak { id: id(1), by: by.clone(), reason: reason.clone() };
         let broken = break_lease(&held, &[mark], |_| true, NOW.wall);
         assert_eq!(broken.token, held.token);
         assert!(broken.holders.is_empty());
         let freed = released(&held, 1);
-        let taken = acquired(watch(Some(&held), &intent(2), contender_wait(TTL)));
+        let taken = acquired(watch(Some(&held), &intent(2), takeover_delay(TTL)));
         let why = |record: &Record| renewal(record, own(1)).unwrap_err();
-        assert_eq!(why(&broken), Gone::Broken { by, reason });
-        assert_eq!(why(&freed), Gone::Released);
-        assert_eq!(why(&taken), Gone::TakenOver(Some(taken.token)));
-        assert_eq!(why(&Record::free(Kind::Lock, 1, token(1))), Gone::TakenOver(None));
-        assert!(matches!(release(&taken, own(1), None, NOW.wall), Err(Gone::TakenOver(Some(_)))));
+        assert_eq!(why(&broken), EntryLost::Broken { by, reason });
+        assert_eq!(why(&freed), EntryLost::Released);
+        assert_eq!(why(&taken), EntryLost::TakenOver(Some(taken.token)));
+        assert_eq!(why(&Record::free(Kind::Lock, 1, token(1))), EntryLost::TakenOver(None));
+        assert!(matches!(
+            release(&taken, own(1), None, NOW.wall),
+            Err(EntryLost::TakenOver(Some(_)))
+        ));
     }
 
     #[test]
@@ -491,8 +500,8 @@ mod tests {
         let once = renewal(&held_by(1), own(1)).unwrap();
         let twice = OwnEntry { renewals: 1, ..own(1) };
         let twice = renewal(&once, twice).unwrap();
-        let cloned = Err(Gone::Cloned);
-        let doubtful = OwnEntry { unresolved: true, ..own(1) };
+        let cloned = Err(EntryLost::Cloned);
+        let doubtful = OwnEntry { has_ambiguous_renewal: true, ..own(1) };
         for found in [&once, &twice] {
             assert_eq!(renewal(found, own(1)), cloned);
             assert_eq!(release(found, own(1), None, NOW.wall), cloned);

@@ -9,13 +9,13 @@
 
 use std::time::Duration;
 
-use crate::protocol::lock::{Gone, OwnEntry, confirm};
-use crate::record::{BreakMark, Done, Ended, Record, StoredResult};
+use crate::protocol::lock::{EntryLost, OwnEntry, confirm};
+use crate::record::{EndReason, OnceResult, PendingBreak, Record, StoredResult};
 use crate::types::time::WallTime;
 
 /// The result of a run.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Finish {
+pub struct Completion {
     /// The result itself.
     pub result: StoredResult,
     /// The digest of the request for which the work ran.
@@ -31,24 +31,24 @@ pub struct Finish {
 pub fn finish(
     found: &Record,
     own: OwnEntry,
-    finish: &Finish,
+    finish: &Completion,
     now: WallTime,
-) -> Result<Record, Gone> {
+) -> Result<Record, EntryLost> {
     let is_told_to_stop = found.break_of(own.id).is_some();
-    let lease = match found.lease(own.id) {
+    let lease = match found.entry(own.id) {
         Some(lease) if is_told_to_stop && lease.released_at.is_none() => lease,
         _ => &found.holders[confirm(found, own)?],
     };
 
-    let Finish { result, fingerprint, retention } = finish.clone();
+    let Completion { result, fingerprint, retention } = finish.clone();
     let mut record = found.clone();
-    record.done = Some(Done::of(lease, result, fingerprint, retention, now));
-    record.retire(|_| Some(Ended::Finished), now);
+    record.done = Some(OnceResult::new(lease, result, fingerprint, retention, now));
+    record.push_history(|_| Some(EndReason::Finished), now);
     Ok(record)
 }
 
 /// The record without its result. `order` has a new id, by which a retry recognises its own line in the history.
-pub fn forget(found: &Record, order: BreakMark, now: WallTime) -> Record {
+pub fn forget(found: &Record, order: PendingBreak, now: WallTime) -> Record {
     let mut record = found.clone();
     record.erase_result(order, now);
     record
@@ -57,7 +57,7 @@ pub fn forget(found: &Record, order: BreakMark, now: WallTime) -> Record {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::expiry::{Evidence, StoreTime, contender_wait};
+    use crate::protocol::expiry::{Evidence, StoreTime, takeover_delay};
     use crate::protocol::lock::{AcquireDecision, Renewal, acquire, release, renew};
     use crate::protocol::testing::{NOW, TTL, acquired, decide_after, id, intent, own, wall};
     use crate::record::{Kind, Payload};
@@ -65,9 +65,9 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3600);
     const MARGIN: Duration = Duration::from_secs(3);
 
-    fn left(retention: Option<Duration>) -> Finish {
+    fn left(retention: Option<Duration>) -> Completion {
         let result = StoredResult::Value(Payload::from_json_str("[42]").unwrap());
-        Finish { result, fingerprint: None, retention }
+        Completion { result, fingerprint: None, retention }
     }
 
     /// Decides `watched` after the read, with the store's clock if it is known.
@@ -111,7 +111,7 @@ mod tests {
         let record = done_by(1, Some(HOUR));
         assert!(record.holders.is_empty());
         assert_eq!(record.token, running.token);
-        assert_eq!(record.tenure(id(1)).unwrap().ended, Ended::Finished);
+        assert_eq!(record.history_entry(id(1)).unwrap().ended, EndReason::Finished);
         let done = record.done.unwrap();
         assert_eq!((done.result.value().unwrap().to_json(), done.at), ("[42]".to_owned(), wall(7)));
         assert_eq!((done.token, done.retention), (running.token, Some(HOUR)));
@@ -128,21 +128,21 @@ mod tests {
     #[test]
     fn only_the_holder_on_record_records_a_result() {
         let running = run_by(None, 1);
-        let taken = acquired(decide(Some(&running), 2, contender_wait(TTL), None));
+        let taken = acquired(decide(Some(&running), 2, takeover_delay(TTL), None));
         let by = |record: &Record, number| finish(record, own(number), &left(None), wall(9));
-        let taken_over = Gone::TakenOver(Some(taken.token));
+        let taken_over = EntryLost::TakenOver(Some(taken.token));
         assert_eq!(by(&taken, 1), Err(taken_over));
         assert!(by(&taken, 2).unwrap().done.is_some());
         let failed = release(&running, own(1), None, wall(9)).unwrap();
-        assert_eq!(by(&failed, 1), Err(Gone::Released));
+        assert_eq!(by(&failed, 1), Err(EntryLost::Released));
         let cloned = renew(&running, own(1), Renewal::default(), wall(9)).unwrap();
-        assert_eq!(by(&cloned, 1), Err(Gone::Cloned));
+        assert_eq!(by(&cloned, 1), Err(EntryLost::Cloned));
     }
 
     #[test]
     fn own_result_is_recognised_after_it_has_expired() {
         let record = done_by(1, Some(HOUR));
-        let finished = Err(Gone::Finished);
+        let finished = Err(EntryLost::Finished);
         assert_eq!(finish(&record, own(1), &left(None), wall(9)), finished);
         let again = acquired(decide(Some(&record), 2, Duration::ZERO, aged(HOUR + MARGIN)));
         assert_eq!(finish(&again, own(1), &left(None), wall(9)), finished);

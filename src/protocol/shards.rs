@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::admission::grant_waiters;
-use crate::record::{Ended, Payload, Record};
+use crate::record::{EndReason, Payload, Record};
 use crate::types::error::Result;
 use crate::types::holder::HolderId;
 use crate::types::time::WallTime;
@@ -29,7 +29,7 @@ pub struct Assignment {
     /// The number of shards. They are numbered from 0.
     pub count: u32,
     /// Shards that were assigned together.
-    pub grants: Vec<Grant>,
+    pub grants: Vec<ShardGrant>,
     /// Members that finish their shards and get no more.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leaving: Vec<HolderId>,
@@ -41,7 +41,7 @@ pub struct Assignment {
 
 /// What the member that writes an assignment does with its own shards.
 #[derive(Clone, Copy, Debug)]
-pub struct OwnPart<'a> {
+pub struct MemberChanges<'a> {
     /// The member.
     pub member: HolderId,
     /// The shards that it gives up.
@@ -54,7 +54,7 @@ pub struct OwnPart<'a> {
 
 /// Shards that a member got by one write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Grant {
+pub struct ShardGrant {
     /// The member, by its entry among the holders.
     pub member: HolderId,
     /// The fencing token of these shards.
@@ -75,7 +75,7 @@ impl Assignment {
     }
 
     /// The shards of `member`, with their tokens.
-    pub fn of(&self, member: HolderId) -> BTreeMap<u32, FencingToken> {
+    pub fn shards_of(&self, member: HolderId) -> BTreeMap<u32, FencingToken> {
         let own = self.grants.iter().filter(|grant| grant.member == member);
         own.flat_map(|grant| grant.shards.iter().map(|shard| (*shard, grant.token))).collect()
     }
@@ -95,7 +95,7 @@ impl Assignment {
             return Vec::new();
         };
         let mut own: Vec<_> =
-            self.of(member).into_iter().map(|(shard, token)| (token, shard)).collect();
+            self.shards_of(member).into_iter().map(|(shard, token)| (token, shard)).collect();
         own.sort_unstable();
         own.drain(..own.len().min(self.share(place, staying.len())));
         own.into_iter().rev().map(|(_, shard)| shard).collect()
@@ -105,7 +105,7 @@ impl Assignment {
     pub fn lacks_shards(&self, member: HolderId, members: &[HolderId]) -> bool {
         let staying = self.staying(members);
         let place = staying.iter().position(|other| *other == member);
-        place.is_some_and(|place| self.of(member).len() < self.share(place, staying.len()))
+        place.is_some_and(|place| self.shards_of(member).len() < self.share(place, staying.len()))
     }
 
     /// The next assignment, as one member writes it. The shards that it has `finished` become free, and so do those
@@ -114,7 +114,7 @@ impl Assignment {
     pub fn rebalanced(
         &self,
         members: &[HolderId],
-        own: OwnPart<'_>,
+        own: MemberChanges<'_>,
         token: FencingToken,
     ) -> Option<Self> {
         let mut next = self.clone();
@@ -138,9 +138,10 @@ impl Assignment {
         let mut free = (0..self.count).filter(|shard| !taken.contains(shard));
         let staying = next.staying(members);
         for (place, member) in staying.iter().enumerate() {
-            let missing = self.share(place, staying.len()).saturating_sub(next.of(*member).len());
+            let missing =
+                self.share(place, staying.len()).saturating_sub(next.shards_of(*member).len());
             let shards: Vec<_> = free.by_ref().take(missing).collect();
-            next.grants.push(Grant { member: *member, token, shards });
+            next.grants.push(ShardGrant { member: *member, token, shards });
         }
         next.grants.retain(|grant| !grant.shards.is_empty());
         if next.grants.len() > MAX_GRANTS {
@@ -159,11 +160,11 @@ impl Assignment {
     /// Leaves one grant for each member, under its highest token. A member works on with the token that it got, and
     /// the next one gets a larger one than either.
     fn merge(&mut self) {
-        let mut merged = BTreeMap::<HolderId, Grant>::new();
+        let mut merged = BTreeMap::<HolderId, ShardGrant>::new();
         for grant in std::mem::take(&mut self.grants) {
             let of = merged
                 .entry(grant.member)
-                .or_insert_with(|| Grant { shards: Vec::new(), ..grant.clone() });
+                .or_insert_with(|| ShardGrant { shards: Vec::new(), ..grant.clone() });
             of.token = of.token.max(grant.token);
             of.shards.extend(grant.shards);
         }
@@ -179,11 +180,11 @@ impl Assignment {
 pub fn assign(
     found: &Record,
     next: &Assignment,
-    ended: &BTreeMap<HolderId, Ended>,
+    ended: &BTreeMap<HolderId, EndReason>,
     now: WallTime,
 ) -> Result<Record> {
     let mut record = found.clone();
-    record.retire(|lease| ended.get(&lease.id).cloned(), now);
+    record.push_history(|lease| ended.get(&lease.id).cloned(), now);
     record.token = found.token.next();
     record.payload = Some(Payload::result_of(next)?);
     grant_waiters(&mut record, now);
@@ -199,19 +200,19 @@ mod tests {
         numbers.into_iter().map(HolderId::from_random).collect()
     }
 
-    const NOTHING: OwnPart<'_> = OwnPart {
+    const NOTHING: MemberChanges<'_> = MemberChanges {
         member: HolderId::from_random(0),
         finished: &BTreeSet::new(),
         leaves: false,
         silent: &[],
     };
 
-    fn finished(member: HolderId, finished: &BTreeSet<u32>) -> OwnPart<'_> {
-        OwnPart { member, finished, leaves: false, silent: &[] }
+    fn finished(member: HolderId, finished: &BTreeSet<u32>) -> MemberChanges<'_> {
+        MemberChanges { member, finished, leaves: false, silent: &[] }
     }
 
     fn sizes(assignment: &Assignment, members: &[HolderId]) -> Vec<usize> {
-        members.iter().map(|member| assignment.of(*member).len()).collect()
+        members.iter().map(|member| assignment.shards_of(*member).len()).collect()
     }
 
     /// Every member gives up its surplus, one after the other.
@@ -241,11 +242,11 @@ mod tests {
         }
         // The first and the last one die. Only their shards move at once.
         let left = &all[1..6];
-        let before: Vec<_> = left.iter().map(|member| now.of(*member)).collect();
+        let before: Vec<_> = left.iter().map(|member| now.shards_of(*member)).collect();
         now = now.rebalanced(left, NOTHING, token(500)).unwrap();
         assert_eq!(sizes(&now, left).iter().sum::<usize>(), 64);
         for (member, before) in left.iter().zip(before) {
-            let after = now.of(*member);
+            let after = now.shards_of(*member);
             assert!(before.iter().all(|(shard, token)| after.get(shard) == Some(token)));
         }
     }
@@ -260,8 +261,8 @@ mod tests {
         // Only its own member gives a shard up.
         assert_eq!(first.rebalanced(&all[..1], finished(all[1], &surplus), token(6)), None);
         let second = first.rebalanced(&all, finished(all[0], &surplus), token(6)).unwrap();
-        assert_eq!(second.of(all[0]), BTreeMap::from([(0, token(5)), (1, token(5))]));
-        assert_eq!(second.of(all[1]), BTreeMap::from([(2, token(6))]));
+        assert_eq!(second.shards_of(all[0]), BTreeMap::from([(0, token(5)), (1, token(5))]));
+        assert_eq!(second.shards_of(all[1]), BTreeMap::from([(2, token(6))]));
     }
 
     #[test]
@@ -278,7 +279,7 @@ mod tests {
         let all = members([1, 2]);
         let both = Assignment::new(8).rebalanced(&all, NOTHING, token(1)).unwrap();
         let given = BTreeSet::from([0, 1, 2]);
-        let leaves = OwnPart { member: all[0], finished: &given, leaves: true, silent: &[] };
+        let leaves = MemberChanges { member: all[0], finished: &given, leaves: true, silent: &[] };
         let next = both.rebalanced(&all, leaves, token(2)).unwrap();
         assert_eq!(sizes(&next, &all), [1, 7]);
         assert!(next.surplus(all[1], &all).is_empty());
@@ -290,8 +291,8 @@ mod tests {
     fn member_that_missed_a_renewal_is_named_until_it_writes_or_dies() {
         let all = members([1, 2, 3]);
         let calm = Assignment::new(6).rebalanced(&all, NOTHING, token(1)).unwrap();
-        let reports = OwnPart { silent: &all[1..2], ..NOTHING };
-        let itself = OwnPart { member: all[1], ..NOTHING };
+        let reports = MemberChanges { silent: &all[1..2], ..NOTHING };
+        let itself = MemberChanges { member: all[1], ..NOTHING };
         assert_eq!(calm.rebalanced(&all, itself, token(2)), None);
         let alarmed = calm.rebalanced(&all, reports, token(2)).unwrap();
         assert_eq!(alarmed, Assignment { silent: vec![all[1]], ..calm.clone() });
@@ -308,7 +309,7 @@ mod tests {
     fn shards_of_a_dead_member_do_not_go_to_a_silent_one() {
         let all = members([1, 2, 3]);
         let calm = Assignment::new(6).rebalanced(&all, NOTHING, token(1)).unwrap();
-        let reports = OwnPart { silent: &all[1..2], ..NOTHING };
+        let reports = MemberChanges { silent: &all[1..2], ..NOTHING };
         let next = calm.rebalanced(&all[..2], reports, token(2)).unwrap();
         assert_eq!(sizes(&next, &all), [4, 2, 0]);
     }

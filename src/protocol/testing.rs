@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use crate::protocol::admission::Share;
+use crate::protocol::admission::Access;
 use crate::protocol::expiry::{Evidence, Observations, Sessions};
-use crate::protocol::lock::{Acquire, AcquireDecision, Gone, OwnEntry, Renewal, release, renew};
+use crate::protocol::lock::{
+    AcquireDecision, AcquireParams, EntryLost, OwnEntry, Renewal, release, renew,
+};
 use crate::record::{Kind, Record};
 use crate::types::holder::{HolderId, Owner};
 use crate::types::time::{BootTime, ClockReading, WallTime};
@@ -25,7 +27,7 @@ pub(crate) fn id(number: u128) -> HolderId {
 }
 
 pub(crate) fn own(number: u128) -> OwnEntry {
-    OwnEntry { id: id(number), renewals: 0, unresolved: false }
+    OwnEntry { id: id(number), renewals: 0, has_ambiguous_renewal: false }
 }
 
 pub(crate) fn wall(seconds: i64) -> WallTime {
@@ -33,16 +35,16 @@ pub(crate) fn wall(seconds: i64) -> WallTime {
 }
 
 /// An acquisition of the whole lock, with a token larger than `above`.
-pub(crate) fn intent(kind: Kind, number: u128, above: u64) -> Acquire {
-    Acquire {
+pub(crate) fn intent(kind: Kind, number: u128, above: u64) -> AcquireParams {
+    AcquireParams {
         kind,
-        want: Share::ALONE,
+        access: Access::EXCLUSIVE,
         id: id(number),
         ttl: TTL,
         owner: Owner { label: number.to_string(), note: Some("n".into()), ..Owner::default() },
         identity: None,
         payload: None,
-        above: token(above),
+        token_floor: token(above),
         reserve: 0,
         renews_in: None,
     }
@@ -56,7 +58,7 @@ pub(crate) fn decide_after<T>(
 ) -> T {
     let observations = &mut Observations::default();
     if let Some(found) = found {
-        observations.note(found, NOW.boot);
+        observations.observe(found, NOW.boot);
     }
     let now = ClockReading { boot: NOW.boot.plus(watched), ..NOW };
     let sessions = &Sessions::new();
@@ -79,6 +81,6 @@ pub(crate) fn released(found: &Record, number: u128) -> Record {
 }
 
 /// The decision about a renewal that changes nothing else.
-pub(crate) fn renewal(found: &Record, own: OwnEntry) -> Result<Record, Gone> {
+pub(crate) fn renewal(found: &Record, own: OwnEntry) -> Result<Record, EntryLost> {
     renew(found, own, Renewal::default(), NOW.wall)
 }

@@ -47,7 +47,7 @@ impl QuorumLock {
         };
         let (mut send, answer) = oneshot::channel();
         // The task writes nothing itself. One store's shutdown must not wait for another store.
-        quorum.members[0].untracked.spawn_inline(async move {
+        quorum.members[0].detached_tasks.spawn_inline(async move {
             let attempt = tokio::select! {
                 biased;
                 () = send.closed() => return,
@@ -118,7 +118,7 @@ impl QuorumAcquire {
             RoundFailure::Overtaken(Some(info)) if is_over => return Ok(Some(info)),
             RoundFailure::Overtaken(_) => {
                 self.overtaken += 1;
-                let may_retry = self.limit == Wait::No && self.overtaken < ROUNDS;
+                let may_retry = self.limit == Wait::Try && self.overtaken < ROUNDS;
                 if is_over && !may_retry {
                     let name = &self.context.name;
                     let message =
@@ -136,7 +136,7 @@ impl QuorumAcquire {
                 now.plus(self.retrying.next())
             }
         };
-        self.sleep_until(self.limit.cut(resume)).await;
+        self.sleep_until(self.limit.clamp_to_deadline(resume)).await;
         Ok(None)
     }
 
@@ -144,7 +144,7 @@ impl QuorumAcquire {
     async fn release(&self, guards: Vec<LockGuard>) {
         let released = join_all(guards.into_iter().map(LockGuard::abandon));
         // Dropping a release does not stop it.
-        let limit = self.context.terms.usual_request();
+        let limit = self.context.terms.request_allowance();
         let _ = timeout(&**self.context.clock(), limit, released).await;
     }
 

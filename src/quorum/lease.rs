@@ -28,7 +28,9 @@ use futures::future::{BoxFuture, FutureExt};
 use futures::stream::FuturesUnordered;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::lease::guard::{Command, Exit, LeaseWriter, LockGuard, Order, ReleaseOutcome, lost};
+use crate::lease::guard::{
+    GuardCommand, LeaseBackend, LeaseOp, LockGuard, ReleaseKind, ReleaseOutcome, lost,
+};
 use crate::lease::options::{LeaseConfig, until_renewal};
 use crate::lease::state::{LeaseState, LossReason};
 use crate::primitives::lock_all::release_all;
@@ -52,12 +54,12 @@ pub(super) fn guard_of(mut round: Round, terms: &LeaseConfig) -> Result<LockGuar
     let state = Arc::new(state.with_members(context.needed, states));
     let (sender, commands) = mpsc::unbounded_channel();
     let task = CompositeTask { state: Arc::clone(&state), round, commands };
-    context.members[0].untracked.spawn(task.run());
-    Ok(LockGuard { state, writer: Arc::new(sender) })
+    context.members[0].detached_tasks.spawn(task.run());
+    Ok(LockGuard { state, backend: Arc::new(sender) })
 }
 
-impl LeaseWriter for mpsc::UnboundedSender<Command> {
-    fn submit(self: Arc<Self>, command: Command, _here: bool) {
+impl LeaseBackend for mpsc::UnboundedSender<GuardCommand> {
+    fn submit(self: Arc<Self>, command: GuardCommand, _here: bool) {
         drop(self.send(command));
     }
 }
@@ -67,7 +69,7 @@ struct CompositeTask {
     state: Arc<LeaseState>,
     /// The round that was won. It has the guards of the members.
     round: Round,
-    commands: mpsc::UnboundedReceiver<Command>,
+    commands: mpsc::UnboundedReceiver<GuardCommand>,
 }
 
 impl CompositeTask {
@@ -79,7 +81,7 @@ impl CompositeTask {
             let watches = self.round.guards().map(LockGuard::watch);
             let mut changes: FuturesUnordered<_> =
                 watches.map(|mut watch| async move { watch.changed().await }).collect();
-            self.state.apply_clock();
+            self.state.refresh();
             let now = clock.now().boot;
             let wake = if self.state.is_live() {
                 if now >= repair_at {
@@ -90,7 +92,7 @@ impl CompositeTask {
             } else {
                 self.round.close();
                 let end =
-                    *release_at.get_or_insert(now.plus(holder_validity(self.state.terms.ttl)));
+                    *release_at.get_or_insert(now.plus(holder_validity(self.state.config.ttl)));
                 // A broken member keeps others out until the work has ended (hazard H47).
                 let is_over = !self.round.guards().any(|member| member.state.is_in_use());
                 if now >= end || is_over || self.is_shut_down() {
@@ -102,8 +104,8 @@ impl CompositeTask {
             tokio::select! {
                 biased;
                 command = self.commands.recv() => match command {
-                    Some(Command::Order(order, done)) => commands.push(self.on_members(order, done)),
-                    Some(Command::Exit(exit, done)) => {
+                    Some(GuardCommand::Op(order, done)) => commands.push(self.on_members(order, done)),
+                    Some(GuardCommand::Release(exit, done)) => {
                         let result = self.release(exit).await;
                         if let Err(error) = &result {
                             tracing::warn!(lock = %self.state.name, %error, "the release failed");
@@ -144,11 +146,15 @@ impl CompositeTask {
     }
 
     /// Starts a command on every member, and answers when enough of them are `done`. The others continue.
-    fn on_members(&self, order: Order, to: oneshot::Sender<Result<()>>) -> BoxFuture<'static, ()> {
+    fn on_members(
+        &self,
+        order: LeaseOp,
+        to: oneshot::Sender<Result<()>>,
+    ) -> BoxFuture<'static, ()> {
         let (state, needed) = (Arc::clone(&self.state), self.round.context.needed);
         let mut answers: FuturesUnordered<_> =
-            self.round.guards().map(|member| member.order(order.clone())).collect();
-        let done = if order == Order::Confirm { "confirmed" } else { "renewed" };
+            self.round.guards().map(|member| member.execute(order.clone())).collect();
+        let done = if order == LeaseOp::Confirm { "confirmed" } else { "renewed" };
         let all = async move {
             let (mut succeeded, mut failed) = (0, None);
             while succeeded < needed {
@@ -158,7 +164,7 @@ impl CompositeTask {
                     None => break,
                 }
             }
-            state.apply_clock();
+            state.refresh();
             if let Some(reason) = state.loss() {
                 return Err(lost(&reason));
             }
@@ -184,15 +190,15 @@ impl CompositeTask {
 
     /// Releases the remaining members after a loss or a shutdown.
     async fn release_rest(mut self) {
-        let result = self.release(Exit::Release).await;
+        let result = self.release(ReleaseKind::Release).await;
         tracing::debug!(lock = %self.state.name, ?result, "released the remaining members");
-        if let Ok(Command::Exit(_, Some(done))) = self.commands.try_recv() {
+        if let Ok(GuardCommand::Release(_, Some(done))) = self.commands.try_recv() {
             let _ = done.send(result);
         }
     }
 
     /// Releases every member. The composite lease has ended before.
-    async fn release(&mut self, exit: Exit) -> Result<ReleaseOutcome> {
+    async fn release(&mut self, exit: ReleaseKind) -> Result<ReleaseOutcome> {
         release_all(self.round.take_guards(), self.round.context.needed, exit).await
     }
 }
@@ -200,6 +206,6 @@ impl CompositeTask {
 /// A lease must not seem held when its task is gone, even if the task never ran.
 impl Drop for CompositeTask {
     fn drop(&mut self) {
-        self.state.end(LossReason::KeeperStopped);
+        self.state.end(LossReason::DriverStopped);
     }
 }

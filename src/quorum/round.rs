@@ -102,7 +102,7 @@ impl Round {
     /// A vote under a new identity of this acquisition.
     fn vote(&self, number: usize) -> MemberVote {
         let client = &self.context.members[number];
-        let id = self.id.alias(client.store.rng.bits());
+        let id = self.id.next_incarnation(client.store.rng.bits());
         let (name, terms) = (self.context.name.clone(), Arc::clone(&self.context.terms));
         let request = client.target(Kind::Lock, name);
         MemberVote { request, terms, id, round: self.caller.subscribe() }
@@ -128,7 +128,7 @@ impl Round {
     /// Dropping this future loses nothing.
     pub(super) async fn run(&mut self, limit: Wait) -> bool {
         let clock = Arc::clone(self.context.clock());
-        let request = self.context.terms.usual_request();
+        let request = self.context.terms.request_allowance();
         let mut begun = clock.now().boot;
         let mut unchecked = self.unchecked();
         let mut proposed = None;
@@ -154,7 +154,7 @@ impl Round {
                 (Some(at), _) => Some(at.plus(request * 2)),
                 _ if answered >= needed => Some(begun.plus(request)),
                 (None, Wait::Until(limit)) => Some(limit.max(begun.plus(request))),
-                (None, Wait::No | Wait::Forever) => None,
+                (None, Wait::Try | Wait::Forever) => None,
             };
             tokio::select! {
                 biased;
@@ -171,13 +171,13 @@ impl Round {
     }
 
     fn unchecked(&self) -> Vec<bool> {
-        self.context.members.iter().map(|client| !client.store.is_known_fit()).collect()
+        self.context.members.iter().map(|client| !client.store.is_verified()).collect()
     }
 
     /// Whether a silent member that was `unchecked` is being checked, or has passed since.
     fn awaits_check(&self, unchecked: &[bool]) -> bool {
         self.context.members.iter().enumerate().any(|(number, client)| {
-            let has_begun = client.store.is_being_checked() || client.store.is_known_fit();
+            let has_begun = client.store.is_being_checked() || client.store.is_verified();
             has_begun && unchecked[number] && self.reports[number].is_none()
         })
     }
@@ -187,7 +187,7 @@ impl Round {
         let reported = self.reports.iter().flatten().filter_map(MemberReport::floor);
         let members = self.context.members.iter();
         let known = members.filter_map(|client| {
-            client.record(Kind::Lock, &self.context.name).ok()?.known().highest
+            client.record(Kind::Lock, &self.context.name).ok()?.snapshot().max_token
         });
         self.proposal.send_replace(reported.chain(known).max());
     }

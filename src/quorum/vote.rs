@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use crate::driver::{AcquireOutcome, AcquireRequest};
+use crate::driver::{AcquireOutcome, LockTarget};
 use crate::lease::options::LeaseConfig;
 use crate::machine::{Role, Wait};
 use crate::quorum::round::MemberReport;
@@ -23,7 +23,7 @@ const SECOND: u64 = 1_000_000;
 /// A contender at one member.
 #[derive(Debug)]
 pub(super) struct MemberVote {
-    pub(super) request: AcquireRequest,
+    pub(super) request: LockTarget,
     pub(super) terms: Arc<LeaseConfig>,
     /// New, and of the same acquisition as the ids at other members.
     pub(super) id: HolderId,
@@ -38,9 +38,9 @@ impl MemberVote {
         mut proposal: watch::Receiver<Option<FencingToken>>,
         report: impl Fn(MemberReport),
     ) {
-        let known = match self.call(Role::Survey).await {
-            Ok(AcquireOutcome::Outside(known, None)) => known,
-            Ok(AcquireOutcome::Outside(known, Some(until))) => {
+        let known = match self.call(Role::PreVote).await {
+            Ok(AcquireOutcome::Busy(known, None)) => known,
+            Ok(AcquireOutcome::Busy(known, Some(until))) => {
                 let (floor, info) = (known.token_floor(), known.info(&self.request.name));
                 return report(MemberReport::Taken { floor, until, info });
             }
@@ -66,7 +66,10 @@ impl MemberVote {
 
     async fn call(&mut self, role: Role) -> Result<AcquireOutcome> {
         let call = async {
-            self.request.call(self.id, Arc::clone(&self.terms), role, Wait::No)?.reply().await
+            self.request
+                .start_acquire(self.id, Arc::clone(&self.terms), role, Wait::Try)?
+                .reply()
+                .await
         };
         tokio::select! {
             biased;
@@ -77,7 +80,7 @@ impl MemberVote {
 
     fn report_of(&self, outcome: Result<AcquireOutcome>) -> MemberReport {
         match outcome {
-            Ok(AcquireOutcome::Outside(known, _)) => {
+            Ok(AcquireOutcome::Busy(known, _)) => {
                 MemberReport::Refused(known.info(&self.request.name))
             }
             Ok(other) => other

@@ -11,10 +11,10 @@ use serde_json::Value;
 
 use crate::record::error::{out_of_range, too_large, unexpected};
 use crate::record::{
-    Arrival, BreakMark, Done, Explanation, FORMAT, Kind, Lease, MAX_HISTORY, MAX_HOLDERS,
+    Arrival, Explanation, FORMAT, HistoryEntry, HolderEntry, Kind, MAX_HISTORY, MAX_HOLDERS,
     MAX_MEMBER, MAX_MEMBERS, MAX_PERMITS, MAX_RETENTION, MAX_TEXT, MAX_TTL, MAX_WAITERS,
-    MIN_RETENTION, MIN_TTL, Mode, OwnerEntry, Payload, Record, RecordError, SharedTenure, Stamp,
-    StoredResult, TOKENS, Tenure, Ticket, UnknownFields,
+    MIN_RETENTION, MIN_TTL, Mode, OnceResult, OwnerEntry, Payload, PendingBreak, Record,
+    RecordError, SharedHistoryEntry, Stamp, StoredResult, TOKENS, Ticket, UnknownFields,
 };
 use crate::types::holder::{HolderId, Identity, Nonce, Owner};
 use crate::types::time::WallTime;
@@ -102,7 +102,7 @@ fn kind(fields: &mut Fields, expected: Kind) -> Decoded<Kind> {
     })
 }
 
-fn holders(fields: &mut Fields, kind: Kind, highest: FencingToken) -> Decoded<Vec<Lease>> {
+fn holders(fields: &mut Fields, kind: Kind, highest: FencingToken) -> Decoded<Vec<HolderEntry>> {
     let (most, range) = match kind {
         Kind::Latch => (0, "no holders"),
         Kind::Lock | Kind::Once | Kind::Session => (1, "at most one holder"),
@@ -118,20 +118,20 @@ fn holders(fields: &mut Fields, kind: Kind, highest: FencingToken) -> Decoded<Ve
     Ok(holders)
 }
 
-fn lease(mut fields: Fields, kind: Kind, highest: FencingToken) -> Decoded<Lease> {
+fn lease(mut fields: Fields, kind: Kind, highest: FencingToken) -> Decoded<HolderEntry> {
     let id = fields.id("id")?;
     let (mode, permits) = share(&mut fields, kind)?;
-    let renewals = fields.integer("renewals", 0..=Lease::MAX_RENEWALS, "0 to 2^64 - 2")?;
+    let renewals = fields.integer("renewals", 0..=HolderEntry::MAX_RENEWALS, "0 to 2^64 - 2")?;
     let stamped_at = fields.optional("stamped_at", Fields::time)?;
     let stamped = fields.lenient("stamped_renewals", Value::as_u64).zip(stamped_at);
-    Ok(Lease {
+    Ok(HolderEntry {
         id,
         token: fields.token_up_to("token", highest)?,
         mode,
         permits,
         session: fields.optional("session", Fields::id)?,
         ttl: fields.ttl("ttl_ms")?,
-        first_ttl: fields.optional("first_ttl_ms", Fields::ttl)?,
+        provisional_ttl: fields.optional("first_ttl_ms", Fields::ttl)?,
         renewals,
         acquired_at: fields.time("acquired_at")?,
         renewed_at: fields.time("renewed_at")?,
@@ -189,10 +189,10 @@ fn share(fields: &mut Fields, kind: Kind) -> Decoded<(Mode, u32)> {
     Ok((mode, permits))
 }
 
-fn done(mut fields: Fields, highest: FencingToken) -> Decoded<Done> {
+fn done(mut fields: Fields, highest: FencingToken) -> Decoded<OnceResult> {
     let allowed = MIN_RETENTION.as_millis() as u64..=MAX_RETENTION.as_millis() as u64;
     let missing = fields.optional("result_missing", |fields, key| fields.text(key, MAX_TEXT))?;
-    Ok(Done {
+    Ok(OnceResult {
         result: match missing {
             Some(why) => StoredResult::Missing(why),
             None => StoredResult::Value(Payload(fields.required("result")?)),
@@ -226,8 +226,8 @@ fn arrivals(fields: &mut Fields, limit: u32) -> Decoded<Vec<Arrival>> {
     })
 }
 
-fn tenure(mut fields: Fields) -> Decoded<SharedTenure> {
-    Ok(SharedTenure::from(Tenure {
+fn tenure(mut fields: Fields) -> Decoded<SharedHistoryEntry> {
+    Ok(SharedHistoryEntry::from(HistoryEntry {
         id: fields.id("id")?,
         token: fields.token("token")?,
         owner: owner(&mut fields)?,
@@ -240,8 +240,8 @@ fn tenure(mut fields: Fields) -> Decoded<SharedTenure> {
     }))
 }
 
-fn break_mark(mut fields: Fields) -> Decoded<BreakMark> {
-    Ok(BreakMark {
+fn break_mark(mut fields: Fields) -> Decoded<PendingBreak> {
+    Ok(PendingBreak {
         id: fields.id("id")?,
         by: fields.optional("by", |fields, key| fields.text(key, MAX_TEXT))?,
         reason: fields.optional("reason", |fields, key| fields.text(key, MAX_TEXT))?,

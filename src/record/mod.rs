@@ -10,10 +10,10 @@ mod encode;
 mod error;
 pub(crate) mod escape;
 mod fence_metadata;
+mod history;
 pub mod key;
 mod payload;
-pub(crate) mod remains;
-mod tenure;
+pub(crate) mod salvage;
 mod ticket;
 
 use std::time::Duration;
@@ -25,10 +25,12 @@ pub(crate) use crate::record::encode::{ms, rfc3339_or_null, to_pretty_json};
 pub use crate::record::error::RecordError;
 pub use crate::record::fence_metadata::{FenceMetadata, MAX_WRITE_IDS, WriteId};
 pub(crate) use crate::record::fence_metadata::{content_length, padding};
-pub use crate::record::payload::{Done, Payload, StoredResult};
-pub(crate) use crate::record::remains::Remains;
-pub use crate::record::tenure::{Ended, Explanation, PastHolder, SharedTenure, Tenure};
-pub(crate) use crate::record::tenure::{cut_to_fit, hold_times};
+pub use crate::record::history::{
+    EndReason, Explanation, HistoryEntry, PastHolder, SharedHistoryEntry,
+};
+pub(crate) use crate::record::history::{cut_to_fit, hold_times};
+pub use crate::record::payload::{OnceResult, Payload, StoredResult};
+pub(crate) use crate::record::salvage::SalvagedFields;
 pub use crate::record::ticket::Ticket;
 pub use crate::types::holder::{Identity, Nonce};
 
@@ -153,14 +155,14 @@ pub struct Record {
     /// New for each write. The writer sets it, after all decisions.
     pub nonce: Nonce,
     /// The leases of the holders. Empty if the lock is free.
-    pub holders: Vec<Lease>,
+    pub holders: Vec<HolderEntry>,
     /// The number of permits of a semaphore, or of members for which a latch waits. Otherwise 1.
     pub limit: u32,
     /// The last payload that a holder has set.
     pub payload: Option<Payload>,
     /// The result of work that runs once. Never set in a lock's record.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub done: Option<Done>,
+    pub done: Option<OnceResult>,
     /// The arrivals at a latch in their order, each member once. A latch is first written with its first arrival.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub arrived: Vec<Arrival>,
@@ -171,20 +173,20 @@ pub struct Record {
     pub wanted_since: Option<WallTime>,
     /// The holders that an operator has ordered to stop. A session has those under it, until its next renewal.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub breaks: Vec<BreakMark>,
+    pub breaks: Vec<PendingBreak>,
     /// How many parts the name had for the process that wrote the record, if the record names sessions: 2 for
     /// `payments/42`. It says where those sessions are. Only `storage/` sets and checks it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) name_parts: Option<u64>,
     /// The last tenures, oldest first.
-    pub history: Vec<SharedTenure>,
+    pub history: Vec<SharedHistoryEntry>,
     #[serde(flatten)]
     unknown: UnknownFields,
 }
 
 /// An operator's order that a holder stops.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct BreakMark {
+pub struct PendingBreak {
     /// The identity of the acquisition.
     pub id: HolderId,
     /// The author of the break.
@@ -197,7 +199,7 @@ pub struct BreakMark {
 
 /// One holder's entry in a record.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Lease {
+pub struct HolderEntry {
     /// The identity of the acquisition.
     pub id: HolderId,
     /// Its fencing token.
@@ -221,7 +223,7 @@ pub struct Lease {
         serialize_with = "ms",
         skip_serializing_if = "Option::is_none"
     )]
-    pub first_ttl: Option<Duration>,
+    pub provisional_ttl: Option<Duration>,
     /// The number of renewals.
     pub renewals: u64,
     /// The time of the acquisition by the holder's wall clock.
@@ -309,7 +311,7 @@ impl Record {
     }
 
     /// The entry of this acquisition, if it is on record.
-    pub fn lease(&self, id: HolderId) -> Option<&Lease> {
+    pub fn entry(&self, id: HolderId) -> Option<&HolderEntry> {
         self.holders.iter().find(|lease| lease.id == id)
     }
 
@@ -319,12 +321,12 @@ impl Record {
     }
 
     /// The order that this acquisition stops, if there is one.
-    pub fn break_of(&self, id: HolderId) -> Option<&BreakMark> {
+    pub fn break_of(&self, id: HolderId) -> Option<&PendingBreak> {
         self.breaks.iter().find(|mark| mark.id == id)
     }
 
     /// Adds a mark, unless its acquisition has one. Returns whether it is new.
-    pub(crate) fn mark(&mut self, mark: &BreakMark) -> bool {
+    pub(crate) fn add_break(&mut self, mark: &PendingBreak) -> bool {
         let is_new = self.break_of(mark.id).is_none();
         self.breaks.extend(is_new.then(|| mark.clone()));
         is_new
@@ -340,12 +342,12 @@ impl Record {
 
     /// Whether tokens are reserved for this entry. A later holder with one of them may then have the lease, although
     /// the entry still shows the first token.
-    pub(crate) fn may_have_handed_off(&self, lease: &Lease) -> bool {
+    pub(crate) fn may_have_handed_off(&self, lease: &HolderEntry) -> bool {
         self.kind == Kind::Lock && self.token > lease.token
     }
 
     /// Whether a holder of this entry can have `token`: the entry's own, or one that is reserved for its hand-offs.
-    pub(crate) fn may_have_issued(&self, lease: &Lease, token: FencingToken) -> bool {
+    pub(crate) fn may_have_issued(&self, lease: &HolderEntry, token: FencingToken) -> bool {
         let last = if self.may_have_handed_off(lease) { self.token } else { lease.token };
         (lease.token..=last).contains(&token)
     }
@@ -353,7 +355,7 @@ impl Record {
     /// Removes the process id from the entry of `id` if it has reserved tokens. This is for a process that may hand
     /// the lease to another one without a write. Its death would then say nothing about the holder (hazard H54).
     pub(crate) fn remove_pid_if_reserved(&mut self, id: HolderId) {
-        let is_reserved = self.lease(id).is_some_and(|lease| self.may_have_handed_off(lease));
+        let is_reserved = self.entry(id).is_some_and(|lease| self.may_have_handed_off(lease));
         if is_reserved && let Some(lease) = self.holders.iter_mut().find(|lease| lease.id == id) {
             lease.owner.known.pid = None;
         }
@@ -384,18 +386,18 @@ impl Record {
     }
 
     /// The tenure of this acquisition, if it has ended and is still on record.
-    pub fn tenure(&self, id: HolderId) -> Option<&Tenure> {
+    pub fn history_entry(&self, id: HolderId) -> Option<&HistoryEntry> {
         self.history.iter().rev().find(|tenure| tenure.id == id).map(|tenure| &**tenure)
     }
 
     /// The last hold that work may have used.
-    pub(crate) fn previous(&self) -> Option<&SharedTenure> {
-        self.history.iter().rev().find(|tenure| tenure.ended != Ended::Abandoned)
+    pub(crate) fn previous(&self) -> Option<&SharedHistoryEntry> {
+        self.history.iter().rev().find(|tenure| tenure.ended != EndReason::Abandoned)
     }
 
     /// Whether the history may have dropped the tenure of this acquisition.
     pub(crate) fn may_have_forgotten(&self, id: HolderId) -> bool {
-        self.history.len() == MAX_HISTORY && self.tenure(id).is_none()
+        self.history.len() == MAX_HISTORY && self.history_entry(id).is_none()
     }
 
     /// Keeps the store's stamp in the entries that end by time. So a rewrite by others does not make them
@@ -408,7 +410,7 @@ impl Record {
     }
 
     /// Adds the entry of a new holder.
-    pub(crate) fn admit(&mut self, lease: Lease) {
+    pub(crate) fn admit(&mut self, lease: HolderEntry) {
         // It was news for the holders before.
         self.wanted_since = None;
         self.holders.reserve_exact(1);
@@ -416,13 +418,17 @@ impl Record {
     }
 
     /// Moves the entry of this acquisition into the history, if it is on record.
-    pub(crate) fn retire_holder(&mut self, id: HolderId, end: Ended, at: WallTime) {
-        self.retire(|lease| (lease.id == id).then(|| end.clone()), at);
+    pub(crate) fn move_holder_to_history(&mut self, id: HolderId, end: EndReason, at: WallTime) {
+        self.push_history(|lease| (lease.id == id).then(|| end.clone()), at);
     }
 
     /// Moves the entries for which `how` returns an end into the history. A marked entry ends as broken,
     /// unless its work has finished.
-    pub(crate) fn retire(&mut self, how: impl Fn(&Lease) -> Option<Ended>, at: WallTime) {
+    pub(crate) fn push_history(
+        &mut self,
+        how: impl Fn(&HolderEntry) -> Option<EndReason>,
+        at: WallTime,
+    ) {
         for lease in std::mem::take(&mut self.holders) {
             let Some(end) = how(&lease) else {
                 self.holders.push(lease);
@@ -431,13 +437,13 @@ impl Record {
             let mark = self.break_of(lease.id).cloned();
             self.breaks.retain(|mark| mark.id != lease.id);
             let (ended, by, reason) = match (mark, lease.explanation) {
-                (Some(mark), _) if end == Ended::Finished => (end, mark.by, mark.reason),
-                (Some(mark), _) => (Ended::Broken, mark.by, mark.reason),
-                (None, Some(said)) if said.failed => (Ended::Failed, None, said.reason),
+                (Some(mark), _) if end == EndReason::Finished => (end, mark.by, mark.reason),
+                (Some(mark), _) => (EndReason::Broken, mark.by, mark.reason),
+                (None, Some(said)) if said.failed => (EndReason::Failed, None, said.reason),
                 (None, Some(said)) => (end, None, said.reason),
                 (None, None) => (end, None, None),
             };
-            let tenure = Tenure {
+            let tenure = HistoryEntry {
                 id: lease.id,
                 token: lease.token,
                 owner: lease.owner.without_note(),
@@ -453,22 +459,22 @@ impl Record {
     }
 
     /// Erases the result, and leaves a line in the history with the id, the author and the reason of `order`.
-    pub(crate) fn erase_result(&mut self, order: BreakMark, at: WallTime) {
+    pub(crate) fn erase_result(&mut self, order: PendingBreak, at: WallTime) {
         let Some(done) = self.done.take() else { return };
-        self.add_to_history(Tenure {
+        self.add_to_history(HistoryEntry {
             id: order.id,
             token: done.token,
             owner: done.owner,
             from: done.at,
             to: at,
-            ended: Ended::Forgotten,
+            ended: EndReason::Forgotten,
             by: order.by,
             reason: order.reason,
             unknown: UnknownFields::new(),
         });
     }
 
-    fn add_to_history(&mut self, tenure: Tenure) {
+    fn add_to_history(&mut self, tenure: HistoryEntry) {
         self.history.push(tenure.into());
         while self.history.len() > MAX_HISTORY {
             let oldest = self.history.len() - self.recent_history().len();
@@ -478,13 +484,14 @@ impl Record {
 
     /// The tenures from which none is missing. If all later ones were abandoned, the last hold that work has used
     /// stays before them, however old it is: the next holder has to know if that one crashed.
-    pub(crate) fn recent_history(&self) -> &[SharedTenure] {
-        let last_used = self.history.iter().rposition(|tenure| tenure.ended != Ended::Abandoned);
+    pub(crate) fn recent_history(&self) -> &[SharedHistoryEntry] {
+        let last_used =
+            self.history.iter().rposition(|tenure| tenure.ended != EndReason::Abandoned);
         if last_used == Some(0) { &self.history[1..] } else { &self.history }
     }
 }
 
-impl Lease {
+impl HolderEntry {
     /// The largest count of renewals in a record.
     const MAX_RENEWALS: u64 = u64::MAX - 1;
 
@@ -509,7 +516,7 @@ impl Lease {
             permits: 1,
             session: None,
             ttl,
-            first_ttl: None,
+            provisional_ttl: None,
             renewals: 0,
             acquired_at: at,
             renewed_at: at,
@@ -528,12 +535,14 @@ impl Lease {
     pub(crate) fn renew(&mut self, now: WallTime, next_in: Option<Duration>) {
         (self.renewals, self.stamped) = (Self::renewals_after(self.renewals), None);
         (self.renewed_at, self.expires_at) = (now, now.plus(self.ttl));
-        (self.renews_at, self.first_ttl) = (next_in.map(|by| now.plus(by)), None);
+        (self.renews_at, self.provisional_ttl) = (next_in.map(|by| now.plus(by)), None);
     }
 
     /// The planned time from its last write to its next renewal. A first lease is renewed once, after half of its time.
     pub(crate) fn renews_in(&self) -> Option<Duration> {
-        self.first_ttl.map(|ttl| ttl / 2).or_else(|| Some(self.renews_at?.since(self.renewed_at)))
+        self.provisional_ttl
+            .map(|ttl| ttl / 2)
+            .or_else(|| Some(self.renews_at?.since(self.renewed_at)))
     }
 
     /// The store's earliest known stamp since the last renewal, in a record of `last_modified`.
@@ -544,7 +553,7 @@ impl Lease {
 
     /// The session whose end contenders wait for. A short first lease ends soon enough without it.
     pub(crate) fn watched_session(&self) -> Option<HolderId> {
-        self.session.filter(|_| self.first_ttl.is_none_or(|first| first >= self.ttl))
+        self.session.filter(|_| self.provisional_ttl.is_none_or(|first| first >= self.ttl))
     }
 
     /// Whether both entries come from one write of their holder. Others only add the store's stamp.
@@ -560,6 +569,6 @@ impl Lease {
 
     /// The time after which the entry ends without a renewal of its own. `None` if only its session ends it.
     pub(crate) fn own_ttl(&self) -> Option<Duration> {
-        self.first_ttl.or_else(|| self.session.is_none().then_some(self.ttl))
+        self.provisional_ttl.or_else(|| self.session.is_none().then_some(self.ttl))
     }
 }

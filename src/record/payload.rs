@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::record::{Lease, OwnerEntry, UnknownFields, ms};
+use crate::record::{HolderEntry, OwnerEntry, UnknownFields, ms};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::time::WallTime;
 use crate::types::token::FencingToken;
@@ -119,7 +119,7 @@ impl StoredResult {
 
 /// The success of work that has run.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Done {
+pub struct OnceResult {
     /// The result.
     #[serde(flatten)]
     pub result: StoredResult,
@@ -143,10 +143,10 @@ pub struct Done {
     pub(super) unknown: UnknownFields,
 }
 
-impl Done {
+impl OnceResult {
     /// The result that the holder of `lease` records at `at`.
-    pub(crate) fn of(
-        lease: &Lease,
+    pub(crate) fn new(
+        lease: &HolderEntry,
         result: StoredResult,
         fingerprint: Option<String>,
         retention: Option<Duration>,

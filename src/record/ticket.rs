@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::record::{Lease, MAX_TTL, MIN_TTL, Mode, OwnerEntry, UnknownFields, ms};
+use crate::record::{HolderEntry, MAX_TTL, MIN_TTL, Mode, OwnerEntry, UnknownFields, ms};
 use crate::types::holder::{HolderId, Owner};
 use crate::types::time::WallTime;
 use crate::types::token::FencingToken;
@@ -57,13 +57,21 @@ impl Ticket {
     }
 
     /// The lease that replaces the ticket at `at`. If holds are usually `brief`, it begins with a first lease.
-    pub(crate) fn admitted(self, token: FencingToken, at: WallTime, brief: bool) -> Lease {
+    pub(crate) fn admitted(self, token: FencingToken, at: WallTime, brief: bool) -> HolderEntry {
         let first_ttl = self.first_ttl(at).filter(|_| brief);
         // An object may outlive its acquisition, so its session alone must not keep the entry (hazard H46).
         let first_ttl = first_ttl.or(self.earliest_token.map(|_| self.ttl));
         let Self { id, session, mode, permits, ttl, owner, .. } = self;
-        let own = Lease::acquired(id, token, first_ttl.unwrap_or(ttl), at, Owner::default());
-        Lease { mode, permits, session: Some(session), ttl, first_ttl, owner, ..own }
+        let own = HolderEntry::acquired(id, token, first_ttl.unwrap_or(ttl), at, Owner::default());
+        HolderEntry {
+            mode,
+            permits,
+            session: Some(session),
+            ttl,
+            provisional_ttl: first_ttl,
+            owner,
+            ..own
+        }
     }
 
     /// The duration of the first lease, which the holder counts from its first write. So it is several times

@@ -74,7 +74,7 @@ impl Subject<Error> for CheckedStore<'_> {
     }
 
     async fn remove(&self, key: &Path) {
-        self.store.delete(key, self.store.one_read(LIMIT)).await;
+        self.store.delete(key, self.store.read_attempt_timeout(LIMIT)).await;
     }
 
     async fn listing(&self, folder: &Path) -> Result<Vec<ObjectMeta>> {

@@ -65,7 +65,7 @@ impl Fitness {
 
 impl RecordStore {
     /// Whether the store needs no more checks before a record is written.
-    pub(crate) fn is_known_fit(&self) -> bool {
+    pub(crate) fn is_verified(&self) -> bool {
         matches!(*self.fitness.trust.lock(), Trust::Noted { .. } | Trust::Fit)
     }
 
@@ -77,11 +77,11 @@ impl RecordStore {
     ///
     /// # Errors
     /// [`UnfitStore`](crate::ErrorKind::UnfitStore), or the check had no clear result.
-    pub(crate) async fn ensure_fit(&self) -> Result<()> {
+    pub(crate) async fn ensure_verified(&self) -> Result<()> {
         let _turn = self.fitness.checking.lock().await;
         // Another process may have left a note since the first read.
         Box::pin(self.read_note(USUAL_REQUEST)).await;
-        if self.is_known_fit() {
+        if self.is_verified() {
             return Ok(());
         }
         tracing::info!("checking whether the store can hold locks");
@@ -90,8 +90,8 @@ impl RecordStore {
 
     /// Prepares a write that admits no holder. A lease may not outlast the full check, so a note of any age
     /// suffices, or else the short check.
-    pub(crate) async fn ensure_rewritable(&self) -> Result<()> {
-        let is_ready = || self.is_known_fit() || self.fitness.dialect.lock().is_some();
+    pub(crate) async fn ensure_basic_check(&self) -> Result<()> {
+        let is_ready = || self.is_verified() || self.fitness.dialect.lock().is_some();
         if !is_ready() {
             let _turn = self.fitness.checking.lock().await;
             Box::pin(self.read_note(USUAL_REQUEST)).await;
@@ -103,12 +103,12 @@ impl RecordStore {
     }
 
     /// Whether the store needs no more checks before an object is written.
-    pub(crate) fn is_known_fit_for_objects(&self) -> bool {
-        self.fitness.keeps_metadata.load(SeqCst) && self.is_known_fit()
+    pub(crate) fn is_verified_for_objects(&self) -> bool {
+        self.fitness.keeps_metadata.load(SeqCst) && self.is_verified()
     }
 
     /// As [`ensure_fit`](Self::ensure_fit), and also refuses a store that does not keep metadata.
-    pub(crate) async fn ensure_fit_for_objects(&self) -> Result<()> {
+    pub(crate) async fn ensure_verified_for_objects(&self) -> Result<()> {
         if !self.fitness.keeps_metadata.load(SeqCst) {
             let finding = self.diagnose(Depth::Metadata).await.findings.remove(0);
             if finding.verdict != Verdict::Passed {
@@ -117,7 +117,7 @@ impl RecordStore {
                 return Err(other.unwrap_or_else(|| Error::new(ErrorKind::UnfitStore, message)));
             }
         }
-        self.ensure_fit().await
+        self.ensure_verified().await
     }
 
     async fn check(&self, depth: Depth) -> Result<()> {
@@ -136,8 +136,12 @@ impl RecordStore {
     }
 
     /// Awaits a read that a write may follow. The first one reads the note at the same time.
-    pub(crate) async fn beside_note<T>(&self, limit: Duration, read: impl Future<Output = T>) -> T {
-        if self.is_known_fit() || self.fitness.has_read_note.swap(true, SeqCst) {
+    pub(crate) async fn with_cache_prefetch<T>(
+        &self,
+        limit: Duration,
+        read: impl Future<Output = T>,
+    ) -> T {
+        if self.is_verified() || self.fitness.has_read_note.swap(true, SeqCst) {
             return read.await;
         }
         Box::pin(futures::future::join(read, self.read_note(limit))).await.0
@@ -154,7 +158,7 @@ impl RecordStore {
             }
             trust => *trust = Trust::Contradicted,
         }
-        self.ensure_fit().await
+        self.ensure_verified().await
     }
 
     /// The folder of the note and of scratch objects.

@@ -31,7 +31,7 @@ use object_store::path::Path;
 use object_store::{Attribute, Attributes, ObjectMeta, ObjectStore, UpdateVersion};
 use serde::{Deserialize, Serialize};
 
-use crate::record::{Record, RecordError, Remains, key};
+use crate::record::{Record, RecordError, SalvagedFields, key};
 use crate::runtime::clock::{BootTime, Clock, WallTime};
 use crate::runtime::mutex::Mutex;
 use crate::runtime::rng::Randomness;
@@ -40,7 +40,7 @@ pub(crate) use crate::storage::requests::cause::is_full;
 use crate::storage::requests::failure::{Failure, NOT_THE_STORE};
 use crate::storage::requests::retry::Retries;
 use crate::storage::requests::write_pace::WritePace;
-pub use crate::storage::time::StoreNow;
+pub use crate::storage::time::StoreTimeBounds;
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::Nonce;
 use crate::types::token::FencingToken;
@@ -63,7 +63,7 @@ pub struct Read {
     /// `None` if it is absent or damaged.
     pub record: Option<Arc<Record>>,
     /// Why the object is not a valid record, and its readable parts.
-    pub damage: Option<Box<(RecordError, Remains)>>,
+    pub corruption: Option<Box<(RecordError, SalvagedFields)>>,
     /// `None` if there is no object.
     pub version: Option<Version>,
     /// When it was written, by the store's clock. `None` if the store does not say.
@@ -71,7 +71,7 @@ pub struct Read {
     /// When the response had arrived.
     pub received: BootTime,
     /// The store's time, if the response had a trustworthy date.
-    pub now: Option<StoreNow>,
+    pub now: Option<StoreTimeBounds>,
 }
 
 /// The outcome of a conditional write.
@@ -204,11 +204,18 @@ impl RecordStore {
                 return Err(Failure::Unclear(NOT_THE_STORE.into()).into_error(key));
             }
             Err(error) => {
-                let remains = fetched.body.as_deref().map(Remains::of).unwrap_or_default();
+                let remains =
+                    fetched.body.as_deref().map(SalvagedFields::from_bytes).unwrap_or_default();
                 (None, Some(Box::new((error, remains))))
             }
         };
-        Ok(Read { record, damage, version: Some(version), last_modified, ..empty(false, now) })
+        Ok(Read {
+            record,
+            corruption: damage,
+            version: Some(version),
+            last_modified,
+            ..empty(false, now)
+        })
     }
 
     /// Decodes a record, and refuses one whose sessions this process could not find.
@@ -234,7 +241,7 @@ impl RecordStore {
     /// Writes `record` if the object still is the `expected` version, or absent if that is `None`.
     ///
     /// No other function writes records.
-    pub(crate) async fn swap(
+    pub(crate) async fn compare_and_swap(
         &self,
         key: &Path,
         expected: Option<&Version>,

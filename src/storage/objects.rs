@@ -88,7 +88,7 @@ impl RecordStore {
     }
 
     /// Writes an object if the store still holds the `expected` version, or none.
-    pub(crate) async fn swap_object(
+    pub(crate) async fn compare_and_swap_object(
         &self,
         path: &Path,
         expected: Option<&Version>,

@@ -26,7 +26,7 @@ const PROBE_KEPT: Duration = Duration::from_secs(30);
 /// Bounds of the store's time at one reading of our clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[doc(hidden)]
-pub struct StoreNow {
+pub struct StoreTimeBounds {
     /// The store's time was at least this.
     pub at_least: WallTime,
     /// The store's time was at most this.
@@ -35,7 +35,7 @@ pub struct StoreNow {
     pub at: BootTime,
 }
 
-impl StoreNow {
+impl StoreTimeBounds {
     /// Extrapolates a probe by our clock, unless it is too old.
     ///
     /// **Invariant.** The store's time lies between the bounds as long as the rates of our clock and the
@@ -65,19 +65,19 @@ impl RecordStore {
     }
 
     /// The store's time from a response. Without one, the store's time if it costs no request.
-    pub(crate) async fn time_for_free(
+    pub(crate) async fn time_without_request(
         &self,
-        from_response: Option<StoreNow>,
+        from_response: Option<StoreTimeBounds>,
         limit: Duration,
-    ) -> Option<StoreNow> {
+    ) -> Option<StoreTimeBounds> {
         match from_response {
-            None if !matches!(self.backend, Backend::Custom) => self.ask_time(limit).await,
+            None if !matches!(self.backend, Backend::Custom) => self.fetch_time(limit).await,
             now => now,
         }
     }
 
     /// Asks the store for its time, which may cost requests. `None` if only its responses show the time.
-    pub(crate) async fn ask_time(&self, limit: Duration) -> Option<StoreNow> {
+    pub(crate) async fn fetch_time(&self, limit: Duration) -> Option<StoreTimeBounds> {
         let asked = self.clock.now();
         // The thread may be interrupted between any two readings.
         let note = |stamp, tick| self.time.note(stamp, tick, asked.boot, self.clock.now().boot);
@@ -108,7 +108,7 @@ impl RecordStore {
     ///
     /// # Errors
     /// The object cannot be written or read, or has no `Last-Modified`.
-    pub(crate) async fn probe_time(&self, limit: Duration) -> Result<StoreNow> {
+    pub(crate) async fn probe_time(&self, limit: Duration) -> Result<StoreTimeBounds> {
         let key = self.scratch().join(format!("time-{:032x}", self.rng.bits()));
         let (sent, body) = (self.clock.now().boot, "what time is it?\n".into());
         // The read decides, whatever the write returned: no other process writes this object (hazard H1).
@@ -121,7 +121,11 @@ impl RecordStore {
         let at_least = last_modified(&object.meta).ok_or_else(|| {
             Error::new(ErrorKind::Unavailable, "the store does not say when an object was written")
         })?;
-        Ok(StoreNow { at_least, at_most: at_least.plus(RESOLUTION).plus(at.since(sent)), at })
+        Ok(StoreTimeBounds {
+            at_least,
+            at_most: at_least.plus(RESOLUTION).plus(at.since(sent)),
+            at,
+        })
     }
 }
 
@@ -136,7 +140,7 @@ struct ClockState {
     offset: Option<(i64, i64, BootTime)>,
     disagreed: Option<BootTime>,
     /// The last probe, if our wall clock was ahead of it. Each lease may then look expired, and each poll would probe.
-    behind: Option<StoreNow>,
+    behind: Option<StoreTimeBounds>,
 }
 
 impl StoreClock {
@@ -148,7 +152,7 @@ impl StoreClock {
         resolution: Duration,
         sent: BootTime,
         received: BootTime,
-    ) -> Option<StoreNow> {
+    ) -> Option<StoreTimeBounds> {
         let mut state = self.0.lock();
         let at_most = date.plus(resolution).plus(received.since(sent));
         // All these times are truncated to microseconds. The truncation must not look like a disagreement.
@@ -168,7 +172,7 @@ impl StoreClock {
         }
         state.offset = Some((low, high, received));
         let trusted = state.disagreed.is_none_or(|at| received.since(at) > DISTRUST);
-        trusted.then_some(StoreNow { at_least: date, at_most, at: received })
+        trusted.then_some(StoreTimeBounds { at_least: date, at_most, at: received })
     }
 }
 

@@ -22,7 +22,7 @@ impl HolderId {
 
     /// Another identity of the same acquisition, for its entry at another store, or for a new entry after the
     /// old one was removed. Both have the same first half.
-    pub(crate) fn alias(self, bits: u128) -> Self {
+    pub(crate) fn next_incarnation(self, bits: u128) -> Self {
         let (ours, _) = self.0.as_u64_pair();
         let (_, new) = Self::from_random(bits).0.as_u64_pair();
         Self(Uuid::from_u64_pair(ours, new))
@@ -158,7 +158,7 @@ mod tests {
     #[test]
     fn alias_belongs_to_the_same_acquisition() {
         let id = HolderId::from_random(u128::MAX / 3);
-        let another = id.alias(u128::MAX / 7);
+        let another = id.next_incarnation(u128::MAX / 7);
         assert_ne!(id, another);
         assert!(id.is_of_same_acquisition(another) && another.is_of_same_acquisition(id));
         assert_eq!(another.0.get_version_num(), 4);

@@ -18,7 +18,8 @@ fn metrics(text: &str) -> BTreeSet<&str> {
 
 #[test]
 fn every_alert_uses_metrics_that_exist() {
-    let library: String = crate::tidy::sources("src").into_iter().map(|(_, code)| code).collect();
+    let library: String =
+        crate::architecture::sources("src").into_iter().map(|(_, code)| code).collect();
     let source = library + &text("cli/src/metrics.rs");
     let existing = metrics(&source);
     for file in ["docs/alerts/leaselock.rules.yml", "docs/alerts/leaselock.test.yml"] {

@@ -104,7 +104,7 @@ impl World {
 
     async fn assert_ended_as_broken(&self) {
         let past = &self.info().await.history[0];
-        assert_eq!((&*past.ended, past.by.as_deref()), ("broken", Some("ops")));
+        assert_eq!((past.ended.as_str(), past.by.as_deref()), ("broken", Some("ops")));
     }
 }
 
@@ -209,7 +209,7 @@ async fn h47_broken_run_keeps_its_key_until_it_ends() {
         assert!(matches!(outcome, ReleaseOutcome::AlreadyLost(LossReason::Broken { .. })));
         let info = once.inspect().await.expect("reads");
         assert!(info.holders.is_empty() && info.done.is_none(), "{info:?}");
-        assert_eq!(info.history[0].ended, "broken");
+        assert_eq!(info.history[0].ended.as_str(), "broken");
     }
 }
 

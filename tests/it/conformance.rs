@@ -105,7 +105,7 @@ async fn crashed_holder_is_replaced_by_a_waiter(test_store: TestStore) {
     let guard = lock.acquire_timeout(LONG).await.expect("takes over");
     assert!(guard.token() > token);
     let info = lock.inspect().await.expect("reads");
-    assert_eq!(info.history.last().expect("has a history").ended, "expired");
+    assert_eq!(info.history.last().expect("has a history").ended.as_str(), "expired");
     assert_eq!(info.history.last().expect("has a history").token, token);
 }
 
@@ -161,7 +161,7 @@ async fn a_dropped_guard_frees_the_lock(test_store: TestStore) {
     let lock = test_store.open().await.lock("x").store_clock(false).ttl(fitted(TTL));
     let guard = lock.acquire_timeout(LONG).await.expect("acquires");
     let history = lock.inspect().await.expect("reads").history;
-    assert_eq!(history.last().expect("has a history").ended, "released");
+    assert_eq!(history.last().expect("has a history").ended.as_str(), "released");
     drop(guard);
 }
 
@@ -306,7 +306,7 @@ async fn minimum_hold_time_outlives_the_release(test_store: TestStore) {
     let later = test_store.open().await.lock("cron").acquire_timeout(LONG).await;
     assert!(later.acquired().is_some());
     let info = lock.inspect().await.expect("reads");
-    assert_eq!(info.history.last().expect("has a history").ended, "released");
+    assert_eq!(info.history.last().expect("has a history").ended.as_str(), "released");
 }
 
 async fn locks_are_listed_by_prefix(test_store: TestStore) {

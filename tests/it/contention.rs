@@ -349,7 +349,7 @@ async fn holder_and_waiter(
 #[tokio::test]
 async fn first_lease_counts_from_the_ticket_and_ends_with_a_renewal() {
     let (clock, raw) = (ManualClock::new(), Arc::new(InMemory::new()));
-    let first_ttl = || record_in(&raw, "x.lock").expect("is there").holders[0].first_ttl;
+    let first_ttl = || record_in(&raw, "x.lock").expect("is there").holders[0].provisional_ttl;
     let queued = clock.now();
     let (held, waiting) = holder_and_waiter(&clock, &raw).await;
     held.release().await.expect("releases");

@@ -100,7 +100,10 @@ async fn only_a_dead_holder_loses_its_lock_and_the_history_names_the_waiter() {
                 _ => world.info().await,
             };
             let past = &info.history[0];
-            assert_eq!((&*past.ended, past.reason.as_deref()), ("broken", Some("found dead")));
+            assert_eq!(
+                (past.ended.as_str(), past.reason.as_deref()),
+                ("broken", Some("found dead"))
+            );
             assert!(past.by.as_ref().unwrap().starts_with("next on "), "{kind}");
             assert!(info.holders[0].token > past.token, "{kind}");
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use leaselock::record::Record;
+use leaselock::internals::record::Record;
 use leaselock::{
     Break, DetachedLease, Error, ErrorKind, HolderId, Lock, LockState, LossReason, Payload,
     ReleaseOutcome,
@@ -112,7 +112,7 @@ impl World {
     }
 
     fn renewals(&self, holder: HolderId) -> Option<u64> {
-        self.record().lease(holder).map(|lease| lease.renewals)
+        self.record().entry(holder).map(|lease| lease.renewals)
     }
 
     async fn resume_error(&self, holder: HolderId) -> Error {
@@ -384,7 +384,7 @@ async fn shared_lease_is_released_instead_of_detached() {
         let error = guard.detach().await.expect_err("is shared");
         assert_eq!(error.kind(), ErrorKind::InvalidOptions);
         assert!(error.to_string().contains("auto_renew(false)"), "{error}");
-        eventually("the lease is released", || world.record().lease(holder).is_none()).await;
+        eventually("the lease is released", || world.record().entry(holder).is_none()).await;
     }
     let guard = session.lock("x").acquire().await.expect("free");
     for error in [

@@ -215,7 +215,7 @@ async fn failed_renewal_reports_its_reason() {
     let guard = store.lock("x").ttl(TTL).acquire().await.expect("acquires");
     objects.fail_next_puts(1000, FailKind::BeforeGeneric);
     clock.pass(TTL * 2 / 3).await;
-    let trouble = guard.watch().status().trouble.expect("no renewal has succeeded");
+    let trouble = guard.watch().status().last_error.expect("no renewal has succeeded");
     assert!(trouble.contains("a failure before the write"), "{trouble}");
     clock.pass(TTL).await;
     let reason = guard.lost().await.to_string();

@@ -576,7 +576,7 @@ async fn waiter_gets_an_error_when_its_runtime_ends() {
     let before = tokio::spawn(async move { wanted.acquire().await.map(drop) });
     run_ready_tasks().await;
     drop(runtime);
-    assert_eq!(guard.lost().await, LossReason::KeeperStopped);
+    assert_eq!(guard.lost().await, LossReason::DriverStopped);
     // The waiter gets its error although the holder keeps its guard.
     let error = before.await.expect("no panic").expect_err("no task can contend");
     assert_eq!(error.kind(), ErrorKind::Internal);

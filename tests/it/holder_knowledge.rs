@@ -35,7 +35,8 @@ async fn confirmation_proves_that_the_guard_is_on_record(test_store: TestStore) 
 
 async fn guard_knows_how_the_hold_before_ended(test_store: TestStore) {
     let (one, other) = (test_store.open().await.lock("x"), test_store.open().await.lock("x"));
-    let previous = |guard: &LockGuard| guard.previous().map(|past| (past.ended, past.token));
+    let previous =
+        |guard: &LockGuard| guard.previous().map(|past| (past.ended.to_string(), past.token));
     let first = one.acquire().await.expect("free");
     assert_eq!(previous(&first), None);
     let token = first.token();
@@ -127,9 +128,12 @@ async fn guard_knows_of_a_crash_after_any_number_of_abandoned_holds() {
         clock.pass(Duration::from_secs(1)).await;
     }
     let history = lock.inspect().await.expect("reads").history;
-    assert!(history.iter().filter(|past| past.ended == "abandoned").count() >= 15, "{history:?}");
+    assert!(
+        history.iter().filter(|past| past.ended.as_str() == "abandoned").count() >= 15,
+        "{history:?}"
+    );
 
     let guard = clock.passing(lock.acquire()).await.expect("free");
-    let previous = guard.previous().map(|past| (past.ended, past.token));
+    let previous = guard.previous().map(|past| (past.ended.to_string(), past.token));
     assert_eq!(previous, Some(("expired".to_owned(), crashed.token())));
 }

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use leaselock::record::Record;
+use leaselock::internals::record::Record;
 use leaselock::{Break, HolderId, Lock, LockGuard, Result, Store};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;

@@ -9,8 +9,8 @@ use futures::executor::block_on;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use leaselock::clock::Clock;
-use leaselock::protocol::expiry::contender_wait;
-use leaselock::record::Record;
+use leaselock::internals::protocol::expiry::takeover_delay;
+use leaselock::internals::record::Record;
 use leaselock::{
     Break, ConditionalStore, ErrorKind, LeaseGrant, LeaseRequest, LeaseStore, LockState,
     LossReason, Payload, ReleaseOutcome, Store, StoredObject, TaskRuntime,
@@ -87,7 +87,7 @@ async fn crashed_lock_is_replaced_by_a_lease(test_store: TestStore) {
     std::mem::forget(crashed);
     let leases = on(&test_store, &clock);
     assert!(try_acquire(&leases).await.is_none());
-    clock.advance(contender_wait(TTL) - TICK);
+    clock.advance(takeover_delay(TTL) - TICK);
     assert!(try_acquire(&leases).await.is_none());
     clock.advance(TICK);
     assert!(try_acquire(&leases).await.expect("has expired").token() > token);
@@ -100,7 +100,7 @@ async fn abandoned_lease_is_replaced_by_a_lock(test_store: TestStore) {
     let store = builder.runtime(TaskRuntime::Current).open().await.expect("opens");
     let lock = store.lock("x").ttl(TTL).store_clock(false);
     assert!(lock.try_acquire().await.is_busy());
-    clock.advance(contender_wait(TTL) - TICK);
+    clock.advance(takeover_delay(TTL) - TICK);
     assert!(lease.remaining(clock.now()).is_zero());
     assert!(lock.try_acquire().await.is_busy());
     clock.advance(TICK);
@@ -117,7 +117,7 @@ async fn crashed_holder_of_a_fair_lock_is_replaced_by_a_lease() {
     let leases = process(store.as_store(), "", &clock);
     assert!(leases.current("x").await.expect("reads").holders[0].session.is_some());
     assert!(try_acquire(&leases).await.is_none());
-    clock.advance(contender_wait(TTL));
+    clock.advance(takeover_delay(TTL));
     assert!(try_acquire(&leases).await.expect("has expired").token() > guard.token());
 }
 
@@ -372,7 +372,7 @@ async fn late_save(objects: Arc<dyn ObjectStore>, prefix: &str) {
     first.confirm(&frozen).await.expect("is on record");
 
     assert!(try_acquire(&second).await.is_none());
-    clock.advance(contender_wait(TTL));
+    clock.advance(takeover_delay(TTL));
     let next = try_acquire(&second).await.expect("has expired");
     let mut state = next.fence(&second.objects()).claim("state").await.expect("claims");
     assert_eq!(state.bytes().expect("exists"), "first");
@@ -705,7 +705,7 @@ async fn h46_dead_holder_is_removed_for_a_ticket_that_watches_nobody() {
 
     assert!(try_acquire(&leases).await.is_none());
     assert_eq!(record_of(&store).holders[0].id, dead.holder());
-    clock.pass(contender_wait(TTL)).await;
+    clock.pass(takeover_delay(TTL)).await;
     assert!(try_acquire(&leases).await.is_none(), "the ticket comes first");
     assert_eq!(record_of(&store).holders[0].id.to_string(), ticket);
 }

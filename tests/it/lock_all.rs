@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::join_all;
-use leaselock::record::Record;
+use leaselock::internals::record::Record;
 use leaselock::{
     Break, ErrorKind, LeasePhase, LockState, LossReason, MultiLockGuard, ReleaseOutcome, Store,
 };

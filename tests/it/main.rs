@@ -6,6 +6,7 @@ mod checks;
 
 mod alerts;
 mod ambiguity;
+mod architecture;
 mod bad_input;
 mod bell;
 mod blocking;
@@ -48,5 +49,4 @@ mod shards;
 mod spellings;
 mod store;
 mod takeover;
-mod tidy;
 mod waiting;

@@ -106,7 +106,7 @@ async fn first_caller_runs_the_work_and_later_callers_get_its_result(test_store:
     );
     assert_eq!((done.owner.label.as_str(), done.retention), ("payroll", None));
     assert_eq!(Some(done.token), info.token);
-    assert_eq!(info.history.last().expect("remembers").ended, "finished");
+    assert_eq!(info.history.last().expect("remembers").ended.as_str(), "finished");
     let strange = first.run(async |_| Ok::<_, Infallible>(7_u32)).await.expect_err("no number");
     assert_eq!(strange.kind(), ErrorKind::InvalidOptions);
 }
@@ -208,7 +208,7 @@ async fn work_that_panics_or_is_dropped_can_run_again(test_store: TestStore) {
         let outcome = other.try_run(async |_| Ok::<_, Infallible>(receipt(1))).await.expect("runs");
         assert!(matches!(outcome, Outcome::Ran(_)), "{key}: {outcome:?}");
         let info = other.inspect().await.expect("reads");
-        assert_eq!(info.history[0].ended, "released", "{key} is released");
+        assert_eq!(info.history[0].ended.as_str(), "released", "{key} is released");
     }
 }
 
@@ -231,7 +231,7 @@ async fn expired_run_is_taken_over_and_cannot_record_its_result(test_store: Test
         receipt(2)
     );
     assert!(done.token > token);
-    assert_eq!(info.history[0].ended, "expired");
+    assert_eq!(info.history[0].ended.as_str(), "expired");
 }
 
 async fn work_is_done_even_if_its_result_is_too_large(test_store: TestStore) {
@@ -600,7 +600,7 @@ async fn history_says_why_a_run_failed_also_after_a_minimum_hold() {
     assert!(matches!(failed, Ok(Outcome::Failed(()))), "{failed:?}");
 
     let history = other.inspect().await.expect("reads").history;
-    assert!(history.iter().all(|line| line.ended == "failed"), "{history:?}");
+    assert!(history.iter().all(|line| line.ended.as_str() == "failed"), "{history:?}");
     let reasons: Vec<_> = history.into_iter().map(|line| line.reason).collect();
     assert_eq!(reasons, [Some("exit 3".to_owned()), Some("é".repeat(512)), None]);
 }

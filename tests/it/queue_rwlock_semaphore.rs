@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::join_all;
-use leaselock::record::Record;
+use leaselock::internals::record::Record;
 use leaselock::{
     Break, ErrorKind, LeasePhase, LockGuard, LockState, LossReason, ReleaseOutcome, Store,
     TaskRuntime,
@@ -544,7 +544,7 @@ async fn h26_release_outlasts_repeated_conflicts() {
         let body = object.bytes().now_or_never().expect("at once").expect("is there");
         let mut record = Record::decode(&body).expect("is a record");
         let nonce = conflicts.load(Ordering::SeqCst).into();
-        record.nonce = leaselock::record::Nonce::from_random(nonce);
+        record.nonce = leaselock::internals::record::Nonce::from_random(nonce);
         let body = record.encode().expect("is small").into();
         raw.put(key, body).now_or_never().expect("at once").expect("is written");
     });

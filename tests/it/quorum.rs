@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::join_all;
 use leaselock::clock::Clock;
-use leaselock::record::Record;
+use leaselock::internals::record::Record;
 use leaselock::{
     Break, ErrorKind, FencingToken, LockGuard, LockState, LossReason, Payload, Quorum, QuorumLock,
     ReleaseOutcome, Store,

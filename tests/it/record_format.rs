@@ -1,6 +1,6 @@
 //! The wire format: files that every later version must read, write and refuse in the same way.
 
-use leaselock::record::{Kind, Mode, Record, RecordError};
+use leaselock::internals::record::{Kind, Mode, Record, RecordError};
 
 const FREE: &str = include_str!("golden/free.json");
 const HELD: &str = include_str!("golden/held.json");

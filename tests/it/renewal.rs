@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use leaselock::clock::{Clock, ClockReading};
-use leaselock::record::Record;
+use leaselock::internals::record::Record;
 use leaselock::{
     ErrorKind, LeasePhase, Lock, LockGuard, LockState, LossReason, Payload, ReleaseOutcome, Store,
 };
@@ -78,8 +78,9 @@ fn renew_as_a_clone(raw: &InMemory) {
     record.holders[0].renewals += 1;
     // The clone's clock never shows the very same microsecond.
     record.holders[0].renewed_at = record.holders[0].renewed_at.plus(Duration::from_micros(1));
-    record.nonce =
-        leaselock::record::Nonce::from_random(0x0c10_0000 + u128::from(record.holders[0].renewals));
+    record.nonce = leaselock::internals::record::Nonce::from_random(
+        0x0c10_0000 + u128::from(record.holders[0].renewals),
+    );
     let body = record.encode().expect("is small").into();
     raw.put(&"x.lock".into(), body).now_or_never().expect("at once").expect("is written");
 }
@@ -87,7 +88,7 @@ fn renew_as_a_clone(raw: &InMemory) {
 /// Writes the record again with a new nonce, as a process does that changes nothing for the holder.
 fn rewrite(raw: &InMemory, nonce: u128) {
     let mut record = record_in(raw, "x.lock").expect("is there");
-    record.nonce = leaselock::record::Nonce::from_random(nonce);
+    record.nonce = leaselock::internals::record::Nonce::from_random(nonce);
     let body = record.encode().expect("is small").into();
     raw.put(&"x.lock".into(), body).now_or_never().expect("at once").expect("is written");
 }
@@ -161,7 +162,7 @@ async fn lease_ends_with_the_runtime_of_its_renewal_task() {
     let guard = acquiring.await.expect("no panic");
     assert!(guard.is_held());
     runtime.shutdown_background();
-    assert_eq!(guard.lost().await, LossReason::KeeperStopped);
+    assert_eq!(guard.lost().await, LossReason::DriverStopped);
     assert_eq!(guard.renew().await.expect_err("has no task").kind(), ErrorKind::Lost);
 }
 

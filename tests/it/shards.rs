@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use leaselock::clock::{BootTime, Clock as _};
-use leaselock::record::Record;
+use leaselock::internals::record::Record;
 use leaselock::{ErrorKind, Payload, Shard, ShardWorker, Store};
 use leaselock_test_support::clock::{ManualClock, eventually_async};
 use leaselock_test_support::counting::CountingStore;

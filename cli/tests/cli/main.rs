@@ -26,6 +26,7 @@ macro_rules! on_every_store {
 }
 
 mod admin;
+mod architecture;
 mod certificates;
 mod children;
 mod config;
@@ -61,7 +62,6 @@ mod screen;
 mod signals;
 mod support;
 mod terminal;
-mod tidy;
 mod tree;
 mod unread_log;
 mod waiting;

@@ -56,7 +56,7 @@ impl Locked<'_> {
     pub(in crate::driver) fn listen(&mut self) -> bool {
         let record = self.process.record;
         let listener = &mut self.process.attached.listener;
-        if !record.client.has_bell || !self.local.has_polling_calls() {
+        if !record.client.has_bell || !self.local.is_polling() {
             *listener = None;
             return false;
         }
@@ -73,7 +73,7 @@ impl Locked<'_> {
         // The pipes are opened while the record is locked. Otherwise another thread could send a request before they
         // are open, and the machine would take that request for the one that rule 1 demands.
         let Some(pipes) = bell.listen() else { return false };
-        self.local.on_bell_opened();
+        self.local.on_wakeups_enabled();
 
         let record = record.clone();
         self.later(move || {
@@ -108,7 +108,7 @@ async fn poll_when_rung(
 
         // An opening of a pipe rings only once. The next write may come during the poll, so the new openings come first.
         let reopened = bell.listen();
-        record.update(false, |locked| locked.local.poll_now());
+        record.drive(false, |locked| locked.local.poll_now());
         let Some(reopened) = reopened else { return };
         pipes = reopened;
 
@@ -148,7 +148,8 @@ impl Bell {
         let mut pipes = Vec::new();
         for lease in &after.holders {
             // One write may add the ticket of a ticket object and grant it. Such an entry always has a first lease.
-            let is_from_object = lease.first_ttl.is_some() && before.lease(lease.id).is_none();
+            let is_from_object =
+                lease.provisional_ttl.is_some() && before.entry(lease.id).is_none();
             if before.ticket(lease.id).is_some() || is_from_object {
                 pipes.extend(lease.owner.pid.map(|pid| self.pipe_of_process(pid)));
             }

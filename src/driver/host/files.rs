@@ -24,7 +24,7 @@ use rustix::io::retry_on_intr;
 use serde::Deserialize;
 
 use crate::driver::host::{HostLines, folder};
-use crate::machine::SavedState;
+use crate::machine::HandoffOffer;
 use crate::record::Record;
 use crate::runtime::mutex::Mutex;
 use crate::storage::Version;
@@ -53,7 +53,7 @@ struct KnownRecord {
 
 /// A lease that this process has left in the holder's file.
 #[derive(Debug)]
-pub(crate) struct LeftLease {
+pub(crate) struct PendingOffer {
     next: Arc<File>,
     holder: Arc<File>,
     /// Each offer has another one. The first byte cannot tell: the next process may have left too.
@@ -203,14 +203,14 @@ impl HolderLock {
 
     /// What the last owner of the lock has left. Nobody finds a lease there again. A lease that is not legible
     /// stays there.
-    pub(crate) fn take(&self) -> Option<SavedState> {
+    pub(crate) fn take(&self) -> Option<HandoffOffer> {
         let files = self.files()?;
         let mut known = files.record.lock();
         // Another process may have written another record since.
         let before = known.take();
         let text = header(&files.holder)?;
         let mut json = serde_json::Deserializer::from_slice(text.strip_prefix(&[LEFT])?);
-        let (mut saved, length) = <(SavedState, usize)>::deserialize(&mut json).ok()?;
+        let (mut saved, length) = <(HandoffOffer, usize)>::deserialize(&mut json).ok()?;
         let record = match before.filter(|before| before.version == saved.version) {
             Some(before) => before.record,
             None => {
@@ -229,7 +229,7 @@ impl HolderLock {
     ///
     /// # Errors
     /// The file cannot be written.
-    pub(crate) fn save(&self, state: &SavedState) -> io::Result<()> {
+    pub(crate) fn save(&self, state: &HandoffOffer) -> io::Result<()> {
         let files = self.files().ok_or(io::ErrorKind::NotFound)?;
         let mut known = files.record.lock();
         let same = known.as_ref().filter(|known| known.version == state.version);
@@ -256,12 +256,12 @@ impl HolderLock {
 
     /// Offers the saved state to the next process, which gets it once this lock is free. `None`: the line was
     /// deleted.
-    pub(crate) fn offer(&self) -> Option<LeftLease> {
+    pub(crate) fn offer(&self) -> Option<PendingOffer> {
         let files = self.files().filter(|files| files.exists())?;
         let header = [&[LEFT], &header(&files.holder)?[1..]].concat();
         files.holder.write_all_at(&[LEFT], 0).ok()?;
         let (next, holder) = (Arc::clone(&files.next), Arc::clone(&files.holder));
-        Some(LeftLease { next, holder, header })
+        Some(PendingOffer { next, holder, header })
     }
 
     /// Notes that the lease `holder` is now the one of this line.
@@ -281,7 +281,7 @@ impl HolderLock {
     }
 }
 
-impl LeftLease {
+impl PendingOffer {
     /// Whether another process has taken the lease.
     pub(crate) fn is_taken(&self) -> bool {
         header(&self.holder).is_some_and(|header| header != self.header)
@@ -339,7 +339,7 @@ fn unlock(file: &File) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::SavedLease;
+    use crate::machine::OfferedLease;
     use crate::protocol::admission::handoff::HandoffBatch;
     use crate::record::Kind;
     use crate::runtime::clock::ClockReading;
@@ -355,21 +355,21 @@ mod tests {
         HolderId::from_random(number)
     }
 
-    fn state(token: u64) -> SavedState {
+    fn state(token: u64) -> HandoffOffer {
         let token = FencingToken::new(token).unwrap();
         let now = ClockReading::default();
         let batch = HandoffBatch::new(token, token, false, now.boot, Duration::ZERO);
-        SavedState {
+        HandoffOffer {
             record: Some(Record::free(Kind::Lock, 1, token).into()),
             version: serde_json::from_str(&format!(r#"{{"e_tag":"{token}"}}"#)).unwrap(),
             at: now.boot,
-            lease: Some(SavedLease { sent: now, batch }),
+            lease: Some(OfferedLease { sent: now, batch }),
             not_before: now.boot,
             tokens: 0,
         }
     }
 
-    fn tokens(taken: Option<SavedState>) -> (u64, Option<u64>) {
+    fn tokens(taken: Option<HandoffOffer>) -> (u64, Option<u64>) {
         let taken = taken.expect("a state is there");
         (taken.record.unwrap().token.get(), taken.lease.map(|lease| lease.batch.last_token().get()))
     }

@@ -16,14 +16,14 @@ use std::time::Duration;
 
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 
+use crate::driver::events::Caller;
 pub(super) use crate::driver::host::bell::{Bell, Listener};
-use crate::driver::host::files::{HolderLock, HostLine, LeftLease};
+use crate::driver::host::files::{HolderLock, HostLine, PendingOffer};
 pub(crate) use crate::driver::host::folder::HostLines;
-use crate::driver::notices::Caller;
 use crate::driver::{Locked, RecordHandle};
 use crate::lease::guard::ReleaseOutcome;
 use crate::lease::options::LeaseConfig;
-use crate::machine::{Demand, Local, Number, SavedState};
+use crate::machine::{HandoffOffer, HostWaiters, OpId, RecordMachine};
 use crate::runtime::clock::BootTime;
 use crate::storage::Version;
 use crate::types::error::Result;
@@ -51,7 +51,7 @@ pub(super) struct HostTurns {
     lines: HostLines,
     position: Position,
     /// The call, and the version of the record, for which it last looked for a line.
-    looked: (Option<Number>, Option<Version>),
+    looked: (Option<OpId>, Option<Version>),
 }
 
 #[derive(Default)]
@@ -75,7 +75,7 @@ impl Locked<'_> {
         if !self.process.record.client.has_host_handoff {
             return;
         }
-        self.with(Local::settle);
+        self.with(RecordMachine::advance);
         self.deliver();
         let Some(mut host) = self.host_turns() else { return };
         let (record, now) = (self.process.record, self.now.boot);
@@ -95,10 +95,10 @@ impl Locked<'_> {
         host.follow_record(record, self.local, call.filter(|_| !holds), now);
         if let Some(call) = call {
             let is_behind = matches!(host.position, Position::Waits { .. });
-            self.with(|local, moment| local.set_behind(call, is_behind, moment));
+            self.with(|local, moment| local.set_behind_on_host(call, is_behind, moment));
         }
         if let Position::First { lock, has_loaded, has_held, .. } = &mut host.position {
-            if self.local.may_load()
+            if self.local.can_accept_offer()
                 && !std::mem::replace(has_loaded, true)
                 && let Some(saved) = lock.take()
             {
@@ -120,8 +120,8 @@ impl Locked<'_> {
         });
         present.or_else(|| {
             let (terms, record) = (Arc::clone(terms?), self.process.record);
-            self.local.known().record.as_ref().filter(|_| self.local.may_load())?;
-            (self.local.rival().is_some() || HostLines::exist()).then_some(())?;
+            self.local.known().record.as_ref().filter(|_| self.local.can_accept_offer())?;
+            (self.local.remote_holder().is_some() || HostLines::exist()).then_some(())?;
             let common = LeaseConfig {
                 owner: Owner { pid: None, ..terms.owner.clone() },
                 ..(*terms).clone()
@@ -138,7 +138,7 @@ impl Locked<'_> {
     }
 
     /// Offers a lease to the next process. If that fails, the machine takes it back and releases it.
-    pub(super) fn leave_to_host(&mut self, release: Number, saved: SavedState) {
+    pub(super) fn leave_to_host(&mut self, release: OpId, saved: HandoffOffer) {
         let (record, attached) = (self.process.record.clone(), &mut *self.process.attached);
         let to = match attached.callers.remove(&release) {
             Some(Caller::Exit(to)) => to,
@@ -146,7 +146,7 @@ impl Locked<'_> {
         };
         let Some(host) = &mut attached.host else { return };
         let terms = Arc::clone(&host.terms);
-        let linger = match host.demand(&terms, saved.at) >= Demand::Waits {
+        let linger = match host.demand(&terms, saved.at) >= HostWaiters::Waiting {
             true => LINGER_FOR_WAITER,
             false => (record.client.store.round_trip() / 4).clamp(LINGER.0, LINGER.1),
         };
@@ -160,7 +160,7 @@ impl Locked<'_> {
             {
                 thread::yield_now();
             }
-            client.untracked.spawn_inline(async move {
+            client.detached_tasks.spawn_inline(async move {
                 let outcome = attend(&record, &terms, &left, saved.at.plus(linger)).await;
                 drop((to.map(|to| to.send(outcome)), running));
             });
@@ -169,7 +169,7 @@ impl Locked<'_> {
 
     fn release_saved(
         &mut self,
-        saved: SavedState,
+        saved: HandoffOffer,
         terms: &Arc<LeaseConfig>,
         to: Option<oneshot::Sender<Result<ReleaseOutcome>>>,
     ) {
@@ -181,33 +181,38 @@ impl Locked<'_> {
 }
 
 impl HostTurns {
-    pub(super) fn demand(&self, terms: &LeaseConfig, now: BootTime) -> Demand {
+    pub(super) fn demand(&self, terms: &LeaseConfig, now: BootTime) -> HostWaiters {
         match &self.position {
             Position::First { lock, since, .. } if *self.terms == *terms => match lock.is_awaited()
             {
-                true if now.since(*since) >= PROCESS_TURN => Demand::IsNext,
-                true => Demand::Waits,
-                false => Demand::Lately,
+                true if now.since(*since) >= PROCESS_TURN => HostWaiters::Overdue,
+                true => HostWaiters::Waiting,
+                false => HostWaiters::Recent,
             },
-            _ => Demand::None,
+            _ => HostWaiters::None,
         }
     }
 
     /// Lets the next process go on after a release at the store, or if no call is left.
-    fn end_turn(&mut self, local: &Local, holds: bool, wants: bool, now: BootTime) {
+    fn end_turn(&mut self, local: &RecordMachine, holds: bool, wants: bool, now: BootTime) {
         let Position::First { lock, has_held, .. } = &self.position else { return };
         if holds || (wants && !has_held) {
             return;
         }
         // A free record saves the next process a read.
         let is_useful = *has_held && local.known().holder().is_none() && lock.is_awaited();
-        if local.save(now).filter(|_| is_useful).and_then(|saved| self.offer(&saved)).is_none() {
+        if local
+            .snapshot_offer(now)
+            .filter(|_| is_useful)
+            .and_then(|saved| self.offer(&saved))
+            .is_none()
+        {
             self.position = Position::Outside;
         }
     }
 
     /// Ends the turn, and leaves this state to the next process.
-    fn offer(&mut self, saved: &SavedState) -> Option<LeftLease> {
+    fn offer(&mut self, saved: &HandoffOffer) -> Option<PendingOffer> {
         let Position::First { mut lock, .. } = std::mem::take(&mut self.position) else {
             return None;
         };
@@ -222,8 +227,8 @@ impl HostTurns {
     fn follow_record(
         &mut self,
         handle: &RecordHandle,
-        local: &Local,
-        call: Option<Number>,
+        local: &RecordMachine,
+        call: Option<OpId>,
         now: BootTime,
     ) {
         let known = local.known();
@@ -243,7 +248,7 @@ impl HostTurns {
         let Some(newest) = ids.clone().next() else { return };
         let find = || call.and_then(|_| ids.clone().find_map(|id| HostLine::find(&self.lines, id)));
         let mut found = find();
-        if found.is_none() && own.is_none() && call.is_some() && local.rival().is_some() {
+        if found.is_none() && own.is_none() && call.is_some() && local.remote_holder().is_some() {
             match HostLine::create(&self.lines, newest) {
                 Some(lock) => return self.position = Position::first(lock, now),
                 None => found = find(),
@@ -274,7 +279,7 @@ fn join(record: &RecordHandle, line: HostLine, now: BootTime) -> Position {
     let wait = move || {
         let lock = line.lock();
         drop(permit);
-        record.update(false, |locked| {
+        record.drive(false, |locked| {
             let Some(host) = &mut locked.process.attached.host else { return };
             if matches!(host.position, Position::Waits { line, .. } if line == number) {
                 host.position =
@@ -294,7 +299,7 @@ fn join(record: &RecordHandle, line: HostLine, now: BootTime) -> Position {
 async fn attend(
     record: &RecordHandle,
     terms: &Arc<LeaseConfig>,
-    left: &LeftLease,
+    left: &PendingOffer,
     deadline: BootTime,
 ) -> Result<ReleaseOutcome> {
     let clock = &record.client.store.clock;
@@ -307,8 +312,8 @@ async fn attend(
             && let Some(lock) = left.lock()
         {
             let (to, outcome) = oneshot::channel();
-            let taken = record.update(true, |locked| {
-                let saved = locked.local.may_load().then(|| lock.take())??;
+            let taken = record.drive(true, |locked| {
+                let saved = locked.local.can_accept_offer().then(|| lock.take())??;
                 locked.release_saved(saved, terms, Some(to));
                 Some(())
             });

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::lease::state::{LeaseFacts, LeaseState, LossReason};
-use crate::record::BreakMark;
+use crate::record::PendingBreak;
 use crate::runtime::clock::ClockReading;
 use crate::types::holder::HolderId;
 
@@ -22,8 +22,8 @@ pub(super) struct Breaks {
 
 impl LeaseState {
     /// Ends the marked acquisitions under this session, before a renewal can move their deadline (hazard H48).
-    pub(crate) fn note_breaks(&self, marks: &[BreakMark]) {
-        for BreakMark { id, by, reason } in marks.iter().cloned() {
+    pub(crate) fn on_breaks_seen(&self, marks: &[PendingBreak]) {
+        for PendingBreak { id, by, reason } in marks.iter().cloned() {
             self.change_if_live(|facts, now| {
                 let (reason, breaks) =
                     (LossReason::Broken { by, reason }, facts.breaks.get_or_insert_default());
@@ -36,7 +36,7 @@ impl LeaseState {
     }
 
     /// Lets a later break of the entry `id` end this whole session.
-    pub(crate) fn end_with(&self, id: HolderId) {
+    pub(crate) fn end_if_broken(&self, id: HolderId) {
         self.change_if_live(|facts, _| facts.breaks.get_or_insert_default().sole = Some(id));
     }
 
@@ -55,7 +55,7 @@ impl LeaseState {
     }
 
     /// Notes that the holder has stopped. Returns whether the caller has to release a broken entry: once (hazard H47).
-    pub(crate) fn stop_broken(&self) -> bool {
+    pub(crate) fn acknowledge_break(&self) -> bool {
         self.is_broken()
             && !std::mem::replace(
                 &mut self.facts.lock().breaks.get_or_insert_default().stopped,

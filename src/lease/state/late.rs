@@ -86,7 +86,7 @@ impl LeaseState {
     pub(super) fn is_overdue_by(&self, facts: &LeaseFacts) -> bool {
         facts.late.is_some()
             && facts.phase.is_live()
-            && remaining(self.terms.ttl, self.sent(facts), self.clock.now()).is_zero()
+            && remaining(self.config.ttl, self.sent(facts), self.clock.now()).is_zero()
     }
 
     /// Visits this lease, and all that it rests on.

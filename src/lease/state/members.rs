@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use crate::lease::state::{LeasePhase, LeaseState};
-use crate::record::{Ended, SharedTenure};
+use crate::record::{EndReason, SharedHistoryEntry};
 use crate::runtime::clock::ClockReading;
 use crate::runtime::mutex::Mutex;
 
@@ -54,9 +54,9 @@ impl Members {
     }
 
     /// The hold before that of a member: if one did not end well, that one.
-    pub(super) fn previous(&self) -> Option<SharedTenure> {
+    pub(super) fn previous(&self) -> Option<SharedHistoryEntry> {
         let all = self.states().into_iter().filter_map(|state| state.previous());
-        all.max_by_key(|tenure| matches!(tenure.ended, Ended::Expired | Ended::Broken))
+        all.max_by_key(|tenure| matches!(tenure.ended, EndReason::Expired | EndReason::Broken))
     }
 
     /// Checks every member, and returns the reading from which the lease counts.
@@ -69,7 +69,7 @@ impl Members {
         let mut decisive = None;
         readings.clear();
         states.retain(|state| {
-            state.apply_clock();
+            state.refresh();
             let facts = state.facts.lock();
             if facts.phase.is_live() {
                 readings.push((now.since(facts.sent), facts.sent));

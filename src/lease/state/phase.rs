@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use crate::protocol::lock::Gone;
+use crate::protocol::lock::EntryLost;
 use crate::types::token::FencingToken;
 
 /// Why a lease was lost.
@@ -59,12 +59,12 @@ pub enum LossReason {
     SessionClosed,
     /// The library's task ended, which is a fault in this library or in the runtime.
     #[error("the task that renews it ended")]
-    KeeperStopped,
+    DriverStopped,
 }
 
 impl LossReason {
     /// The name in metrics and events, such as `taken_over`.
-    pub fn word(&self) -> &'static str {
+    pub fn as_str(&self) -> &'static str {
         match self {
             Self::Expired => "expired",
             Self::Unreachable { .. } => "unreachable",
@@ -77,7 +77,7 @@ impl LossReason {
             Self::NoProgress => "no_progress",
             Self::Cloned => "cloned",
             Self::SessionClosed => "session_closed",
-            Self::KeeperStopped => "keeper_stopped",
+            Self::DriverStopped => "keeper_stopped",
         }
     }
 }
@@ -86,14 +86,14 @@ fn after_colon(text: &Option<String>) -> String {
     text.as_ref().map(|text| format!(": {text}")).unwrap_or_default()
 }
 
-impl From<Gone> for LossReason {
-    fn from(gone: Gone) -> Self {
+impl From<EntryLost> for LossReason {
+    fn from(gone: EntryLost) -> Self {
         match gone {
             // This guard did not release the entry: it would have ended before.
-            Gone::Released | Gone::Finished => Self::TakenOver { by: None },
-            Gone::TakenOver(by) => Self::TakenOver { by },
-            Gone::Broken { by, reason } => Self::Broken { by, reason },
-            Gone::Cloned => Self::Cloned,
+            EntryLost::Released | EntryLost::Finished => Self::TakenOver { by: None },
+            EntryLost::TakenOver(by) => Self::TakenOver { by },
+            EntryLost::Broken { by, reason } => Self::Broken { by, reason },
+            EntryLost::Cloned => Self::Cloned,
         }
     }
 }
@@ -138,7 +138,7 @@ pub struct LeaseStatus {
     /// [`LockGuard::wanted_since`](crate::LockGuard::wanted_since).
     pub wanted_since: Option<SystemTime>,
     /// The error of the last renewal, as text; `None` after a success.
-    pub trouble: Option<String>,
+    pub last_error: Option<String>,
     /// Whether a renewal after this deadline still counts: see `LeaseWatch::allow_late_renewals`.
     #[doc(hidden)]
     pub renews_late: bool,

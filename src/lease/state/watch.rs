@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use futures::future::select_all;
 
-use crate::lease::guard::unheld;
+use crate::lease::guard::not_held_error;
 use crate::lease::state::{LeasePhase, LeaseState, LeaseStatus, LossReason};
 use crate::types::error::Error;
 
@@ -38,7 +38,7 @@ impl LeaseWatch {
 
     /// The present status.
     pub fn status(&self) -> LeaseStatus {
-        self.states().for_each(LeaseState::apply_clock);
+        self.states().for_each(LeaseState::refresh);
         self.last_status()
     }
 
@@ -70,7 +70,7 @@ impl LeaseWatch {
     }
 
     pub(crate) async fn ended(self) -> Error {
-        self.wait_for(|phase| (!phase.is_live()).then(|| unheld(phase))).await
+        self.wait_for(|phase| (!phase.is_live()).then(|| not_held_error(phase))).await
     }
 
     /// Waits until `wanted` accepts the phase.
@@ -110,7 +110,7 @@ impl LeaseWatch {
 impl LeaseState {
     pub(crate) fn watch(self: &Arc<Self>) -> LeaseWatch {
         let seen = self.seen();
-        self.apply_clock();
+        self.refresh();
         LeaseWatch { leases: vec![(Arc::clone(self), seen)] }
     }
 
@@ -135,7 +135,7 @@ impl LeaseState {
         // The changes of the session are counted before the clocks are applied. The state then includes
         // them, and a later change is reported again.
         let SeenChanges { session, .. } = self.seen();
-        self.apply_clock();
+        self.refresh();
         *seen = SeenChanges { own: self.facts.changes(), session };
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use futures::Stream;
 
-use crate::driver::{AcquireRequest, waiting_methods};
+use crate::driver::{LockTarget, waiting_methods};
 use crate::lease::guard::{LockGuard, ReleaseOutcome};
 use crate::lease::options::LockOptions;
 use crate::machine::Wait;
@@ -50,7 +50,7 @@ pub use crate::primitives::election::observe::Leader;
 /// ```
 #[derive(Clone)]
 pub struct Election {
-    target: AcquireRequest,
+    target: LockTarget,
     options: LockOptions,
     terms: Arc<ActiveTerms>,
 }
@@ -65,7 +65,7 @@ impl fmt::Debug for Election {
 }
 
 impl Election {
-    pub(crate) fn new(target: AcquireRequest) -> Self {
+    pub(crate) fn new(target: LockTarget) -> Self {
         // The payload of a former leader does not describe the next one.
         let payload = Payload::from_json_str("null").expect("null is a small JSON value");
         let options = LockOptions { payload: Some(payload), ..LockOptions::default() };

@@ -5,10 +5,10 @@ use std::time::SystemTime;
 
 use tokio::sync::mpsc;
 
-use crate::driver::AcquireRequest;
+use crate::driver::LockTarget;
 use crate::inspect::{LockInfo, LockState};
-use crate::lease::options::UNHURRIED;
-use crate::machine::{Known, Wait};
+use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
+use crate::machine::{Snapshot, Wait};
 use crate::primitives::outage::StoreOutage;
 use crate::record::Payload;
 use crate::runtime::backoff::{Backoff, POLLING};
@@ -34,10 +34,10 @@ pub struct Leader {
 
 impl Leader {
     /// The leader that the election's record shows.
-    pub(super) async fn of(target: &AcquireRequest, known: &Known) -> Result<Option<Self>> {
+    pub(super) async fn of(target: &LockTarget, known: &Snapshot) -> Result<Option<Self>> {
         let store = &target.client.store;
         let Some(record) = known.readable(&target.name)? else { return Ok(None) };
-        let now = store.time_for_free(known.store_now, UNHURRIED).await;
+        let now = store.time_without_request(known.store_time, DEFAULT_REQUEST_TIMEOUT).await;
         let info = LockInfo::judged(&target.name, record, known.last_modified, now, store);
         // A released entry can stay for its shortest hold.
         let holder = info.holders.into_iter().find(|holder| holder.released_at.is_none());
@@ -53,7 +53,7 @@ impl Leader {
 
 /// Sends each change of leader, and each new kind of error.
 pub(super) async fn send_changes(
-    target: AcquireRequest,
+    target: LockTarget,
     receiver: mpsc::Sender<Result<Option<Leader>>>,
 ) {
     let record = match target.record() {
@@ -62,9 +62,10 @@ pub(super) async fn send_changes(
     };
     let clock = &target.client.store.clock;
     let mut pauses = Backoff::new(POLLING, Arc::clone(&target.client.store.rng));
-    let (mut outage, mut known, mut last_sent) = (StoreOutage::default(), Known::default(), None);
+    let (mut outage, mut known, mut last_sent) =
+        (StoreOutage::default(), Snapshot::default(), None);
     loop {
-        let leader = match record.poll(&mut known, UNHURRIED).await {
+        let leader = match record.poll(&mut known, DEFAULT_REQUEST_TIMEOUT).await {
             Ok(()) => Leader::of(&target, &known).await,
             Err(error) => Err(error),
         };

@@ -20,10 +20,10 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 
 use crate::driver::client::Client;
-use crate::driver::session_handle::SessionCheckup;
-use crate::machine::Known;
+use crate::driver::sessions::SessionProbe;
+use crate::machine::Snapshot;
 use crate::primitives::shards::AT_ONCE;
-use crate::protocol::expiry::contender_wait;
+use crate::protocol::expiry::takeover_delay;
 use crate::record::Record;
 use crate::runtime::clock::BootTime;
 use crate::storage::{RecordStore, USUAL_REQUEST};
@@ -64,7 +64,7 @@ pub(super) struct Findings {
 
 /// A session that was open when it was read.
 struct OpenSession {
-    known: Known,
+    known: Snapshot,
     /// When it expires at the latest, unless its owner renews it.
     end: BootTime,
 }
@@ -85,7 +85,7 @@ impl MemberWatcher {
         silent: &[HolderId],
         now: BootTime,
     ) {
-        self.others.retain(|id, _| group.lease(*id).is_some());
+        self.others.retain(|id, _| group.entry(*id).is_some());
         for lease in group.holders.iter().filter(|lease| lease.id != own) {
             let Some(session) = lease.session else { continue };
             let member = self.others.entry(lease.id).or_insert(OtherMember {
@@ -207,7 +207,7 @@ impl MemberWatcher {
         // News from other members rewrite the session, so the stamp of the object may be later than the renewal.
         let renewed = seen.last_modified.map(|written| lease.stamp(written));
         let (at, time) =
-            seen.store_now.map_or((now.boot, now.wall), |store| (store.at, store.at_least));
+            seen.store_time.map_or((now.boot, now.wall), |store| (store.at, store.at_least));
         let age = renewed.map(|renewed| time.since(renewed)).unwrap_or_default();
         let due = at.plus(late.saturating_sub(age));
 
@@ -221,7 +221,7 @@ impl MemberWatcher {
         let has_age = renewed.is_some_and(|renewed| renewed <= time);
         let again = match (has_age && !self.distrusts_clock, is_silent) {
             (true, true) => {
-                let expiry = at.plus((contender_wait(lease.ttl) + margin).saturating_sub(age));
+                let expiry = at.plus((takeover_delay(lease.ttl) + margin).saturating_sub(age));
                 // Not at once, if the clocks disagree about the expiry.
                 expiry.max(now.boot.plus(interval / 10)).min(end)
             }
@@ -247,7 +247,7 @@ async fn check(
 ) -> Result<Option<OpenSession>> {
     let record = client.session_record(member.session)?;
     let checkup =
-        SessionCheckup { lock: group, ttl: member.ttl, store_clock: true, limit: USUAL_REQUEST };
+        SessionProbe { lock: group, ttl: member.ttl, store_clock: true, timeout: USUAL_REQUEST };
     let alive = checkup.run(&record, true).await?;
-    Ok(alive.map(|alive| OpenSession { known: record.known(), end: alive.until }))
+    Ok(alive.map(|alive| OpenSession { known: record.snapshot(), end: alive.until }))
 }

@@ -14,8 +14,8 @@ use futures::future::try_join_all;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::driver::client::Client;
-use crate::driver::session_handle::SessionHandle;
-use crate::lease::guard::{LockGuard, Order, ReleaseOutcome};
+use crate::driver::sessions::SessionHandle;
+use crate::lease::guard::{LeaseOp, LockGuard, ReleaseOutcome};
 use crate::lease::options::LockOptions;
 use crate::lease::state::LeaseWatch;
 use crate::primitives::methods::common_setters;
@@ -136,7 +136,7 @@ impl Shards {
             let members = record.holders.iter().filter_map(|lease| Some((lease, lease.session?)));
             let members = members.map(|(lease, session)| {
                 let (client, name) = (&client, session.to_string());
-                let shards = assignment.of(lease.id).into_keys().collect();
+                let shards = assignment.shards_of(lease.id).into_keys().collect();
                 async move {
                     let session = client.session_record(session)?.read_once().await?;
                     let open = session.readable(&name)?.filter(|record| !record.holders.is_empty());
@@ -218,7 +218,7 @@ impl ShardWorker {
     /// # Cancel safety
     /// Dropping the future does not stop the write.
     pub fn set_payload(&self, payload: Payload) -> impl Future<Output = Result<()>> + use<> {
-        self.session.guard.order(Order::Renew(Some(Box::new(payload))))
+        self.session.guard.execute(LeaseOp::Renew(Some(Box::new(payload))))
     }
 
     /// Revokes all shards, waits until their guards are dropped, and leaves the group.

@@ -8,21 +8,21 @@ use futures::StreamExt;
 use futures::stream;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::driver::AcquireRequest;
+use crate::driver::LockTarget;
 use crate::driver::client::Client;
-use crate::driver::session_handle::{SessionHandle, open_session};
-use crate::lease::guard::{Command, LockGuard, ReleaseOutcome, lost};
+use crate::driver::sessions::{SessionHandle, open_session};
+use crate::lease::guard::{GuardCommand, LockGuard, ReleaseOutcome, lost};
 use crate::lease::options::{LeaseConfig, until_renewal};
 use crate::lease::state::{LeaseState, LossReason};
-use crate::machine::{Edit, Wait};
+use crate::machine::{Update, Wait};
 use crate::primitives::semaphore::Semaphore;
 use crate::primitives::shards::liveness::{Findings, MemberWatcher};
 use crate::primitives::shards::writer::{ShardWriter, WorkerCommand};
 use crate::primitives::shards::{AT_ONCE, Shard, ShardWorker, Shards};
 use crate::protocol::expiry::session;
 use crate::protocol::lock::{OwnEntry, confirm};
-use crate::protocol::shards::{Assignment, MAX_SHARDS, OwnPart, assign};
-use crate::record::{Ended, Kind, MAX_PERMITS, Record};
+use crate::protocol::shards::{Assignment, MAX_SHARDS, MemberChanges, assign};
+use crate::record::{EndReason, Kind, MAX_PERMITS, Record};
 use crate::runtime::clock::{BootTime, timeout};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
@@ -93,7 +93,7 @@ impl WorkerTask {
         let (joined, first) = oneshot::channel();
         group.client.spawn(task.run(received, joined));
         let worker = ShardWorker { shards, commands, session, changed };
-        first.await.unwrap_or_else(|_| Err(lost(&LossReason::KeeperStopped)))?;
+        first.await.unwrap_or_else(|_| Err(lost(&LossReason::DriverStopped)))?;
         Ok(worker)
     }
 
@@ -103,7 +103,7 @@ impl WorkerTask {
         joined: oneshot::Sender<Result<()>>,
     ) {
         let clock = Arc::clone(&self.client.store.clock);
-        self.session.state.end_with(self.member());
+        self.session.state.end_if_broken(self.member());
         let first = async {
             self.membership.check()?;
             self.update(false).await
@@ -135,7 +135,7 @@ impl WorkerTask {
             }
             for command in batch.drain(..) {
                 match command {
-                    WorkerCommand::OfGuard(shard, guard, Command::Exit(_, done)) => {
+                    WorkerCommand::OfGuard(shard, guard, GuardCommand::Release(_, done)) => {
                         if self.has(shard, guard) {
                             self.held.remove(&shard);
                             self.finished.insert(shard, done);
@@ -144,7 +144,7 @@ impl WorkerTask {
                             let _ = done.send(Ok(ReleaseOutcome::AlreadyLost(reason)));
                         }
                     }
-                    WorkerCommand::OfGuard(shard, guard, Command::Order(_, done)) => {
+                    WorkerCommand::OfGuard(shard, guard, GuardCommand::Op(_, done)) => {
                         unconfirmed.push((shard, guard, done));
                     }
                     WorkerCommand::Leave { done } => {
@@ -175,9 +175,9 @@ impl WorkerTask {
         self.changes = watch::Sender::default();
         self.held.values_mut().for_each(|shard| shard.revoked = watch::Sender::default());
         while self.session.state.is_broken() && !self.held.is_empty() {
-            let rest = self.session.state.last_write().since(clock.now().boot);
+            let rest = self.session.state.write_deadline().since(clock.now().boot);
             match timeout(&*clock, rest, commands.recv()).await {
-                Ok(Some(WorkerCommand::OfGuard(_, guard, Command::Exit(..)))) => {
+                Ok(Some(WorkerCommand::OfGuard(_, guard, GuardCommand::Release(..)))) => {
                     self.held.retain(|_, shard| shard.state.id != guard)
                 }
                 Ok(Some(WorkerCommand::Leave { done })) => left = left.or(done),
@@ -216,7 +216,7 @@ impl WorkerTask {
         if !is_due && !is_notified && !has_news && self.finished.is_empty() {
             return Ok(());
         }
-        let ended = dead.into_iter().map(|member| (member, Ended::Expired)).collect();
+        let ended = dead.into_iter().map(|member| (member, EndReason::Expired)).collect();
         self.rebalance(leaving, ended, silent).await?;
         self.hand_out(leaving);
         self.next_read = self.client.store.clock.now().boot.plus(self.until_read());
@@ -242,7 +242,11 @@ impl WorkerTask {
 
     /// Reads the group's record if it has changed. The worker ends if it has no entry there.
     async fn read(&mut self) -> Result<()> {
-        let edit = Edit { existed: true, request: self.config.request_timeout, ..Edit::UNHURRIED };
+        let edit = Update {
+            expect_present: true,
+            request_timeout: self.config.request_timeout,
+            ..Update::DEFAULT
+        };
         let known = self.client.record(Kind::Semaphore, self.membership.name())?.read(edit).await?;
         let found = known.readable(self.membership.name())?;
         if let Err(reason) = with_member(found, self.membership.id()) {
@@ -273,16 +277,16 @@ impl WorkerTask {
     async fn rebalance(
         &mut self,
         leaves: bool,
-        ended: BTreeMap<HolderId, Ended>,
+        ended: BTreeMap<HolderId, EndReason>,
         silent: Vec<HolderId>,
     ) -> Result<()> {
         self.read().await?;
         let (name, count, member) = (self.membership.name().to_owned(), self.count, self.member());
         let target = self.client.target(Kind::Semaphore, name.clone());
         let finished = self.finished.keys().copied().collect();
-        let removes_dead = ended.values().any(|how| *how == Ended::Expired);
+        let removes_dead = ended.values().any(|how| *how == EndReason::Expired);
         let decide = move |found: Option<&Record>, now| {
-            let own = OwnPart { member, finished: &finished, leaves, silent: &silent };
+            let own = MemberChanges { member, finished: &finished, leaves, silent: &silent };
             let record = match found {
                 Some(record) if ended.contains_key(&member) => record,
                 _ => with_member(found, member).map_err(|reason| lost(&reason))?,
@@ -306,7 +310,12 @@ impl WorkerTask {
         if decide(self.group.as_ref(), store.clock.now().wall)?.is_some() {
             let was_calm = self.assignment.silent.is_empty();
             let total = self.config.ttl / 3;
-            let edit = Edit { reads_first: false, existed: true, total, ..Edit::UNHURRIED };
+            let edit = Update {
+                needs_fresh_read: false,
+                expect_present: true,
+                total_timeout: total,
+                ..Update::DEFAULT
+            };
             match target.rewrite(edit, decide).await? {
                 Some(written) => self.note(Some(written)),
                 None => self.read().await?,
@@ -342,7 +351,7 @@ impl WorkerTask {
 
     /// Hands out new shards, and revokes those that other members should get.
     fn hand_out(&mut self, leaving: bool) {
-        let own = self.assignment.of(self.member());
+        let own = self.assignment.shards_of(self.member());
         self.held.retain(|number, shard| {
             let is_own = own.contains_key(number);
             if !is_own {
@@ -393,7 +402,7 @@ impl WorkerTask {
     async fn confirm(&mut self, guards: Vec<(u32, HolderId, oneshot::Sender<Result<()>>)>) {
         let confirmed = self.confirm_worker().await;
         for (shard, guard, done) in guards {
-            let is_own = self.assignment.of(self.member()).contains_key(&shard);
+            let is_own = self.assignment.shards_of(self.member()).contains_key(&shard);
             let _ = done.send(match &confirmed {
                 Ok(()) if is_own && self.has(shard, guard) => Ok(()),
                 Ok(()) => Err(lost(&LossReason::TakenOver { by: None })),
@@ -411,10 +420,10 @@ impl WorkerTask {
 
     /// Leaves the group, and gives its shards to the others.
     async fn end(mut self, left: Option<oneshot::Sender<Result<()>>>) {
-        let ended = BTreeMap::from([(self.member(), Ended::Released)]);
+        let ended = BTreeMap::from([(self.member(), EndReason::Released)]);
         // The write below removes the member, which is no loss. Only that write may remove a broken one.
         let _ = self.membership.state.begin_release();
-        self.membership.state.stop_broken();
+        self.membership.state.acknowledge_break();
         let may_write = self.session.state.is_held() || self.session.state.is_broken();
         let departed = if may_write && self.held.is_empty() {
             self.rebalance(true, ended, Vec::new()).await
@@ -432,14 +441,14 @@ impl WorkerTask {
 /// The group's record, or why it has no entry of `member` any more.
 fn with_member(found: Option<&Record>, member: HolderId) -> Result<&Record, LossReason> {
     let record = found.ok_or(LossReason::RecordDeleted)?;
-    confirm(record, OwnEntry::on_record(record, member))?;
+    confirm(record, OwnEntry::from_record(record, member))?;
     Ok(record)
 }
 
 /// Tells the owner of a session to read the group's record. Nothing depends on it: every member also reads by itself.
-async fn notify(session: AcquireRequest) {
-    let written = session.rewrite(Edit::UNHURRIED, |found, now| {
-        Ok(found.and_then(|found| session::notify(found, now)))
+async fn notify(session: LockTarget) {
+    let written = session.rewrite(Update::DEFAULT, |found, now| {
+        Ok(found.and_then(|found| session::nudge(found, now)))
     });
     if let Err(error) = written.await {
         tracing::debug!(session = %session.name, %error, "a member was not notified");

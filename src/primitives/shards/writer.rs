@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot};
 
-use crate::lease::guard::{Command, LeaseWriter, Order};
+use crate::lease::guard::{GuardCommand, LeaseBackend, LeaseOp};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
 
 pub(super) enum WorkerCommand {
     /// The guard with this id has ended, or asks whether it still has this shard.
-    OfGuard(u32, HolderId, Command),
+    OfGuard(u32, HolderId, GuardCommand),
     /// The worker leaves, and answers when that is on record.
     Leave { done: Option<oneshot::Sender<Result<()>>> },
 }
@@ -23,13 +23,13 @@ pub(super) struct ShardWriter {
     pub(super) commands: mpsc::UnboundedSender<WorkerCommand>,
 }
 
-impl LeaseWriter for ShardWriter {
-    fn submit(self: Arc<Self>, command: Command, _here: bool) {
+impl LeaseBackend for ShardWriter {
+    fn submit(self: Arc<Self>, command: GuardCommand, _here: bool) {
         match command {
-            Command::Exit(..) | Command::Order(Order::Confirm, _) => {
+            GuardCommand::Release(..) | GuardCommand::Op(LeaseOp::Confirm, _) => {
                 let _ = self.commands.send(WorkerCommand::OfGuard(self.shard, self.guard, command));
             }
-            Command::Order(_, done) => {
+            GuardCommand::Op(_, done) => {
                 let message = "a shard is renewed with its worker, and has no payload of its own";
                 let _ = done.send(Err(Error::new(ErrorKind::InvalidOptions, message)));
             }

@@ -68,7 +68,7 @@ impl HandoffBatch {
     }
 
     /// Decides for a lease that has a waiter in this process.
-    pub fn next(&mut self, now: BootTime) -> HandoffDecision {
+    pub fn advance(&mut self, now: BootTime) -> HandoffDecision {
         let (shortest, longest) = BATCH_TIME;
         let lasts = self.round_trip.saturating_mul(6).clamp(shortest, longest);
         let over = now.since(self.started) >= lasts;
@@ -101,7 +101,7 @@ impl HandoffBatch {
     }
 
     /// Notes an acknowledged write of the lease, after which the record's counter is `reserved`.
-    pub fn has_reserved(&mut self, reserved: FencingToken, contested: bool) {
+    pub fn on_tokens_reserved(&mut self, reserved: FencingToken, contested: bool) {
         self.reserved = self.reserved.max(reserved);
         self.exhausted = self.reserved <= self.last_token;
         self.contested = contested;
@@ -122,22 +122,22 @@ mod tests {
     #[test]
     fn reserved_tokens_are_used_once_and_in_order() {
         let mut batch = batch(3);
-        let handed: Vec<_> = (0..4).map(|_| batch.next(START)).collect();
+        let handed: Vec<_> = (0..4).map(|_| batch.advance(START)).collect();
         let over = |value| HandoffDecision::HandOff(token(value));
         assert_eq!(handed, [over(11), over(12), over(13), HandoffDecision::Reserve(64)]);
-        batch.has_reserved(token(77), false);
-        assert_eq!(batch.next(START), over(14));
+        batch.on_tokens_reserved(token(77), false);
+        assert_eq!(batch.advance(START), over(14));
         // A late response reports fewer tokens than are known.
-        batch.has_reserved(token(13), false);
-        assert_eq!(batch.next(START), over(15));
+        batch.on_tokens_reserved(token(13), false);
+        assert_eq!(batch.advance(START), over(15));
     }
 
     #[test]
     fn lease_is_released_when_no_tokens_are_left() {
         let mut batch = batch(0);
-        assert_eq!(batch.next(START), HandoffDecision::Reserve(64));
-        batch.has_reserved(token(10), false);
-        assert_eq!(batch.next(START), HandoffDecision::Release);
+        assert_eq!(batch.advance(START), HandoffDecision::Reserve(64));
+        batch.on_tokens_reserved(token(10), false);
+        assert_eq!(batch.advance(START), HandoffDecision::Release);
     }
 
     #[test]
@@ -146,7 +146,7 @@ mod tests {
         assert_eq!(batch.to_reserve(), 64);
         for (handed, reserved) in [(100, 400), (70_000, 1 << 16)] {
             while batch.handoffs < handed {
-                assert!(matches!(batch.next(START), HandoffDecision::HandOff(_)));
+                assert!(matches!(batch.advance(START), HandoffDecision::HandOff(_)));
             }
             assert_eq!(batch.to_reserve(), reserved);
         }
@@ -161,9 +161,9 @@ mod tests {
             let mut batch = HandoffBatch::new(token(10), token(99), false, START, round_trip);
             assert_eq!(batch.to_reserve(), reserves);
             let early = START.plus(Duration::from_millis(lasts - 1));
-            assert_eq!(batch.next(early), HandoffDecision::HandOff(token(11)));
+            assert_eq!(batch.advance(early), HandoffDecision::HandOff(token(11)));
             assert_eq!(
-                batch.next(START.plus(Duration::from_millis(lasts))),
+                batch.advance(START.plus(Duration::from_millis(lasts))),
                 HandoffDecision::Release
             );
         }
@@ -174,14 +174,14 @@ mod tests {
         let mut alone = batch(10_000);
         let early = START.plus(BATCH_TIME.0 - Duration::from_nanos(1));
         for _ in 0..5_000 {
-            assert!(matches!(alone.next(early), HandoffDecision::HandOff(_)));
+            assert!(matches!(alone.advance(early), HandoffDecision::HandOff(_)));
         }
-        assert_eq!(alone.next(START.plus(BATCH_TIME.0)), HandoffDecision::Release);
+        assert_eq!(alone.advance(START.plus(BATCH_TIME.0)), HandoffDecision::Release);
         let mut contested = batch(10_000);
-        contested.has_reserved(token(0), true);
+        contested.on_tokens_reserved(token(0), true);
         for _ in 0..MAX_CONTESTED_HANDOFFS {
-            assert!(matches!(contested.next(early), HandoffDecision::HandOff(_)));
+            assert!(matches!(contested.advance(early), HandoffDecision::HandOff(_)));
         }
-        assert_eq!(contested.next(early), HandoffDecision::Release);
+        assert_eq!(contested.advance(early), HandoffDecision::Release);
     }
 }

@@ -14,9 +14,10 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::protocol::expiry::{Evidence, LeaseVerdict, Rule, SessionStatus, judge};
+use crate::protocol::expiry::{Evidence, Expiry, ExpiryRule, SessionStatus, check_expiry};
 use crate::record::{
-    Ended, Kind, Lease, MAX_HISTORY, MAX_HOLDERS, MAX_WAITERS, Mode, Record, Ticket, hold_times,
+    EndReason, HolderEntry, Kind, MAX_HISTORY, MAX_HOLDERS, MAX_WAITERS, Mode, Record, Ticket,
+    hold_times,
 };
 use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, WallTime};
@@ -24,7 +25,7 @@ use crate::types::token::FencingToken;
 
 /// The share of a lock that a contender wants, and how it waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Share {
+pub struct Access {
     /// The mode of the lease.
     pub mode: Mode,
     /// The number of permits of a semaphore. Otherwise 1.
@@ -37,9 +38,9 @@ pub struct Share {
     pub queue: bool,
 }
 
-impl Share {
+impl Access {
     /// The whole lock, under a lease of its own, without a ticket.
-    pub const ALONE: Self =
+    pub const EXCLUSIVE: Self =
         Self { mode: Mode::Exclusive, permits: 1, limit: 1, session: None, queue: false };
 }
 
@@ -49,7 +50,7 @@ pub(super) enum Admission<'a> {
     Open {
         record: Record,
         /// The rule by which a former holder's lease has expired, if there was one.
-        takeover: Option<Rule>,
+        takeover: Option<ExpiryRule>,
     },
     /// Another process holds the lock or waits for it. Without a renewal, that ends at `until`. The record
     /// has no entries that have certainly ended.
@@ -63,7 +64,7 @@ pub(super) fn admit<'a>(
     found: &'a Record,
     evidence: &Evidence<'_>,
     id: HolderId,
-    want: &Share,
+    want: &Access,
 ) -> Result<Admission<'a>, HolderId> {
     let mut record = Cow::Borrowed(found);
     let own = record.waiters.iter().position(|ticket| ticket.id == id);
@@ -83,10 +84,10 @@ pub(super) fn admit<'a>(
     }
     let (mut takeover, mut until, mut gone) = (None, None, Vec::new());
     for lease in &record.holders {
-        let mut alive = match lease.own_ttl().map(|_| judge(lease, evidence)) {
+        let mut alive = match lease.own_ttl().map(|_| check_expiry(lease, evidence)) {
             None => Some(BootTime::new(Duration::MAX)),
-            Some(LeaseVerdict::AliveUntil(end)) => Some(end),
-            Some(LeaseVerdict::Expired(rule)) => {
+            Some(Expiry::AliveUntil(end)) => Some(end),
+            Some(Expiry::Expired(rule)) => {
                 takeover = Some(rule);
                 None
             }
@@ -100,8 +101,8 @@ pub(super) fn admit<'a>(
         }
     }
     if !gone.is_empty() {
-        let ended = |lease: &Lease| gone.contains(&lease.id).then(|| end_reason(lease));
-        record.to_mut().retire(ended, evidence.now.wall);
+        let ended = |lease: &HolderEntry| gone.contains(&lease.id).then(|| end_reason(lease));
+        record.to_mut().push_history(ended, evidence.now.wall);
     }
     if record.has_room(want.mode, want.permits) {
         return Ok(Admission::Open { record: record.into_owned(), takeover });
@@ -118,7 +119,7 @@ fn advance<'a>(
     evidence: &Evidence<'_>,
 ) -> Result<Admission<'a>, HolderId> {
     let has_ended = match &record.holders[..] {
-        [lease] if matches!(judge(lease, evidence), LeaseVerdict::Expired(_)) => {
+        [lease] if matches!(check_expiry(lease, evidence), Expiry::Expired(_)) => {
             match lease.session.filter(|_| lease.own_ttl().is_none()) {
                 Some(session) => alive_until(session, evidence)?.is_none(),
                 None => true,
@@ -130,7 +131,7 @@ fn advance<'a>(
         return Ok(Admission::Closed { record, until });
     }
     let mut record = record.into_owned();
-    record.retire(|lease| Some(end_reason(lease)), evidence.now.wall);
+    record.push_history(|lease| Some(end_reason(lease)), evidence.now.wall);
     grant_waiters(&mut record, evidence.now.wall);
     Ok(Admission::Advanced(record))
 }
@@ -139,8 +140,8 @@ fn advance<'a>(
 fn alive_until(session: HolderId, evidence: &Evidence<'_>) -> Result<Option<BootTime>, HolderId> {
     match evidence.sessions.get(&session).copied() {
         Some(SessionStatus::Ended) => Ok(None),
-        Some(SessionStatus::Open(LeaseVerdict::AliveUntil(end))) => Ok(Some(end)),
-        Some(SessionStatus::Open(LeaseVerdict::Expired(_))) | None => Err(session),
+        Some(SessionStatus::Open(Expiry::AliveUntil(end))) => Ok(Some(end)),
+        Some(SessionStatus::Open(Expiry::Expired(_))) | None => Err(session),
     }
 }
 
@@ -172,8 +173,8 @@ impl ListedTickets {
         }
         for ticket in &self.tickets {
             let id = ticket.id;
-            let known = record.lease(id).is_some() || record.ticket(id).is_some();
-            if !known && record.tenure(id).is_none() && record.waiters.len() < MAX_WAITERS {
+            let known = record.entry(id).is_some() || record.ticket(id).is_some();
+            if !known && record.history_entry(id).is_none() && record.waiters.len() < MAX_WAITERS {
                 record.waiters.push(ticket.clone());
             }
         }
@@ -184,16 +185,16 @@ impl ListedTickets {
 /// The acquisitions that a waiter has seen on record. A late copy or an old listing can show their ticket
 /// objects after the history has forgotten them (hazard H46).
 #[derive(Clone, Debug, Default)]
-pub struct SeenTurns {
+pub struct SeenIds {
     /// It knows no turns with smaller tokens.
     from: Option<FencingToken>,
     ids: BTreeSet<HolderId>,
 }
 
-impl SeenTurns {
+impl SeenIds {
     const CAPACITY: usize = 4096;
 
-    pub(crate) fn note(&mut self, record: &Record) {
+    pub(crate) fn observe(&mut self, record: &Record) {
         if self.ids.is_empty() || self.ids.len() > Self::CAPACITY {
             let oldest =
                 record.recent_history().first().filter(|_| record.history.len() == MAX_HISTORY);
@@ -239,15 +240,15 @@ impl Record {
 }
 
 /// The end of an entry that has expired. If it only stayed for its minimum hold time, it was released.
-fn end_reason(lease: &Lease) -> Ended {
-    if lease.released_at.is_some() { Ended::Released } else { Ended::Expired }
+fn end_reason(lease: &HolderEntry) -> EndReason {
+    if lease.released_at.is_some() { EndReason::Released } else { EndReason::Expired }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::protocol::expiry::Sessions;
-    use crate::protocol::lock::{Acquire, AcquireDecision, acquire, remove, resize};
+    use crate::protocol::lock::{AcquireDecision, AcquireParams, acquire, remove, resize};
     use crate::protocol::testing::{NOW, TTL, acquired, decide_after, id, intent, released};
     use crate::types::holder::Owner;
 
@@ -258,16 +259,16 @@ mod tests {
         HolderId::from_random(1_000 + number)
     }
 
-    fn shared(number: u128, permits: u32, limit: u32) -> (u128, Share) {
+    fn shared(number: u128, permits: u32, limit: u32) -> (u128, Access) {
         let session = Some(session(number));
-        (number, Share { mode: Mode::Shared, permits, limit, session, queue: true })
+        (number, Access { mode: Mode::Shared, permits, limit, session, queue: true })
     }
 
     /// Decides with these sessions ended, and all others open.
-    fn decide(found: &Record, (number, want): (u128, Share), ended: &[u128]) -> AcquireDecision {
+    fn decide(found: &Record, (number, want): (u128, Access), ended: &[u128]) -> AcquireDecision {
         let status = |number: u128| match ended.contains(&number) {
             true => SessionStatus::Ended,
-            false => SessionStatus::Open(LeaseVerdict::AliveUntil(SOON)),
+            false => SessionStatus::Open(Expiry::AliveUntil(SOON)),
         };
         let sessions = (0..200).map(|number| (session(number), status(number))).collect();
         decide_knowing(found, (number, want), &sessions)
@@ -275,18 +276,18 @@ mod tests {
 
     fn decide_knowing(
         found: &Record,
-        (number, want): (u128, Share),
+        (number, want): (u128, Access),
         sessions: &Sessions,
     ) -> AcquireDecision {
         decide_after(Some(found), Duration::ZERO, |record, evidence| {
             let evidence = Evidence { sessions, ..evidence.clone() };
-            let intent = Acquire { want, ..intent(found.kind, number, 0) };
+            let intent = AcquireParams { access: want, ..intent(found.kind, number, 0) };
             acquire(record, &evidence, &intent)
         })
     }
 
     /// A record for which these contenders have asked in this order. All of them are alive.
-    fn asked(kind: Kind, limit: u32, all: &[(u128, Share)]) -> Record {
+    fn asked(kind: Kind, limit: u32, all: &[(u128, Access)]) -> Record {
         let mut record = Record::free(kind, limit, FencingToken::ZERO);
         for who in all {
             record = match decide(&record, *who, &[]) {
@@ -331,8 +332,8 @@ mod tests {
         ListedTickets { sent: NOW.boot, tickets: numbers.into_iter().map(ticket).collect() }
     }
 
-    fn alone(number: u128) -> (u128, Share) {
-        (number, Share { session: Some(session(number)), queue: true, ..Share::ALONE })
+    fn alone(number: u128) -> (u128, Access) {
+        (number, Access { session: Some(session(number)), queue: true, ..Access::EXCLUSIVE })
     }
 
     #[test]
@@ -348,7 +349,7 @@ mod tests {
     #[test]
     fn waiter_behind_brief_holders_gets_a_first_lease() {
         let held = released(&asked(Kind::Lock, 1, &[alone(0), alone(1), alone(2)]), 0);
-        assert_eq!(released(&held, 1).holders[0].first_ttl, Some(Duration::from_secs(3)));
+        assert_eq!(released(&held, 1).holders[0].provisional_ttl, Some(Duration::from_secs(3)));
     }
 
     #[test]
@@ -383,7 +384,7 @@ mod tests {
         let full = full_queue();
         assert_eq!(full.waiters.len(), MAX_WAITERS);
         let late = shared(100, 1, 1);
-        assert_eq!(decide(&full, late, &[]), AcquireDecision::HeldUntil(SOON));
+        assert_eq!(decide(&full, late, &[]), AcquireDecision::BusyUntil(SOON));
         // The holder has left and the first waiter has entered, so there is one place at the end.
         let moved = released(&full, 0);
         assert_eq!(holders(&moved), ids([1]));
@@ -410,9 +411,9 @@ mod tests {
             decide_knowing(&record, last, &sessions.collect())
         };
         assert_eq!(ask(&[]), AcquireDecision::CheckSession(session(2)));
-        let alive = SessionStatus::Open(LeaseVerdict::AliveUntil(SOON));
-        assert_eq!(ask(&[(2, alive)]), AcquireDecision::HeldUntil(SOON));
-        let run_out = SessionStatus::Open(LeaseVerdict::Expired(Rule::Observation));
+        let alive = SessionStatus::Open(Expiry::AliveUntil(SOON));
+        assert_eq!(ask(&[(2, alive)]), AcquireDecision::BusyUntil(SOON));
+        let run_out = SessionStatus::Open(Expiry::Expired(ExpiryRule::Observation));
         assert_eq!(ask(&[(2, run_out)]), AcquireDecision::CheckSession(session(2)));
         let ended = |of| (of, SessionStatus::Ended);
         assert_eq!(ask(&[ended(2)]), AcquireDecision::CheckSession(session(1)));
@@ -425,15 +426,15 @@ mod tests {
     fn later_waiter_ends_the_holder_if_the_first_ticket_may_have_no_call() {
         let all = [0, 1, 2].map(alone);
         let mut record = asked(Kind::Lock, 1, &all);
-        let alive = SessionStatus::Open(LeaseVerdict::AliveUntil(SOON));
+        let alive = SessionStatus::Open(Expiry::AliveUntil(SOON));
         let decide = |record: &Record, holder, watched| {
             let sessions = &[(session(0), holder), (session(1), alive)].into_iter().collect();
-            let intent = Acquire { want: all[2].1, ..intent(Kind::Lock, 2, 0) };
+            let intent = AcquireParams { access: all[2].1, ..intent(Kind::Lock, 2, 0) };
             decide_after(Some(record), watched, |record, evidence| {
                 acquire(record, &Evidence { sessions, ..evidence.clone() }, &intent)
             })
         };
-        let waits = AcquireDecision::HeldUntil(SOON);
+        let waits = AcquireDecision::BusyUntil(SOON);
         assert_eq!(decide(&record, SessionStatus::Ended, TTL * 2), waits);
         record.waiters[0].earliest_token = Some(record.token);
         assert_eq!(decide(&record, SessionStatus::Ended, TTL), waits);
@@ -497,7 +498,7 @@ mod tests {
         assert_eq!((holders(&record), waiters(&record)), (ids([]), ids([1, 2])));
         // The waiter learns of the new limit and gives up, which lets in the next one.
         assert_eq!(decide(&record, all[1], &[]), AcquireDecision::LimitMismatch(1));
-        let record = remove(&record, id(1), Ended::Abandoned, NOW.wall);
+        let record = remove(&record, id(1), EndReason::Abandoned, NOW.wall);
         assert_eq!((holders(&record), waiters(&record)), (ids([2]), ids([])));
     }
 
@@ -505,9 +506,9 @@ mod tests {
     fn request_above_the_limit_waits_without_an_end() {
         let record = asked(Kind::Semaphore, 2, &[]);
         let (number, want) = shared(0, 3, 2);
-        let want = Share { queue: false, ..want };
+        let want = Access { queue: false, ..want };
         let never = BootTime::new(Duration::MAX);
-        assert_eq!(decide(&record, (number, want), &[]), AcquireDecision::HeldUntil(never));
+        assert_eq!(decide(&record, (number, want), &[]), AcquireDecision::BusyUntil(never));
     }
 
     #[test]
@@ -515,12 +516,12 @@ mod tests {
         let record = asked(Kind::Semaphore, 2, &[shared(0, 1, 2), shared(1, 1, 2)]);
         let later = SOON.plus(TTL);
         for ends in [[SOON, later], [later, SOON]] {
-            let ends = ends.map(|end| SessionStatus::Open(LeaseVerdict::AliveUntil(end)));
+            let ends = ends.map(|end| SessionStatus::Open(Expiry::AliveUntil(end)));
             let sessions = [(session(0), ends[0]), (session(1), ends[1])].into_iter().collect();
             let (number, want) = shared(2, 1, 2);
-            let want = Share { queue: false, ..want };
+            let want = Access { queue: false, ..want };
             let decision = decide_knowing(&record, (number, want), &sessions);
-            assert_eq!(decision, AcquireDecision::HeldUntil(SOON));
+            assert_eq!(decision, AcquireDecision::BusyUntil(SOON));
         }
     }
 

@@ -8,7 +8,7 @@
 //! member that is free, or whose lease has expired by the usual rules.
 
 use crate::protocol::expiry::Evidence;
-use crate::protocol::lock::{Acquire, AcquireDecision, acquire};
+use crate::protocol::lock::{AcquireDecision, AcquireParams, acquire};
 use crate::record::Record;
 use crate::types::token::FencingToken;
 
@@ -25,13 +25,13 @@ pub fn is_vote(record: &Record, proposed: FencingToken) -> bool {
 pub fn join(
     found: Option<&Record>,
     evidence: &Evidence<'_>,
-    intent: &Acquire,
+    intent: &AcquireParams,
     token: FencingToken,
 ) -> AcquireDecision {
     let mut decision = acquire(found, evidence, intent);
     if let AcquireDecision::Write { record, .. } = &mut decision {
         let issued = found.map_or(FencingToken::ZERO, |found| found.token);
-        record.token = issued.max(intent.above).max(token);
+        record.token = issued.max(intent.token_floor).max(token);
         for lease in record.holders.iter_mut().filter(|lease| lease.id == intent.id) {
             lease.token = token;
         }
@@ -44,16 +44,16 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::protocol::expiry::{Rule, contender_wait};
+    use crate::protocol::expiry::{ExpiryRule, takeover_delay};
     use crate::protocol::lock::remove;
     use crate::protocol::testing::{self, NOW, TTL, acquired, decide_after, id, released, token};
-    use crate::record::{Ended, Kind};
+    use crate::record::{EndReason, Kind};
 
-    fn intent(number: u128, above: u64) -> Acquire {
+    fn intent(number: u128, above: u64) -> AcquireParams {
         testing::intent(Kind::Lock, number, above)
     }
 
-    fn joined(found: Option<&Record>, intent: &Acquire, with: u64) -> AcquireDecision {
+    fn joined(found: Option<&Record>, intent: &AcquireParams, with: u64) -> AcquireDecision {
         decide_after(found, Duration::ZERO, |found, evidence| {
             join(found, evidence, intent, token(with))
         })
@@ -84,7 +84,7 @@ mod tests {
     fn member_issues_a_proposed_token_once() {
         // Both contenders have proposed 101. The first one was undone.
         let first = voted(Some(&free(7)), 1, 100);
-        let undone = remove(&first, id(1), Ended::Abandoned, NOW.wall);
+        let undone = remove(&first, id(1), EndReason::Abandoned, NOW.wall);
         for found in [&undone, &released(&first, 1)] {
             assert_eq!(found.token, token(101));
             assert!(!is_vote(&voted(Some(found), 2, 100), token(100)));
@@ -127,14 +127,14 @@ mod tests {
     #[test]
     fn join_waits_for_another_holders_lease_to_expire() {
         let held = voted(Some(&free(7)), 2, 100);
-        let end = NOW.boot.plus(contender_wait(TTL));
+        let end = NOW.boot.plus(takeover_delay(TTL));
         let ours = intent(1, 0);
-        assert_eq!(joined(Some(&held), &ours, 50), AcquireDecision::HeldUntil(end));
-        let decision = decide_after(Some(&held), contender_wait(TTL), |found, evidence| {
+        assert_eq!(joined(Some(&held), &ours, 50), AcquireDecision::BusyUntil(end));
+        let decision = decide_after(Some(&held), takeover_delay(TTL), |found, evidence| {
             join(found, evidence, &ours, token(50))
         });
         let AcquireDecision::Write { record, takeover } = decision else { panic!("expired") };
-        assert_eq!(takeover, Some(Rule::Observation));
+        assert_eq!(takeover, Some(ExpiryRule::Observation));
         assert_eq!((record.token, record.holders[0].token), (token(101), token(50)));
         assert_eq!(record.holders.len(), 1);
     }

@@ -10,7 +10,7 @@ pub mod session;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::record::{Done, Lease, Record};
+use crate::record::{HolderEntry, OnceResult, Record};
 use crate::types::holder::{HolderId, Identity};
 use crate::types::time::{BootTime, ClockReading, WallTime};
 use crate::types::token::FencingToken;
@@ -27,7 +27,7 @@ pub(crate) fn until_first_renewal(ttl: Duration) -> Duration {
 
 /// How long a contender waits before it takes over a lease of `ttl`, counted from the receipt of the first
 /// read that showed the lease.
-pub fn contender_wait(ttl: Duration) -> Duration {
+pub fn takeover_delay(ttl: Duration) -> Duration {
     ttl + ttl / 50 + Duration::from_millis(50)
 }
 
@@ -47,19 +47,19 @@ pub struct Observations(Vec<(EntryVersion, BootTime)>);
 /// The id, the token and the renewals of an entry.
 type EntryVersion = (HolderId, FencingToken, u64);
 
-fn version_of(lease: &Lease) -> EntryVersion {
+fn version_of(lease: &HolderEntry) -> EntryVersion {
     (lease.id, lease.token, lease.renewals)
 }
 
 impl Observations {
     /// Notes a record that was received at `received`.
-    pub fn note(&mut self, record: &Record, received: BootTime) {
+    pub fn observe(&mut self, record: &Record, received: BootTime) {
         let seen = |lease| (version_of(lease), self.since(lease).unwrap_or(received));
         self.0 = record.holders.iter().map(seen).collect();
     }
 
     /// Since when this entry was seen unchanged. `None` if it was not seen.
-    pub fn since(&self, lease: &Lease) -> Option<BootTime> {
+    pub fn since(&self, lease: &HolderEntry) -> Option<BootTime> {
         self.0.iter().find(|(seen, _)| *seen == version_of(lease)).map(|(_, since)| *since)
     }
 }
@@ -82,8 +82,8 @@ pub struct StoreTime {
 
 impl StoreTime {
     /// When an entry that ends by time alone has expired, by the contender's clock.
-    pub(crate) fn end_of(self, lease: &Lease) -> Option<BootTime> {
-        let wait = contender_wait(lease.first_ttl.unwrap_or(lease.ttl));
+    pub(crate) fn end_of(self, lease: &HolderEntry) -> Option<BootTime> {
+        let wait = takeover_delay(lease.provisional_ttl.unwrap_or(lease.ttl));
         self.after(wait, lease.stamp(self.last_modified), lease.renewed_at)
     }
 
@@ -105,7 +105,7 @@ pub enum SessionStatus {
     /// It has ended forever. The leases under it are void.
     Ended,
     /// No process has ended it. Its lease may have expired.
-    Open(LeaseVerdict),
+    Open(Expiry),
 }
 
 /// The sessions whose records a contender has read.
@@ -128,66 +128,66 @@ pub struct Evidence<'a> {
 
 /// A rule that lets a contender take over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Rule {
+pub enum ExpiryRule {
     /// The contender has seen the entry unchanged for long enough, by its own clock.
     Observation,
     /// By the store's clock and the contender's wall clock, the entry was not renewed for long enough.
     StoreClock,
     /// The contender has the holder's identity, so the user vouches that the holder has crashed.
-    Crash,
+    SameIdentity,
 }
 
-impl Rule {
+impl ExpiryRule {
     /// The value in logs and metrics.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Observation => "observation",
             Self::StoreClock => "store_clock",
-            Self::Crash => "crash",
+            Self::SameIdentity => "crash",
         }
     }
 }
 
 /// Whether a lease has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum LeaseVerdict {
+pub enum Expiry {
     /// It has, by this rule.
-    Expired(Rule),
+    Expired(ExpiryRule),
     /// It may still be valid. Unless it is renewed, it ends at this reading of the contender's clock.
     AliveUntil(BootTime),
 }
 
 /// Judges an entry by time alone. An entry under a session must be on its first lease.
-pub fn judge(lease: &Lease, evidence: &Evidence<'_>) -> LeaseVerdict {
+pub fn check_expiry(lease: &HolderEntry, evidence: &Evidence<'_>) -> Expiry {
     let identities = evidence.identity.zip(lease.identity.as_ref());
     // An entry that only stays for its minimum hold has no holder.
     if lease.released_at.is_none() && identities.is_some_and(|(own, other)| own.replaces(other)) {
-        return LeaseVerdict::Expired(Rule::Crash);
+        return Expiry::Expired(ExpiryRule::SameIdentity);
     }
     let now = evidence.now.boot;
-    let wait = contender_wait(lease.first_ttl.unwrap_or(lease.ttl));
+    let wait = takeover_delay(lease.provisional_ttl.unwrap_or(lease.ttl));
 
     let seen_since = evidence.observations.since(lease).unwrap_or(now);
     let observed = seen_since.plus(wait);
     if now >= observed {
-        return LeaseVerdict::Expired(Rule::Observation);
+        return Expiry::Expired(ExpiryRule::Observation);
     }
     let mut ends = observed;
 
     if let Some(by_store) = evidence.store.and_then(|store| store.end_of(lease)) {
         if now >= by_store {
-            return LeaseVerdict::Expired(Rule::StoreClock);
+            return Expiry::Expired(ExpiryRule::StoreClock);
         }
         ends = ends.min(by_store);
     }
 
-    LeaseVerdict::AliveUntil(ends)
+    Expiry::AliveUntil(ends)
 }
 
 /// Whether the retention of a result has certainly passed. The store-clock rule decides, by the timestamp
 /// of the record: a record with a result is not written again, so its timestamp is that of the result. If the
 /// store's time is unknown, the result is still valid.
-pub fn is_past(done: &Done, store: Option<StoreTime>) -> bool {
+pub fn is_result_expired(done: &OnceResult, store: Option<StoreTime>) -> bool {
     let (Some(retention), Some(store)) = (done.retention, store) else { return false };
     store.after(retention, store.last_modified, done.at) == Some(store.at)
 }
@@ -208,21 +208,27 @@ mod tests {
 
     fn record() -> Record {
         let mut record = Record::free(Kind::Lock, 1, token(7));
-        record.holders.push(Lease::acquired(id(1), token(7), TTL, wall(1000), Owner::default()));
+        record.holders.push(HolderEntry::acquired(
+            id(1),
+            token(7),
+            TTL,
+            wall(1000),
+            Owner::default(),
+        ));
         record
     }
 
     /// A held record, and the observations of a contender that received it at this time.
     fn seen_at(received: Duration) -> (Record, Observations) {
         let mut seen = Observations::default();
-        seen.note(&record(), boot(received));
+        seen.observe(&record(), boot(received));
         (record(), seen)
     }
 
-    fn judged(record: &Record, observations: &Observations, now: ClockReading) -> LeaseVerdict {
+    fn judged(record: &Record, observations: &Observations, now: ClockReading) -> Expiry {
         let evidence =
             Evidence { now, observations, store: None, identity: None, sessions: &Sessions::new() };
-        judge(&record.holders[0], &evidence)
+        check_expiry(&record.holders[0], &evidence)
     }
 
     fn at(duration: Duration) -> ClockReading {
@@ -232,11 +238,11 @@ mod tests {
     #[test]
     fn holder_stops_long_before_a_contender_starts() {
         for ttl in [crate::record::MIN_TTL, TTL, crate::record::MAX_TTL] {
-            let apart = contender_wait(ttl).as_secs_f64() / holder_validity(ttl).as_secs_f64();
+            let apart = takeover_delay(ttl).as_secs_f64() / holder_validity(ttl).as_secs_f64();
             assert!(apart > 1.13, "{ttl:?}: {apart}");
         }
         assert_eq!(holder_validity(TTL), Duration::from_secs(27));
-        assert_eq!(contender_wait(TTL), WAIT);
+        assert_eq!(takeover_delay(TTL), WAIT);
     }
 
     #[test]
@@ -257,50 +263,50 @@ mod tests {
     fn new_entry_is_alive_for_the_whole_wait() {
         let now = at(Duration::from_secs(5));
         let verdict = judged(&record(), &Observations::default(), now);
-        assert_eq!(verdict, LeaseVerdict::AliveUntil(now.boot.plus(WAIT)));
+        assert_eq!(verdict, Expiry::AliveUntil(now.boot.plus(WAIT)));
     }
 
     #[test]
     fn observed_entry_expires_exactly_after_the_wait() {
         let first = Duration::from_secs(100);
         let (record, mut seen) = seen_at(first);
-        seen.note(&record, boot(first + TTL));
+        seen.observe(&record, boot(first + TTL));
         let end = first + WAIT;
-        assert_eq!(judged(&record, &seen, at(end - STEP)), LeaseVerdict::AliveUntil(boot(end)));
-        assert_eq!(judged(&record, &seen, at(end)), LeaseVerdict::Expired(Rule::Observation));
+        assert_eq!(judged(&record, &seen, at(end - STEP)), Expiry::AliveUntil(boot(end)));
+        assert_eq!(judged(&record, &seen, at(end)), Expiry::Expired(ExpiryRule::Observation));
     }
 
     #[test]
     fn only_a_renewal_restarts_the_wait() {
         let (mut record, mut seen) = seen_at(Duration::ZERO);
         record.wanted_since = Some(wall(1001));
-        seen.note(&record, boot(TTL));
-        assert_eq!(judged(&record, &seen, at(WAIT)), LeaseVerdict::Expired(Rule::Observation));
+        seen.observe(&record, boot(TTL));
+        assert_eq!(judged(&record, &seen, at(WAIT)), Expiry::Expired(ExpiryRule::Observation));
         record.holders[0].renewals += 1;
-        seen.note(&record, boot(TTL));
-        assert_eq!(judged(&record, &seen, at(WAIT)), LeaseVerdict::AliveUntil(boot(TTL + WAIT)));
+        seen.observe(&record, boot(TTL));
+        assert_eq!(judged(&record, &seen, at(WAIT)), Expiry::AliveUntil(boot(TTL + WAIT)));
     }
 
     #[test]
     fn successor_does_not_inherit_the_age_of_its_predecessor() {
         let (mut record, seen) = seen_at(Duration::ZERO);
         record.holders[0].id = id(2);
-        assert!(matches!(judged(&record, &seen, at(WAIT)), LeaseVerdict::AliveUntil(_)));
+        assert!(matches!(judged(&record, &seen, at(WAIT)), Expiry::AliveUntil(_)));
     }
 
     #[test]
     fn returning_entry_with_another_token_is_a_new_one() {
         let (mut record, mut seen) = seen_at(Duration::ZERO);
         record.holders[0].token = token(8);
-        seen.note(&record, boot(TTL));
-        assert_eq!(judged(&record, &seen, at(WAIT)), LeaseVerdict::AliveUntil(boot(TTL + WAIT)));
+        seen.observe(&record, boot(TTL));
+        assert_eq!(judged(&record, &seen, at(WAIT)), Expiry::AliveUntil(boot(TTL + WAIT)));
     }
 
-    fn by_store(store: StoreTime, now: Duration) -> LeaseVerdict {
+    fn by_store(store: StoreTime, now: Duration) -> Expiry {
         let (observations, sessions) = (&Observations::default(), &Sessions::new());
         let evidence =
             Evidence { now: at(now), observations, store: Some(store), identity: None, sessions };
-        judge(&record().holders[0], &evidence)
+        check_expiry(&record().holders[0], &evidence)
     }
 
     #[test]
@@ -315,8 +321,8 @@ mod tests {
             margin,
         };
         let end = read + WAIT + margin - Duration::from_secs(20);
-        assert_eq!(by_store(store, end - STEP), LeaseVerdict::AliveUntil(boot(end)));
-        assert_eq!(by_store(store, end), LeaseVerdict::Expired(Rule::StoreClock));
+        assert_eq!(by_store(store, end - STEP), Expiry::AliveUntil(boot(end)));
+        assert_eq!(by_store(store, end), Expiry::Expired(ExpiryRule::StoreClock));
     }
 
     #[test]
@@ -330,6 +336,6 @@ mod tests {
         };
         // It does not make a contender poll without pause, either.
         let end = boot(WAIT * 10 + WAIT);
-        assert_eq!(by_store(store, WAIT * 10), LeaseVerdict::AliveUntil(end));
+        assert_eq!(by_store(store, WAIT * 10), Expiry::AliveUntil(end));
     }
 }

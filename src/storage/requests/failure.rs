@@ -6,7 +6,7 @@ use leaselock_directory::DirectoryError;
 use object_store::path::Path;
 
 use crate::runtime::clock::TimedOut;
-use crate::storage::StoreNow;
+use crate::storage::StoreTimeBounds;
 use crate::storage::requests::cause::{self, NoConnection};
 use crate::storage::requests::response::Exchange;
 use crate::types::error::ErrorKind::{
@@ -23,10 +23,10 @@ pub(crate) type BoxError = Box<dyn StdError + Send + Sync>;
 #[derive(Debug)]
 pub(crate) enum Failure {
     /// A conditional read found the known version.
-    NotModified { now: Option<StoreNow> },
+    NotModified { now: Option<StoreTimeBounds> },
     /// There is no such object.
     Absent {
-        now: Option<StoreNow>,
+        now: Option<StoreTimeBounds>,
         /// The response does not look like the store's.
         doubtful: bool,
         /// Whether the object may exist all the same: MinIO denies it while too few of its drives have it.

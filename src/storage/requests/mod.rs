@@ -22,7 +22,7 @@ use crate::runtime::backoff::{Backoff, RETRYING};
 use crate::runtime::clock::timeout;
 use crate::storage::requests::failure::{Failure, NOT_THE_STORE, WithoutETag};
 use crate::storage::requests::response::{Exchange, ObservedResponse, SharedExchange};
-use crate::storage::{Backend, RecordStore, StoreNow, Version};
+use crate::storage::{Backend, RecordStore, StoreTimeBounds, Version};
 use crate::types::error::{ErrorKind, Result};
 
 /// The first and the shortest timeout. It applies while responses take less than a third of it.
@@ -44,7 +44,7 @@ pub(crate) struct FetchedObject {
     /// The response, if our connector observed it.
     pub(crate) response: Option<ObservedResponse>,
     /// The store's time, if the response had a trustworthy date.
-    pub(crate) now: Option<StoreNow>,
+    pub(crate) now: Option<StoreTimeBounds>,
 }
 
 impl RecordStore {
@@ -227,7 +227,7 @@ impl RecordStore {
     }
 
     /// How long to wait for one response to a read that the caller retries: at most `limit`.
-    pub(crate) fn one_read(&self, limit: Duration) -> Duration {
+    pub(crate) fn read_attempt_timeout(&self, limit: Duration) -> Duration {
         limit.min(self.reads.lock().limit())
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use http::HeaderName;
 
 use crate::runtime::mutex::Mutex;
-use crate::storage::StoreNow;
+use crate::storage::StoreTimeBounds;
 
 /// Travels to the connector in the extensions of a request. It is shared, so it also describes requests that
 /// failed.
@@ -41,7 +41,7 @@ pub(crate) struct ResponseShape {
 pub(crate) struct ObservedResponse {
     pub(crate) status: u16,
     /// The store's time, if the response had a trustworthy date.
-    pub(crate) now: Option<StoreNow>,
+    pub(crate) now: Option<StoreTimeBounds>,
     pub(crate) shape: ResponseShape,
     pub(crate) usual: Arc<UsualResponse>,
     /// Whether it is a web page without the request id of a store. It is never trusted, and never learned

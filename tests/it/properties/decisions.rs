@@ -4,12 +4,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use leaselock::clock::{BootTime, WallTime};
-use leaselock::protocol::admission::Share;
-use leaselock::protocol::expiry::{LeaseVerdict, Rule, judge};
-use leaselock::protocol::lock::{
-    Acquire, AcquireDecision, Gone, OwnEntry, Renewal, acquire, break_lease, release, remove, renew,
+use leaselock::internals::protocol::admission::Access;
+use leaselock::internals::protocol::expiry::{Expiry, ExpiryRule, check_expiry};
+use leaselock::internals::protocol::lock::{
+    AcquireDecision, AcquireParams, EntryLost, OwnEntry, Renewal, acquire, break_lease, release,
+    remove, renew,
 };
-use leaselock::record::{BreakMark, Ended, Identity, Kind, Record, SharedTenure};
+use leaselock::internals::record::{
+    EndReason, Identity, Kind, PendingBreak, Record, SharedHistoryEntry,
+};
 use leaselock::{FencingToken, HolderId, Owner, Payload};
 use proptest::option;
 use proptest::prelude::*;
@@ -26,11 +29,11 @@ prop_compose! {
         id in holder_id(), ttl in ttl(), label in "\\PC{0,12}", note in option::of("\\PC{0,12}"),
         payload in option::of(payload()), above in token(),
         reserve in 0..100_000_u64, renews_in in option::of(ttl()),
-    ) -> Acquire {
+    ) -> AcquireParams {
         let identity = note.clone().map(|name| Identity { name, process: id });
         let owner = Owner { label, host: "here".into(), pid: Some(7), note };
-        let (kind, want) = (Kind::Lock, Share::ALONE);
-        Acquire { kind, want, id, ttl, owner, identity, payload, above, reserve, renews_in }
+        let (kind, want) = (Kind::Lock, Access::EXCLUSIVE);
+        AcquireParams { kind, access: want, id, ttl, owner, identity, payload, token_floor: above, reserve, renews_in }
     }
 }
 
@@ -41,7 +44,7 @@ fn payload() -> impl Strategy<Value = Payload> {
 }
 
 /// A record, what a contender knows about it, and what it wants.
-fn contended_record() -> impl Strategy<Value = (Record, Knowledge, Acquire)> {
+fn contended_record() -> impl Strategy<Value = (Record, Knowledge, AcquireParams)> {
     let found = prop_oneof![3 => held_record(), 1 => record()];
     found.prop_flat_map(|found| (Just(found.clone()), knowledge(&found), intent()))
 }
@@ -51,10 +54,12 @@ fn own_entry(found: &Record) -> impl Strategy<Value = OwnEntry> + use<> {
     let truth = found.holders.first().map(|lease| (lease.id, lease.renewals));
     (any::<bool>(), holder_id(), 0..3_u64, any::<bool>()).prop_map(
         move |(is_holder, other, behind, unresolved)| match truth {
-            Some((id, renewals)) if is_holder => {
-                OwnEntry { id, renewals: renewals.saturating_sub(behind), unresolved }
-            }
-            _ => OwnEntry { id: other, renewals: behind, unresolved },
+            Some((id, renewals)) if is_holder => OwnEntry {
+                id,
+                renewals: renewals.saturating_sub(behind),
+                has_ambiguous_renewal: unresolved,
+            },
+            _ => OwnEntry { id: other, renewals: behind, has_ambiguous_renewal: unresolved },
         },
     )
 }
@@ -76,28 +81,28 @@ proptest! {
         (found, knowledge, intent) in contended_record(),
     ) {
         match knowledge.with_evidence(&found, |evidence| acquire(Some(&found), evidence, &intent)) {
-            AcquireDecision::AlreadyHeld => prop_assert!(found.lease(intent.id).is_some()),
+            AcquireDecision::AlreadyHeld => prop_assert!(found.entry(intent.id).is_some()),
             other @ (AcquireDecision::Done
             | AcquireDecision::Queue(_) | AcquireDecision::Advance(_)
             | AcquireDecision::CheckSession(_)
             | AcquireDecision::WrongKind(_)
             | AcquireDecision::LimitMismatch(_)) => prop_assert!(false, "{:?}", other),
-            AcquireDecision::HeldUntil(end) => {
+            AcquireDecision::BusyUntil(end) => {
                 let lease = found.holders.first().expect("has a holder");
                 prop_assert_ne!(lease.id, intent.id);
-                let verdict = knowledge.with_evidence(&found, |evidence| judge(lease, evidence));
-                prop_assert_eq!(verdict, LeaseVerdict::AliveUntil(end));
+                let verdict = knowledge.with_evidence(&found, |evidence| check_expiry(lease, evidence));
+                prop_assert_eq!(verdict, Expiry::AliveUntil(end));
             }
             AcquireDecision::Write { record: written, takeover } => {
-                prop_assert!(found.lease(intent.id).is_none());
+                prop_assert!(found.entry(intent.id).is_none());
                 for lease in &found.holders {
-                    let verdict = knowledge.with_evidence(&found, |evidence| judge(lease, evidence));
+                    let verdict = knowledge.with_evidence(&found, |evidence| check_expiry(lease, evidence));
                     let rule = takeover.expect("an expired lease is replaced");
-                    prop_assert_eq!(verdict, LeaseVerdict::Expired(rule));
+                    prop_assert_eq!(verdict, Expiry::Expired(rule));
                     let is_on = match rule {
-                        Rule::Observation => knowledge.seen.is_some(),
-                        Rule::StoreClock => knowledge.store.is_some(),
-                        Rule::Crash => knowledge.crashed,
+                        ExpiryRule::Observation => knowledge.seen.is_some(),
+                        ExpiryRule::StoreClock => knowledge.store.is_some(),
+                        ExpiryRule::SameIdentity => knowledge.crashed,
                     };
                     prop_assert!(is_on);
                 }
@@ -124,14 +129,14 @@ proptest! {
         let decide = |knowledge: &Knowledge| {
             knowledge.with_evidence(&found, |evidence| acquire(Some(&found), evidence, &intent))
         };
-        let AcquireDecision::HeldUntil(end) = decide(&knowledge) else { return Ok(()) };
+        let AcquireDecision::BusyUntil(end) = decide(&knowledge) else { return Ok(()) };
         let left = end.since(knowledge.now.boot);
         prop_assert!(!left.is_zero(), "a wait of zero would poll without pause");
         // From now on the contender has read the entry.
         let knowledge = Knowledge { seen: Some(knowledge.seen.unwrap_or_default()), ..knowledge };
         let nanosecond = Duration::from_nanos(1);
         let before = decide(&knowledge.after(left - nanosecond));
-        let AcquireDecision::HeldUntil(until) = before else { panic!("too early") };
+        let AcquireDecision::BusyUntil(until) = before else { panic!("too early") };
         // The wall clock has microseconds only.
         prop_assert!(until >= end && until.since(end) < Duration::from_micros(1));
         let then = decide(&knowledge.after(left));
@@ -147,8 +152,8 @@ proptest! {
         match renew(&found, own, with, now) {
             Err(gone) => check_reason(&found, own, &gone)?,
             Ok(written) => {
-                let lease = found.lease(own.id).expect("is the holder's");
-                let renewed = written.lease(own.id).expect("stays the holder's");
+                let lease = found.entry(own.id).expect("is the holder's");
+                let renewed = written.entry(own.id).expect("stays the holder's");
                 prop_assert_eq!(renewed.renewals, lease.renewals + 1);
                 prop_assert_eq!(renewed.renewed_at, now);
                 prop_assert_eq!(renewed.expires_at, now.plus(lease.ttl));
@@ -176,11 +181,11 @@ proptest! {
             Err(gone) => check_reason(&found, own, &gone)?,
             Ok(written) => {
                 check_rest_unchanged(&found, &written)?;
-                let before = found.lease(own.id).expect("is the holder's");
+                let before = found.entry(own.id).expect("is the holder's");
                 if linger.is_none() {
-                    check_history(&found, &written, &Ended::Released, now)?;
+                    check_history(&found, &written, &EndReason::Released, now)?;
                 } else {
-                    let mut after = written.lease(own.id).expect("lingers").clone();
+                    let mut after = written.entry(own.id).expect("lingers").clone();
                     prop_assert_eq!((after.released_at, after.renews_at), (Some(now), None));
                     prop_assert_eq!(after.renewals, before.renewals + 1);
                     prop_assert_eq!(after.expires_at, now.plus(after.ttl));
@@ -188,7 +193,7 @@ proptest! {
                     prop_assert_eq!(&written.history, &found.history);
                     // It can neither be renewed nor released again.
                     let own = OwnEntry { renewals: before.renewals + 1, ..own };
-                    let gone = Err(Gone::Released);
+                    let gone = Err(EntryLost::Released);
                     prop_assert_eq!(&renew(&written, own, Renewal::default(), now), &gone);
                     prop_assert_eq!(&release(&written, own, None, now), &gone);
                 }
@@ -202,20 +207,20 @@ proptest! {
         found in record(), by in option::of("\\PC{0,20}"), reason in option::of("\\PC{0,20}"),
         now in wall_time(),
     ) {
-        let mark = |id| BreakMark { id, by: by.clone(), reason: reason.clone() };
+        let mark = |id| PendingBreak { id, by: by.clone(), reason: reason.clone() };
         let marks: Vec<_> = found.holders.iter().map(|lease| mark(lease.id)).collect();
         let marked = break_lease(&found, &marks, |_| false, now);
         prop_assert_eq!((marked.holders.len(), &marked.breaks), (marks.len(), &marks));
         check_readable(&marked)?;
         let written = break_lease(&found, &marks, |_| true, now);
         check_rest_unchanged(&found, &written)?;
-        check_history(&found, &written, &Ended::Broken, now)?;
+        check_history(&found, &written, &EndReason::Broken, now)?;
         if let Some(lease) = found.holders.first() {
             let tenure = written.history.last().expect("was broken");
             prop_assert_eq!((&tenure.by, &tenure.reason), (&by, &reason));
             if lease.released_at.is_none() {
-                let own = OwnEntry { id: lease.id, renewals: lease.renewals, unresolved: false };
-                                let gone = Err(Gone::Broken { by, reason });
+                let own = OwnEntry { id: lease.id, renewals: lease.renewals, has_ambiguous_renewal: false };
+                                let gone = Err(EntryLost::Broken { by, reason });
                 prop_assert_eq!(renew(&written, own, Renewal::default(), now), gone);
             }
         }
@@ -226,10 +231,10 @@ proptest! {
     fn removal_ends_one_acquisition_only(
         found in record(), id in holder_id(), now in wall_time(),
     ) {
-        let written = remove(&found, id, Ended::Abandoned, now);
+        let written = remove(&found, id, EndReason::Abandoned, now);
         check_rest_unchanged(&found, &written)?;
-        if found.lease(id).is_some() {
-            check_history(&found, &written, &Ended::Abandoned, now)?;
+        if found.entry(id).is_some() {
+            check_history(&found, &written, &EndReason::Abandoned, now)?;
         } else {
             prop_assert_eq!(&written, &found);
         }
@@ -245,7 +250,7 @@ fn free() -> Record {
 fn check_acquired(
     found: &Record,
     knowledge: &Knowledge,
-    intent: &Acquire,
+    intent: &AcquireParams,
     written: &Record,
 ) -> Result<(), TestCaseError> {
     check_entry(knowledge, intent, written)?;
@@ -254,7 +259,7 @@ fn check_acquired(
     let payload = intent.payload.as_ref().or(found.payload.as_ref());
     prop_assert_eq!(written.payload.as_ref(), payload);
     let released = found.holders.iter().any(|lease| lease.released_at.is_some());
-    let ended = if released { Ended::Released } else { Ended::Expired };
+    let ended = if released { EndReason::Released } else { EndReason::Expired };
     let mut without_holder = written.clone();
     without_holder.holders.clear();
     check_history(found, &without_holder, &ended, knowledge.now.wall)?;
@@ -270,7 +275,7 @@ fn check_acquired(
 
 fn check_entry(
     knowledge: &Knowledge,
-    intent: &Acquire,
+    intent: &AcquireParams,
     written: &Record,
 ) -> Result<(), TestCaseError> {
     prop_assert_eq!(written.holders.len(), 1);
@@ -283,7 +288,7 @@ fn check_entry(
     prop_assert_eq!(lease.expires_at, now.plus(intent.ttl));
     prop_assert_eq!(lease.renews_at, intent.renews_in.map(|by| now.plus(by)));
     prop_assert_eq!(lease.token.get() + intent.reserve, written.token.get());
-    prop_assert!(lease.token > intent.above);
+    prop_assert!(lease.token > intent.token_floor);
     check_readable(written)
 }
 
@@ -303,12 +308,12 @@ fn check_rest_unchanged(found: &Record, written: &Record) -> Result<(), TestCase
 fn check_history(
     found: &Record,
     written: &Record,
-    ended: &Ended,
+    ended: &EndReason,
     now: WallTime,
 ) -> Result<(), TestCaseError> {
     prop_assert!(written.holders.is_empty());
-    let mut before: Vec<&SharedTenure> = found.history.iter().collect();
-    let mut after: Vec<&SharedTenure> = written.history.iter().collect();
+    let mut before: Vec<&SharedHistoryEntry> = found.history.iter().collect();
+    let mut after: Vec<&SharedHistoryEntry> = written.history.iter().collect();
     prop_assert!(after.len() <= 16);
     if let Some(lease) = found.holders.first() {
         let last = after.pop().expect("the holder has gone");
@@ -332,31 +337,31 @@ fn check_readable(written: &Record) -> Result<(), TestCaseError> {
 }
 
 /// Checks that `gone` is true of the record: the entry has ended, or a clone has renewed it.
-fn check_reason(found: &Record, own: OwnEntry, gone: &Gone) -> Result<(), TestCaseError> {
-    let entry = found.lease(own.id);
+fn check_reason(found: &Record, own: OwnEntry, gone: &EntryLost) -> Result<(), TestCaseError> {
+    let entry = found.entry(own.id);
     match gone {
-        Gone::Cloned => {
+        EntryLost::Cloned => {
             let lease = entry.expect("a clone renews it");
             prop_assert!(lease.released_at.is_none());
             prop_assert_ne!(lease.renewals, own.renewals);
-            let doubt = own.unresolved && lease.renewals == own.renewals + 1;
+            let doubt = own.has_ambiguous_renewal && lease.renewals == own.renewals + 1;
             prop_assert!(!doubt, "that may be its own renewal");
         }
-        Gone::Released => match entry {
+        EntryLost::Released => match entry {
             Some(lease) => prop_assert!(lease.released_at.is_some()),
             None => {
-                let tenure = found.tenure(own.id).expect("is remembered");
-                prop_assert_eq!(&tenure.ended, &Ended::Released);
+                let tenure = found.history_entry(own.id).expect("is remembered");
+                prop_assert_eq!(&tenure.ended, &EndReason::Released);
             }
         },
-        Gone::Finished => prop_assert!(false, "a lock has no result"),
-        Gone::Broken { by, reason } => {
+        EntryLost::Finished => prop_assert!(false, "a lock has no result"),
+        EntryLost::Broken { by, reason } => {
             prop_assert!(entry.is_none());
-            let tenure = found.tenure(own.id).expect("is remembered");
-            prop_assert_eq!(&tenure.ended, &Ended::Broken);
+            let tenure = found.history_entry(own.id).expect("is remembered");
+            prop_assert_eq!(&tenure.ended, &EndReason::Broken);
             prop_assert_eq!((&tenure.by, &tenure.reason), (by, reason));
         }
-        Gone::TakenOver(token) => {
+        EntryLost::TakenOver(token) => {
             prop_assert!(entry.is_none());
             prop_assert_eq!(*token, found.holders.first().map(|lease| lease.token));
         }
@@ -381,15 +386,15 @@ fn lock_with_the_last_token_cannot_be_acquired() {
         store: None,
         crashed: false,
     };
-    let intent = Acquire {
+    let intent = AcquireParams {
         kind: Kind::Lock,
-        want: Share::ALONE,
+        access: Access::EXCLUSIVE,
         id: HolderId::from_random(1),
         ttl: Duration::from_secs(30),
         owner: Owner::default(),
         identity: None,
         payload: None,
-        above: token,
+        token_floor: token,
         reserve: 7,
         renews_in: None,
     };
@@ -416,14 +421,14 @@ fn every_kind_of_decision_is_taken() {
             knowledge.with_evidence(&found, |evidence| acquire(Some(&found), evidence, &intent));
         let acquired = match acquired {
             AcquireDecision::Write { takeover, .. } => format!("write {takeover:?}"),
-            AcquireDecision::HeldUntil(_) => "held".to_owned(),
+            AcquireDecision::BusyUntil(_) => "held".to_owned(),
             AcquireDecision::AlreadyHeld => "already held".to_owned(),
             other => format!("{other:?}"),
         };
         let renewed = match renew(&held_record, own, Renewal::default(), knowledge.now.wall) {
             Ok(_) => "renew".to_owned(),
-            Err(Gone::Broken { .. }) => "gone: broken".to_owned(),
-            Err(Gone::TakenOver(_)) => "gone: taken over".to_owned(),
+            Err(EntryLost::Broken { .. }) => "gone: broken".to_owned(),
+            Err(EntryLost::TakenOver(_)) => "gone: taken over".to_owned(),
             Err(gone) => format!("gone: {gone:?}"),
         };
         for kind in [acquired, renewed] {

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use leaselock::clock::{BootTime, ClockReading, WallTime};
-use leaselock::protocol::expiry::{Evidence, Observations, Sessions, StoreTime};
-use leaselock::record::{Identity, Nonce, Record};
+use leaselock::internals::protocol::expiry::{Evidence, Observations, Sessions, StoreTime};
+use leaselock::internals::record::{Identity, Nonce, Record};
 use leaselock::{FencingToken, HolderId};
 use proptest::collection::{btree_map, vec};
 use proptest::option;
@@ -255,7 +255,7 @@ impl Knowledge {
         let mut observations = Observations::default();
         if let Some(seen) = self.seen {
             let since = self.now.boot.since_origin().saturating_sub(seen);
-            observations.note(record, BootTime::new(since));
+            observations.observe(record, BootTime::new(since));
         }
         let Self { now, store, .. } = *self;
         let sessions = &Sessions::new();

@@ -7,11 +7,13 @@
 use std::time::Duration;
 
 use leaselock::clock::{BootTime, ClockReading, WallTime};
-use leaselock::protocol::admission::Share;
-use leaselock::protocol::admission::quorum::{is_vote, join};
-use leaselock::protocol::expiry::{Evidence, Observations, Sessions, contender_wait};
-use leaselock::protocol::lock::{Acquire, AcquireDecision, OwnEntry, acquire, release, remove};
-use leaselock::record::{Ended, Kind, Record};
+use leaselock::internals::protocol::admission::Access;
+use leaselock::internals::protocol::admission::quorum::{is_vote, join};
+use leaselock::internals::protocol::expiry::{Evidence, Observations, Sessions, takeover_delay};
+use leaselock::internals::protocol::lock::{
+    AcquireDecision, AcquireParams, OwnEntry, acquire, release, remove,
+};
+use leaselock::internals::record::{EndReason, Kind, Record};
 use leaselock::{FencingToken, HolderId, Owner};
 
 const TTL: Duration = Duration::from_secs(30);
@@ -189,13 +191,13 @@ impl World {
             else {
                 continue;
             };
-            if record.lease(id).is_none() {
+            if record.entry(id).is_none() {
                 continue;
             }
-            let own = OwnEntry { id, renewals: 0, unresolved: false };
+            let own = OwnEntry { id, renewals: 0, has_ambiguous_renewal: false };
             let freed = match release(&record, own, None, now().wall) {
                 Ok(record) if self.random.bool() => record,
-                _ => remove(&record, id, Ended::Abandoned, now().wall),
+                _ => remove(&record, id, EndReason::Abandoned, now().wall),
             };
             self.members[member] = Some(freed);
             self.events.undone += 1;
@@ -216,7 +218,7 @@ impl World {
         if let (Some(id), Some(record)) =
             (self.contenders[who].entries[member], self.members[member].clone())
         {
-            self.members[member] = Some(remove(&record, id, Ended::Abandoned, now().wall));
+            self.members[member] = Some(remove(&record, id, EndReason::Abandoned, now().wall));
         }
     }
 
@@ -251,7 +253,7 @@ impl World {
     fn is_entered(&self, who: usize, member: usize) -> bool {
         let id = self.contenders[who].entries[member];
         let record = self.members[member].as_ref();
-        id.zip(record).is_some_and(|(id, record)| record.lease(id).is_some())
+        id.zip(record).is_some_and(|(id, record)| record.entry(id).is_some())
     }
 
     fn write(&mut self, who: usize, member: usize, record: Record, id: HolderId) {
@@ -266,17 +268,17 @@ impl World {
         &mut self,
         member: usize,
         above: FencingToken,
-        decide: impl FnOnce(Option<&Record>, &Evidence<'_>, &Acquire) -> AcquireDecision,
+        decide: impl FnOnce(Option<&Record>, &Evidence<'_>, &AcquireParams) -> AcquireDecision,
     ) -> (AcquireDecision, HolderId) {
         let id = HolderId::from_random(self.random.u128(..));
         let found = self.members[member].as_ref();
         let mut observations = Observations::default();
         if let Some(found) = found {
-            observations.note(found, now().boot);
+            observations.observe(found, now().boot);
         }
         let dead = found
             .is_some_and(|record| record.holders.iter().all(|lease| self.dead.contains(&lease.id)));
-        let watched = if dead { contender_wait(TTL) } else { Duration::ZERO };
+        let watched = if dead { takeover_delay(TTL) } else { Duration::ZERO };
         let now = ClockReading { boot: now().boot.plus(watched), ..now() };
         let evidence = Evidence {
             now,
@@ -285,15 +287,15 @@ impl World {
             identity: None,
             sessions: &Sessions::new(),
         };
-        let intent = Acquire {
+        let intent = AcquireParams {
             kind: Kind::Lock,
-            want: Share::ALONE,
+            access: Access::EXCLUSIVE,
             id,
             ttl: TTL,
             owner: Owner::default(),
             identity: None,
             payload: None,
-            above,
+            token_floor: above,
             reserve: 0,
             renews_in: None,
         };

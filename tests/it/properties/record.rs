@@ -1,6 +1,6 @@
 //! Records survive a rewrite, and decoding refuses implausible ones.
 
-use leaselock::record::{Record, RecordError};
+use leaselock::internals::record::{Record, RecordError};
 use proptest::prelude::*;
 use serde_json::Value;
 
@@ -112,9 +112,9 @@ proptest! {
 }
 
 /// An upper bound of what a tenure adds to its record.
-fn tenure_size(tenure: &leaselock::record::Tenure) -> usize {
+fn tenure_size(tenure: &leaselock::internals::record::HistoryEntry) -> usize {
     let token = leaselock::FencingToken::LAST;
-    let mut record = Record::free(leaselock::record::Kind::Lock, 1, token);
+    let mut record = Record::free(leaselock::internals::record::Kind::Lock, 1, token);
     let without = record.encode().expect("is small").len();
     record.history.push(tenure.clone().into());
     record.encode().expect("is small").len() - without + 1

@@ -5,18 +5,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use leaselock::clock::{BootTime, ClockReading, WallTime};
-use leaselock::protocol::admission::Share;
-use leaselock::protocol::expiry::session;
-use leaselock::protocol::expiry::{
-    Evidence, LeaseVerdict, Observations, Rule, SessionStatus, Sessions,
+use leaselock::internals::protocol::admission::Access;
+use leaselock::internals::protocol::expiry::session;
+use leaselock::internals::protocol::expiry::{
+    Evidence, Expiry, ExpiryRule, Observations, SessionStatus, Sessions,
 };
-use leaselock::protocol::latch::arrive;
-use leaselock::protocol::lock::{
-    Acquire, AcquireDecision, OwnEntry, Renewal, acquire, break_lease, downgrade, release, remove,
-    renew, resize,
+use leaselock::internals::protocol::latch::arrive;
+use leaselock::internals::protocol::lock::{
+    AcquireDecision, AcquireParams, OwnEntry, Renewal, acquire, break_lease, downgrade, release,
+    remove, renew, resize,
 };
-use leaselock::protocol::once::{Finish, finish};
-use leaselock::record::{BreakMark, Ended, Kind, Mode, Record, StoredResult};
+use leaselock::internals::protocol::once::{Completion, finish};
+use leaselock::internals::record::{EndReason, Kind, Mode, PendingBreak, Record, StoredResult};
 use leaselock::{FencingToken, HolderId, Owner, Payload};
 use serde_json::Value;
 
@@ -99,7 +99,7 @@ fn check(found: &Record, written: &Record, what: &str, place: &str) {
             let again = again.unwrap_or_else(|error| panic!("{what}, {place}: {error}"));
             assert_eq!(again.encode().expect("was written"), bytes, "{what}, {place}");
             assert!(again.token >= found.token, "{what}, {place}: {} fell", found.token);
-            let is_newcomer = !found.holders.iter().any(|lease| written.lease(lease.id).is_some());
+            let is_newcomer = !found.holders.iter().any(|lease| written.entry(lease.id).is_some());
             let newest = written.holders.iter().map(|lease| lease.token).max();
             if is_newcomer && let Some(newest) = newest {
                 assert!(newest > found.token, "{what}, {place}: {newest} was issued before");
@@ -159,13 +159,13 @@ fn extremes(value: &Value) -> Vec<Value> {
 /// Every record that an operation may write over this one.
 fn results_of_all_operations(found: &Record) -> Vec<(&'static str, Record)> {
     let wall = NOW.wall;
-    let mut written = vec![("void", remove(found, new_id(), Ended::Abandoned, wall))];
+    let mut written = vec![("void", remove(found, new_id(), EndReason::Abandoned, wall))];
     if found.kind == Kind::Latch {
         let arrived = arrive(Some(found), found.limit, &"m".repeat(128), NOW.wall);
         written.extend(arrived.map(|record| ("arrive", record)));
         return written;
     }
-    let mark = |id| BreakMark { id, by: None, reason: None };
+    let mark = |id| PendingBreak { id, by: None, reason: None };
     let marks: Vec<_> = found.holders.iter().map(|lease| mark(lease.id)).collect();
     written.push(("break", break_lease(found, &marks, |_| true, wall)));
     written.push(("end", session::end(found, wall)));
@@ -174,10 +174,10 @@ fn results_of_all_operations(found: &Record) -> Vec<(&'static str, Record)> {
     }
     written.extend(results_of_acquire(found));
     for lease in &found.holders {
-        let own = OwnEntry::on_record(found, lease.id);
+        let own = OwnEntry::from_record(found, lease.id);
         let next_in = Some(Duration::MAX);
         let all = Renewal { reserve: RESERVE, next_in, ..Renewal::default() };
-        let result = Finish {
+        let result = Completion {
             result: StoredResult::Value(payload()),
             fingerprint: Some("f".repeat(64)),
             retention: Some(Duration::from_secs(1)),
@@ -213,16 +213,16 @@ fn payload() -> Payload {
 fn results_of_acquire(found: &Record) -> Vec<(&'static str, Record)> {
     let alone = matches!(found.kind, Kind::Once | Kind::Session);
     let shares = found.kind == Kind::Semaphore;
-    let want = Share {
+    let want = Access {
         mode: if shares { Mode::Shared } else { Mode::Exclusive },
         permits: 1,
         limit: found.limit,
         session: (!alone).then(|| HolderId::from_random(98)),
         queue: !alone,
     };
-    let intent = Acquire {
+    let intent = AcquireParams {
         kind: found.kind,
-        want,
+        access: want,
         id: new_id(),
         ttl: Duration::from_secs(24 * 60 * 60),
         owner: Owner {
@@ -232,12 +232,12 @@ fn results_of_acquire(found: &Record) -> Vec<(&'static str, Record)> {
         },
         identity: None,
         payload: Some(payload()),
-        above: FencingToken::new(0).expect("is in range"),
+        token_floor: FencingToken::new(0).expect("is in range"),
         reserve: RESERVE,
         renews_in: Some(Duration::MAX),
     };
     let ended = SessionStatus::Ended;
-    let alive = SessionStatus::Open(LeaseVerdict::AliveUntil(BootTime::new(Duration::MAX)));
+    let alive = SessionStatus::Open(Expiry::AliveUntil(BootTime::new(Duration::MAX)));
     let mut written = Vec::new();
     for status in [ended, alive] {
         let holders = found.holders.iter().filter_map(|lease| lease.session);
@@ -245,7 +245,7 @@ fn results_of_acquire(found: &Record) -> Vec<(&'static str, Record)> {
         let sessions: Sessions = holders.chain(waiters).map(|id| (id, status)).collect();
         let mut observations = Observations::default();
         if status == ended {
-            observations.note(found, BootTime::default());
+            observations.observe(found, BootTime::default());
         }
         let now = ClockReading { boot: BootTime::new(Duration::from_secs(200_000)), ..NOW };
         let evidence = Evidence {
@@ -256,7 +256,7 @@ fn results_of_acquire(found: &Record) -> Vec<(&'static str, Record)> {
             sessions: &sessions,
         };
         match acquire(Some(found), &evidence, &intent) {
-            AcquireDecision::Write { record, takeover: Some(Rule::Observation) } => {
+            AcquireDecision::Write { record, takeover: Some(ExpiryRule::Observation) } => {
                 written.push(("take over", *record));
             }
             AcquireDecision::Write { record, .. } => written.push(("acquire", *record)),

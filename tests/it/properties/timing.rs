@@ -8,11 +8,11 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use leaselock::clock::{BootTime, ClockReading, WallTime};
-use leaselock::protocol::expiry::{
-    Evidence, LeaseVerdict, Observations, Rule, Sessions, StoreTime, holder_validity, judge,
+use leaselock::internals::protocol::expiry::{
+    Evidence, Expiry, ExpiryRule, Observations, Sessions, StoreTime, check_expiry, holder_validity,
     remaining,
 };
-use leaselock::record::Record;
+use leaselock::internals::record::Record;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
@@ -128,14 +128,14 @@ impl Scenario {
     ///
     /// # Errors
     /// The contender took over while the holder still trusted its lease for this time.
-    fn run(&self, record: &Record) -> Result<Option<Rule>, Duration> {
+    fn run(&self, record: &Record) -> Result<Option<ExpiryRule>, Duration> {
         let mut record = record.clone();
         let mut observations = Observations::default();
         for read in &self.reads {
             let Some(number) = self.on_record(read.at_store) else { continue };
             record.holders[0].renewals = number as u64;
             let received = BootTime::new(self.contender.reading_at(read.received));
-            observations.note(&record, received);
+            observations.observe(&record, received);
             let store = self.store.map(|clocks| StoreTime {
                 at_least: clocks.stamp(read.at_store, clocks.offset),
                 at: received,
@@ -153,9 +153,9 @@ impl Scenario {
                 let sessions = &Sessions::new();
                 let evidence =
                     Evidence { now, observations: &observations, store, identity: None, sessions };
-                match judge(&record.holders[0], &evidence) {
-                    LeaseVerdict::Expired(rule) => break rule,
-                    LeaseVerdict::AliveUntil(end) => {
+                match check_expiry(&record.holders[0], &evidence) {
+                    Expiry::Expired(rule) => break rule,
+                    Expiry::AliveUntil(end) => {
                         real = self.contender.time_of(end.since_origin()).max(real + 1);
                     }
                 }
@@ -264,8 +264,8 @@ fn takeover_comes_after_the_holder_stops_trusting_its_lease() {
     let (by_observation, by_store) = (Cell::new(0), Cell::new(0));
     let outcome = TestRunner::new(config).run(&scenario(), |scenario| {
         match scenario.run(&record(scenario.ttl)) {
-            Ok(Some(Rule::Observation)) => by_observation.set(by_observation.get() + 1),
-            Ok(Some(Rule::StoreClock)) => by_store.set(by_store.get() + 1),
+            Ok(Some(ExpiryRule::Observation)) => by_observation.set(by_observation.get() + 1),
+            Ok(Some(ExpiryRule::StoreClock)) => by_store.set(by_store.get() + 1),
             Ok(_) => {}
             Err(trusted_for) => {
                 prop_assert!(false, "the holder trusts its lease for another {:?}", trusted_for);
@@ -285,7 +285,7 @@ fn takeover_comes_after_the_holder_stops_trusting_its_lease() {
 }
 
 /// The worst case: the holder has the slowest clock, all others have the fastest, and requests take no time.
-fn worst_case(faster: u64, store: Option<StoreClocks>) -> Result<Option<Rule>, Duration> {
+fn worst_case(faster: u64, store: Option<StoreClocks>) -> Result<Option<ExpiryRule>, Duration> {
     let at_start = 1_000_000_000_000_000;
     let fast = LinearClock { rate: SLOWEST + faster, at_start };
     let ttl = Duration::from_secs(3600);
@@ -338,7 +338,7 @@ fn takeover_is_too_early_only_if_clocks_exceed_the_margin() {
     assert!(take_over(sloppy).is_err(), "1 s of rounding and 2 s of offset");
     assert_eq!(
         take_over(StoreClocks { margin: Duration::from_secs(3), ..shifted }),
-        Ok(Some(Rule::Observation))
+        Ok(Some(ExpiryRule::Observation))
     );
 }
 
@@ -346,7 +346,8 @@ fn takeover_is_too_early_only_if_clocks_exceed_the_margin() {
 fn extrapolated_probe_bounds_a_clock_that_differs_by_13_percent() {
     let kept = Duration::from_secs(30);
     let (stamp, at) = (WallTime::from_micros(1_795_000_000_000_000), BootTime::new(kept));
-    let probe = leaselock::machine::StoreNow { at_least: stamp, at_most: stamp, at };
+    let probe =
+        leaselock::internals::machine::StoreTimeBounds { at_least: stamp, at_most: stamp, at };
     let passed = kept - Duration::from_millis(1);
     let now = probe.extrapolate_to(at.plus(passed)).expect("is kept");
     assert!(now.at_least <= stamp.plus(passed.mul_f64(0.9 / 1.02)), "{now:?}");

@@ -1,7 +1,7 @@
 //! Reads records of a store in memory, without the library's client.
 
 use futures::FutureExt;
-use leaselock::record::Record;
+use leaselock::internals::record::Record;
 use object_store::ObjectStoreExt;
 use object_store::memory::InMemory;
 

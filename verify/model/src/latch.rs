@@ -1,5 +1,5 @@
 //! Latches, and barriers with a latch for each round. Members use the shipped decisions of
-//! `leaselock::protocol::latch`.
+//! `leaselock::internals::protocol::latch`.
 //!
 //! A write may land, land without an answer, land long after its sender has read again, or never. A
 //! member may crash and restart with only its name and the number of its round. A person may delete a record.
@@ -8,8 +8,8 @@
 //! passed, unless a person interfered.
 
 use leaselock::clock::WallTime;
-use leaselock::protocol::latch::{arrive, is_open};
-use leaselock::record::Record;
+use leaselock::internals::protocol::latch::{arrive, is_open};
+use leaselock::internals::record::Record;
 use stateright::{Model, Property};
 
 /// One bounded world.

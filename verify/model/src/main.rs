@@ -2,7 +2,7 @@
 //!
 //! - [`locks`] runs the state machine of a record: locks, work that runs once, hand-offs, sessions, queues,
 //!   breaks and quorums.
-//! - [`fence`] and [`latch`] run the functions of `leaselock::protocol` for fenced objects, latches and barriers.
+//! - [`fence`] and [`latch`] run the functions of `leaselock::internals::protocol` for fenced objects, latches and barriers.
 //!   They restate the requests around those.
 //!
 //! # Use

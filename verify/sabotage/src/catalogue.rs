@@ -129,7 +129,7 @@ pub(crate) const ALL: &[Sabotage] = &[
         "renewal-recreates",
         "a renewal creates a deleted record again",
         &[edit(
-            "src/driver/requests.rs",
+            "src/driver/execute.rs",
             "match (&outcome, &write.before) {",
             "if matches!(&outcome, WriteOutcome::Conflict(read) if read.version.is_none())
                 && write.record.holders.iter().any(|lease| lease.renewals > 0)
@@ -176,7 +176,7 @@ pub(crate) const ALL: &[Sabotage] = &[
     library(
         "token-reset",
         "a new record starts at token 1",
-        &[edit("src/driver/requests.rs", "at_most.micros()", "at_most.micros() * 0")],
+        &[edit("src/driver/execute.rs", "at_most.micros()", "at_most.micros() * 0")],
     ),
     store("reused-etag", "equal contents have equal ETags"),
     store("ignored-if-match", "the store ignores If-Match"),
@@ -216,7 +216,7 @@ pub(crate) const ALL: &[Sabotage] = &[
         &[edit(
             "src/machine/holding.rs",
             "held.own.unresolved = true",
-            "{ held.own.unresolved = true; self.notices.push(Notice::Renewed(held.guard, moment.now)) }",
+            "{ held.own.unresolved = true; self.notices.push(Event::Renewed(held.guard, moment.now)) }",
         )],
     ),
     library(
@@ -329,7 +329,7 @@ pub(crate) const ALL: &[Sabotage] = &[
         "session-not-ended",
         "a contender takes over a lease under an expired session without ending the session",
         &[edit(
-            "src/driver/session_handle.rs",
+            "src/driver/sessions.rs",
             "record.replace(&known, ended, edit)",
             "true || record.replace(&known, ended, edit)",
         )],
@@ -371,15 +371,15 @@ pub(crate) const ALL: &[Sabotage] = &[
         "a break of a lease under a session does not tell the session",
         &[edit(
             "src/primitives/break_lease.rs",
-            "session::tell(record, marks)",
-            "session::tell(record, &marks[..0])",
+            "session::add_breaks(record, marks)",
+            "session::add_breaks(record, &marks[..0])",
         )],
     ),
     library(
         "session-ended-while-used",
         "a process ends its shared session while it holds a lock under it",
         &[edit(
-            "src/driver/session_handle.rs",
+            "src/driver/sessions.rs",
             "Arc::strong_count(open) == 1",
             "Arc::strong_count(open) == 1 || { open.state.end(crate::LossReason::SessionClosed); true }",
         )],

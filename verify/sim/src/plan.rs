@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leaselock::record::Kind;
+use leaselock::internals::record::Kind;
 use rand::rngs::SmallRng;
 
 use crate::Options;

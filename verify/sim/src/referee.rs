@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use leaselock::record::{Ended, Kind, Record};
+use leaselock::internals::record::{EndReason, Kind, Record};
 use leaselock::{HolderId, LeaseStatus};
 
 use crate::Options;
@@ -124,7 +124,7 @@ struct Acquisition {
     landed: Time,
     left: Option<Time>,
     /// How it ended, if the author of that write proves it.
-    ended: Option<Ended>,
+    ended: Option<EndReason>,
     call: Option<usize>,
     token: u64,
     /// The session that it belongs to.

@@ -1,12 +1,12 @@
 //! What may happen next: the actions of callers, timers, the network and operators.
 
 use leaselock::HolderId;
-use leaselock::machine::Role;
-use leaselock::protocol::expiry::session::tell;
-use leaselock::protocol::lock::{break_lease, remove};
-use leaselock::record::{BreakMark, Ended, Kind, Nonce, Record};
+use leaselock::internals::machine::Role;
+use leaselock::internals::protocol::expiry::session::add_breaks;
+use leaselock::internals::protocol::lock::{break_lease, remove};
+use leaselock::internals::record::{EndReason, Kind, Nonce, PendingBreak, Record};
 
-use crate::locks::events::Event;
+use crate::locks::events::Milestone;
 use crate::locks::node::{Address, CallId, Ending, Input, Key, Node, Output};
 use crate::locks::promises::Note;
 use crate::locks::quorum::QuorumAction;
@@ -136,7 +136,7 @@ impl World {
                 allow(is_live && budget.orders > 0, Action::Order(process, place, order));
             }
         }
-        let may_take = config.program(process).shares_host && node.local.may_load();
+        let may_take = config.program(process).shares_host && node.local.can_accept_offer();
         allow(may_take && state.left.is_some(), Action::Take(process));
         allow(budget.crashes > 0 && !node.is_idle(), Action::Crash(process));
     }
@@ -190,7 +190,7 @@ impl World {
             Action::Call(process) => {
                 state.process_mut(process).calls += 1;
                 let id = CallId { process, serial: state.process(process).calls, part: 0 };
-                (process, Input::Want(id, Shared::new(Role::Alone)))
+                (process, Input::Want(id, Shared::new(Role::Single)))
             }
             Action::Cancel(process, call) => {
                 state.budget.cancels -= 1;
@@ -240,9 +240,9 @@ impl World {
     }
 
     pub(super) fn expire(&mut self, state: &mut State, id: HolderId) {
-        if let Some(found) = state.record(LOCK).filter(|record| record.lease(id).is_some()) {
-            self.events.note(true, Event::Witnessed);
-            let record = remove(found, id, Ended::Expired, self.config.store_time(state.tick));
+        if let Some(found) = state.record(LOCK).filter(|record| record.entry(id).is_some()) {
+            self.events.note(true, Milestone::Witnessed);
+            let record = remove(found, id, EndReason::Expired, self.config.store_time(state.tick));
             self.write_as_operator(state, LOCK, record);
         }
     }
@@ -271,24 +271,24 @@ impl World {
         if !self.config.is_fair || is_second != self.config.has(Sabotage::MarkedFirst) {
             return self.write_break(state, id, self.config.has(Sabotage::FreedAtOnce));
         }
-        let marks = [BreakMark { id, by: None, reason: None }];
-        if let Some(told) = state.record(key).and_then(|found| tell(found, &marks)) {
+        let marks = [PendingBreak { id, by: None, reason: None }];
+        if let Some(told) = state.record(key).and_then(|found| add_breaks(found, &marks)) {
             self.write_as_operator(state, key, told);
         }
     }
 
     fn write_break(&mut self, state: &mut State, id: HolderId, at_once: bool) {
         let (marks, now) =
-            ([BreakMark { id, by: None, reason: None }], self.config.store_time(state.tick));
-        if let Some(found) = state.record(LOCK).filter(|record| record.lease(id).is_some()) {
-            self.events.note(true, Event::Broken);
+            ([PendingBreak { id, by: None, reason: None }], self.config.store_time(state.tick));
+        if let Some(found) = state.record(LOCK).filter(|record| record.entry(id).is_some()) {
+            self.events.note(true, Milestone::Broken);
             let record = break_lease(found, &marks, |_| at_once, now);
             self.write_as_operator(state, LOCK, record);
         }
     }
 
     fn delete(&mut self, state: &mut State) {
-        self.events.note(true, Event::Deleted);
+        self.events.note(true, Milestone::Deleted);
         state.budget.deletions -= 1;
         let (_, object) = state.objects.remove(0);
         for lease in &object.body.record.holders {

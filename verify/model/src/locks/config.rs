@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leaselock::clock::{BootTime, ClockReading, WallTime};
-use leaselock::machine::{LeaseConfig, LockOptions, Order, Wait};
-use leaselock::record::{Identity, Kind, Mode};
+use leaselock::internals::machine::{LeaseConfig, LeaseOp, LockOptions, Wait};
+use leaselock::internals::record::{Identity, Kind, Mode};
 use leaselock::{ErrorKind, HolderId, Owner, PollPolicy};
 
 use crate::locks::actions::Action;
@@ -36,7 +36,7 @@ pub(crate) struct Config {
     /// The first actions of every path. Their requests succeed at once.
     pub(super) opening: &'static [Action],
     /// What guards may order.
-    pub(super) orders: &'static [Order],
+    pub(super) orders: &'static [LeaseOp],
     /// The kind of every failure of the store.
     pub(super) failure: ErrorKind,
     /// Turns the store-clock rule on. Every stamp is too early by this margin.

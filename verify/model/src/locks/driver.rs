@@ -5,20 +5,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use leaselock::clock::{BootTime, ClockReading};
-use leaselock::machine::{
-    Alive, Answer, Call, Demand, Edit, Exit, Fact, Known, LeaseConfig, Local, Moment, NewLease,
-    Notice, Number, Order, Randomness, Read, Reply, Role, Step, StoreFacts, StoreNow, Surroundings,
-    Wait, Write, WriteOutcome,
+use leaselock::internals::machine::{
+    AcquireRequest, Action, Context, Environment, Event, Grant, HostWaiters, LeaseConfig, LeaseOp,
+    OpId, QueryResult, Randomness, Read, RecordMachine, ReleaseKind, Reply, Response, Role,
+    SessionLiveness, Snapshot, StoreProfile, StoreTimeBounds, Update, Wait, Write, WriteOutcome,
 };
-use leaselock::protocol::admission::Share;
-use leaselock::protocol::expiry::session;
-use leaselock::protocol::expiry::{LeaseVerdict, SessionStatus, Sessions, holder_validity};
-use leaselock::protocol::once::Finish;
-use leaselock::record::{Ended, Kind, Mode, Record, StoredResult};
+use leaselock::internals::protocol::admission::Access;
+use leaselock::internals::protocol::expiry::session;
+use leaselock::internals::protocol::expiry::{Expiry, SessionStatus, Sessions, holder_validity};
+use leaselock::internals::protocol::once::Completion;
+use leaselock::internals::record::{EndReason, Kind, Mode, Record, StoredResult};
 use leaselock::{Error, ErrorKind, HolderId, LossReason, Payload, ReleaseOutcome, Result};
 
 use crate::locks::config::Config;
-use crate::locks::events::Event;
+use crate::locks::events::Milestone;
 use crate::locks::guard::{Guard, Judge};
 use crate::locks::node::{Address, CallId, Ending, Input, Key, Node, Output};
 use crate::locks::promises::{Note, Promise};
@@ -33,7 +33,7 @@ const MOST_DRAWN: u64 = 24;
 
 /// All that a transition depends on, beside the node, the input and the guard of the session.
 #[derive(Clone, Copy, Hash)]
-pub(super) struct Context {
+pub(super) struct Circumstances {
     pub(super) at: Address,
     pub(super) life: u8,
     pub(super) had_session: bool,
@@ -45,7 +45,7 @@ pub(super) struct Context {
 /// One transition.
 pub(super) struct Driver<'a> {
     pub(super) config: &'a Config,
-    pub(super) context: Context,
+    pub(super) context: Circumstances,
     pub(super) judge: Judge<'a>,
     pub(super) terms: Arc<LeaseConfig>,
     pub(super) input: &'a Input,
@@ -55,7 +55,7 @@ pub(super) struct Driver<'a> {
 
 /// The process, as its machine sees it.
 struct Process<'a> {
-    context: Context,
+    context: Circumstances,
     judge: Judge<'a>,
     guards: &'a [Guard],
     counter: Counter,
@@ -94,7 +94,7 @@ impl Driver<'_> {
     /// Takes one step. Returns whether the machine rests.
     fn advance(&mut self) -> bool {
         let (step, wake, now) =
-            self.with(|local, moment| (local.next(moment), moment.wake, moment.now.boot));
+            self.with(|local, moment| (local.poll_action(moment), moment.wake, moment.now.boot));
         let rests = step.is_none() && wake.is_none_or(|wake| wake > now);
         self.node.wake = wake;
         step.into_iter().for_each(|step| self.start(step));
@@ -102,7 +102,7 @@ impl Driver<'_> {
         rests
     }
 
-    fn with<T>(&mut self, call: impl FnOnce(&mut Local, &mut Moment<'_>) -> T) -> T {
+    fn with<T>(&mut self, call: impl FnOnce(&mut RecordMachine, &mut Context<'_>) -> T) -> T {
         let (context, now) = (self.context, self.time_for_machine());
         let counter = Counter {
             origin: u64::from(context.at.process) << 24 | u64::from(context.life) << 16,
@@ -113,7 +113,7 @@ impl Driver<'_> {
         let judge = Judge { now, ..self.judge };
         let mut process = Process { context, judge, guards: &self.node.guards, counter };
         let output =
-            call(&mut self.node.local, &mut Moment { now, process: &mut process, wake: None });
+            call(&mut self.node.local, &mut Context { now, env: &mut process, wake: None });
         self.node.drawn = process.counter.drawn.into_inner();
         output
     }
@@ -130,10 +130,10 @@ impl Driver<'_> {
             Input::Order(guard, order) => {
                 let guard = &mut self.node.guards[usize::from(*guard)];
                 let order = self.config.orders[usize::from(*order)].clone();
-                if order == Order::Downgrade {
+                if order == LeaseOp::Downgrade {
                     guard.mode = Mode::Shared;
                 }
-                self.node.local.order(guard.number, order);
+                self.node.local.submit(guard.number, order);
                 return;
             }
             Input::Exit(guard, ending) => return self.exit(usize::from(*guard), *ending),
@@ -142,7 +142,12 @@ impl Driver<'_> {
             Input::CheckSession => {
                 let reads_first = !self.config.has(Sabotage::EndedUnconditionally);
                 let (request, total) = (self.config.ttl, self.config.ttl);
-                self.node.local.edit(Edit { reads_first, existed: true, request, total });
+                self.node.local.update(Update {
+                    needs_fresh_read: reads_first,
+                    expect_present: true,
+                    request_timeout: request,
+                    total_timeout: total,
+                });
                 return;
             }
             Input::Load(saved) => {
@@ -152,28 +157,28 @@ impl Driver<'_> {
             }
             Input::Read(_, served, true) => {
                 let (received, now) = (self.judge.now.boot, self.store_now(*served));
-                Answer::Read(Ok(
+                Response::Read(Ok(
                     Read { is_unchanged: true, received, now, ..Read::default() }.into()
                 ))
             }
-            Input::Read(found, served, false) => Answer::Read(Ok(self.read(found, *served))),
-            Input::ReadFailed => Answer::Read(Err(failure())),
-            Input::Applied(version) => Answer::Write(WriteOutcome::Applied(to_version(*version))),
+            Input::Read(found, served, false) => Response::Read(Ok(self.read(found, *served))),
+            Input::ReadFailed => Response::Read(Err(failure())),
+            Input::Applied(version) => Response::Write(WriteOutcome::Applied(to_version(*version))),
             Input::Conflict(found) => {
-                Answer::Write(WriteOutcome::Conflict(self.read(found, self.context.tick)))
+                Response::Write(WriteOutcome::Conflict(self.read(found, self.context.tick)))
             }
-            Input::Unknown => Answer::Write(WriteOutcome::Unknown(failure())),
-            Input::Failed => Answer::Write(WriteOutcome::Failed(failure())),
+            Input::Unknown => Response::Write(WriteOutcome::Unknown(failure())),
+            Input::Failed => Response::Write(WriteOutcome::Failed(failure())),
             Input::Answer(answer) => (**answer).clone(),
         };
-        self.node.is_reading &= !matches!(answer, Answer::Read(_));
-        self.with(|local, moment| local.answer(answer, moment));
+        self.node.is_reading &= !matches!(answer, Response::Read(_));
+        self.with(|local, moment| local.handle_response(answer, moment));
     }
 
     fn want(&mut self, id: CallId, role: Role) {
         let (config, program) = (self.config, self.config.program(id.process));
         let (mode, permits, limit) = (program.mode, program.permits, config.limit());
-        let share = Share {
+        let share = Access {
             mode,
             permits,
             limit,
@@ -182,12 +187,20 @@ impl Driver<'_> {
         };
         let (kind, share, wait) = match self.context.at.key {
             Key::Lock(_) => (config.kind, share, program.wait),
-            Key::Session(_) => (Kind::Session, Share::ALONE, Wait::No),
+            Key::Session(_) => (Kind::Session, Access::EXCLUSIVE, Wait::Try),
         };
         let (terms, since) = (Arc::clone(&self.terms), self.judge.now);
-        let mut call = Call { id: id.first_id(), kind, share, terms, role, since, wait };
+        let mut call = AcquireRequest {
+            id: id.first_id(),
+            kind,
+            access: share,
+            config: terms,
+            role,
+            since,
+            wait,
+        };
         self.sabotage_call(&mut call);
-        let number = self.with(|local, moment| local.want(call, moment));
+        let number = self.with(|local, moment| local.acquire(call, moment));
         self.node.calls.push((number, id, role));
     }
 
@@ -196,23 +209,24 @@ impl Driver<'_> {
         guard.loss = self.judge.loss(guard).filter(|loss| *loss != LossReason::Expired);
         guard.is_released = true;
         let exit = match ending {
-            Ending::Release => Exit::Release,
-            Ending::Abandon => Exit::Abandon,
+            Ending::Release => ReleaseKind::Release,
+            Ending::Abandon => ReleaseKind::Abandon,
             Ending::Finish => {
                 let result = StoredResult::Value(Payload::from_json_str("1").expect("is JSON"));
-                Exit::Finish(
-                    Finish { result, fingerprint: None, retention: self.config.retention }.into(),
+                ReleaseKind::Finish(
+                    Completion { result, fingerprint: None, retention: self.config.retention }
+                        .into(),
                 )
             }
         };
-        let number = self.node.local.exit(guard.number, exit);
+        let number = self.node.local.release(guard.number, exit);
         if ending == Ending::Finish {
             self.node.finishing = number.map(|number| (number, guard.token));
         }
     }
 
-    fn store_now(&self, served: u8) -> Option<StoreNow> {
-        self.config.store_clock.map(|_| StoreNow {
+    fn store_now(&self, served: u8) -> Option<StoreTimeBounds> {
+        self.config.store_clock.map(|_| StoreTimeBounds {
             at_least: self.config.store_time(served),
             at_most: self.config.store_time(self.context.tick),
             at: self.judge.now.boot,
@@ -224,7 +238,7 @@ impl Driver<'_> {
         let mut read = Read {
             is_unchanged: false,
             record: found.as_ref().map(|object| Record::clone(&object.body.record).into()),
-            damage: None,
+            corruption: None,
             version: found.as_ref().map(|object| to_version(object.body.version)),
             last_modified: found.as_ref().and_then(|object| stamp(object.written)),
             received: self.judge.now.boot,
@@ -234,17 +248,17 @@ impl Driver<'_> {
         read.into()
     }
 
-    fn start(&mut self, step: Step) {
-        self.node.is_reading |= matches!(step, Step::Read { .. });
+    fn start(&mut self, step: Action) {
+        self.node.is_reading |= matches!(step, Action::Read { .. });
         let operation = match step {
-            Step::Read { unless, .. } => Operation::Read(unless.as_ref().map(from_version)),
-            Step::Write(write) => self.write(write),
-            Step::Ask(question, _) => return self.outputs.push(Output::Ask(question)),
-            Step::CreateTicket(ticket, _) => Operation::CreateTicket(Shared::new(*ticket)),
-            Step::ListTickets(id, turns, _) => {
+            Action::Read { unless, .. } => Operation::Read(unless.as_ref().map(from_version)),
+            Action::Write(write) => self.write(write),
+            Action::Query(question, _) => return self.outputs.push(Output::Ask(question)),
+            Action::CreateTicket(ticket, _) => Operation::CreateTicket(Shared::new(*ticket)),
+            Action::ListTickets(id, turns, _) => {
                 Operation::ListTickets(id, Shared::new(turns), self.judge.now.boot)
             }
-            Step::DeleteTickets(ids, _) => Operation::DeleteTickets(ids.into()),
+            Action::DeleteTickets(ids, _) => Operation::DeleteTickets(ids.into()),
         };
         self.outputs.push(Output::Send(operation));
     }
@@ -252,10 +266,11 @@ impl Driver<'_> {
     fn write(&mut self, mut write: Write) -> Operation {
         self.sabotage_write(&mut write);
         let is_redone = matches!(self.input, Input::Conflict(_)) && self.node.finishing.is_some();
-        self.note(is_redone && write.record.done.is_some(), Event::ResultRedone);
+        self.note(is_redone && write.record.done.is_some(), Milestone::ResultRedone);
         let mut before = write.before.iter().flat_map(|before| &before.holders);
-        let expires = |id| write.record.tenure(id).is_some_and(|it| it.ended == Ended::Expired);
-        self.note(before.any(|lease| expires(lease.id)), Event::TakeoverTried);
+        let expires =
+            |id| write.record.history_entry(id).is_some_and(|it| it.ended == EndReason::Expired);
+        self.note(before.any(|lease| expires(lease.id)), Milestone::TakeoverTried);
         let expected = write.expected.as_ref().map(from_version);
         Operation::Write(expected, Body::new(write.record, self.config))
     }
@@ -264,54 +279,54 @@ impl Driver<'_> {
         for mut notice in self.node.local.notices() {
             self.sabotage_notice(&mut notice);
             match notice {
-                Notice::Reply(number, reply) => self.reply(number, reply),
-                Notice::Renewed(guard, sent) => self.extend(guard, sent),
-                Notice::Lost(guard, reason) => self.lose(guard, reason),
-                Notice::Ended(number) => {
+                Event::Reply(number, reply) => self.reply(number, reply),
+                Event::Renewed(guard, sent) => self.extend(guard, sent),
+                Event::Lost(guard, reason) => self.lose(guard, reason),
+                Event::Ended(number) => {
                     let is_used =
                         self.guard(number).is_some_and(|it| it.loss.is_none() && !it.is_released);
                     self.check(!is_used, Promise::GuardsLearnTheirEnd);
                     self.node.guards.retain(|guard| guard.number != number);
                 }
-                Notice::Breaks(marks) => {
+                Event::BreaksSeen(marks) => {
                     for guard in &mut self.node.guards {
                         guard.broken.get_or_insert((marks[0].id, guard.sent));
                     }
                 }
-                Notice::TicketUsed(id) => {
+                Event::TicketUsed(id) => {
                     self.outputs.push(Output::Send(Operation::DeleteTickets([id].into())))
                 }
-                Notice::Left(_, saved) => self.outputs.push(Output::Left(Shared::new(*saved))),
-                Notice::TookOver(rule) => self.note(true, Event::of_takeover(rule)),
+                Event::Offered(_, saved) => self.outputs.push(Output::Left(Shared::new(*saved))),
+                Event::TookOver(rule) => self.note(true, Milestone::of_takeover(rule)),
                 _ => {}
             }
         }
     }
 
-    fn guard(&mut self, number: Number) -> Option<&mut Guard> {
+    fn guard(&mut self, number: OpId) -> Option<&mut Guard> {
         self.node.guards.iter_mut().find(|guard| guard.number == number)
     }
 
-    fn extend(&mut self, number: Number, sent: ClockReading) {
+    fn extend(&mut self, number: OpId, sent: ClockReading) {
         let judge = self.judge;
         let Some(guard) = self.guard(number).filter(|guard| !guard.is_released) else { return };
         if judge.loss(guard).is_some() && !judge.config.has(Sabotage::LateAnswerRevives) {
-            return self.note(true, Event::RenewedTooLate);
+            return self.note(true, Milestone::RenewedTooLate);
         }
-        let event = if judge.trusts(guard) { Event::Renewed } else { Event::Continued };
+        let event = if judge.trusts(guard) { Milestone::Renewed } else { Milestone::Continued };
         (guard.sent, guard.first_ttl) = (sent, None);
         self.note(true, event);
     }
 
-    fn lose(&mut self, number: Number, reason: LossReason) {
-        self.note(true, Event::Lost);
+    fn lose(&mut self, number: OpId, reason: LossReason) {
+        self.note(true, Milestone::Lost);
         self.check(reason != LossReason::Cloned, Promise::OwnWritesRecognised);
         if let Some(guard) = self.guard(number) {
             guard.loss.get_or_insert(reason);
         }
     }
 
-    fn reply(&mut self, number: Number, reply: Result<Reply>) {
+    fn reply(&mut self, number: OpId, reply: Result<Reply>) {
         if let Some(index) = self.node.calls.iter().position(|(call, ..)| *call == number) {
             let (_, id, role) = self.node.calls.remove(index);
             return self.end_call(number, id, role, reply);
@@ -319,13 +334,13 @@ impl Driver<'_> {
         if let Some((_, token)) = self.node.finishing.take_if(|(order, _)| *order == number) {
             let is_found = reply.is_ok() && matches!(self.input, Input::Conflict(_));
             let done = self.node.local.known().record.as_ref().and_then(|it| it.done.as_ref());
-            let event = done.map_or(Event::ResultRemembered, |_| Event::ResultFoundLanded);
+            let event = done.map_or(Milestone::ResultRemembered, |_| Milestone::ResultFoundLanded);
             self.note(is_found, event);
             return match reply.map_err(|error| error.kind()) {
                 Ok(_) => self.outputs.push(Output::Reported(token, Promise::RecordedIsOnRecord)),
                 Err(ErrorKind::Unconfirmed) => {}
                 Err(kind) => {
-                    self.note(kind == ErrorKind::Lost, Event::ResultRefused);
+                    self.note(kind == ErrorKind::Lost, Milestone::ResultRefused);
                     self.outputs.push(Output::Note(Note::Refused(token)));
                 }
             };
@@ -333,36 +348,38 @@ impl Driver<'_> {
         match (self.context.at.key, reply) {
             (Key::Session(owner), reply) => {
                 let verdict = reply.map(|_| self.verdict(owner));
-                self.outputs.push(Output::Verdict(Shared::new(Answer::Fact(verdict))));
+                self.outputs.push(Output::Verdict(Shared::new(Response::Query(verdict))));
             }
-            (_, Ok(Reply::Released(ReleaseOutcome::Released))) => self.note(true, Event::Released),
+            (_, Ok(Reply::Released(ReleaseOutcome::Released))) => {
+                self.note(true, Milestone::Released)
+            }
             _ => {}
         }
     }
 
-    fn verdict(&self, owner: u8) -> Fact {
+    fn verdict(&self, owner: u8) -> QueryResult {
         let renewed_by = self.judge.now.boot.plus(self.config.ttl / 3);
         let alive = match status(self.node.local.known(), &self.judge) {
-            SessionStatus::Open(LeaseVerdict::AliveUntil(until)) => {
-                Some(Alive { until, renewed_by })
+            SessionStatus::Open(Expiry::AliveUntil(until)) => {
+                Some(SessionLiveness { until, renewed_by })
             }
             _ => None,
         };
-        Fact::Session(CallId::session(owner).first_id(), alive)
+        QueryResult::Session(CallId::session(owner).first_id(), alive)
     }
 
-    fn end_call(&mut self, number: Number, id: CallId, role: Role, reply: Result<Reply>) {
+    fn end_call(&mut self, number: OpId, id: CallId, role: Role, reply: Result<Reply>) {
         match reply {
             Ok(Reply::Granted(lease)) => return self.grant(number, id, lease),
-            Ok(Reply::Outside(known, until)) if role == Role::Survey => {
+            Ok(Reply::Busy(known, until)) if role == Role::PreVote => {
                 return self.outputs.push(Output::Surveyed(known.token_floor(), until.is_none()));
             }
-            Ok(Reply::Outside(known, _)) => {
+            Ok(Reply::Busy(known, _)) => {
                 let mut holders = known.record.iter().flat_map(|record| &record.holders);
                 self.check(holders.all(|it| CallId::of(it.id) != id), Promise::OwnWriteIsNoRival);
             }
             Ok(Reply::Done(done)) => {
-                self.note(true, Event::LearnedDone);
+                self.note(true, Milestone::LearnedDone);
                 self.outputs.push(Output::Reported(done.token, Promise::ReportedIsOnRecord));
             }
             _ => {}
@@ -370,24 +387,35 @@ impl Driver<'_> {
         self.node.abandoned.push((id, self.judge.now.boot));
     }
 
-    fn grant(&mut self, number: Number, id: CallId, lease: NewLease) {
-        let NewLease { call, entry, token, sent, session, first_ttl, renewals, .. } = lease;
+    fn grant(&mut self, number: OpId, id: CallId, lease: Grant) {
+        let Grant {
+            request: call,
+            entry,
+            token,
+            valid_from: sent,
+            session,
+            provisional_ttl: first_ttl,
+            renewals,
+            ..
+        } = lease;
         let event = match self.input {
-            Input::Load(_) => Event::TakenFromProcess,
-            Input::Exit(..) if self.node.local.has_last_writes() => Event::HandedOnWhileRenewing,
-            _ if CallId::of(entry) != id && renewals > 0 => Event::HandedOnByRenewal,
-            _ if CallId::of(entry) != id => Event::HandedOn,
-            _ if renewals > 0 && session.is_some() => Event::RenewedBeforeEntering,
-            _ if renewals > 0 => Event::AcquiredLate,
-            Input::Read(..) if session.is_none() => Event::LateWriteRecognised,
-            _ => Event::Acquired,
+            Input::Load(_) => Milestone::TakenFromProcess,
+            Input::Exit(..) if self.node.local.has_unflushed_writes() => {
+                Milestone::HandedOnWhileRenewing
+            }
+            _ if CallId::of(entry) != id && renewals > 0 => Milestone::HandedOnByRenewal,
+            _ if CallId::of(entry) != id => Milestone::HandedOn,
+            _ if renewals > 0 && session.is_some() => Milestone::RenewedBeforeEntering,
+            _ if renewals > 0 => Milestone::AcquiredLate,
+            Input::Read(..) if session.is_none() => Milestone::LateWriteRecognised,
+            _ => Milestone::Acquired,
         };
         self.note(true, event);
         let guard = Guard {
             number,
             entry,
             token,
-            mode: call.share.mode,
+            mode: call.access.mode,
             sent,
             first_ttl,
             has_session: session.is_some(),
@@ -412,8 +440,8 @@ impl Driver<'_> {
         }
     }
 
-    fn note(&mut self, happened: bool, event: Event) {
-        self.outputs.extend(happened.then_some(Output::Event(event)));
+    fn note(&mut self, happened: bool, event: Milestone) {
+        self.outputs.extend(happened.then_some(Output::Milestone(event)));
     }
 
     fn check(&mut self, holds: bool, promise: Promise) {
@@ -421,32 +449,32 @@ impl Driver<'_> {
     }
 }
 
-fn status(known: &Known, judge: &Judge<'_>) -> SessionStatus {
+fn status(known: &Snapshot, judge: &Judge<'_>) -> SessionStatus {
     let (found, margin) = (known.record.as_deref(), judge.config.store_clock);
     session::status(found, &known.evidence(judge.now, margin, &Sessions::new()))
 }
 
-impl Surroundings for Process<'_> {
+impl Environment for Process<'_> {
     fn rng(&self) -> &dyn Randomness {
         &self.counter
     }
 
-    fn store(&self) -> StoreFacts {
+    fn store(&self) -> StoreProfile {
         let config = self.judge.config;
         let program = config.program(self.context.at.process);
         let margin = config.store_clock.filter(|_| !config.has(Sabotage::NoStoreClockMargin));
-        StoreFacts {
+        StoreProfile {
             round_trip: Duration::from_millis(1),
             // A batch of hand-offs then lasts for five seconds, and can span a tick.
             write_time: Duration::from_secs(1),
             margin: margin.unwrap_or_default(),
-            is_known_fit: true,
+            is_verified: true,
             has_ticket_objects: program.has_ticket_objects,
             has_host_handoff: program.shares_host,
         }
     }
 
-    fn loss(&self, number: Number) -> Option<LossReason> {
+    fn loss(&self, number: OpId) -> Option<LossReason> {
         self.judge.loss(self.guards.iter().find(|guard| guard.number == number)?)
     }
 
@@ -463,15 +491,19 @@ impl Surroundings for Process<'_> {
         self.judge.held_session().map(|_| CallId::session(self.context.at.process).first_id())
     }
 
-    fn demand(&self, _: &LeaseConfig, _: BootTime) -> Demand {
-        if self.context.is_awaited { Demand::Waits } else { Demand::None }
+    fn host_waiters(&self, _: &LeaseConfig, _: BootTime) -> HostWaiters {
+        if self.context.is_awaited { HostWaiters::Waiting } else { HostWaiters::None }
     }
 
     /// The only edit ends an expired session.
-    fn edit(&mut self, _: Number, known: &Known, now: ClockReading) -> Result<Option<Record>> {
-        let ends =
-            matches!(status(known, &self.judge), SessionStatus::Open(LeaseVerdict::Expired(_)))
-                && !self.judge.config.has(Sabotage::SessionNotEnded);
+    fn apply_update(
+        &mut self,
+        _: OpId,
+        known: &Snapshot,
+        now: ClockReading,
+    ) -> Result<Option<Record>> {
+        let ends = matches!(status(known, &self.judge), SessionStatus::Open(Expiry::Expired(_)))
+            && !self.judge.config.has(Sabotage::SessionNotEnded);
         let found = known.record.as_deref().filter(|_| ends);
         Ok(found.map(|found| session::end(found, now.wall)))
     }

@@ -1,7 +1,7 @@
 //! Interesting events. A promise that always holds proves nothing if they never happen.
 
-use leaselock::protocol::expiry::Rule;
-use leaselock::record::{Ended, Kind};
+use leaselock::internals::protocol::expiry::ExpiryRule;
+use leaselock::internals::record::{EndReason, Kind};
 
 use crate::locks::node::{Address, CallId};
 use crate::locks::store::Body;
@@ -9,7 +9,7 @@ use crate::locks::world::{State, World};
 
 described! {
     /// A property that sometimes holds.
-    Event {
+    Milestone {
         Acquired: "acquired",
         Released: "released",
         Renewed: "renewed",
@@ -85,23 +85,23 @@ described! {
 #[derive(Default)]
 pub(super) struct Events(u128);
 
-impl Event {
-    pub(super) fn of_takeover(rule: Rule) -> Self {
+impl Milestone {
+    pub(super) fn of_takeover(rule: ExpiryRule) -> Self {
         match rule {
-            Rule::Observation => Self::TakenOver,
-            Rule::StoreClock => Self::TakenByStoreClock,
-            Rule::Crash => Self::TakenAfterCrash,
+            ExpiryRule::Observation => Self::TakenOver,
+            ExpiryRule::StoreClock => Self::TakenByStoreClock,
+            ExpiryRule::SameIdentity => Self::TakenAfterCrash,
         }
     }
 }
 
 impl Events {
-    pub(super) fn note(&mut self, happened: bool, event: Event) {
+    pub(super) fn note(&mut self, happened: bool, event: Milestone) {
         self.0 |= u128::from(happened) << event as u32;
     }
 
     pub(super) fn counts(&self) -> Vec<(&'static str, u64)> {
-        (0..).zip(Event::TEXTS).map(|(bit, text)| (*text, (self.0 >> bit) as u64 & 1)).collect()
+        (0..).zip(Milestone::TEXTS).map(|(bit, text)| (*text, (self.0 >> bit) as u64 & 1)).collect()
     }
 }
 
@@ -110,22 +110,22 @@ impl World {
     pub(super) fn note_write(&mut self, state: &State, writer: u8, before: &Body, after: &Body) {
         let (old, new) = (&before.record, &after.record);
         if new.kind == Kind::Session {
-            return self.events.note(new.holders.is_empty(), Event::SessionEnded);
+            return self.events.note(new.holders.is_empty(), Milestone::SessionEnded);
         }
-        self.events.note(old.done.is_none() && new.done.is_some(), Event::Recorded);
-        self.events.note(old.done.is_some() && new.done.is_none(), Event::ResultPast);
-        self.events.note(old.wanted_since < new.wanted_since, Event::Announced);
+        self.events.note(old.done.is_none() && new.done.is_some(), Milestone::Recorded);
+        self.events.note(old.done.is_some() && new.done.is_none(), Milestone::ResultPast);
+        self.events.note(old.wanted_since < new.wanted_since, Milestone::Announced);
         let is_changed = |call: &&CallId| before.calls.contains(call) != after.calls.contains(call);
         let changed = before.calls.iter().chain(&after.calls).filter(is_changed);
         self.events
-            .note(changed.filter(|it| it.process == writer).count() > 1, Event::SeveralIntents);
+            .note(changed.filter(|it| it.process == writer).count() > 1, Milestone::SeveralIntents);
         for call in after.calls.iter().filter(is_changed).filter(|call| call.process != writer) {
-            self.events.note(true, Event::TicketAdded);
-            self.events.note(!state.waits(call.process), Event::TicketReturned);
+            self.events.note(true, Milestone::TicketAdded);
+            self.events.note(!state.waits(call.process), Milestone::TicketReturned);
         }
         for call in before.calls[old.holders.len()..].iter().filter(is_changed) {
-            self.events.note(call.process == writer, Event::WaiterGaveUp);
-            self.events.note(call.process != writer, Event::DeadWaiterSkipped);
+            self.events.note(call.process == writer, Milestone::WaiterGaveUp);
+            self.events.note(call.process != writer, Milestone::DeadWaiterSkipped);
         }
         self.note_old_holders(state, writer, before, after);
         self.note_new_holders(state, writer, before, after);
@@ -134,22 +134,26 @@ impl World {
     fn note_old_holders(&mut self, state: &State, writer: u8, before: &Body, after: &Body) {
         for lease in &before.record.holders {
             let (is_first, guards) =
-                (lease.first_ttl.is_some(), state.guards(Address::lock(writer)));
-            if let Some(kept) = after.record.lease(lease.id) {
+                (lease.provisional_ttl.is_some(), state.guards(Address::lock(writer)));
+            if let Some(kept) = after.record.entry(lease.id) {
                 let is_lost = guards.iter().any(|it| self.judge(state, writer).has_expired(it));
-                self.events
-                    .note(is_first && kept.first_ttl.is_none() && is_lost, Event::LostEntryRenewed);
-                self.events.note(kept.session != lease.session, Event::LeftSession);
+                self.events.note(
+                    is_first && kept.provisional_ttl.is_none() && is_lost,
+                    Milestone::LostEntryRenewed,
+                );
+                self.events.note(kept.session != lease.session, Milestone::LeftSession);
                 continue;
             }
             let has_object = self.config.program(writer).has_ticket_objects;
-            let event = match after.record.tenure(lease.id).map(|tenure| &tenure.ended) {
-                Some(Ended::Expired) if is_first => Event::FirstLeaseTaken,
-                Some(Ended::Expired) if lease.session.is_some() => Event::TakenFromEndedSession,
-                Some(Ended::Abandoned) if has_object && is_first && guards.is_empty() => {
-                    Event::ReturnedRemoved
+            let event = match after.record.history_entry(lease.id).map(|tenure| &tenure.ended) {
+                Some(EndReason::Expired) if is_first => Milestone::FirstLeaseTaken,
+                Some(EndReason::Expired) if lease.session.is_some() => {
+                    Milestone::TakenFromEndedSession
                 }
-                Some(Ended::Abandoned) => Event::AcquisitionUndone,
+                Some(EndReason::Abandoned) if has_object && is_first && guards.is_empty() => {
+                    Milestone::ReturnedRemoved
+                }
+                Some(EndReason::Abandoned) => Milestone::AcquisitionUndone,
                 _ => continue,
             };
             self.events.note(true, event);
@@ -162,25 +166,27 @@ impl World {
             body.calls[..body.record.holders.len()].iter().any(|it| it.process == writer)
         };
         for (_, call) in
-            new.holders.iter().zip(&after.calls).filter(|(it, _)| old.lease(it.id).is_none())
+            new.holders.iter().zip(&after.calls).filter(|(it, _)| old.entry(it.id).is_none())
         {
             if call.process == writer {
                 let Some(last) = new.history.last() else { continue };
-                self.events
-                    .note(new.kind == Kind::Once && last.ended == Ended::Released, Event::Retried);
+                self.events.note(
+                    new.kind == Kind::Once && last.ended == EndReason::Released,
+                    Milestone::Retried,
+                );
                 let was_handed_on = !self.is_quorum() && state.past.granted > Some(last.token);
-                self.events.note(was_handed_on, Event::AcquiredAfterHandoff);
+                self.events.note(was_handed_on, Milestone::AcquiredAfterHandoff);
                 continue;
             }
             let event = match (holds(before), holds(after)) {
-                (true, true) => Event::AdmittedByDowngrade,
-                (true, false) => Event::HandedOver,
-                (false, _) => Event::AdmittedByWaiter,
+                (true, true) => Milestone::AdmittedByDowngrade,
+                (true, false) => Milestone::HandedOver,
+                (false, _) => Milestone::AdmittedByWaiter,
             };
             self.events.note(true, event);
-            self.events.note(state.process(call.process).life > 0, Event::HandedToDeadWaiter);
+            self.events.note(state.process(call.process).life > 0, Milestone::HandedToDeadWaiter);
             let is_lost = self.judge(state, call.process).held_session().is_none();
-            self.events.note(is_lost && state.waits(call.process), Event::AdmittedTooLate);
+            self.events.note(is_lost && state.waits(call.process), Milestone::AdmittedTooLate);
         }
     }
 }

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use leaselock::clock::ClockReading;
-use leaselock::machine::Number;
-use leaselock::protocol::expiry::remaining;
-use leaselock::record::Mode;
+use leaselock::internals::machine::OpId;
+use leaselock::internals::protocol::expiry::remaining;
+use leaselock::internals::record::Mode;
 use leaselock::{FencingToken, HolderId, LossReason};
 
 use crate::locks::config::Config;
@@ -13,7 +13,7 @@ use crate::locks::sabotage::Sabotage;
 
 #[derive(Clone, Debug)]
 pub(super) struct Guard {
-    pub(super) number: Number,
+    pub(super) number: OpId,
     pub(super) entry: HolderId,
     pub(super) token: FencingToken,
     pub(super) mode: Mode,

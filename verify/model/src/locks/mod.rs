@@ -1,4 +1,4 @@
-//! Explores the state machine that ships, [`leaselock::machine::Local`], in small worlds.
+//! Explores the state machine that ships, [`leaselock::internals::machine::Local`], in small worlds.
 //!
 //! Each process has one machine for each record: the lock, its own session, the sessions that it checks, or the
 //! members of a quorum. The model is all that surrounds them: callers, timers, guards, the network and the store.

@@ -4,10 +4,10 @@ use std::fmt;
 use std::rc::Rc;
 
 use leaselock::clock::BootTime;
-use leaselock::machine::{Answer, Local, Number, Question, Role, SavedState};
+use leaselock::internals::machine::{HandoffOffer, OpId, Query, RecordMachine, Response, Role};
 use leaselock::{FencingToken, HolderId};
 
-use crate::locks::events::Event;
+use crate::locks::events::Milestone;
 use crate::locks::guard::{Guard, Judge};
 use crate::locks::promises::{Note, Promise};
 use crate::locks::shared::Shared;
@@ -38,15 +38,15 @@ pub(super) struct CallId {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Node {
-    pub(super) local: Local,
+    pub(super) local: RecordMachine,
     /// How many random numbers it has drawn.
     pub(super) drawn: u64,
     pub(super) wake: Option<BootTime>,
     pub(super) is_reading: bool,
-    pub(super) calls: Vec<(Number, CallId, Role)>,
+    pub(super) calls: Vec<(OpId, CallId, Role)>,
     pub(super) guards: Vec<Guard>,
     /// The order that records a result, with the token of its run.
-    pub(super) finishing: Option<(Number, FencingToken)>,
+    pub(super) finishing: Option<(OpId, FencingToken)>,
     /// Calls that ended without a guard, until the machine has undone them. Each has the time of its end.
     pub(super) abandoned: Vec<(CallId, BootTime)>,
 }
@@ -70,7 +70,7 @@ pub(super) enum Input {
     Wake,
     /// The process wants to know whether this session of another one is alive.
     CheckSession,
-    Load(Shared<SavedState>),
+    Load(Shared<HandoffOffer>),
     /// The object, the tick at which the store read it, and whether the machine has this version.
     Read(Option<Object>, u8, bool),
     ReadFailed,
@@ -78,23 +78,23 @@ pub(super) enum Input {
     Conflict(Option<Object>),
     Unknown,
     Failed,
-    Answer(Shared<Answer>),
+    Answer(Shared<Response>),
 }
 
 /// What a node asks of its world, or reports to it.
 pub(super) enum Output {
     Send(Operation),
-    Ask(Question),
+    Ask(Query),
     /// The answer to [`Input::CheckSession`].
-    Verdict(Shared<Answer>),
+    Verdict(Shared<Response>),
     Granted(Box<Guard>),
     /// The tokens of a member are not larger than this one. It may be free.
     Surveyed(FencingToken, bool),
-    Left(Shared<SavedState>),
+    Left(Shared<HandoffOffer>),
     Note(Note),
     /// A caller has learned that the run with this token has a result.
     Reported(FencingToken, Promise),
-    Event(Event),
+    Milestone(Milestone),
     Broke(Promise),
 }
 
@@ -156,7 +156,7 @@ impl Node {
             && self.guards.is_empty()
             && self.wake.is_none()
             && !self.is_reading
-            && !self.local.has_last_writes()
+            && !self.local.has_unflushed_writes()
     }
 
     /// Whether the timer of its process has a reason to run it.
@@ -164,6 +164,6 @@ impl Node {
         let session = CallId::session(process).first_id();
         self.wake.is_some_and(|wake| wake <= judge.now.boot)
             || self.guards.iter().any(|guard| judge.loss(guard) != guard.loss)
-            || (self.local.uses(session) && judge.held_session().is_none())
+            || (self.local.uses_session(session) && judge.held_session().is_none())
     }
 }

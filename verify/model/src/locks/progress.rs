@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use leaselock::protocol::expiry::contender_wait;
+use leaselock::internals::protocol::expiry::takeover_delay;
 
 use crate::locks::actions::Action;
 use crate::locks::config::SLOW_RATE;
@@ -48,14 +48,14 @@ impl World {
     fn patience(&self, state: &State) -> u8 {
         let tick = self.config.tick * SLOW_RATE / 1_000_000;
         let ticks = |time: Duration| time.as_micros().div_ceil(tick.as_micros()) as u8;
-        let lease = |ttl| ticks(contender_wait(ttl));
+        let lease = |ttl| ticks(takeover_delay(ttl));
         // A session may have been renewed after its first read, and is then watched once more.
         let session = 2 * lease(self.config.ttl);
         // The shortest pause lasts for a tick: that of a poll, of a retry, or after hand-offs.
         let yields = self.config.processes.iter().any(|it| it.tasks > 1 || it.shares_host);
         let pauses = 2 * u8::from(self.config.is_timed) + u8::from(yields);
         let Some(record) = state.record(Key::Lock(0)) else { return pauses };
-        let holders = record.holders.iter().map(|it| match it.first_ttl {
+        let holders = record.holders.iter().map(|it| match it.provisional_ttl {
             None if it.session.is_some() => session,
             first => lease(first.unwrap_or(it.ttl)),
         });

@@ -1,9 +1,9 @@
 //! What must hold after every write and in every state.
 
-use leaselock::record::{Ended, Kind, Mode, Record};
+use leaselock::internals::record::{EndReason, Kind, Mode, Record};
 use leaselock::{FencingToken, HolderId};
 
-use crate::locks::events::Event;
+use crate::locks::events::Milestone;
 use crate::locks::guard::Guard;
 use crate::locks::node::{Address, CallId, Key};
 use crate::locks::sabotage::Sabotage;
@@ -118,7 +118,7 @@ impl World {
                 continue;
             }
             let record = state.record(at.key);
-            if record.is_none_or(|record| record.lease(guard.entry).is_none()) {
+            if record.is_none_or(|record| record.entry(guard.entry).is_none()) {
                 broken = Some(match record {
                     _ if !at.is_lock() => Promise::EndedSessionNotTrusted,
                     Some(record) if record.done.is_some() => Promise::FinishedWorkRests,
@@ -130,16 +130,16 @@ impl World {
                 holders += 1;
                 writers += u32::from(guard.mode == Mode::Exclusive);
                 permits += self.config.program(at.process).permits;
-                self.events.note(guard.loss.is_some(), Event::BrokenHolderWorks);
+                self.events.note(guard.loss.is_some(), Milestone::BrokenHolderWorks);
             }
         }
         if self.config.kind == Kind::Semaphore {
-            self.events.note(holders > 1, Event::PermitsTogether);
+            self.events.note(holders > 1, Milestone::PermitsTogether);
             return (permits > self.config.limit())
                 .then_some(Promise::PermitsWithinLimit)
                 .or(broken);
         }
-        self.events.note(holders > 1, Event::ReadTogether);
+        self.events.note(holders > 1, Milestone::ReadTogether);
         (writers > 0 && holders > 1).then_some(Promise::HolderIsAlone).or(broken)
     }
 
@@ -175,7 +175,7 @@ impl World {
         }
         let past = &mut state.past;
         for lease in
-            new.holders.iter().filter(|it| old.is_none_or(|old| old.lease(it.id).is_none()))
+            new.holders.iter().filter(|it| old.is_none_or(|old| old.entry(it.id).is_none()))
         {
             past.check(!past.has(Note::Left(lease.id)), Promise::LeftNeverReturns);
             past.check(Some(lease.token) > past.counter, Promise::TokensRise);
@@ -232,20 +232,20 @@ impl World {
 
 fn check_removals(state: &mut State, writer: Option<u8>, before: &Body, new: &Record) {
     let old = &before.record;
-    for lease in old.holders.iter().filter(|lease| new.lease(lease.id).is_none()) {
+    for lease in old.holders.iter().filter(|lease| new.entry(lease.id).is_none()) {
         state.past.add(Note::Left(lease.id));
         // A run that was told to stop may still record that its work has finished.
-        let ended = new.tenure(lease.id).map(|it| &it.ended);
-        let shows_break = matches!(ended, Some(Ended::Broken | Ended::Finished));
+        let ended = new.history_entry(lease.id).map(|it| &it.ended);
+        let shows_break = matches!(ended, Some(EndReason::Broken | EndReason::Finished));
         state
             .past
             .check(shows_break || old.break_of(lease.id).is_none(), Promise::MarkedEndsAsBroken);
     }
     let holders =
-        old.holders.iter().map(|it| (it.id, it.session.is_some() && it.first_ttl.is_none()));
+        old.holders.iter().map(|it| (it.id, it.session.is_some() && it.provisional_ttl.is_none()));
     let all = holders.chain(old.waiters.iter().map(|ticket| (ticket.id, true)));
     for ((id, lives_by_session), call) in all.zip(&before.calls) {
-        let is_removed = new.lease(id).is_none() && new.ticket(id).is_none();
+        let is_removed = new.entry(id).is_none() && new.ticket(id).is_none();
         if lives_by_session && is_removed && writer.is_some_and(|writer| writer != call.process) {
             let session = state.record(Key::Session(call.process));
             let has_ended = session.is_none_or(|session| session.holders.is_empty());

@@ -4,10 +4,10 @@
 //! guards is valid, and may join other members. A member that is down is one that gets no request, or fails it.
 
 use leaselock::FencingToken;
-use leaselock::machine::Role;
+use leaselock::internals::machine::Role;
 
 use crate::locks::actions::Action;
-use crate::locks::events::Event;
+use crate::locks::events::Milestone;
 use crate::locks::guard::Guard;
 use crate::locks::node::{Address, CallId, Ending, Input, Key};
 use crate::locks::promises::Promise;
@@ -97,7 +97,7 @@ impl World {
         let (member, part, role) = match action {
             QuorumAction::Survey(member) => {
                 round.surveyed |= 1 << member;
-                (member, member, Role::Survey)
+                (member, member, Role::PreVote)
             }
             QuorumAction::Vote(member) => {
                 round.open &= !(1 << member);
@@ -118,7 +118,7 @@ impl World {
     fn end_round(&mut self, state: &mut State, process: u8) {
         let round = state.process_mut(process).round.take().unwrap_or_default();
         let is_pending = state.requests.iter().any(|it| it.at.process == process && it.may_land());
-        self.events.note(is_pending && !round.is_won, Event::VoteAfterRound);
+        self.events.note(is_pending && !round.is_won, Milestone::VoteAfterRound);
         if round.is_won || !self.config.has(Sabotage::RoundNotUndone) {
             self.leave_members(state, process, u8::MAX);
         }
@@ -160,10 +160,10 @@ impl World {
         let others =
             self.members_with(state, at.process, |it| it.entry != new.entry && judge.trusts(it));
         let is_below = state.record(at.key).is_some_and(|record| new.token < record.token);
-        self.events.note(is_below, Event::JoinedBelowCounter);
+        self.events.note(is_below, Milestone::JoinedBelowCounter);
         let rivals = state.nodes.iter().filter(|(other, _)| other.process != at.process);
         let mut votes = rivals.flat_map(|(_, node)| &node.guards);
-        self.events.note(votes.any(|vote| vote.token == new.token), Event::VotesWithOneToken);
+        self.events.note(votes.any(|vote| vote.token == new.token), Milestone::VotesWithOneToken);
         let (Key::Lock(member), Some(round)) = (at.key, &mut state.process_mut(at.process).round)
         else {
             return;
@@ -193,13 +193,13 @@ impl World {
                     state.past.check(round.token() > state.past.granted, Promise::TokensRise);
                     state.past.granted = round.token();
                 }
-                self.events.note(true, Event::MajorityAcquired);
+                self.events.note(true, Milestone::MajorityAcquired);
                 self.events
-                    .note(!self.is_enough(held & !round.joined), Event::HeldByOthersThanVoted);
+                    .note(!self.is_enough(held & !round.joined), Milestone::HeldByOthersThanVoted);
                 let has_failed = state.budget.faults < self.config.budget.faults;
                 self.events.note(
                     has_failed && round.surveyed & !round.open & !held != 0,
-                    Event::HeldDespiteFailure,
+                    Milestone::HeldDespiteFailure,
                 );
             }
             state.process_mut(process).round = Some(round);

@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use leaselock::FencingToken;
 use leaselock::clock::ClockReading;
-use leaselock::machine::{Alive, Answer, Call, Fact, NewLease, Notice, Read, Reply, Role, Write};
-use leaselock::protocol::expiry::{Sessions, contender_wait};
-use leaselock::record::{Mode, Nonce, Record};
+use leaselock::internals::machine::{
+    AcquireRequest, Event, Grant, QueryResult, Read, Reply, Response, Role, SessionLiveness, Write,
+};
+use leaselock::internals::protocol::expiry::{Sessions, takeover_delay};
+use leaselock::internals::record::{Mode, Nonce, Record};
 
 use crate::locks::driver::Driver;
-use crate::locks::events::Event;
+use crate::locks::events::Milestone;
 use crate::locks::node::{Address, CallId, Input, Key, Output};
 use crate::locks::shared::Shared;
 use crate::locks::store::{Body, Fate, Operation};
@@ -164,13 +166,13 @@ impl Driver<'_> {
         }
     }
 
-    pub(super) fn sabotage_call(&self, call: &mut Call) {
+    pub(super) fn sabotage_call(&self, call: &mut AcquireRequest) {
         match (self.config.sabotage, call.role) {
-            (Some(S::OnePermitEach), _) => call.share.permits = 1,
+            (Some(S::OnePermitEach), _) => call.access.permits = 1,
             (Some(S::IssuedTokenCounts), Role::Vote(floor)) => {
                 call.role = Role::Join(FencingToken::new(floor.get() + 1).expect("is small"))
             }
-            (Some(S::RepairIssuesToken), Role::Join(_)) => call.role = Role::Alone,
+            (Some(S::RepairIssuesToken), Role::Join(_)) => call.role = Role::Single,
             _ => {}
         }
     }
@@ -187,14 +189,14 @@ impl Driver<'_> {
         let evidence = self.node.local.known().evidence(self.judge.now, None, &sessions);
         let known = self.node.local.known().record.as_deref();
         for lease in record.holders.iter_mut().filter(|it| CallId::of(it.id).process != process) {
-            match (sabotage, known.and_then(|known| known.lease(lease.id))) {
+            match (sabotage, known.and_then(|known| known.entry(lease.id))) {
                 (S::NoContenderMargin, _) => {
-                    lease.ttl = self.config.ttl * 2 - contender_wait(self.config.ttl)
+                    lease.ttl = self.config.ttl * 2 - takeover_delay(self.config.ttl)
                 }
                 (S::TimerNotReset, Some(seen)) => {
                     read.received = evidence.observations.since(seen).unwrap_or(read.received)
                 }
-                (S::RenewalIgnored, Some(seen)) if seen.first_ttl.is_some() => {
+                (S::RenewalIgnored, Some(seen)) if seen.provisional_ttl.is_some() => {
                     *lease = seen.clone()
                 }
                 _ => {}
@@ -226,10 +228,10 @@ impl Driver<'_> {
         let Some((before, lease)) = write.before.as_ref().zip(record.holders.first_mut()) else {
             return;
         };
-        match (sabotage, before.lease(lease.id)) {
+        match (sabotage, before.entry(lease.id)) {
             (S::TokensNotReserved, _) => record.token = lease.token,
             (S::RepairLowersCounter, _) if self.joins() => record.token = lease.token,
-            (S::FirstTtlKept, Some(old)) => lease.first_ttl = old.first_ttl,
+            (S::FirstTtlKept, Some(old)) => lease.provisional_ttl = old.provisional_ttl,
             (S::ReleasedWithoutToken, None) if before.ticket(lease.id).is_some() => {
                 (lease.token, record.token) = (before.token, before.token)
             }
@@ -237,50 +239,49 @@ impl Driver<'_> {
         }
     }
 
-    pub(super) fn sabotage_notice(&self, notice: &mut Notice) {
+    pub(super) fn sabotage_notice(&self, notice: &mut Event) {
         let Some(sabotage) = self.config.sabotage else { return };
         match (sabotage, &mut *notice) {
-            (S::DeadlineFromResponse, Notice::Renewed(guard, _))
-            | (S::ExtendedWithoutAnswer, Notice::RenewalFailed(guard, _)) => {
-                *notice = Notice::Renewed(*guard, self.judge.now)
+            (S::DeadlineFromResponse, Event::Renewed(guard, _))
+            | (S::ExtendedWithoutAnswer, Event::RenewalFailed(guard, _)) => {
+                *notice = Event::Renewed(*guard, self.judge.now)
             }
-            (_, Notice::Reply(_, Ok(Reply::Granted(lease)))) => {
-                self.sabotage_lease(sabotage, lease)
-            }
+            (_, Event::Reply(_, Ok(Reply::Granted(lease)))) => self.sabotage_lease(sabotage, lease),
             _ => {}
         }
     }
 
-    fn sabotage_lease(&self, sabotage: Sabotage, lease: &mut NewLease) {
-        let (now, is_handed_on) = (self.judge.now, lease.entry != lease.call.id);
+    fn sabotage_lease(&self, sabotage: Sabotage, lease: &mut Grant) {
+        let (now, is_handed_on) = (self.judge.now, lease.entry != lease.request.id);
         let known = self.node.local.known().record.as_deref();
         match (sabotage, self.input) {
             (S::DeadlineFromResponse | S::LateVoteCounts, _)
             | (S::FirstWriteForgotten, Input::Conflict(_))
-            | (S::CountedFromRead, Input::Read(..)) => lease.sent = now,
-            (S::LeaseRestartedByHandoff, _) if is_handed_on => lease.sent = now,
-            (S::HandedOnAfterLoss, _) if now.since(lease.sent) >= self.config.ttl => {
-                lease.sent = now
+            | (S::CountedFromRead, Input::Read(..)) => lease.valid_from = now,
+            (S::LeaseRestartedByHandoff, _) if is_handed_on => lease.valid_from = now,
+            (S::HandedOnAfterLoss, _) if now.since(lease.valid_from) >= self.config.ttl => {
+                lease.valid_from = now
             }
             (S::TokenNotAdvanced, _) => {
-                let entry = known.and_then(|known| known.lease(lease.entry));
+                let entry = known.and_then(|known| known.entry(lease.entry));
                 lease.token = entry.map_or(lease.token, |entry| entry.token);
             }
-            (S::SessionTrusted, _) => lease.first_ttl = None,
-            (S::EnteredUnverified, _) => (lease.session, lease.sent) = (None, now),
+            (S::SessionTrusted, _) => lease.provisional_ttl = None,
+            (S::EnteredUnverified, _) => (lease.session, lease.valid_from) = (None, now),
             _ => {}
         }
     }
 
     /// Lets a process drop its machine while that still has something to remove from the record.
     pub(super) fn sabotage_node(&mut self) {
-        let has_lost = || self.outputs.iter().any(|it| matches!(it, Output::Event(Event::Lost)));
+        let has_lost =
+            || self.outputs.iter().any(|it| matches!(it, Output::Milestone(Milestone::Lost)));
         let is_write = |it: &Output| matches!(it, Output::Send(Operation::Write(..)));
         let writes = self.outputs.iter().any(is_write);
         let drops = match (self.config.sabotage, self.input) {
             (Some(S::TicketLeft), Input::Cancel(_)) => writes,
             (Some(S::NotChecked), Input::Cancel(_)) | (Some(S::CheckedOnce), Input::Read(..)) => {
-                !self.node.local.has_last_writes() && !self.node.is_reading
+                !self.node.local.has_unflushed_writes() && !self.node.is_reading
             }
             (Some(S::ReleaseNotRetried), Input::Unknown | Input::Failed) => true,
             (Some(S::LostEntryKept), _) => writes && has_lost(),
@@ -336,17 +337,17 @@ impl World {
         &self,
         state: &State,
         at: Address,
-        verdict: &Shared<Answer>,
-    ) -> Shared<Answer> {
+        verdict: &Shared<Response>,
+    ) -> Shared<Response> {
         let mut waiters = state.record(Key::Lock(0)).into_iter().flat_map(|it| &it.waiters);
         match **verdict {
-            Answer::Fact(Ok(Fact::Session(id, None)))
+            Response::Query(Ok(QueryResult::Session(id, None)))
                 if self.config.has(S::TicketWithoutLease) && waiters.any(|it| it.session == id) =>
             {
                 let until = self.config.clock(at.process, state.tick).boot.plus(self.config.ttl);
-                Shared::new(Answer::Fact(Ok(Fact::Session(
+                Shared::new(Response::Query(Ok(QueryResult::Session(
                     id,
-                    Some(Alive { until, renewed_by: until }),
+                    Some(SessionLiveness { until, renewed_by: until }),
                 ))))
             }
             _ => verdict.clone(),

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use leaselock::HolderId;
 use leaselock::clock::BootTime;
-use leaselock::machine::{Answer, Version};
-use leaselock::protocol::admission::{ListedTickets, SeenTurns};
-use leaselock::record::{Nonce, Record, Ticket};
+use leaselock::internals::machine::{Response, Version};
+use leaselock::internals::protocol::admission::{ListedTickets, SeenIds};
+use leaselock::internals::record::{Nonce, Record, Ticket};
 
 use crate::locks::config::{ANY, Config};
-use crate::locks::events::Event;
+use crate::locks::events::Milestone;
 use crate::locks::node::{Address, CallId, Input, Key};
 use crate::locks::sabotage::Sabotage;
 use crate::locks::shared::Shared;
@@ -46,7 +46,7 @@ pub(super) enum Operation {
     /// With the version that it expects.
     Write(Option<u64>, Shared<Body>),
     CreateTicket(Shared<Ticket>),
-    ListTickets(HolderId, Shared<SeenTurns>, BootTime),
+    ListTickets(HolderId, Shared<SeenIds>, BootTime),
     DeleteTickets(Rc<[HolderId]>),
 }
 
@@ -119,7 +119,7 @@ impl World {
     pub(super) fn send(&mut self, state: &mut State, at: Address, operation: Operation) {
         let is_write = matches!(operation, Operation::Write(..));
         let reads = |it: &Request| it.at == at && matches!(it.operation, Operation::Read(_));
-        self.events.note(is_write && state.requests.iter().any(reads), Event::ReadMadeVoid);
+        self.events.note(is_write && state.requests.iter().any(reads), Milestone::ReadMadeVoid);
         let is_slow = is_write && at.is_lock() && state.budget.delays == ANY;
         let stage = if is_slow { Stage::Delayed(0) } else { Stage::Sent };
         let index = state.requests.partition_point(|other| other.at <= at);
@@ -222,9 +222,9 @@ impl World {
             (Fate::ReadBack, _) => {
                 let answer = read_back(state, at.key, expected, body);
                 let event = match answer {
-                    Input::Applied(_) => Event::FoundLanded,
-                    Input::Conflict(_) => Event::FoundReplaced,
-                    _ => Event::StayedUnknown,
+                    Input::Applied(_) => Milestone::FoundLanded,
+                    Input::Conflict(_) => Milestone::FoundReplaced,
+                    _ => Milestone::StayedUnknown,
                 };
                 self.events.note(true, event);
                 (request.may_land().then_some(Stage::Orphaned), Some(answer))
@@ -232,18 +232,19 @@ impl World {
             (_, Stage::Landed) => (None, applied),
             (_, Stage::Orphaned) => {
                 let has_landed = self.put(state, at, expected, body);
-                self.events.note(has_landed, Event::LateWriteLanded);
-                self.events.note(!has_landed, Event::CopyRefused);
+                self.events.note(has_landed, Milestone::LateWriteLanded);
+                self.events.note(!has_landed, Milestone::CopyRefused);
                 (None, None)
             }
             _ if self.only_reads(state, at, expected) => (None, expected.map(Input::Applied)),
             _ if !self.put(state, at, expected, body) => {
-                self.events.note(true, Event::FoundRefused);
+                self.events.note(true, Milestone::FoundRefused);
                 if !at.is_lock() {
                     let is_open = state.record(at.key).map(|it| !it.holders.is_empty());
                     let is_own = at == Address::session(at.process);
-                    self.events.note(is_own && is_open == Some(false), Event::LateRenewalRefused);
-                    self.events.note(!is_own && is_open == Some(true), Event::EndRefused);
+                    self.events
+                        .note(is_own && is_open == Some(false), Milestone::LateRenewalRefused);
+                    self.events.note(!is_own && is_open == Some(true), Milestone::EndRefused);
                 }
                 (None, Some(read_back(state, at.key, expected, body)))
             }
@@ -300,8 +301,8 @@ impl World {
             };
             if *expected != state.version(at.key) {
                 let is_undone = body.calls.iter().any(|call| state.past.is_undone(*call));
-                self.events.note(true, Event::LateWriteRefused);
-                self.events.note(is_undone, Event::AbandonedWriteRefused);
+                self.events.note(true, Milestone::LateWriteRefused);
+                self.events.note(is_undone, Milestone::AbandonedWriteRefused);
                 state.requests.remove(index);
             }
         }
@@ -312,10 +313,10 @@ impl World {
         state: &mut State,
         operation: &Operation,
         fate: Fate,
-    ) -> Option<Answer> {
+    ) -> Option<Response> {
         match operation {
             Operation::CreateTicket(ticket) if fate == Fate::Fail => {
-                return Some(Answer::NoTicket(ticket.id));
+                return Some(Response::TicketFailed(ticket.id));
             }
             Operation::CreateTicket(ticket) => state.tickets.push(ticket.clone()),
             Operation::DeleteTickets(ids) => {
@@ -331,7 +332,7 @@ impl World {
                 let tickets: Vec<_> = new.map(|ticket| Ticket::clone(ticket)).collect();
                 let never_ages = self.config.has(Sabotage::OldListUsed);
                 let sent = if never_ages { sent.plus(self.config.ttl) } else { *sent };
-                return Some(Answer::Tickets(*id, ListedTickets { sent, tickets }));
+                return Some(Response::Tickets(*id, ListedTickets { sent, tickets }));
             }
             Operation::Read(_) | Operation::Write(..) => unreachable!("is about a record"),
         }

@@ -5,13 +5,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use foldhash::fast::FixedState;
-use leaselock::machine::{Answer, Fact, LeaseConfig, Question, Role, SavedState};
-use leaselock::record::{Record, Ticket};
+use leaselock::internals::machine::{
+    HandoffOffer, LeaseConfig, Query, QueryResult, Response, Role,
+};
+use leaselock::internals::record::{Record, Ticket};
 use leaselock::{Error, ErrorKind, FencingToken, HolderId, Result};
 
 use crate::locks::config::{Budget, Config};
-use crate::locks::driver::{Context, Driver};
-use crate::locks::events::{Event, Events};
+use crate::locks::driver::{Circumstances, Driver};
+use crate::locks::events::{Events, Milestone};
 use crate::locks::guard::{Guard, Judge};
 use crate::locks::node::{Address, CallId, Input, Key, Node, Output, Transition};
 use crate::locks::promises::{Note, Past};
@@ -34,7 +36,7 @@ pub(super) struct State {
     pub(super) requests: Vec<Request>,
     pub(super) tickets: Vec<Shared<Ticket>>,
     /// The lease that a process has left to others of its host.
-    pub(super) left: Option<Shared<SavedState>>,
+    pub(super) left: Option<Shared<HandoffOffer>>,
     /// The entry that a watchdog is going to free.
     pub(super) witnessed: Option<HolderId>,
     /// The entry whose break has had the first of two writes.
@@ -82,7 +84,7 @@ impl World {
         let awaits = |other| other != at.process && shares_host(other) && state.waits(other);
         let is_awaited = shares_host(at.process) && self.processes().any(awaits);
         let ProcessState { life, had_session, .. } = *state.process(at.process);
-        let context = Context { at, life, had_session, tick: state.tick, is_awaited };
+        let context = Circumstances { at, life, had_session, tick: state.tick, is_awaited };
         let session = state.guards(Address::session(at.process)).first();
         let session = session.map(|it| (it.sent.boot, it.broken.map(|(id, sent)| (id, sent.boot))));
         let key = fingerprint((state.node(at), context, session, input));
@@ -112,7 +114,7 @@ impl World {
                     let answer = self.sabotage_verdict(state, at, answer);
                     self.feed(state, lock, Input::Answer(answer));
                 }
-                Output::Granted(_) if !at.is_lock() => self.tell(state, lock, Ok(Fact::Yes)),
+                Output::Granted(_) if !at.is_lock() => self.tell(state, lock, Ok(QueryResult::Yes)),
                 Output::Granted(guard) if self.is_quorum() => self.count_vote(state, at, guard),
                 Output::Granted(guard) => self.check_grant(state, at, guard),
                 Output::Surveyed(floor, is_free) => self.count_survey(state, at, *floor, *is_free),
@@ -126,45 +128,45 @@ impl World {
                 Output::Reported(token, promise) => {
                     state.past.check(state.past.has(Note::Recorded(*token)), *promise)
                 }
-                Output::Event(event) => self.events.note(true, *event),
+                Output::Milestone(event) => self.events.note(true, *event),
                 Output::Broke(promise) => state.past.check(false, *promise),
             }
         }
     }
 
-    fn ask(&mut self, state: &mut State, at: Address, question: Question) {
+    fn ask(&mut self, state: &mut State, at: Address, question: Query) {
         let process = at.process;
         match question {
-            Question::FirstToken(_) => {
+            Query::InitialToken(_) => {
                 // The store's time has passed all tokens when a record is deleted.
                 let deletions = self.config.budget.deletions - state.budget.deletions;
                 let deletions = if self.config.has(Sabotage::TokenReset) { 0 } else { deletions };
                 let token = FencingToken::new(u64::from(deletions) << 32).expect("is small");
-                self.tell(state, at, Ok(Fact::FirstToken(token)));
+                self.tell(state, at, Ok(QueryResult::InitialToken(token)));
             }
-            Question::Session { id, .. } => {
+            Query::Session { id, .. } => {
                 let key = Key::Session(CallId::of(id).process);
                 self.feed(state, Address { process, key }, Input::CheckSession);
             }
-            Question::OpenSession(..) if state.process(process).had_session => {
+            Query::OpenSession(..) if state.process(process).had_session => {
                 self.tell(state, at, Err(Error::new(ErrorKind::Lost, "")));
             }
-            Question::OpenSession(..) => {
+            Query::OpenSession(..) => {
                 state.process_mut(process).had_session = true;
-                let want = Input::Want(CallId::session(process), Shared::new(Role::Alone));
+                let want = Input::Want(CallId::session(process), Shared::new(Role::Single));
                 self.feed(state, Address::session(process), want);
             }
-            Question::Time => self.tell(state, at, Ok(Fact::Time(None))),
-            Question::Fitness => unreachable!("the store is checked"),
+            Query::StoreTime => self.tell(state, at, Ok(QueryResult::StoreTime(None))),
+            Query::CheckStore => unreachable!("the store is checked"),
         }
     }
 
-    fn tell(&mut self, state: &mut State, at: Address, fact: Result<Fact>) {
-        self.feed(state, at, Input::Answer(Shared::new(Answer::Fact(fact))));
+    fn tell(&mut self, state: &mut State, at: Address, fact: Result<QueryResult>) {
+        self.feed(state, at, Input::Answer(Shared::new(Response::Query(fact))));
     }
 
     pub(super) fn crash(&mut self, state: &mut State, process: u8) {
-        self.events.note(true, Event::Crashed);
+        self.events.note(true, Milestone::Crashed);
         if self.config.has_watchdog {
             state.witnessed = state.guards(Address::lock(process)).first().map(|it| it.entry);
         }

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use leaselock::ErrorKind;
-use leaselock::machine::{Order, Wait};
-use leaselock::record::{Kind, Mode};
+use leaselock::internals::machine::{LeaseOp, Wait};
+use leaselock::internals::record::{Kind, Mode};
 
 use crate::locks::actions::Action::{self, Call, Exit, Quorum, Take};
 use crate::locks::config::{ANY, BOOTED, Budget, Config, FAST_RATE, Program, SLOW_RATE};
-use crate::locks::events::{Event, Event as E};
+use crate::locks::events::{Milestone, Milestone as E};
 use crate::locks::node::Ending::Release;
 use crate::locks::quorum::QuorumAction::{Survey, Vote};
 use crate::locks::sabotage::{Sabotage, Sabotage as S};
@@ -45,8 +45,8 @@ const SLOW: Program = Program {
 const FAST: Program = Program { rate: FAST_RATE, ..SLOW };
 const SLOW_TWICE: Program = Program { calls: 2, ..SLOW };
 const FAST_TWICE: Program = Program { calls: 2, ..FAST };
-const SLOW_TRY: Program = Program { wait: Wait::No, ..SLOW };
-const FAST_TRY: Program = Program { wait: Wait::No, ..FAST };
+const SLOW_TRY: Program = Program { wait: Wait::Try, ..SLOW };
+const FAST_TRY: Program = Program { wait: Wait::Try, ..FAST };
 const IMPATIENT: Program = Program { wait: Wait::Until(BOOTED.plus(FINE_TICK)), ..FAST };
 const TWO_TASKS: Program = Program { tasks: 2, ..SLOW_TWICE };
 const READER: Program = Program { mode: Mode::Shared, ..FAST };
@@ -83,7 +83,7 @@ const LOCK: Config = Config {
     tick: TICK,
     budget: NOTHING,
     opening: &[],
-    orders: &[Order::Renew(None)],
+    orders: &[LeaseOp::Renew(None)],
     failure: ErrorKind::Unavailable,
     store_clock: None,
     retention: None,
@@ -98,7 +98,7 @@ const LOCK: Config = Config {
 const FAIR: Config = Config { is_fair: true, tick: LASTS_ONE, ..LOCK };
 
 /// A name, the event for which the world exists, the world, and its budget.
-type Row = (&'static str, Event, Config, Budget);
+type Row = (&'static str, Milestone, Config, Budget);
 
 /// Each world with its name, and the event that must happen in it. A `deep` world has one more fault.
 pub(crate) fn worlds(deep: bool) -> Vec<(&'static str, &'static str, Config)> {
@@ -123,7 +123,7 @@ fn locks() -> Vec<Row> {
         store_clock: Some(Duration::ZERO),
         ..LOCK
     };
-    let confirming = Config { orders: &[Order::Confirm], ..LOCK };
+    let confirming = Config { orders: &[LeaseOp::Confirm], ..LOCK };
     vec![
         ("observation", E::TakenOver, LOCK, budget!(ticks: 2, delays: 1, faults: 1, orders: 1)),
         ("two faults", E::LateWriteLanded, quick, budget!(ticks: 1, delays: ANY, faults: 2)),
@@ -334,7 +334,7 @@ fn sessions() -> Vec<Row> {
     let twice = Config { processes: &[SLOW_TWICE, FAST_TWICE], ..held };
     let three = Config { processes: &[SLOW, FAST, FAST], opening: &[Call(0), Call(1)], ..FAIR };
     let rwlock =
-        |processes| Config { kind: Kind::RwLock, processes, orders: &[Order::Downgrade], ..held };
+        |processes| Config { kind: Kind::RwLock, processes, orders: &[LeaseOp::Downgrade], ..held };
     let permits = Config {
         kind: Kind::Semaphore,
         processes: &[Program { permits: 2, ..SLOW }, FAST, FAST],

@@ -180,7 +180,7 @@ impl Referee {
             {
                 continue;
             }
-            let (ttl, polls) = match (lease.first_ttl, lease.session) {
+            let (ttl, polls) = match (lease.provisional_ttl, lease.session) {
                 // The session may have been renewed after the first poll. The waiter then watches
                 // it once more.
                 (None, Some(_)) => (lease.ttl, 2.0),
@@ -231,7 +231,7 @@ impl Referee {
         (died, waiter): (Time, Option<usize>),
         machines: &[Machine],
     ) {
-        let there = self.locks[lock].record.as_ref().and_then(|record| record.lease(id));
+        let there = self.locks[lock].record.as_ref().and_then(|record| record.entry(id));
         let only = waiter.map(|waiter| &self.calls[waiter]);
         let waiter = self.calls.iter().find(|call| {
             let machine = &machines[call.process];
@@ -286,7 +286,7 @@ impl Referee {
     ) {
         let tracked = &self.locks[lock];
         let Some(record) = &tracked.record else { return };
-        let (ttl, session, landed, call) = match (record.lease(id), record.ticket(id)) {
+        let (ttl, session, landed, call) = match (record.entry(id), record.ticket(id)) {
             (Some(lease), _) if lease.released_at.is_some() => return,
             (Some(lease), _) => {
                 let Some(acquisition) = tracked.acquisitions.get(&id) else { return };
@@ -304,7 +304,7 @@ impl Referee {
             }
             (None, None) => return,
         };
-        let waits = record.lease(id).is_none();
+        let waits = record.entry(id).is_none();
         let Some(call) = call.map(|call| &self.calls[call]) else { return };
         let machine = &machines[call.process];
         let gone = machine.incarnation != call.incarnation || machine.state == State::Dead;

@@ -162,7 +162,7 @@ impl Referee {
         let guard = &self.guards[number];
         let (id, process) = (guard.id, guard.process);
         let record = self.locks[guard.lock].record.as_ref();
-        let there = record.and_then(|record| record.lease(id));
+        let there = record.and_then(|record| record.entry(id));
         if there.is_some_and(|lease| lease.released_at.is_none()) && !self.sessions.is_marked(id) {
             self.violate(now, "a detached lease is lost only for a reason", || {
                 format!("p{process}'s {id}")
@@ -214,7 +214,7 @@ impl Referee {
                 self.counts.add("releases");
                 self.check_quorum_release(now, number);
                 let record = self.locks[lock].record.as_ref();
-                let there = record.and_then(|record| record.lease(id));
+                let there = record.and_then(|record| record.entry(id));
                 let is_handoff = self.guards[number].handoff_token.is_some();
                 if !is_handoff && there.is_some_and(|lease| lease.released_at.is_none()) {
                     self.violate(now, "a released lock is free", || format!("{id}"));
@@ -344,7 +344,7 @@ impl Referee {
                 let with = call.map(|call| &self.locks[self.calls[call].lock]);
                 tracked.deleted.is_some() || with.is_some_and(|with| with.deleted.is_some())
             }
-            LossReason::Cloned | LossReason::RecordUnreadable | LossReason::KeeperStopped => false,
+            LossReason::Cloned | LossReason::RecordUnreadable | LossReason::DriverStopped => false,
             LossReason::SessionClosed => guard.handoff_token.is_none(),
             _ => true,
         };

@@ -1,7 +1,7 @@
 //! What a holder learns from its guard: that the lock is still its own, how the last hold ended, and that another
 //! user waits.
 
-use leaselock::record::{Ended, Lease, PastHolder};
+use leaselock::internals::record::{EndReason, HolderEntry, PastHolder};
 
 use super::{CallState, Referee, Writer};
 use crate::clock::Time;
@@ -37,10 +37,11 @@ impl Referee {
         // An abandoned hold had no guard, which is checked when it ends. So it says nothing about work.
         let mut before: Vec<_> = before.collect();
         before.sort_by_key(|(_, past)| past.token);
-        let last = before.into_iter().rev().find(|(_, past)| past.ended != Some(Ended::Abandoned));
+        let last =
+            before.into_iter().rev().find(|(_, past)| past.ended != Some(EndReason::Abandoned));
         let is_right = match (&told, last) {
             (Some(told), Some((last, past))) => {
-                told.id == *last && past.ended.as_ref().is_none_or(|how| told.ended == how.as_str())
+                told.id == *last && past.ended.as_ref().is_none_or(|how| told.ended == *how)
             }
             (told, last) => told.is_none() && last.is_none(),
         };
@@ -81,20 +82,20 @@ impl Referee {
     /// released it, or taken over after it expired.
     pub(super) fn end_of(
         &self,
-        lease: &Lease,
+        lease: &HolderEntry,
         call: Option<usize>,
         writer: Writer,
-    ) -> Option<Ended> {
+    ) -> Option<EndReason> {
         let is_own = call.is_none_or(|call| self.calls[call].process == writer.process);
         match (writer.operator, lease.released_at) {
-            (true, _) => Some(Ended::Broken),
+            (true, _) => Some(EndReason::Broken),
             // A break whose mark has reached only the session is not complete, and its caller was not told otherwise.
             // The holder may not have read that mark yet, and contenders never do.
             _ if self.sessions.is_marked(lease.id) => {
-                lease.session.is_none().then_some(Ended::Broken)
+                lease.session.is_none().then_some(EndReason::Broken)
             }
-            (false, Some(_)) => Some(Ended::Released),
-            (false, None) => (!is_own).then_some(Ended::Expired),
+            (false, Some(_)) => Some(EndReason::Released),
+            (false, None) => (!is_own).then_some(EndReason::Expired),
         }
     }
 }

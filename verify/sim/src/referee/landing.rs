@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use leaselock::Owner;
-use leaselock::record::{Ended, Kind, Lease, Record};
+use leaselock::internals::record::{EndReason, HolderEntry, Kind, Record};
 
 use super::local_handoff::HandoffLease;
 use super::quorum::QuorumRole;
@@ -26,7 +26,7 @@ pub(crate) struct Writer {
 impl Writer {
     /// Whether it may remove this entry while its holder trusts it. The guarantees do not promise "exclusion after a
     /// break that frees the lock at once", which is one with `--now` or "of a lease that nothing renews".
-    pub(super) fn may_free(self, lease: &Lease) -> bool {
+    pub(super) fn may_free(self, lease: &HolderEntry) -> bool {
         let is_renewed = lease.session.is_some() || lease.renews_at.is_some() || lease.renewals > 0;
         self.operator && (breaks_now(self.process) || !is_renewed)
     }
@@ -114,7 +114,7 @@ impl Referee {
         now: Time,
         lock: usize,
         Writer { process, sent, .. }: Writer,
-        lease: &Lease,
+        lease: &HolderEntry,
         events: &mut Events,
     ) -> bool {
         let (id, token) = (lease.id, lease.token.get());
@@ -178,28 +178,28 @@ impl Referee {
     fn retire(&mut self, now: Time, lock: usize, writer: Writer, record: &Record) {
         let tracked = &self.locks[lock];
         let before = tracked.record.iter().flat_map(|record| &record.holders);
-        let left = before.filter(|lease| record.lease(lease.id).is_none());
+        let left = before.filter(|lease| record.entry(lease.id).is_none());
         let call = |id| tracked.acquisitions.get(id).and_then(|acquisition| acquisition.call);
         let marks = tracked.record.iter().flat_map(|record| &record.breaks);
         let marked: Vec<_> = marks.map(|mark| mark.id).collect();
         let left: Vec<_> = left
             .map(|lease| {
                 let end = match marked.contains(&lease.id) {
-                    true => Some(Ended::Broken),
+                    true => Some(EndReason::Broken),
                     false => self.end_of(lease, call(&lease.id), writer),
                 };
                 (lease.id, end, writer.may_free(lease))
             })
             .collect();
         for (id, proven, is_freed) in left {
-            let ended = record.tenure(id).map(|tenure| tenure.ended.clone());
-            let is_abandoned = ended == Some(Ended::Abandoned);
+            let ended = record.history_entry(id).map(|tenure| tenure.ended.clone());
+            let is_abandoned = ended == Some(EndReason::Abandoned);
             if is_abandoned && self.guards.iter().any(|guard| guard.id == id) {
                 self.violate(now, "only an acquisition without a guard is abandoned", || {
                     id.to_string()
                 });
             }
-            let proven = proven.or(is_abandoned.then_some(Ended::Abandoned));
+            let proven = proven.or(is_abandoned.then_some(EndReason::Abandoned));
             let tracked = &mut self.locks[lock];
             if let Some(acquisition) = tracked.acquisitions.get_mut(&id) {
                 (acquisition.left, acquisition.ended) = (Some(now), proven);
@@ -208,10 +208,10 @@ impl Referee {
                     tracked.history_unchecked = true;
                 }
             }
-            if ended == Some(Ended::Broken) && !writer.operator {
+            if ended == Some(EndReason::Broken) && !writer.operator {
                 self.counts.add("marked entries released or taken over");
             }
-            let word = ended.as_ref().map_or("without a trace", Ended::as_str);
+            let word = ended.as_ref().map_or("without a trace", EndReason::as_str);
             self.counts.add(&format!("holds ended: {word}"));
         }
     }

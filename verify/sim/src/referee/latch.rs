@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use leaselock::LatchInfo;
-use leaselock::record::{Kind, Record};
+use leaselock::internals::record::{Kind, Record};
 
 use super::Referee;
 use crate::clock::Time;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use leaselock::record::{Payload, Record};
+use leaselock::internals::record::{Payload, Record};
 
 use super::Referee;
 use crate::clock::Time;

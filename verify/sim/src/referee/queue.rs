@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use leaselock::HolderId;
-use leaselock::record::{Ended, Kind, Lease, Mode, Record, Ticket};
+use leaselock::internals::record::{EndReason, HolderEntry, Kind, Mode, Record, Ticket};
 
 use super::landing::{Writer, call_of};
 use super::{Referee, TrackedLock};
@@ -45,20 +45,20 @@ impl TrackedLock {
 
 /// Difference that a write makes to holders and waiters.
 struct Change<'a> {
-    entered: Vec<&'a Lease>,
-    left: Vec<&'a Lease>,
+    entered: Vec<&'a HolderEntry>,
+    left: Vec<&'a HolderEntry>,
     /// Tickets that left the queue without becoming holders.
     withdrawn: Vec<&'a Ticket>,
 }
 
 impl<'a> Change<'a> {
     fn between(before: &'a Record, after: &'a Record) -> Self {
-        let entered = after.holders.iter().filter(|lease| before.lease(lease.id).is_none());
-        let left = before.holders.iter().filter(|lease| after.lease(lease.id).is_none());
+        let entered = after.holders.iter().filter(|lease| before.entry(lease.id).is_none());
+        let left = before.holders.iter().filter(|lease| after.entry(lease.id).is_none());
         let withdrawn = before
             .waiters
             .iter()
-            .filter(|ticket| after.ticket(ticket.id).is_none() && after.lease(ticket.id).is_none());
+            .filter(|ticket| after.ticket(ticket.id).is_none() && after.entry(ticket.id).is_none());
         Self { entered: entered.collect(), left: left.collect(), withdrawn: withdrawn.collect() }
     }
 }
@@ -124,7 +124,7 @@ impl Referee {
             let place = before.waiters.iter().position(|ticket| ticket.id == lease.id);
             let ahead = &before.waiters[..place.unwrap_or(before.waiters.len())];
             let passed = ahead.iter().find(|ticket| {
-                let later = after.lease(ticket.id).is_some_and(|other| other.token > lease.token);
+                let later = after.entry(ticket.id).is_some_and(|other| other.token > lease.token);
                 after.ticket(ticket.id).is_some() || later
             });
             if let Some(passed) = passed {
@@ -143,16 +143,16 @@ impl Referee {
     /// Checks that each holder that left was released or broken, or that its session has ended.
     fn judge_leavers(&mut self, now: Time, writer: Writer, after: &Record, change: &Change<'_>) {
         for lease in &change.left {
-            let Some(tenure) = after.tenure(lease.id) else { continue };
+            let Some(tenure) = after.history_entry(lease.id) else { continue };
             let own = self.process_of_owner(call_of(&lease.owner)) == Some(writer.process);
             // A first lease ends by time, too. Its guard is checked against that like any other.
-            let by_time = lease.session.is_none() || lease.first_ttl.is_some();
+            let by_time = lease.session.is_none() || lease.provisional_ttl.is_some();
             let over = by_time || lease.session.is_some_and(|id| self.sessions.is_over(id));
             let fine = match tenure.ended {
-                Ended::Released => own || lease.released_at.is_some(),
-                Ended::Abandoned => own,
-                Ended::Expired => over,
-                Ended::Broken => {
+                EndReason::Released => own || lease.released_at.is_some(),
+                EndReason::Abandoned => own,
+                EndReason::Expired => over,
+                EndReason::Broken => {
                     self.sessions.is_marked(lease.id) && (own || over || writer.may_free(lease))
                 }
                 _ => false,
@@ -188,18 +188,19 @@ impl Referee {
     ) {
         let from_queue =
             change.entered.iter().filter(|lease| before.ticket(lease.id).is_some()).count() as u64;
-        let ended = |how: &Ended| {
-            let tenures = change.left.iter().filter_map(|lease| after.tenure(lease.id));
+        let ended = |how: &EndReason| {
+            let tenures = change.left.iter().filter_map(|lease| after.history_entry(lease.id));
             tenures.filter(|tenure| tenure.ended == *how).count() > 0
         };
-        let by_others =
-            |lease: &&&Lease| self.process_of_owner(call_of(&lease.owner)) != Some(writer.process);
+        let by_others = |lease: &&&HolderEntry| {
+            self.process_of_owner(call_of(&lease.owner)) != Some(writer.process)
+        };
         let handed = change.entered.iter().filter(by_others).count() as u64;
-        if ended(&Ended::Released) {
+        if ended(&EndReason::Released) {
             self.counts.add_many("hand-offs by release", handed);
         }
-        let first = |lease: &Lease| lease.first_ttl.is_some();
-        if ended(&Ended::Expired) && change.left.iter().any(|lease| lease.session.is_some()) {
+        let first = |lease: &HolderEntry| lease.provisional_ttl.is_some();
+        if ended(&EndReason::Expired) && change.left.iter().any(|lease| lease.session.is_some()) {
             self.counts.add(match change.left.iter().any(|lease| first(lease)) {
                 true => "takeovers of a first lease",
                 false => "takeovers through an ended session",
@@ -207,10 +208,9 @@ impl Referee {
         }
         let entered = change.entered.iter().filter(|lease| first(lease));
         self.counts.add_many("first leases", entered.count() as u64);
-        let renewed =
-            before.holders.iter().filter(|lease| first(lease)).filter(|lease| {
-                after.lease(lease.id).is_some_and(|lease| lease.first_ttl.is_none())
-            });
+        let renewed = before.holders.iter().filter(|lease| first(lease)).filter(|lease| {
+            after.entry(lease.id).is_some_and(|lease| lease.provisional_ttl.is_none())
+        });
         self.counts.add_many("first leases renewed", renewed.count() as u64);
         self.counts.add_many("turns of a queue", from_queue);
         if before.limit != after.limit && before.kind == Kind::Semaphore {

@@ -2,7 +2,7 @@
 //! of two decides.
 
 use leaselock::HolderId;
-use leaselock::record::{Kind, Record};
+use leaselock::internals::record::{Kind, Record};
 
 use super::landing::call_of;
 use super::{Acquisition, CallState, Referee, TrackedLock};

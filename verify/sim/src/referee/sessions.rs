@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use leaselock::record::{Ended, Kind, Lease, Mode, Record};
+use leaselock::internals::record::{EndReason, HolderEntry, Kind, Mode, Record};
 use leaselock::{HolderId, LeaseStatus, LeaseWatch, LossReason};
 
 use super::guards::{NOTICING, Observer, is_live, trusts};
@@ -51,7 +51,7 @@ struct TrackedSession {
     /// Whether its lease is on record.
     is_open: bool,
     /// Its lease, as it was last on record.
-    lease: Option<Lease>,
+    lease: Option<HolderEntry>,
     /// Time of its owner's last write.
     renewed: Time,
     last_renewal: Renewal,
@@ -87,7 +87,7 @@ impl Sessions {
 
     pub(super) fn note_marks(&mut self, writer: Writer, record: &Record) {
         if writer.operator {
-            let ended = record.history.iter().filter(|tenure| tenure.ended == Ended::Broken);
+            let ended = record.history.iter().filter(|tenure| tenure.ended == EndReason::Broken);
             self.marked.extend(
                 record.breaks.iter().map(|mark| mark.id).chain(ended.map(|tenure| tenure.id)),
             );
@@ -215,7 +215,7 @@ impl Referee {
         let (lock, id) = (guard.lock, guard.id);
         let record = self.locks[lock].record.as_ref();
         if record
-            .and_then(|record| record.lease(id))
+            .and_then(|record| record.entry(id))
             .is_some_and(|lease| lease.mode != Mode::Shared)
         {
             self.violate(now, "a downgraded writer is a reader", || format!("{id}"));

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use leaselock::protocol::shards::Assignment;
-use leaselock::record::{Kind, Record};
+use leaselock::internals::protocol::shards::Assignment;
+use leaselock::internals::record::{Kind, Record};
 use leaselock::{HolderId, LeaseStatus, LeaseWatch};
 
 use super::guards::is_trusted;

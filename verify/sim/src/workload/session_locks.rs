@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, select_all};
-use leaselock::record::Mode as LockMode;
+use leaselock::internals::record::Mode as LockMode;
 use leaselock::{
     Error, ErrorKind, LeasePhase, LeaseWatch, Lock, LockGuard, LossReason, QuorumLock,
     ReleaseOutcome, Result, RwLock, RwLockWriteGuard, Semaphore, Session,

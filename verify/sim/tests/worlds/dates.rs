@@ -114,7 +114,7 @@ impl Site {
     async fn newcomer_enters(&self) -> Verdict {
         let attempt = self.process().await.lock("x").try_acquire().await;
         let guard = attempt.acquired().ok_or(format!("still held, with {:?}", self.headers))?;
-        assert_eq!(guard.previous().expect("there was a holder").ended, "expired");
+        assert_eq!(guard.previous().expect("there was a holder").ended.as_str(), "expired");
         Ok(())
     }
 

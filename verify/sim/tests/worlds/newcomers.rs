@@ -27,7 +27,7 @@ async fn enters_at_once(world: &World, limit: Option<Duration>) -> Verdict {
     };
     let guard = attempt.acquired();
     let guard = guard.ok_or(format!("a newcomer with the limit {limit:?} found the lock held"))?;
-    assert_eq!(guard.previous().expect("there was a holder").ended, "expired");
+    assert_eq!(guard.previous().expect("there was a holder").ended.as_str(), "expired");
     let took = world.now() - came;
     promise(took < seconds(2), format!("a newcomer waited for {took:?}"))
 }
@@ -168,7 +168,7 @@ pub(crate) fn abandoned_takeover_hides_no_crash() -> Verdict {
         world.pass(seconds(10)).await;
         assert_eq!(world.writers(Object::Record, ""), [0, 1, 1], "a takeover and its undoing");
         let guard = world.process().await.lock("x").acquire().await.expect("acquires");
-        let ended = guard.previous().expect("there was a holder").ended;
+        let ended = guard.previous().expect("there was a holder").ended.to_string();
         promise(ended == "expired", format!("the next holder learns {ended:?}"))
     })
 }

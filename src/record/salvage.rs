@@ -7,15 +7,15 @@ use crate::types::token::FencingToken;
 
 /// The parts that the new record needs when it replaces a damaged one. Any of them may be missing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Remains {
+pub struct SalvagedFields {
     /// The largest token. Later tokens must be larger.
     pub(crate) token: Option<FencingToken>,
     /// The sessions of the holders. These holders would not notice that their entries are gone.
     pub(crate) sessions: Vec<HolderId>,
 }
 
-impl Remains {
-    pub(crate) fn of(bytes: &[u8]) -> Self {
+impl SalvagedFields {
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Self {
         let text = String::from_utf8_lossy(bytes);
         // The user's payload may look like a holder, so sessions in it do not count. An additional token does
         // no harm.
@@ -49,18 +49,22 @@ mod tests {
             format!("5e551011-8f0a-4d52-9c57-3f4f2f7f9a0{number}").parse::<HolderId>().unwrap()
         };
         let token = FencingToken::new(1_795_227_959_644_002);
-        let all = Remains { token, sessions: vec![session(1), session(2)] };
-        assert_eq!(Remains::of(HELD.as_bytes()), all, "waiters hold nothing");
+        let all = SalvagedFields { token, sessions: vec![session(1), session(2)] };
+        assert_eq!(SalvagedFields::from_bytes(HELD.as_bytes()), all, "waiters hold nothing");
         let dense: String = HELD.split_whitespace().collect();
-        assert_eq!(Remains::of(dense.as_bytes()), all);
+        assert_eq!(SalvagedFields::from_bytes(dense.as_bytes()), all);
         for (end, _) in HELD.char_indices() {
-            let part = Remains::of(&HELD.as_bytes()[..end]);
+            let part = SalvagedFields::from_bytes(&HELD.as_bytes()[..end]);
             assert!(part.token.is_none() || part.token == token, "{end}: {part:?}");
             assert!(all.sessions.starts_with(&part.sessions), "{end}: {part:?}");
         }
         for nothing in ["", "\"token\"", "\"token\": \"x\"}", "\"token\":-1,", "\"session\": null,"]
         {
-            assert_eq!(Remains::of(nothing.as_bytes()), Remains::default(), "{nothing}");
+            assert_eq!(
+                SalvagedFields::from_bytes(nothing.as_bytes()),
+                SalvagedFields::default(),
+                "{nothing}"
+            );
         }
     }
 }

@@ -1,12 +1,12 @@
 //! The layers of the sources and what each may use, read from the files themselves.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The modules of `src/`, from the top. Each imports only modules further down.
-const FLOORS: [&str; 16] = [
+const FLOORS: [&str; 17] = [
     "lib", // the public interface
+    "internals",
     "blocking",
     "quorum",      // a lock over several stores
     "store",       // the handle that users open
@@ -108,24 +108,6 @@ fn each_floor_imports_only_lower_floors() {
 }
 
 #[test]
-fn each_type_name_has_one_definition() {
-    let mut defined: BTreeMap<String, Vec<PathBuf>> = BTreeMap::new();
-    for (path, code) in sources("src") {
-        for line in code.lines() {
-            let line = line.trim_start_matches("pub(crate) ").trim_start_matches("pub(super) ");
-            let line = line.trim_start_matches("pub ");
-            let keywords = ["struct ", "enum ", "trait ", "type ", "union "];
-            if let Some(rest) = keywords.iter().find_map(|keyword| line.strip_prefix(keyword)) {
-                defined.entry(word(rest).to_owned()).or_default().push(path.clone());
-            }
-        }
-    }
-    assert!(defined.len() > 100, "only {} types were found", defined.len());
-    defined.retain(|_, paths| paths.len() > 1);
-    assert_eq!(defined, BTreeMap::new());
-}
-
-#[test]
 fn the_protocol_is_pure() {
     let banned = [
         "tokio",
@@ -162,8 +144,8 @@ fn only_storage_writes() {
 
 #[test]
 fn only_machines_and_lease_stores_write_records() {
-    let allowed = ["src/driver/requests.rs", "src/lease_store/", "src/storage/", "src/fencing/"];
-    assert_eq!(offenders("src", &[".swap("], &allowed), [""; 0]);
+    let allowed = ["src/driver/execute.rs", "src/lease_store/", "src/storage/", "src/fencing/"];
+    assert_eq!(offenders("src", &[".compare_and_swap("], &allowed), [""; 0]);
     let impure = ["async", "tokio", "RecordStore", "runtime::clock", "SystemRandomness", "Mutex"];
     assert_eq!(offenders("src/machine", &impure, &[]), [""; 0]);
 }

@@ -8,47 +8,47 @@ use tokio::sync::oneshot;
 use crate::driver::RecordHandle;
 use crate::driver::client::Client;
 use crate::driver::dead_if::DeadIf;
-use crate::driver::notices::Caller;
-use crate::driver::session_handle::SessionHandle;
+use crate::driver::events::Caller;
+use crate::driver::sessions::SessionHandle;
 use crate::inspect::LockInfo;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::{LeaseConfig, LockOptions};
-use crate::machine::{Call, Known, Number, Role, Wait};
-use crate::protocol::admission::Share;
-use crate::record::{Done, Kind, Lease};
+use crate::machine::{AcquireRequest, OpId, Role, Snapshot, Wait};
+use crate::protocol::admission::Access;
+use crate::record::{HolderEntry, Kind, OnceResult};
 use crate::runtime::clock::{BootTime, Clock, ClockReading};
 use crate::types::error::{Error, ErrorKind, Result, ended_early};
 use crate::types::holder::HolderId;
 
 /// What to acquire.
 #[derive(Clone, Debug)]
-pub(crate) struct AcquireRequest {
+pub(crate) struct LockTarget {
     pub(crate) client: Arc<Client>,
     pub(crate) kind: Kind,
     pub(crate) name: String,
-    pub(crate) want: Share,
+    pub(crate) access: Access,
     /// The caller's session. Without one, a call that queues uses the shared session.
     pub(crate) session: Option<Arc<SessionHandle>>,
     pub(crate) dead_if: Option<DeadIf>,
 }
 
 /// A call that waits. If it is dropped, the machine undoes it (hazards H2, H16).
-pub(crate) struct PendingCall {
+pub(crate) struct AcquireHandle {
     record: RecordHandle,
     /// `None` after the answer.
-    number: Option<Number>,
+    number: Option<OpId>,
     answer: oneshot::Receiver<Result<AcquireOutcome>>,
 }
 
 impl Client {
     /// A request for a lease of its own, beside no other holder, and without a ticket.
-    pub(crate) fn target(self: &Arc<Self>, kind: Kind, name: impl Into<String>) -> AcquireRequest {
+    pub(crate) fn target(self: &Arc<Self>, kind: Kind, name: impl Into<String>) -> LockTarget {
         let (client, name) = (Arc::clone(self), name.into());
-        AcquireRequest { client, kind, name, want: Share::ALONE, session: None, dead_if: None }
+        LockTarget { client, kind, name, access: Access::EXCLUSIVE, session: None, dead_if: None }
     }
 }
 
-impl AcquireRequest {
+impl LockTarget {
     /// As [`acquire`](Self::acquire), for a primitive without results. A busy lock is an error.
     pub(crate) async fn guard(&self, options: &LockOptions, wait: Wait) -> Result<LockGuard> {
         self.acquire(options, wait).await?.into_guard(&self.name)
@@ -69,49 +69,66 @@ impl AcquireRequest {
             None => self.new_call(terms, wait)?.reply().await?,
             Some(dead_if) => Box::pin(dead_if.beside(self, terms, wait)).await?,
         };
-        if matches!(outcome, AcquireOutcome::Outside(..)) {
+        if matches!(outcome, AcquireOutcome::Busy(..)) {
             metrics::counter!("leaselock_busy_total").increment(1);
         }
         Ok(outcome)
     }
 
-    pub(super) fn new_call(&self, terms: Arc<LeaseConfig>, wait: Wait) -> Result<PendingCall> {
-        self.call(HolderId::from_random(self.client.store.rng.bits()), terms, Role::Alone, wait)
+    pub(super) fn new_call(&self, terms: Arc<LeaseConfig>, wait: Wait) -> Result<AcquireHandle> {
+        self.start_acquire(
+            HolderId::from_random(self.client.store.rng.bits()),
+            terms,
+            Role::Single,
+            wait,
+        )
     }
 
     /// Gives a call to the machine of the record.
-    pub(crate) fn call(
+    pub(crate) fn start_acquire(
         &self,
         id: HolderId,
         terms: Arc<LeaseConfig>,
         role: Role,
         wait: Wait,
-    ) -> Result<PendingCall> {
-        let share = Share { session: self.session.as_ref().map(|session| session.id), ..self.want };
+    ) -> Result<AcquireHandle> {
+        let share =
+            Access { session: self.session.as_ref().map(|session| session.id), ..self.access };
         let since = self.client.store.clock.now();
-        self.submit(Call { id, kind: self.kind, share, terms, role, since, wait }, None)
+        self.submit(
+            AcquireRequest { id, kind: self.kind, access: share, config: terms, role, since, wait },
+            None,
+        )
     }
 
     /// The guard of a detached lease, which an edit has renewed after `sent`.
     pub(crate) async fn resume(
         &self,
         terms: LeaseConfig,
-        lease: &Lease,
+        lease: &HolderEntry,
         sent: ClockReading,
     ) -> Result<LockGuard> {
-        let terms = Arc::new(LeaseConfig { hands_off: false, ..terms });
-        let (id, kind, share, role) = (lease.id, self.kind, Share::ALONE, Role::Alone);
-        let call = Call { id, kind, share, terms, role, since: sent, wait: Wait::No };
+        let terms = Arc::new(LeaseConfig { local_handoff: false, ..terms });
+        let (id, kind, share, role) = (lease.id, self.kind, Access::EXCLUSIVE, Role::Single);
+        let call = AcquireRequest {
+            id,
+            kind,
+            access: share,
+            config: terms,
+            role,
+            since: sent,
+            wait: Wait::Try,
+        };
         match self.submit(call, Some(lease))?.reply().await? {
             AcquireOutcome::Acquired(guard) => Ok(guard),
             _ => Err(Error::new(ErrorKind::Internal, "a resumed lease has no guard")),
         }
     }
 
-    fn submit(&self, call: Call, resumed: Option<&Lease>) -> Result<PendingCall> {
+    fn submit(&self, call: AcquireRequest, resumed: Option<&HolderEntry>) -> Result<AcquireHandle> {
         let (record, (send, answer)) = (self.record()?, oneshot::channel());
         let number = record.add_call(call, self.session.as_ref(), resumed, Caller::Call(send));
-        Ok(PendingCall { record, number, answer })
+        Ok(AcquireHandle { record, number, answer })
     }
 
     /// # Errors
@@ -123,14 +140,14 @@ impl AcquireRequest {
     /// Checks the options, also against the session.
     fn terms(&self, options: &LockOptions) -> Result<Arc<LeaseConfig>> {
         let invalid = |message: String| Err(Error::new(ErrorKind::InvalidOptions, message));
-        let has_session = self.want.queue || self.session.is_some();
-        if has_session && (options.manual || options.renew_every.is_some()) {
+        let has_session = self.access.queue || self.session.is_some();
+        if has_session && (options.manual_renewal || options.renew_every.is_some()) {
             return invalid("a lock under a session is renewed with the session only".to_owned());
         }
         if has_session && options.identity.is_some() {
             return invalid("a lock with an identity cannot be in a queue or a session".to_owned());
         }
-        match (options.rounded_ttl(), self.session.as_ref().map(|session| session.state.terms.ttl))
+        match (options.rounded_ttl(), self.session.as_ref().map(|session| session.state.config.ttl))
         {
             (Some(own), Some(ttl)) if own != ttl => {
                 invalid(format!("the TTL is {own:?}, but the session has {ttl:?}"))
@@ -141,7 +158,7 @@ impl AcquireRequest {
     }
 }
 
-impl PendingCall {
+impl AcquireHandle {
     pub(crate) async fn reply(&mut self) -> Result<AcquireOutcome> {
         let answer = (&mut self.answer).await;
         self.number = None;
@@ -151,20 +168,20 @@ impl PendingCall {
     }
 }
 
-impl Drop for PendingCall {
+impl Drop for AcquireHandle {
     fn drop(&mut self) {
         let Some(number) = self.number else { return };
-        self.record.update(false, |locked| locked.cancel(number));
+        self.record.drive(false, |locked| locked.cancel(number));
         self.answer.close();
         self.answer.try_recv().into_iter().for_each(AcquireOutcome::abandon);
     }
 }
 
-impl Known {
+impl Snapshot {
     /// The record for users.
     pub(crate) fn info(&self, name: &str) -> Box<LockInfo> {
         Box::new(match &self.record {
-            Some(record) => LockInfo::of_record(name, record, self.last_modified, self.store_now),
+            Some(record) => LockInfo::of_record(name, record, self.last_modified, self.store_time),
             None => LockInfo::absent(name),
         })
     }
@@ -172,9 +189,9 @@ impl Known {
 
 impl Wait {
     /// A wait of at most `limit` from now on; zero does not wait, and `None` waits forever.
-    pub(crate) fn of(limit: Option<Duration>, clock: &dyn Clock) -> Self {
+    pub(crate) fn from_timeout(limit: Option<Duration>, clock: &dyn Clock) -> Self {
         match limit {
-            Some(Duration::ZERO) => Self::No,
+            Some(Duration::ZERO) => Self::Try,
             Some(limit) => Self::Until(clock.now().boot.plus(limit)),
             None => Self::Forever,
         }
@@ -185,10 +202,10 @@ impl Wait {
 #[derive(Debug)]
 pub(crate) enum AcquireOutcome {
     Acquired(LockGuard),
-    /// The call did not enter: see [`Reply::Outside`](crate::machine::Reply::Outside).
-    Outside(Box<Known>, Option<BootTime>),
+    /// The call did not enter: see [`Reply::Busy`](crate::machine::Reply::Busy).
+    Busy(Box<Snapshot>, Option<BootTime>),
     /// The work that was to run under the lease has a result already.
-    Done(Box<Done>),
+    Done(Box<OnceResult>),
 }
 
 impl AcquireOutcome {
@@ -196,7 +213,7 @@ impl AcquireOutcome {
     pub(crate) fn into_guard(self, name: &str) -> Result<LockGuard> {
         match self {
             Self::Acquired(guard) => Ok(guard),
-            Self::Outside(known, _) => Err(Error::busy(*known.info(name))),
+            Self::Busy(known, _) => Err(Error::busy(*known.info(name))),
             Self::Done(_) => Err(Error::new(ErrorKind::Internal, "a lock has a result")),
         }
     }
@@ -233,7 +250,7 @@ macro_rules! waiting_methods {
         /// # Cancel safety
         #[doc = concat!("As [`", stringify!($name), "`](Self::", stringify!($name), ").")]
         pub async fn $try_name(&self, $($argument: $kind),*) -> Result<$guard> {
-            self.$contend($($argument,)* $crate::machine::Wait::No).await
+            self.$contend($($argument,)* $crate::machine::Wait::Try).await
         }
 
         #[doc = concat!("As [`", stringify!($name), "`](Self::", stringify!($name), "), waiting for at")]
@@ -252,7 +269,7 @@ macro_rules! waiting_methods {
             $($argument: $kind,)*
             limit: impl Into<Option<std::time::Duration>>,
         ) -> Result<$guard> {
-            let wait = $crate::machine::Wait::of(limit.into(), &**self.clock());
+            let wait = $crate::machine::Wait::from_timeout(limit.into(), &**self.clock());
             self.$contend($($argument,)* wait).await
         }
     };

@@ -10,14 +10,14 @@ use tracing::Instrument;
 
 use crate::driver::client::TicketRights;
 use crate::driver::host::Bell;
-use crate::driver::session_handle::{SessionCheckup, open_shared};
+use crate::driver::sessions::{SessionProbe, open_shared};
 use crate::driver::{RecordHandle, SlotState};
-use crate::lease::options::UNHURRIED;
-use crate::machine::{Answer, Fact, Known, Question, Step, Write, WriteOutcome};
+use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
+use crate::machine::{Action, Query, QueryResult, Response, Snapshot, Write, WriteOutcome};
 use crate::protocol::admission::ListedTickets;
 use crate::record::Ticket;
 use crate::runtime::clock::timeout;
-use crate::storage::{RecordStore, StoreNow, Version};
+use crate::storage::{RecordStore, StoreTimeBounds, Version};
 use crate::types::error::{Error, ErrorKind, Result, shut_down};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
@@ -32,8 +32,8 @@ struct StepTask(Option<RecordHandle>);
 
 impl RecordHandle {
     /// Starts a task for this step and those that follow from it.
-    pub(super) fn start(&self, step: Step, here: bool) {
-        let running = matches!(step, Step::DeleteTickets(..)).then(|| self.client.running());
+    pub(super) fn start(&self, step: Action, here: bool) {
+        let running = matches!(step, Action::DeleteTickets(..)).then(|| self.client.running());
         let mut task = StepTask(Some(self.clone()));
         let work = async move {
             if let Some(record) = &task.0 {
@@ -43,13 +43,13 @@ impl RecordHandle {
             drop((task, running));
         };
         if here {
-            self.client.untracked.spawn_inline(work)
+            self.client.detached_tasks.spawn_inline(work)
         } else {
-            self.client.untracked.spawn(work)
+            self.client.detached_tasks.spawn(work)
         }
     }
 
-    async fn run(&self, mut step: Step) {
+    async fn run(&self, mut step: Action) {
         for _ in 0..STEPS_PER_TASK {
             let sent = async {
                 self.send(&step)
@@ -61,10 +61,11 @@ impl RecordHandle {
                 .await
                 .unwrap_or_else(|_| unanswered(&step, "a request panicked"));
             let Some(answer) = answer else { return };
-            let decided =
-                self.decide(|locked| locked.with(|local, moment| local.answer(answer, moment)));
+            let decided = self.decide(|locked| {
+                locked.with(|local, moment| local.handle_response(answer, moment))
+            });
             let mut steps = decided.into_iter().flat_map(|((), steps)| steps).peekable();
-            let next = steps.next_if(|step| !matches!(step, Step::DeleteTickets(..)));
+            let next = steps.next_if(|step| !matches!(step, Action::DeleteTickets(..)));
             steps.for_each(|step| self.start(step, false));
             let Some(next) = next else { return };
             step = next;
@@ -72,14 +73,14 @@ impl RecordHandle {
         self.start(step, false);
     }
 
-    async fn send(&self, step: &Step) -> Option<Answer> {
+    async fn send(&self, step: &Action) -> Option<Response> {
         let is_one_of_many = matches!(&*self.slot.state.lock(), SlotState::Open(open) if open.0.releases_under_session());
         let clock = &*self.client.store.clock;
         let patience = match step {
-            Step::Write(write) if is_one_of_many => {
+            Action::Write(write) if is_one_of_many => {
                 Some(write.policy.until.since(clock.now().boot))
             }
-            Step::Read { limit, .. } if is_one_of_many => Some(*limit),
+            Action::Read { limit, .. } if is_one_of_many => Some(*limit),
             _ => None,
         };
         let turn =
@@ -89,27 +90,29 @@ impl RecordHandle {
         };
         // Each future is boxed, so that a task has only the memory of the present one.
         Some(match step {
-            Step::Read { unless, existed, limit } => {
+            Action::Read { unless, existed, limit } => {
                 Box::pin(self.send_read(unless.as_ref(), *existed, *limit)).await
             }
-            Step::Write(write) => Answer::Write(Box::pin(self.send_write(write)).await),
-            Step::Ask(question, limit) => Answer::Fact(self.ask(*question, *limit).boxed().await),
-            Step::ListTickets(id, turns, limit) => {
+            Action::Write(write) => Response::Write(Box::pin(self.send_write(write)).await),
+            Action::Query(question, limit) => {
+                Response::Query(self.ask(*question, *limit).boxed().await)
+            }
+            Action::ListTickets(id, turns, limit) => {
                 let mut listed = Box::pin(self.list_tickets(&[], *limit)).await;
                 listed.tickets.retain(|ticket| turns.is_new(ticket));
-                Answer::Tickets(*id, listed)
+                Response::Tickets(*id, listed)
             }
-            Step::DeleteTickets(dead, limit) => {
+            Action::DeleteTickets(dead, limit) => {
                 Box::pin(self.list_tickets(dead, *limit)).await;
                 return None;
             }
-            Step::CreateTicket(..) => return None,
+            Action::CreateTicket(..) => return None,
         })
     }
 
     /// Updates a caller's own copy of the record. It bypasses the machine, where calls and a shutdown would wait for it.
-    pub(crate) async fn poll(&self, known: &mut Known, limit: Duration) -> Result<()> {
-        let version = known.version.as_ref().filter(|_| known.damage.is_none());
+    pub(crate) async fn poll(&self, known: &mut Snapshot, limit: Duration) -> Result<()> {
+        let version = known.version.as_ref().filter(|_| known.corruption.is_none());
         let read =
             self.client.store.read(&self.slot.key, version, version.is_some(), limit).await?;
         *known = std::mem::take(known).after_read(read);
@@ -117,24 +120,31 @@ impl RecordHandle {
     }
 
     /// Reads the record for a caller that does not retry. It waits longer for a slow store than the machine does.
-    pub(crate) async fn read_once(&self) -> Result<Known> {
-        let read = self.client.store.read(&self.slot.key, None, false, UNHURRIED).await?;
-        Ok(Known::default().after_read(read))
+    pub(crate) async fn read_once(&self) -> Result<Snapshot> {
+        let read =
+            self.client.store.read(&self.slot.key, None, false, DEFAULT_REQUEST_TIMEOUT).await?;
+        Ok(Snapshot::default().after_read(read))
     }
 
-    async fn send_read(&self, unless: Option<&Version>, existed: bool, limit: Duration) -> Answer {
-        let (store, limit) = (&self.client.store, self.client.store.one_read(limit));
+    async fn send_read(
+        &self,
+        unless: Option<&Version>,
+        existed: bool,
+        limit: Duration,
+    ) -> Response {
+        let (store, limit) = (&self.client.store, self.client.store.read_attempt_timeout(limit));
         let read = store.read(&self.slot.key, unless, existed || unless.is_some(), limit);
-        Answer::Read(store.beside_note(limit, read).await.map(Box::new))
+        Response::Read(store.with_cache_prefetch(limit, read).await.map(Box::new))
     }
 
     async fn send_write(&self, write: &Write) -> WriteOutcome {
         let (store, key) = (&self.client.store, &self.slot.key);
         // An acquisition has waited for the full check, which includes this one.
-        if let Err(error) = store.ensure_rewritable().await {
+        if let Err(error) = store.ensure_basic_check().await {
             return WriteOutcome::Failed(error);
         }
-        let outcome = store.swap(key, write.expected.as_ref(), &write.record, write.policy).await;
+        let outcome =
+            store.compare_and_swap(key, write.expected.as_ref(), &write.record, write.policy).await;
         match (&outcome, &write.before) {
             (WriteOutcome::Applied(_), _) if write.closes_session => {
                 store.delete(key, write.policy.request).await
@@ -149,26 +159,27 @@ impl RecordHandle {
         outcome
     }
 
-    async fn ask(&self, question: Question, limit: Duration) -> Result<Fact> {
+    async fn ask(&self, question: Query, limit: Duration) -> Result<QueryResult> {
         let (client, store) = (&self.client, &self.client.store);
         let fact = async {
             Ok(match question {
                 // The check outlasts its caller. Otherwise callers with little patience would never get a lock.
-                Question::Fitness => store.ensure_fit().await.map(|()| Fact::Yes)?,
-                Question::Time => Fact::Time(store.ask_time(limit).await),
-                Question::FirstToken(now) => {
-                    Fact::FirstToken(token_start(store, now, limit).await?)
+                Query::CheckStore => store.ensure_verified().await.map(|()| QueryResult::Yes)?,
+                Query::StoreTime => QueryResult::StoreTime(store.fetch_time(limit).await),
+                Query::InitialToken(now) => {
+                    QueryResult::InitialToken(initial_token(store, now, limit).await?)
                 }
-                Question::OpenSession(ttl, wait) => {
-                    open_shared(client, ttl, wait).await.map(|()| Fact::Yes)?
+                Query::OpenSession(ttl, wait) => {
+                    open_shared(client, ttl, wait).await.map(|()| QueryResult::Yes)?
                 }
-                Question::Session { id, ttl, store_clock } => {
-                    let checkup = SessionCheckup { lock: &self.slot.name, ttl, store_clock, limit };
-                    Fact::Session(id, checkup.run(&client.session_record(id)?, false).await?)
+                Query::Session { id, ttl, store_clock } => {
+                    let checkup =
+                        SessionProbe { lock: &self.slot.name, ttl, store_clock, timeout: limit };
+                    QueryResult::Session(id, checkup.run(&client.session_record(id)?, false).await?)
                 }
             })
         };
-        if matches!(question, Question::FirstToken(_)) {
+        if matches!(question, Query::InitialToken(_)) {
             // A withdrawal needs it during a shutdown too.
             return fact.await;
         }
@@ -210,8 +221,8 @@ impl RecordHandle {
         if error.kind() != ErrorKind::Unavailable {
             *self.client.ticket_rights.lock() = TicketRights::Denied;
         }
-        let answer = Answer::NoTicket(ticket.id);
-        self.update(false, |it| it.with(|local, moment| local.answer(answer, moment)));
+        let answer = Response::TicketFailed(ticket.id);
+        self.drive(false, |it| it.with(|local, moment| local.handle_response(answer, moment)));
     }
 
     /// Creates a ticket object, and deletes it once it is `used` (hazard H33).
@@ -249,20 +260,20 @@ impl Drop for StepTask {
 }
 
 /// The result of a step without an answer, such as after a panic in code of the user (hazard H31). A write may have landed.
-fn unanswered(step: &Step, why: &str) -> Option<Answer> {
+fn unanswered(step: &Action, why: &str) -> Option<Response> {
     let error = Error::new(ErrorKind::Unavailable, why);
     match step {
-        Step::Read { .. } => Some(Answer::Read(Err(error))),
-        Step::Write(_) => Some(Answer::Write(WriteOutcome::Unknown(error))),
-        Step::Ask(..) => Some(Answer::Fact(Err(error))),
-        Step::CreateTicket(..) | Step::ListTickets(..) | Step::DeleteTickets(..) => None,
+        Action::Read { .. } => Some(Response::Read(Err(error))),
+        Action::Write(_) => Some(Response::Write(WriteOutcome::Unknown(error))),
+        Action::Query(..) => Some(Response::Query(Err(error))),
+        Action::CreateTicket(..) | Action::ListTickets(..) | Action::DeleteTickets(..) => None,
     }
 }
 
 /// Adds the store's time to a record, if that could show the end of a lease.
-pub(crate) async fn ask_time(store: &RecordStore, known: &mut Known, limit: Duration) {
-    if known.lacks_time(store.clock.now().wall, store.time_margin()) {
-        known.store_now = store.ask_time(limit).await;
+pub(crate) async fn fetch_store_time(store: &RecordStore, known: &mut Snapshot, limit: Duration) {
+    if known.needs_store_time(store.clock.now().wall, store.time_margin()) {
+        known.store_time = store.fetch_time(limit).await;
     }
 }
 
@@ -273,13 +284,13 @@ pub(crate) async fn ask_time(store: &RecordStore, known: &mut Known, limit: Dura
 /// # Errors
 /// The store's time is unknown. The clock of this machine is no substitute, because clocks differ between
 /// machines.
-pub(crate) async fn token_start(
+pub(crate) async fn initial_token(
     store: &RecordStore,
-    now: Option<StoreNow>,
+    now: Option<StoreTimeBounds>,
     limit: Duration,
 ) -> Result<FencingToken> {
     // Answers from a cache have no valid time. The time stamp of a new object is valid.
-    let now = match store.time_for_free(now, limit).await {
+    let now = match store.time_without_request(now, limit).await {
         Some(now) => now,
         None => store.probe_time(limit).await?,
     };

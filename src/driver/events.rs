@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::oneshot;
 
-use crate::driver::edit::{Decide, Edited};
+use crate::driver::update::{Decide, Updated};
 use crate::driver::{AcquireOutcome, Locked, RecordHandle, despite_panics, unless_it_panics};
-use crate::lease::guard::{Command, LeaseWriter, LockGuard, Order, ReleaseOutcome};
+use crate::lease::guard::{GuardCommand, LeaseBackend, LeaseOp, LockGuard, ReleaseOutcome};
 use crate::lease::state::LeaseState;
-use crate::machine::{NewLease, Notice, Number, Reply};
+use crate::machine::{Event, Grant, OpId, Reply};
 use crate::record::{Kind, key};
 use crate::types::error::{Result, shut_down};
 
@@ -18,14 +18,14 @@ pub(super) enum Caller {
     Call(oneshot::Sender<Result<AcquireOutcome>>),
     Order(oneshot::Sender<Result<()>>),
     Exit(Option<oneshot::Sender<Result<ReleaseOutcome>>>),
-    Edit(Decide, oneshot::Sender<Result<Edited>>),
+    Edit(Decide, oneshot::Sender<Result<Updated>>),
 }
 
 /// What a guard has of its record.
 #[derive(Debug)]
 struct RecordWriter {
     record: RecordHandle,
-    guard: Number,
+    guard: OpId,
     kind: Kind,
     can_detach: bool,
     has_exited: AtomicBool,
@@ -35,17 +35,17 @@ impl Locked<'_> {
     pub(super) fn deliver(&mut self) {
         for notice in self.local.notices() {
             match notice {
-                Notice::Reply(number, reply) => self.reply(number, reply),
-                Notice::Left(release, saved) => self.leave_to_host(release, *saved),
+                Event::Reply(number, reply) => self.reply(number, reply),
+                Event::Offered(release, saved) => self.leave_to_host(release, *saved),
                 notice => drop(despite_panics(|| self.tell_guards(&notice))),
             }
         }
     }
 
-    fn tell_guards(&mut self, notice: &Notice) -> Option<()> {
+    fn tell_guards(&mut self, notice: &Event) -> Option<()> {
         let (attached, lock) = (&mut *self.process.attached, &self.process.record.slot.name);
         match notice {
-            Notice::Renewed(guard, sent) => {
+            Event::Renewed(guard, sent) => {
                 let state = Arc::clone(attached.guard(*guard)?);
                 state.extend(*sent);
                 let record = self.process.record;
@@ -54,38 +54,38 @@ impl Locked<'_> {
                     self.later(move || client.withdraw_lost_guards(&state));
                 }
             }
-            Notice::RenewalFailed(guard, error) => attached.guard(*guard)?.record_failure(error),
-            Notice::Lost(guard, reason) => attached.guard(*guard)?.end(reason.clone()),
-            Notice::Ended(guard) => attached.guards.retain(|(number, _)| number != guard),
-            Notice::Wanted(since) => {
-                attached.guards.iter().for_each(|(_, it)| it.note_waiters(*since))
+            Event::RenewalFailed(guard, error) => attached.guard(*guard)?.on_renewal_failed(error),
+            Event::Lost(guard, reason) => attached.guard(*guard)?.end(reason.clone()),
+            Event::Ended(guard) => attached.guards.retain(|(number, _)| number != guard),
+            Event::WaitersSeen(since) => {
+                attached.guards.iter().for_each(|(_, it)| it.on_waiters_seen(*since))
             }
-            Notice::Breaks(marks) => {
-                attached.guards.iter().for_each(|(_, it)| it.note_breaks(marks))
+            Event::BreaksSeen(marks) => {
+                attached.guards.iter().for_each(|(_, it)| it.on_breaks_seen(marks))
             }
-            Notice::TicketUsed(id) => attached.tickets.retain(|(of, _)| of != id),
-            Notice::TookOver(rule) => {
+            Event::TicketUsed(id) => attached.tickets.retain(|(of, _)| of != id),
+            Event::TookOver(rule) => {
                 tracing::info!(%lock, rule = rule.as_str(), "took over an expired lease");
                 metrics::counter!("leaselock_takeovers_total", "rule" => rule.as_str())
                     .increment(1);
             }
-            Notice::Outage(error) => {
+            Event::Outage(error) => {
                 tracing::warn!(%error, "the store does not respond: trying again")
             }
-            Notice::Reply(..) | Notice::Left(..) => {}
+            Event::Reply(..) | Event::Offered(..) => {}
         }
         None
     }
 
-    fn reply(&mut self, number: Number, reply: Result<Reply>) {
+    fn reply(&mut self, number: OpId, reply: Result<Reply>) {
         let Some(caller) = self.process.attached.callers.remove(&number) else { return };
         match (caller, reply) {
             (Caller::Call(to), Ok(Reply::Granted(grant))) => {
                 let outcome = AcquireOutcome::Acquired(self.new_guard(number, grant));
                 self.later(move || to.send(Ok(outcome)).unwrap_or_else(AcquireOutcome::abandon));
             }
-            (Caller::Call(to), Ok(Reply::Outside(known, until))) => {
-                self.send(to, Ok(AcquireOutcome::Outside(known, until)))
+            (Caller::Call(to), Ok(Reply::Busy(known, until))) => {
+                self.send(to, Ok(AcquireOutcome::Busy(known, until)))
             }
             (Caller::Call(to), Ok(Reply::Done(done))) => {
                 self.send(to, Ok(AcquireOutcome::Done(done)))
@@ -94,15 +94,15 @@ impl Locked<'_> {
             (Caller::Order(to), reply) => self.send(to, reply.map(drop)),
             (Caller::Exit(to), Ok(Reply::Released(outcome))) => self.released(to, Ok(outcome)),
             (Caller::Exit(to), Err(error)) => self.released(to, Err(error)),
-            (Caller::Edit(_, to), Ok(Reply::Edited(known, sent))) => {
-                self.send(to, Ok(Edited { known: *known, sent }))
+            (Caller::Edit(_, to), Ok(Reply::Updated(known, sent))) => {
+                self.send(to, Ok(Updated { snapshot: *known, sent }))
             }
             (Caller::Edit(_, to), Err(error)) => self.send(to, Err(error)),
             (_, Ok(reply)) => debug_assert!(false, "no such caller waits for {reply:?}"),
         }
     }
 
-    pub(super) fn cancel(&mut self, call: Number) {
+    pub(super) fn cancel(&mut self, call: OpId) {
         if let Some(Caller::Call(to)) = self.process.attached.callers.remove(&call) {
             self.with(|local, moment| local.cancel(call, moment));
             self.send(to, Err(shut_down()));
@@ -140,15 +140,24 @@ impl Locked<'_> {
         }
     }
 
-    fn new_guard(&mut self, number: Number, grant: NewLease) -> LockGuard {
+    fn new_guard(&mut self, number: OpId, grant: Grant) -> LockGuard {
         let (record, attached) = (self.process.record, &mut *self.process.attached);
-        let NewLease { call, entry, token, sent, renewals, session, first_ttl, previous } = grant;
+        let Grant {
+            request: call,
+            entry,
+            token,
+            valid_from: sent,
+            renewals,
+            session,
+            provisional_ttl: first_ttl,
+            previous,
+        } = grant;
         let (name, clock) = (Arc::clone(&record.slot.name), Arc::clone(&record.client.store.clock));
-        let mut state = LeaseState::new(name, call.id, token, self.now, &call.terms, clock);
+        let mut state = LeaseState::new(name, call.id, token, self.now, &call.config, clock);
         if let Some(session) = session.and_then(|id| attached.session(id)) {
             state = state.under_session(Arc::clone(&session.state), first_ttl);
         }
-        let state = Arc::new(state.on_record(entry, sent, renewals, previous));
+        let state = Arc::new(state.with_entry(entry, sent, renewals, previous));
         attached.guards.reserve_exact(1);
         attached.guards.push((number, Arc::clone(&state)));
         unless_it_panics(|| {
@@ -166,7 +175,7 @@ impl Locked<'_> {
             record: record.clone(),
             guard: number,
             kind: call.kind,
-            can_detach: session.is_none() && !call.hands_off(),
+            can_detach: session.is_none() && !call.can_hand_off(),
             has_exited: AtomicBool::new(false),
         };
         record.client.guard(call.kind, state, Arc::new(writer))
@@ -175,7 +184,7 @@ impl Locked<'_> {
     /// The sender for the confirmation of an entry. Under a session, the confirmation of that follows.
     fn with_session(
         &mut self,
-        guard: Number,
+        guard: OpId,
         done: oneshot::Sender<Result<()>>,
     ) -> oneshot::Sender<Result<()>> {
         let attached = &self.process.attached;
@@ -195,29 +204,29 @@ impl Locked<'_> {
                 Err(_) => {}
             }
         };
-        self.later(move || client.untracked.spawn(both));
+        self.later(move || client.detached_tasks.spawn(both));
         first
     }
 }
 
-impl LeaseWriter for RecordWriter {
-    fn submit(self: Arc<Self>, command: Command, here: bool) {
-        self.record.update(here, |locked| {
+impl LeaseBackend for RecordWriter {
+    fn submit(self: Arc<Self>, command: GuardCommand, here: bool) {
+        self.record.drive(here, |locked| {
             let is_broken =
                 || locked.process.attached.guard(self.guard).is_some_and(|it| it.is_broken());
             let (number, caller) = match command {
-                Command::Order(Order::Confirm, done) => (
-                    locked.local.order(self.guard, Order::Confirm),
+                GuardCommand::Op(LeaseOp::Confirm, done) => (
+                    locked.local.submit(self.guard, LeaseOp::Confirm),
                     Caller::Order(locked.with_session(self.guard, done)),
                 ),
-                Command::Order(order, done) => {
-                    (locked.local.order(self.guard, order), Caller::Order(done))
+                GuardCommand::Op(order, done) => {
+                    (locked.local.submit(self.guard, order), Caller::Order(done))
                 }
                 // The work under a broken session may go on, so the session expires (hazard H47).
-                Command::Exit(..) if self.kind == Kind::Session && is_broken() => return,
-                Command::Exit(exit, done) => {
+                GuardCommand::Release(..) if self.kind == Kind::Session && is_broken() => return,
+                GuardCommand::Release(exit, done) => {
                     self.has_exited.store(true, Ordering::Relaxed);
-                    (locked.local.exit(self.guard, exit), Caller::Exit(done))
+                    (locked.local.release(self.guard, exit), Caller::Exit(done))
                 }
             };
             locked.process.attached.callers.extend(number.map(|number| (number, caller)));
@@ -226,7 +235,7 @@ impl LeaseWriter for RecordWriter {
 
     fn handle_loss(&self) {
         // The machine asks its guards for losses before each step.
-        self.record.update(false, |_| {});
+        self.record.drive(false, |_| {});
     }
 
     fn can_detach(&self) -> bool {
@@ -240,7 +249,7 @@ impl Drop for RecordWriter {
         if !*self.has_exited.get_mut() {
             // The machine first learns of a loss, after which it may have to withdraw the entry.
             self.handle_loss();
-            self.record.update(false, |locked| locked.local.detach(self.guard));
+            self.record.drive(false, |locked| locked.local.detach(self.guard));
         }
     }
 }

@@ -8,13 +8,13 @@ use std::time::Duration;
 use object_store::path::Path;
 
 use crate::driver::client::Client;
-use crate::driver::{RecordHandle, ask_time};
+use crate::driver::{RecordHandle, fetch_store_time};
 use crate::lease::guard::LockGuard;
-use crate::lease::options::{DEFAULT_TTL, LockOptions, usual_request};
+use crate::lease::options::{DEFAULT_TTL, LockOptions, request_allowance};
 use crate::lease::state::LeaseState;
-use crate::machine::{Alive, Edit, Known, Wait};
-use crate::protocol::expiry::{LeaseVerdict, Observations, SessionStatus, Sessions, session};
-use crate::record::{Kind, Lease, RecordError};
+use crate::machine::{SessionLiveness, Snapshot, Update, Wait};
+use crate::protocol::expiry::{Expiry, Observations, SessionStatus, Sessions, session};
+use crate::record::{HolderEntry, Kind, RecordError};
 use crate::runtime::clock::timeout;
 use crate::runtime::mutex::Mutex;
 use crate::types::error::{Error, ErrorKind, Result};
@@ -44,13 +44,13 @@ struct SharedSession {
 }
 
 /// How to judge the session of another owner.
-pub(crate) struct SessionCheckup<'a> {
+pub(crate) struct SessionProbe<'a> {
     /// The lock that it holds or waits for, and its TTL there.
     pub(crate) lock: &'a str,
     pub(crate) ttl: Duration,
     pub(crate) store_clock: bool,
     /// The timeout of each request.
-    pub(crate) limit: Duration,
+    pub(crate) timeout: Duration,
 }
 
 impl OwnSessions {
@@ -85,7 +85,7 @@ pub(crate) async fn open_session(
 pub(super) async fn open_shared(client: &Arc<Client>, ttl: Duration, wait: Wait) -> Result<()> {
     let (clock, shared) = (&*client.store.clock, &client.sessions.shared);
     let longest = match wait {
-        Wait::No => usual_request(ttl),
+        Wait::Try => request_allowance(ttl),
         Wait::Until(end) => end.since(clock.now().boot),
         Wait::Forever => DEFAULT_TTL,
     };
@@ -120,7 +120,7 @@ async fn end_when_idle(client: Arc<Client>, id: HolderId, ttl: Duration) {
     }
 }
 
-impl SessionCheckup<'_> {
+impl SessionProbe<'_> {
     /// Judges a session, and ends it if it has expired. `None` after its end. A read of its last renewal
     /// suffices, unless the caller `reads_first`.
     ///
@@ -130,29 +130,33 @@ impl SessionCheckup<'_> {
         &self,
         record: &RecordHandle,
         reads_first: bool,
-    ) -> Result<Option<Alive>> {
+    ) -> Result<Option<SessionLiveness>> {
         let store = &record.client.store;
-        let edit =
-            Edit { reads_first: true, existed: true, request: self.limit, total: self.limit };
-        let mut known = record.known();
-        let mut is_read = reads_first || known.is_blank() || known.damage.is_some();
+        let edit = Update {
+            needs_fresh_read: true,
+            expect_present: true,
+            request_timeout: self.timeout,
+            total_timeout: self.timeout,
+        };
+        let mut known = record.snapshot();
+        let mut is_read = reads_first || known.is_unknown() || known.corruption.is_some();
         loop {
             if is_read {
                 known = self.legible(record, record.read(edit).await?)?;
             }
             if self.store_clock && is_read {
-                ask_time(store, &mut known, self.limit).await;
+                fetch_store_time(store, &mut known, self.timeout).await;
             }
             let (now, margin) = (store.clock.now(), self.store_clock.then(|| store.time_margin()));
             let found = known.record.as_deref();
             match (session::status(found, &known.evidence(now, margin, &Sessions::new())), found) {
                 (SessionStatus::Ended, _) => return Ok(None),
-                (SessionStatus::Open(LeaseVerdict::AliveUntil(until)), _) => {
+                (SessionStatus::Open(Expiry::AliveUntil(until)), _) => {
                     let interval =
-                        known.holder().and_then(Lease::renews_in).unwrap_or(self.ttl / 3);
-                    let renewed_by = known.received.plus(interval);
+                        known.holder().and_then(HolderEntry::renews_in).unwrap_or(self.ttl / 3);
+                    let renewed_by = known.last_seen.plus(interval);
                     if is_read || now.boot < renewed_by {
-                        return Ok(Some(Alive { until, renewed_by }));
+                        return Ok(Some(SessionLiveness { until, renewed_by }));
                     }
                 }
                 (_, Some(found)) if is_read => {
@@ -169,19 +173,21 @@ impl SessionCheckup<'_> {
     }
 
     /// A damaged record counts as a session that its owner does not renew (hazard H10).
-    fn legible(&self, record: &RecordHandle, mut known: Known) -> Result<Known> {
-        let Some((error, _)) = known.damage.take().map(|damage| *damage) else { return Ok(known) };
+    fn legible(&self, record: &RecordHandle, mut known: Snapshot) -> Result<Snapshot> {
+        let Some((error, _)) = known.corruption.take().map(|damage| *damage) else {
+            return Ok(known);
+        };
         let (store, key) = (&record.client.store, &record.slot.key);
         if error.may_be_newer {
             return Err(unreadable_session(self.lock, key, error));
         }
-        if known.since == known.received {
+        if known.first_seen == known.last_seen {
             tracing::warn!(lock = %self.lock, %key, %error, "a session's record is damaged");
         }
         let id = HolderId::from_random(0);
-        let substitute = session::substitute(id, self.ttl, store.clock.now().wall);
+        let substitute = session::placeholder(id, self.ttl, store.clock.now().wall);
         known.observations = Observations::default();
-        known.observations.note(&substitute, known.since);
+        known.observations.observe(&substitute, known.first_seen);
         known.record = Some(substitute.into());
         Ok(known)
     }

@@ -4,47 +4,51 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use crate::driver::notices::Caller;
-use crate::driver::{AcquireRequest, RecordHandle};
-use crate::lease::options::{DEFAULT_TTL, UNHURRIED};
-use crate::machine::{Edit, Known};
+use crate::driver::events::Caller;
+use crate::driver::{LockTarget, RecordHandle};
+use crate::lease::options::{DEFAULT_REQUEST_TIMEOUT, DEFAULT_TTL};
+use crate::machine::{Snapshot, Update};
 use crate::record::Record;
 use crate::runtime::clock::{ClockReading, WallTime};
 use crate::types::error::{Result, ended_early};
 use crate::types::holder::HolderId;
 
-pub(super) type Decide = Box<dyn FnMut(&Known, WallTime) -> Result<Option<Record>> + Send>;
+pub(super) type Decide = Box<dyn FnMut(&Snapshot, WallTime) -> Result<Option<Record>> + Send>;
 
 /// A record after an edit.
-pub(crate) struct Edited {
-    pub(crate) known: Known,
+pub(crate) struct Updated {
+    pub(crate) snapshot: Snapshot,
     /// A reading before the write. `None` if the edit has changed nothing.
     pub(crate) sent: Option<ClockReading>,
 }
 
-impl Edited {
+impl Updated {
     /// The record that the edit wrote, and a reading before the write.
     pub(crate) fn written(self) -> Option<(Arc<Record>, ClockReading)> {
-        self.known.record.zip(self.sent)
+        self.snapshot.record.zip(self.sent)
     }
 }
 
-impl Edit {
+impl Update {
     /// For a change on which no lease depends.
-    pub(crate) const UNHURRIED: Self =
-        Self { reads_first: true, existed: false, request: UNHURRIED, total: DEFAULT_TTL };
+    pub(crate) const DEFAULT: Self = Self {
+        needs_fresh_read: true,
+        expect_present: false,
+        request_timeout: DEFAULT_REQUEST_TIMEOUT,
+        total_timeout: DEFAULT_TTL,
+    };
 }
 
-impl AcquireRequest {
+impl LockTarget {
     /// As [`RecordHandle::edit`], but a damaged record is an error. Returns the record if it was written.
     pub(crate) async fn rewrite(
         &self,
-        edit: Edit,
+        edit: Update,
         decide: impl Fn(Option<&Record>, WallTime) -> Result<Option<Record>> + Send + 'static,
     ) -> Result<Option<Record>> {
         let name = self.name.clone();
-        let decide = move |known: &Known, now| decide(known.readable(&name)?, now);
-        let written = self.record()?.edit(edit, decide).await?.written();
+        let decide = move |known: &Snapshot, now| decide(known.readable(&name)?, now);
+        let written = self.record()?.update(edit, decide).await?.written();
         Ok(written.map(|(record, _)| Arc::unwrap_or_clone(record)))
     }
 }
@@ -57,53 +61,59 @@ impl RecordHandle {
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the edit.
-    pub(crate) async fn edit(
+    pub(crate) async fn update(
         &self,
-        edit: Edit,
-        decide: impl FnMut(&Known, WallTime) -> Result<Option<Record>> + Send + 'static,
-    ) -> Result<Edited> {
+        edit: Update,
+        decide: impl FnMut(&Snapshot, WallTime) -> Result<Option<Record>> + Send + 'static,
+    ) -> Result<Updated> {
         let (send, answer) = oneshot::channel();
-        self.update(true, |locked| {
+        self.drive(true, |locked| {
             let caller = Caller::Edit(Box::new(decide), send);
-            locked.process.attached.callers.insert(locked.local.edit(edit), caller);
+            locked.process.attached.callers.insert(locked.local.update(edit), caller);
         });
         answer.await.unwrap_or_else(|_| Err(ended_early()))
     }
 
     /// Reads the record, with one request.
-    pub(crate) async fn read(&self, edit: Edit) -> Result<Known> {
-        Ok(self.edit(edit, |_, _| Ok(None)).await?.known)
+    pub(crate) async fn read(&self, edit: Update) -> Result<Snapshot> {
+        Ok(self.update(edit, |_, _| Ok(None)).await?.snapshot)
     }
 
     /// Writes `record` over the version that was `judged`. Returns false if there is another version.
-    pub(crate) async fn replace(&self, judged: &Known, record: Record, edit: Edit) -> Result<bool> {
+    pub(crate) async fn replace(
+        &self,
+        judged: &Snapshot,
+        record: Record,
+        edit: Update,
+    ) -> Result<bool> {
         let version = judged.version.clone();
-        let decide =
-            move |known: &Known, _| Ok(known.has_version(version.as_ref()).then(|| record.clone()));
-        Ok(self.edit(Edit { reads_first: false, ..edit }, decide).await?.sent.is_some())
+        let decide = move |known: &Snapshot, _| {
+            Ok(known.has_version(version.as_ref()).then(|| record.clone()))
+        };
+        Ok(self.update(Update { needs_fresh_read: false, ..edit }, decide).await?.sent.is_some())
     }
 }
 
 /// Reads and writes of one record: through its machine, or in the futures of a `LeaseStore`.
 pub(crate) trait RecordAccess: Sized {
     /// The record of a session on the same store.
-    fn of_session(&self, id: HolderId) -> Result<Self>;
+    fn session_record(&self, id: HolderId) -> Result<Self>;
     /// As [`RecordHandle::read`].
-    async fn load(&self) -> Result<Known>;
+    async fn load(&self) -> Result<Snapshot>;
     /// As [`RecordHandle::replace`].
-    async fn save(&self, judged: &Known, record: &Record) -> Result<bool>;
+    async fn save(&self, judged: &Snapshot, record: &Record) -> Result<bool>;
 }
 
 impl RecordAccess for RecordHandle {
-    fn of_session(&self, id: HolderId) -> Result<Self> {
+    fn session_record(&self, id: HolderId) -> Result<Self> {
         self.client.session_record(id)
     }
 
-    async fn load(&self) -> Result<Known> {
-        self.read(Edit::UNHURRIED).await
+    async fn load(&self) -> Result<Snapshot> {
+        self.read(Update::DEFAULT).await
     }
 
-    async fn save(&self, judged: &Known, record: &Record) -> Result<bool> {
-        self.replace(judged, record.clone(), Edit::UNHURRIED).await
+    async fn save(&self, judged: &Snapshot, record: &Record) -> Result<bool> {
+        self.replace(judged, record.clone(), Update::DEFAULT).await
     }
 }

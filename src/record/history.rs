@@ -1,5 +1,6 @@
 //! The history of a record.
 
+use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
@@ -14,7 +15,7 @@ use crate::types::token::FencingToken;
 
 /// A tenure that has ended.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Tenure {
+pub struct HistoryEntry {
     /// The identity of the acquisition.
     pub id: HolderId,
     /// Its fencing token.
@@ -26,7 +27,7 @@ pub struct Tenure {
     /// The time of the write that ended the tenure, by the writer's wall clock.
     pub to: WallTime,
     /// The way in which the tenure ended.
-    pub ended: Ended,
+    pub ended: EndReason,
     /// The author of the break, if there was one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
@@ -41,7 +42,7 @@ pub struct Tenure {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
-pub enum Ended {
+pub enum EndReason {
     /// The holder released it.
     Released,
     /// The lease expired, and another holder took over.
@@ -61,7 +62,7 @@ pub enum Ended {
     Other(String),
 }
 
-impl Ended {
+impl EndReason {
     /// The name in the record.
     pub fn as_str(&self) -> &str {
         match self {
@@ -74,6 +75,12 @@ impl Ended {
             Self::Abandoned => "abandoned",
             Self::Other(word) => word,
         }
+    }
+}
+
+impl fmt::Display for EndReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
     }
 }
 
@@ -122,9 +129,8 @@ pub struct PastHolder {
     /// The time of the end, by the clock of the process that wrote it.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub to: SystemTime,
-    /// How the hold ended: `released`, `expired`, `broken` or `abandoned`. A run of [`Once`](crate::Once) can
-    /// also end as `finished` or `failed`, and a line with `forgotten` shows that its result was erased.
-    pub ended: String,
+    /// How the hold ended.
+    pub ended: EndReason,
     /// The name of the operator who broke the lease, or erased the result.
     pub by: Option<String>,
     /// The operator's reason, or else the holder's own, such as `exit 3`.
@@ -132,14 +138,14 @@ pub struct PastHolder {
 }
 
 impl PastHolder {
-    pub(crate) fn of(tenure: &Tenure) -> Self {
+    pub(crate) fn from_history_entry(tenure: &HistoryEntry) -> Self {
         Self {
             id: tenure.id,
             token: tenure.token,
             owner: tenure.owner.known.clone(),
             from: tenure.from.into(),
             to: tenure.to.into(),
-            ended: tenure.ended.as_str().to_owned(),
+            ended: tenure.ended.clone(),
             by: tenure.by.clone(),
             reason: tenure.reason.clone(),
         }
@@ -149,15 +155,15 @@ impl PastHolder {
 /// A tenure that has ended. It never changes, so records share it, and its JSON is made once. Otherwise a
 /// lock with many short holds would spend most of its time on its history.
 #[derive(Clone, Debug)]
-pub struct SharedTenure(Arc<TenureJson>);
+pub struct SharedHistoryEntry(Arc<HistoryEntryJson>);
 
 #[derive(Debug)]
-struct TenureJson {
-    tenure: Tenure,
+struct HistoryEntryJson {
+    tenure: HistoryEntry,
     json: OnceLock<Option<Box<RawValue>>>,
 }
 
-impl Serialize for SharedTenure {
+impl Serialize for SharedHistoryEntry {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         match self.0.json.get_or_init(|| to_raw_value(&self.0.tenure).ok()) {
             Some(json) => json.serialize(to),
@@ -166,30 +172,30 @@ impl Serialize for SharedTenure {
     }
 }
 
-impl From<Tenure> for SharedTenure {
-    fn from(tenure: Tenure) -> Self {
-        Self(Arc::new(TenureJson { tenure, json: OnceLock::new() }))
+impl From<HistoryEntry> for SharedHistoryEntry {
+    fn from(tenure: HistoryEntry) -> Self {
+        Self(Arc::new(HistoryEntryJson { tenure, json: OnceLock::new() }))
     }
 }
 
-impl Deref for SharedTenure {
-    type Target = Tenure;
+impl Deref for SharedHistoryEntry {
+    type Target = HistoryEntry;
 
-    fn deref(&self) -> &Tenure {
+    fn deref(&self) -> &HistoryEntry {
         &self.0.tenure
     }
 }
 
-impl PartialEq for SharedTenure {
+impl PartialEq for SharedHistoryEntry {
     fn eq(&self, other: &Self) -> bool {
         **self == **other
     }
 }
 
 /// How long former holders held the lock, the shortest time first. A lease that was lost says nothing.
-pub(crate) fn hold_times(history: &[SharedTenure]) -> Vec<Duration> {
-    let done = |tenure: &&SharedTenure| {
-        matches!(tenure.ended, Ended::Released | Ended::Finished | Ended::Failed)
+pub(crate) fn hold_times(history: &[SharedHistoryEntry]) -> Vec<Duration> {
+    let done = |tenure: &&SharedHistoryEntry| {
+        matches!(tenure.ended, EndReason::Released | EndReason::Finished | EndReason::Failed)
     };
     let mut times: Vec<_> =
         history.iter().filter(done).map(|tenure| tenure.to.since(tenure.from)).collect();
@@ -200,7 +206,7 @@ pub(crate) fn hold_times(history: &[SharedTenure]) -> Vec<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::{Kind, Lease, Record};
+    use crate::record::{HolderEntry, Kind, Record};
 
     #[test]
     fn hold_times_are_sorted_and_come_from_the_whole_history() {
@@ -210,10 +216,10 @@ mod tests {
             let mut wall = WallTime::from_micros(0);
             for (number, time) in (1..).zip(times) {
                 let (id, ttl) = (HolderId::from_random(number), Duration::from_secs(30));
-                let lease = Lease::acquired(id, record.token, ttl, wall, Owner::default());
+                let lease = HolderEntry::acquired(id, record.token, ttl, wall, Owner::default());
                 record.holders.push(lease);
                 wall = wall.plus(ms(time));
-                record.retire_holder(id, Ended::Released, wall);
+                record.move_holder_to_history(id, EndReason::Released, wall);
             }
             hold_times(&record.history)
         };
