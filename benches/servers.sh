@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154
-# Starts and stops the servers of the comparison, on the loopback interface. benches/run sources this file,
+# Starts and stops the servers of the comparison, on the loopback interface. benches/run.sh sources this file,
 # and sets $work, the directory of the servers.
 
 ready_seconds=60
@@ -129,7 +129,7 @@ start_postgres() { # port
 # Starts all servers, and exports their addresses as PEERS_* variables.
 start_servers() {
   local ports i addresses=()
-  read -r -a ports <<<"$(localstack/stores free-ports $((redlock_servers + 5)))"
+  read -r -a ports <<<"$(localstack/stores.py free-ports $((redlock_servers + 5)))"
   echo "benches: starting Redis, etcd, ZooKeeper and PostgreSQL"
   start_redis redis "${ports[0]}"
   for ((i = 1; i <= redlock_servers; i++)); do
@@ -151,7 +151,7 @@ start_servers() {
 start_latency_proxy() { # program name delay-in-ms [writes-per-second status [count-refused]]
   local name=$2 port upstream url
   upstream=$(sed -n 's|.*aws_endpoint=http://\([0-9.:]*\).*|\1|p' <<<"$LEASELOCK_TEST_MINISTACK")
-  port=$(localstack/stores free-ports 1)
+  port=$(localstack/stores.py free-ports 1)
   launch "delayed-$name" "$1" latency-proxy "127.0.0.1:$port" "$upstream" "${@:3}"
   await_ready "delayed-$name" python3 -c 'import socket, sys
 socket.create_connection(("127.0.0.1", int(sys.argv[1])), 2).close()' "$port"
@@ -170,5 +170,5 @@ export_versions() {
   PEERS_VERSION_POSTGRESQL=$("$(postgres_bin)/postgres" --version | sed 's/^[^0-9]*//')
   PEERS_VERSION_JAVA=$(java -version 2>&1 | sed -n '1s/[^"]*"\([^"]*\)".*/\1/p')
   PEERS_VERSION_RUST=$(rustc --version | cut -d' ' -f2)
-  PEERS_VERSION_EMULATORS=$(sed -n 's/^\(python\|node\)_packages=(\(.*\))$/\2/p' localstack/up | tr '\n' ' ' | sed 's/ $//')
+  PEERS_VERSION_EMULATORS=$(sed -n 's/^\(python\|node\)_packages=(\(.*\))$/\2/p' localstack/up.sh | tr '\n' ' ' | sed 's/ $//')
 }

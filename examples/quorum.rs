@@ -177,8 +177,8 @@ impl Stores {
         let scripts = scripts.strip_prefix('=').map_or(default, PathBuf::from);
         let prefix = format!("quorum-{}", std::process::id());
         let mut this = Self::Emulators { scripts, files, urls: Vec::new(), prefix };
-        this.script("up", &EMULATORS)?.status().await?;
-        let exports = this.script("env", &[])?.output().await?.stdout;
+        this.script("up.sh", &EMULATORS)?.status().await?;
+        let exports = this.script("env.sh", &[])?.output().await?.stdout;
         let exports = String::from_utf8(exports)?;
         if let Self::Emulators { urls, .. } = &mut this {
             for name in EMULATORS {
@@ -233,7 +233,7 @@ impl Stores {
             }
             Self::Emulators { .. } => {
                 let after = time.as_secs_f64().to_string();
-                let mut restart = self.script("restart", &["--after", &after, EMULATORS[0]])?;
+                let mut restart = self.script("restart.sh", &["--after", &after, EMULATORS[0]])?;
                 tokio::spawn(async move {
                     let status = restart.status().await?;
                     if status.success() { Ok(()) } else { Err(format!("{status}").into()) }
@@ -244,7 +244,7 @@ impl Stores {
 
     async fn stop(&self) -> Result<()> {
         if let Self::Emulators { .. } = self {
-            self.script("down", &[])?.status().await?;
+            self.script("down.sh", &[])?.status().await?;
         }
         Ok(())
     }

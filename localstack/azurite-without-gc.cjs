@@ -1,4 +1,4 @@
-// Turns off the garbage collection of Azurite. `up` loads this file before Azurite's own code.
+// Turns off the garbage collection of Azurite. `up.sh` loads this file before Azurite's own code.
 //
 // Every ten minutes Azurite removes content that no blob uses, and answers no request meanwhile. Every
 // overwritten record leaves such content: after 12,000 writes the pause takes minutes (README.md). Test runs

@@ -1,6 +1,6 @@
 # The emulators for Docker, with MinIO and LocalStack in addition:
 #   docker compose -f localstack/compose.yaml up -d
-# README.md has the variables to export. `localstack/check` then creates the bucket `locks`.
+# README.md has the variables to export. `localstack/check.sh` then creates the bucket `locks`.
 # All ports are on the loopback interface only. `down` deletes all data.
 name: leaselock
 
@@ -33,7 +33,7 @@ services:
   gcs-bridge:
     image: python:3.13-alpine
     init: true
-    command: python3 /gcs-bridge --host 0.0.0.0 --port 4444 --upstream fake-gcs-server:4443
-    volumes: ["./gcs-bridge:/gcs-bridge:ro"]
+    command: python3 /gcs-bridge.py --host 0.0.0.0 --port 4444 --upstream fake-gcs-server:4443
+    volumes: ["./gcs-bridge.py:/gcs-bridge.py:ro"]
     depends_on: [fake-gcs-server]
     ports: ["127.0.0.1:4444:4444"]

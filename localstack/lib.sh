@@ -59,7 +59,7 @@ started_at() { # pid
   fi
 }
 
-# The pid that `up` recorded, if the same process is still running.
+# The pid that `up.sh` recorded, if the same process is still running.
 pid_of() { # process
   local pid='' start='' now
   [[ -f $run_dir/$1.pid ]] || return 1
@@ -84,7 +84,7 @@ was_started() { # store
   return 1
 }
 
-# Starts a command in its own session, without this terminal. Records its pid, and the command for `restart`.
+# Starts a command in its own session, without this terminal. Records its pid, and the command for `restart.sh`.
 launch() { # process command…
   local process=$1 pid
   shift
@@ -99,13 +99,13 @@ launch() { # process command…
   printf '%s\n%s\n' "$pid" "$(started_at "$pid")" >"$run_dir/$process.pid"
 }
 
-# Waits until the store passes the check of `localstack/check`.
+# Waits until the store passes the check of `localstack/check.sh`.
 await() { # store url
   local process pids=()
   for process in $(processes_of "$1"); do
     pids+=("$(sed -n 1p "$run_dir/$process.pid")")
   done
-  "$here/stores" await "$2" "$ready_seconds" "${pids[@]}" && return
+  "$here/stores.py" await "$2" "$ready_seconds" "${pids[@]}" && return
   for process in $(processes_of "$1"); do
     echo "--- last lines of the log of $process:" >&2
     tail -n 30 "$log_dir/$process.log" >&2 || true
@@ -170,7 +170,7 @@ stop_store() { # store
   return $failed
 }
 
-# Allows one `up` or `down` at a time.
+# Allows one `up.sh` or `down.sh` at a time.
 lock_scripts() {
   mkdir -p "$local_dir" "$state_dir"
   exec 9>"$state_dir/lock"

@@ -26,7 +26,7 @@ ROOT = Path(__file__).resolve().parent.parent
 LEASELOCK = Path(sys.argv[1]).resolve()
 MINIO = dict(parse_qsl(urlsplit(os.environ["LEASELOCK_TEST_MINIO"]).query))
 ENDPOINT = MINIO["aws_endpoint"]
-Bucket = runpy.run_path(str(ROOT / "localstack/stores"))["S3"]
+Bucket = runpy.run_path(str(ROOT / "localstack/stores.py"))["S3"]
 #: Seconds. The longest wait is a TTL of two minutes.
 PATIENCE = 400
 interrupted = threading.Event()

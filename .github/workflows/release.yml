@@ -30,7 +30,7 @@ jobs:
       - if: runner.os == 'Linux'
         run: sudo apt-get update && sudo apt-get install -y dpkg-dev musl-tools python3-venv
       - run: rustup target add "$TARGET"
-      - run: packaging/build "$TARGET"
+      - run: packaging/build.sh "$TARGET"
       - uses: actions/upload-artifact@v6
         with:
           name: ${{ matrix.target }}

@@ -12,7 +12,7 @@ import pytest
 
 import leaselock
 
-#: The stores that `localstack/up` starts, by the variables that `localstack/env` prints.
+#: The stores that `localstack/up.sh` starts, by the variables that `localstack/env.sh` prints.
 EMULATORS = ["ministack", "azurite", "gcs"]
 
 #: Seconds. Machines can be slow and busy.
@@ -37,7 +37,7 @@ def url_on(name, tmp_path):
         return f"file://{tmp_path}/locks"
     url = os.environ.get(f"LEASELOCK_TEST_{name.upper()}")
     if not url:
-        assert os.environ.get("CI") != "true", f"{name} is not running: localstack/up"
+        assert os.environ.get("CI") != "true", f"{name} is not running: localstack/up.sh"
         pytest.skip(f"{name} is not running")
     parts = urlsplit(url)
     return urlunsplit(parts._replace(path=f"{parts.path.rstrip('/')}/t-{uuid.uuid4().hex}"))

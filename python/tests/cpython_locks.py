@@ -1,6 +1,6 @@
 """CPython's own tests of `threading.Lock`, on our lock.
 
-Not every Python ships its test suite, so `python/check` runs this file by name, or says that it cannot.
+Not every Python ships its test suite, so `python/check.sh` runs this file by name, or says that it cannot.
 """
 
 from test import lock_tests

@@ -202,7 +202,7 @@ def airflow_commands(lake, file):
 def main(titles):
     emulator = os.environ.get("LEASELOCK_TEST_MINISTACK")
     if not emulator:
-        assert os.environ.get("CI") != "true", "ministack is not running: localstack/up"
+        assert os.environ.get("CI") != "true", "ministack is not running: localstack/up.sh"
         print("NOT CHECKED: the recipes of docs/DATA.md, because ministack is not running")
         return
     settings = {key: value for key, [value] in parse_qs(urlsplit(emulator).query).items()}

@@ -204,7 +204,7 @@ async fn turns_keep_their_rate_if_refused_writes_count_against_the_limit() {
     stop.store(true, Ordering::Relaxed);
     contention.pass(time).await;
     let all: u64 = turns.iter().sum();
-    // The baton of `benches/run` needs half a round trip each: for its write, until the next read, and for the answer.
+    // The baton of `benches/run.sh` needs half a round trip each: for its write, until the next read, and for the answer.
     let of_baton = all as f64 / time.div_duration_f64(round_trip * 3 / 2);
     let each = requests.total() as f64 / all as f64;
     let longest = *contention.longest_wait.lock().expect("no panic");

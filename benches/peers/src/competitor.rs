@@ -26,7 +26,7 @@ pub enum Kind {
     OneMachine,
     /// leaselock with `try_acquire` in a loop.
     Newcomer,
-    /// leaselock of the commit that `benches/run --before` names. Only its workers run.
+    /// leaselock of the commit that `benches/run.sh --before` names. Only its workers run.
     Before,
     /// An object that is created and deleted.
     Naive,

@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use crate::results::About;
 
-/// `benches/run` sets a variable with this prefix for each server.
+/// `benches/run.sh` sets a variable with this prefix for each server.
 const VERSION_PREFIX: &str = "PEERS_VERSION_";
 
 pub fn about(quick: bool, took: Duration, load: &str) -> Result<About> {

@@ -16,7 +16,7 @@ pub enum TestStore {
     File,
     /// An emulator of `localstack/`, by its name there.
     Emulator(String),
-    /// ministack behind a `latency_proxy` of `benches/run`, by its name there.
+    /// ministack behind a `latency_proxy` of `benches/run.sh`, by its name there.
     Delayed(String),
 }
 

@@ -1,7 +1,7 @@
 //! The stores to test against, and their URLs.
 //!
 //! An environment variable holds the complete URL of each store outside the test process, with its options.
-//! `localstack/up` starts these stores, and `localstack/env` prints the variables.
+//! `localstack/up.sh` starts these stores, and `localstack/env.sh` prints the variables.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -125,7 +125,7 @@ pub fn require(backend: Backend) -> Option<String> {
     let optional = Backend::OPTIONAL.contains(&backend);
     assert!(
         optional || std::env::var("CI").as_deref() != Ok("true"),
-        "{variable} is not set: run localstack/up, then eval \"$(localstack/env)\""
+        "{variable} is not set: run localstack/up.sh, then eval \"$(localstack/env.sh)\""
     );
     let mut reported = REPORTED.lock().unwrap_or_else(PoisonError::into_inner);
     if reported.get_or_insert_default().insert(backend) {

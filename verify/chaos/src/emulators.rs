@@ -45,8 +45,8 @@ impl<'a> Emulators<'a> {
         if backends.is_empty() {
             return Ok(this);
         }
-        this.script("up", backends.iter().map(Backend::name))?;
-        for line in this.script("env", [])?.lines() {
+        this.script("up.sh", backends.iter().map(Backend::name))?;
+        for line in this.script("env.sh", [])?.lines() {
             for backend in backends {
                 let variable = backend.variable().unwrap_or_default();
                 if let Some(url) = line.strip_prefix(&format!("export {variable}='")) {
@@ -69,7 +69,7 @@ impl<'a> Emulators<'a> {
     /// # Errors
     /// When it does not start.
     pub(crate) fn restart(&self, backend: Backend, seconds: f64) -> io::Result<()> {
-        self.script("restart", ["--after", &format!("{seconds:.1}"), backend.name()]).map(drop)
+        self.script("restart.sh", ["--after", &format!("{seconds:.1}"), backend.name()]).map(drop)
     }
 
     fn script<'s>(
@@ -97,7 +97,7 @@ impl<'a> Emulators<'a> {
     /// When one does not end.
     pub(crate) fn stop(&mut self) -> io::Result<()> {
         match std::mem::take(&mut self.running) {
-            true => self.script("down", []).map(drop),
+            true => self.script("down.sh", []).map(drop),
             false => Ok(()),
         }
     }

@@ -14,8 +14,8 @@ use anyhow::{Context, Result};
 use crate::results::Results;
 use summary::Summary;
 
-const BEGIN: &str = "<!-- benches/run writes from here -->";
-const END: &str = "<!-- benches/run writes up to here -->";
+const BEGIN: &str = "<!-- benches/run.sh writes from here -->";
+const END: &str = "<!-- benches/run.sh writes up to here -->";
 
 /// Prints the tables, replaces the text between the marks in `PERFORMANCE.md`, and draws the charts below
 /// `directory`.

@@ -14,7 +14,7 @@ const KINDS: [Kind; 6] =
 /// A distant store.
 struct Cloud {
     name: &'static str,
-    /// The name of its proxy in `benches/run`.
+    /// The name of its proxy in `benches/run.sh`.
     proxy: &'static str,
     /// How many times the usual window it needs.
     windows: u32,

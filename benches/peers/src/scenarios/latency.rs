@@ -13,7 +13,7 @@ use crate::run::{Outcome, Run, TTL, rotated};
 use crate::statistics::percentile;
 use crate::test_store::TestStore;
 
-/// Milliseconds. `benches/run` starts a proxy for each.
+/// Milliseconds. `benches/run.sh` starts a proxy for each.
 const DELAYS: [&str; 3] = ["0", "10", "50"];
 const LOCKS: usize = 32;
 const CONTENDERS: usize = 8;

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds a Debian package from the files of packaging/build: packaging/debian STAGE VERSION FOLDER
+# Builds a Debian package from the files of packaging/build.sh: packaging/debian.sh STAGE VERSION FOLDER
 set -euo pipefail
 
 stage=$1 version=$2 folder=$3

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Prints the URLs of the running stores as shell variables: eval "$(localstack/env)"
+# Prints the URLs of the running stores as shell variables: eval "$(localstack/env.sh)"
 set -euo pipefail
 
 # shellcheck source-path=SCRIPTDIR source=lib.sh
@@ -12,7 +12,7 @@ for store in "${all_stores[@]}"; do
     printf '%s\n' "$line"
     found=1
   else
-    echo "localstack: $store is not running any more; start it again with localstack/up $store" >&2
+    echo "localstack: $store is not running any more; start it again with localstack/up.sh $store" >&2
   fi
 done
-[[ $found == 1 ]] || die "no emulator is running; start them with localstack/up"
+[[ $found == 1 ]] || die "no emulator is running; start them with localstack/up.sh"

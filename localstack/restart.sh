@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Kills emulators that `up` started, and starts them again on the same ports.
-#   localstack/restart ministack            without a pause
-#   localstack/restart --after 3 gcs        with a pause of 3 seconds
-# Their data survive if `up` ran with LEASELOCK_LOCALSTACK_KEEP=1. Azurite is always empty afterwards, because
+# Kills emulators that `up.sh` started, and starts them again on the same ports.
+#   localstack/restart.sh ministack            without a pause
+#   localstack/restart.sh --after 3 gcs        with a pause of 3 seconds
+# Their data survive if `up.sh` ran with LEASELOCK_LOCALSTACK_KEEP=1. Azurite is always empty afterwards, because
 # it writes to disk seconds late.
 set -euo pipefail
 

@@ -8,7 +8,7 @@ set -euo pipefail
 . "$(dirname -- "${BASH_SOURCE[0]}")/lib.sh"
 
 if ! compgen -e LEASELOCK_TEST_ >/dev/null; then
-  exports=$("$here/env")
+  exports=$("$here/env.sh")
   eval "$exports"
 fi
 
@@ -18,7 +18,7 @@ for variable in $(compgen -e LEASELOCK_TEST_); do
     s3://* | az://* | gs://*) ;;
     *) continue ;;
   esac
-  if "$here/stores" check "${!variable}"; then
+  if "$here/stores.py" check "${!variable}"; then
     echo "ok      $variable"
   else
     echo "FAILED  $variable"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests that leaselock refuses S3 servers that let several writers win: verify/unfit LEASELOCK
+# Tests that leaselock refuses S3 servers that let several writers win: verify/unfit.sh LEASELOCK
 #
 # Installs the servers in target/unfit, and runs them on the loopback interface.
 set -euo pipefail

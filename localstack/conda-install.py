@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Installs packages of conda-forge: conda-install DIRECTORY PACKAGE==VERSION…
+"""Installs packages of conda-forge: conda-install.py DIRECTORY PACKAGE==VERSION…
 
 Needs py-rattler.
 """

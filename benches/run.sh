@@ -2,16 +2,16 @@
 # Compares leaselock with Redis, Redlock, etcd, ZooKeeper, PostgreSQL, a naive lock and the raw requests of
 # its stores. Updates the comparison in docs/PERFORMANCE.md, and leaves the rest of that page. All servers run
 # on the loopback interface, and stop at the end.
-#   benches/run                    all scenarios, about 40 minutes
-#   benches/run --quick            a trial of about 5 minutes, reported in target/benches/trial
-#   benches/run --only handoff     one scenario, also reported there: cycle many_locks one_lock processes
-#                                  handoff takeover held growth latency contention throttled shared in_memory
-#   benches/run --update handoff   one scenario, whose results replace those in docs/PERFORMANCE.md
-#   benches/run --only contention --before 542bc21
-#                                  the same with leaselock of that commit as another competitor
-#   benches/run --competitor redis --competitor leaselock:file
-#                                  some competitors, by their names in benches/peers/src/competitor.rs
-#   benches/run --report           the report again, from docs/benchmarks/results.json
+#   benches/run.sh                    all scenarios, about 40 minutes
+#   benches/run.sh --quick            a trial of about 5 minutes, reported in target/benches/trial
+#   benches/run.sh --only handoff     one scenario, also reported there: cycle many_locks one_lock processes
+#                                     handoff takeover held growth latency contention throttled shared in_memory
+#   benches/run.sh --update handoff   one scenario, whose results replace those in docs/PERFORMANCE.md
+#   benches/run.sh --only contention --before 542bc21
+#                                     the same with leaselock of that commit as another competitor
+#   benches/run.sh --competitor redis --competitor leaselock:file
+#                                     some competitors, by their names in benches/peers/src/competitor.rs
+#   benches/run.sh --report           the report again, from docs/benchmarks/results.json
 # --only and --update may be repeated. The scenarios from `latency` on, and `held`, need no lock server.
 # Needs: Rust (rustup), Python 3 with venv, npm. As root on Debian, it installs the rest.
 set -euo pipefail
@@ -41,7 +41,7 @@ while [[ $# -gt 0 ]]; do
       shift
       ;;
     --report) report_only=1 ;;
-    *) die "unknown option '$1'; the first lines of benches/run list all options" ;;
+    *) die "unknown option '$1'; the first lines of benches/run.sh list all options" ;;
   esac
   shift
 done
@@ -75,7 +75,7 @@ export LEASELOCK_LOCALSTACK_DIR=$work/localstack
 stop() {
   trap - EXIT INT TERM
   stop_servers
-  [[ ! -d $LEASELOCK_LOCALSTACK_DIR ]] || localstack/down >/dev/null
+  [[ ! -d $LEASELOCK_LOCALSTACK_DIR ]] || localstack/down.sh >/dev/null
   rm -rf "$work" "${temporary[@]}"
 }
 trap stop EXIT
@@ -105,13 +105,13 @@ if [[ $report_only == 1 ]]; then
 fi
 
 if ((needs_servers)); then
-  localstack/up
+  localstack/up.sh
   start_servers
   export_versions
 else
-  localstack/up ministack
+  localstack/up.sh ministack
 fi
-eval "$(localstack/env)"
+eval "$(localstack/env.sh)"
 export PEERS_DIRECTORY=$work/store PEERS_REFEREE=$work/referee
 for delay in 0 10 50; do start_latency_proxy "$peers" $delay $delay; done
 start_latency_proxy "$peers" s3 60 15 503

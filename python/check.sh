@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Tests the package. LEASELOCK_EXTENSION is the native part (default: a new build), and LEASELOCK_COMMAND the command.
-# Uses the stores in the variables of localstack/env.
+# Uses the stores in the variables of localstack/env.sh.
 #
-#   python/check [--install]                tests the package, and the recipes of docs/DATA.md for small tools
-#   python/check [--install] RECIPE…        tests only these recipes, each in an environment of its own
+#   python/check.sh [--install]                tests the package, and the recipes of docs/DATA.md for small tools
+#   python/check.sh [--install] RECIPE…        tests only these recipes, each in an environment of its own
 #
 # --install only installs the tools.
 set -euo pipefail

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs examples/languages in Go, Node.js and Bash: verify/languages LEASELOCK
+"""Runs examples/languages in Go, Node.js and Bash: verify/languages.py LEASELOCK
 
 `./test languages` installs the runtimes.
 """

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Prints the licences of all dependencies in the command: packaging/licences TARGET"""
+"""Prints the licences of all dependencies in the command: packaging/licences.py TARGET"""
 
 import json
 import pathlib
@@ -36,7 +36,7 @@ for package in metadata["packages"]:
         texts.setdefault(path.read_text(errors="replace").strip(), []).append(title)
 
 if not texts:
-    sys.exit("packaging/licences: found no dependencies")
+    sys.exit("packaging/licences.py: found no dependencies")
 print("leaselock contains the following packages, under these licences.\n")
 for text, titles in sorted(texts.items(), key=lambda entry: entry[1]):
     print("=" * 100)

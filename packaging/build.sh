@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Builds all packages in target/packages: packaging/build [TARGET]
+# Builds all packages in target/packages: packaging/build.sh [TARGET]
 #
 #   leaselock-VERSION-TARGET.tar.gz   the command, its manual pages and completions
 #   leaselock_VERSION_ARCH.deb        the same for Debian and Ubuntu; needs dpkg-dev
 #   leaselock-VERSION-….whl           the Python package
 #   SHA256SUMS
 #
-# Then packaging/try installs each package into an empty directory, and acquires a lock. The default TARGET is
+# Then packaging/try.sh installs each package into an empty directory, and acquires a lock. The default TARGET is
 # static musl if it is installed (rustup target add, and musl-gcc), and otherwise the target of this machine.
 # This machine must be able to run programs of TARGET.
 set -euo pipefail
@@ -34,13 +34,13 @@ cargo build --locked --release -p leaselock-cli --target "$target"
 binary=target/$target/release/leaselock
 size=$(wc -c <"$binary")
 if ((size > size_limit)); then
-    echo "packaging/build: $binary has $size bytes, which is more than $size_limit" >&2
+    echo "packaging/build.sh: $binary has $size bytes, which is more than $size_limit" >&2
     exit 1
 fi
 version=$("$binary" --version | cut -d' ' -f2)
 
 cp "$binary" README.md CHANGELOG.md LICENSE-APACHE LICENSE-MIT "$stage"/
-packaging/licences "$target" >"$stage"/LICENSES-OF-DEPENDENCIES
+packaging/licences.py "$target" >"$stage"/LICENSES-OF-DEPENDENCIES
 # Each command and each subcommand has its own page.
 commands() { "$binary" "$@" --help | sed -n '/^Commands:/,/^$/s/^  \([a-z][a-z-]*\) .*/\1/p' | grep -vx help || true; }
 "$binary" man >"$stage"/man/leaselock.1
@@ -71,16 +71,16 @@ with tarfile.open(path, "w:gz") as archive:
 ARCHIVE
 
 if [[ $target == *-linux-* ]] && command -v dpkg-shlibdeps >/dev/null; then
-    packaging/debian "$stage" "$version" "$packages"
+    packaging/debian.sh "$stage" "$version" "$packages"
 else
-    echo "packaging/build: no .deb, which needs Linux and dpkg-dev" >&2
+    echo "packaging/build.sh: no .deb, which needs Linux and dpkg-dev" >&2
 fi
 
 python3 -m venv "$tools"
 "$tools/bin/pip" install -q --disable-pip-version-check maturin==1.16.0
 "$tools/bin/maturin" build -q --locked --release --manifest-path python/Cargo.toml --out "$packages"
 
-packaging/try "$packages"
+packaging/try.sh "$packages"
 cd "$packages"
 if command -v shasum >/dev/null; then shasum -a 256 leaselock*; else sha256sum leaselock*; fi >SHA256SUMS
 ls -l leaselock* SHA256SUMS

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Stops the emulators that `up` started, and no other processes.
-#   localstack/down                    all emulators
-#   localstack/down ministack          some
+# Stops the emulators that `up.sh` started, and no other processes.
+#   localstack/down.sh                    all emulators
+#   localstack/down.sh ministack          some
 set -euo pipefail
 
 # shellcheck source-path=SCRIPTDIR source=lib.sh

@@ -3,10 +3,10 @@
 
 A check creates the same object twice. The store must refuse the second one.
 
-    stores free-ports COUNT
-    stores url NAME PORT [ACCESS_KEY SECRET_KEY]
-    stores check URL
-    stores await URL SECONDS [PID…]    repeats the check until it passes, or until a PID has ended
+    stores.py free-ports COUNT
+    stores.py url NAME PORT [ACCESS_KEY SECRET_KEY]
+    stores.py check URL
+    stores.py await URL SECONDS [PID…]    repeats the check until it passes, or until a PID has ended
 """
 
 import base64

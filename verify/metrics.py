@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Follows --metrics through the node exporter and Prometheus to an alert: verify/metrics LEASELOCK
+"""Follows --metrics through the node exporter and Prometheus to an alert: verify/metrics.py LEASELOCK
 
 `./test metrics` installs the programs and psutil.
 """

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs each package into an empty directory, and acquires a lock with it: packaging/try FOLDER
+# Installs each package into an empty directory, and acquires a lock with it: packaging/try.sh FOLDER
 set -euo pipefail
 
 packages=$(cd "$1" && pwd)
@@ -12,7 +12,7 @@ isolated() { env -i HOME="$empty" LEASELOCK_STORE="file://$empty/locks" PATH="$P
 check_run() {
     local output
     output=$(isolated "$1" run demo -- sh -c 'echo "holds $LEASELOCK_NAME"')
-    [[ $output == "holds demo" ]] || { echo "packaging/try: $1 did not acquire a lock" >&2; exit 1; }
+    [[ $output == "holds demo" ]] || { echo "packaging/try.sh: $1 did not acquire a lock" >&2; exit 1; }
 }
 
 mkdir archive locks

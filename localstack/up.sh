@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Starts emulators of object stores without Docker: see README.md.
-#   localstack/up                      all emulators
-#   localstack/up ministack azurite    some: ministack minio azurite gcs
+#   localstack/up.sh                      all emulators
+#   localstack/up.sh ministack azurite    some: ministack minio azurite gcs
 set -euo pipefail
 
 # shellcheck source-path=SCRIPTDIR source=lib.sh
@@ -14,7 +14,7 @@ node_packages=(azurite@3.37.0)
 venv=$local_dir/venv
 conda=$local_dir/conda
 node=$local_dir/node
-# With LEASELOCK_LOCALSTACK_KEEP=1, the data of a store survive `restart`.
+# With LEASELOCK_LOCALSTACK_KEEP=1, the data of a store survive `restart.sh`.
 keep=${LEASELOCK_LOCALSTACK_KEEP:-0}
 access_key=test secret_key=test-secret
 
@@ -71,7 +71,7 @@ install_conda() {
   echo "localstack: installing ${conda_packages[*]}"
   rm -rf "$conda"
   mkdir -p "$conda"
-  "$venv/bin/python" "$here/conda-install" "$conda" "${conda_packages[@]}"
+  "$venv/bin/python" "$here/conda-install.py" "$conda" "${conda_packages[@]}"
   echo "$conda ${conda_packages[*]}" >"$conda/.stamp"
 }
 
@@ -105,19 +105,19 @@ start() { # store; sets url
       launch ministack env GATEWAY_PORT="${ports[0]}" BIND_HOST=127.0.0.1 SERVICES=s3 LOG_LEVEL=WARNING \
         SFTP_ENABLED=0 IOT_MTLS_ENABLED=0 PERSIST_STATE=0 S3_PERSIST="$keep" \
         S3_DATA_DIR="$data_dir/ministack/s3" "$venv/bin/python" -m ministack
-      url=$("$here/stores" url ministack "${ports[0]}" "$access_key" "$secret_key")
+      url=$("$here/stores.py" url ministack "${ports[0]}" "$access_key" "$secret_key")
       ;;
     minio)
       take_ports 1
       launch minio env MINIO_ROOT_USER="$access_key" MINIO_ROOT_PASSWORD="$secret_key" MINIO_BROWSER=off \
         MINIO_UPDATE=off "$conda/bin/minio" server --quiet --address "127.0.0.1:${ports[0]}" "$data_dir/minio/data"
-      url=$("$here/stores" url minio "${ports[0]}" "$access_key" "$secret_key")
+      url=$("$here/stores.py" url minio "${ports[0]}" "$access_key" "$secret_key")
       ;;
     azurite)
       take_ports 1
       launch azurite node --require "$here/azurite-without-gc.cjs" "$node/node_modules/.bin/azurite-blob" \
         --blobHost 127.0.0.1 --blobPort "${ports[0]}" --inMemoryPersistence --silent --skipApiVersionCheck --disableTelemetry
-      url=$("$here/stores" url azurite "${ports[0]}")
+      url=$("$here/stores.py" url azurite "${ports[0]}")
       ;;
     gcs)
       take_ports 2
@@ -127,8 +127,8 @@ start() { # store; sets url
       [[ $keep == 0 ]] || backend=(-backend filesystem -filesystem-root "$data_dir/fake-gcs-server/root")
       launch fake-gcs-server "$server" -scheme http -host 127.0.0.1 -port "${ports[0]}" "${backend[@]}" \
         -public-host "127.0.0.1:${ports[0]}" -log-level error
-      launch gcs-bridge python3 "$here/gcs-bridge" --port "${ports[1]}" --upstream "127.0.0.1:${ports[0]}"
-      url=$("$here/stores" url gcs "${ports[1]}")
+      launch gcs-bridge python3 "$here/gcs-bridge.py" --port "${ports[1]}" --upstream "127.0.0.1:${ports[0]}"
+      url=$("$here/stores.py" url gcs "${ports[1]}")
       ;;
   esac
 }
@@ -144,7 +144,7 @@ mkdir -p "$log_dir" "$run_dir" "$data_dir"
 
 missing=()
 for store in "${wanted[@]}"; do
-  if is_running "$store" && url=$(url_of "$store") && "$here/stores" check "$url" 2>/dev/null; then
+  if is_running "$store" && url=$(url_of "$store") && "$here/stores.py" check "$url" 2>/dev/null; then
     continue
   fi
   missing+=("$store")
@@ -175,7 +175,7 @@ undo() {
 }
 trap undo EXIT INT TERM
 
-read -r -a free_ports <<<"$("$here/stores" free-ports 5)"
+read -r -a free_ports <<<"$("$here/stores.py" free-ports 5)"
 urls=()
 for store in "${missing[@]}"; do
   stop_store "$store"
@@ -194,4 +194,4 @@ done
 
 trap - EXIT INT TERM
 echo "localstack: running: ${wanted[*]}"
-echo "  eval \"\$(localstack/env)\""
+echo "  eval \"\$(localstack/env.sh)\""

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the recipes docs/recipes/gone-from-* with the real clients: verify/platforms LEASELOCK [PLATFORM…]
+"""Runs the recipes docs/recipes/gone-from-* with the real clients: verify/platforms.py LEASELOCK [PLATFORM…]
 
 `./test platforms` installs the programs. Slurm runs real jobs. Kubernetes is an API server without nodes, so the test
 sets the phases of pods. gh talks to an imitation of GitHub's API.

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Times `leaselock run LOCK -- true` of several builds, in turns. Needs Linux.
 
-    benches/first-lock OLD NEW                                  on your default store
-    benches/first-lock OLD NEW --store "$LEASELOCK_TEST_MINIO"  on an emulator, 50 ms away
+    benches/first-lock.py OLD NEW                                  on your default store
+    benches/first-lock.py OLD NEW --store "$LEASELOCK_TEST_MINIO"  on an emulator, 50 ms away
 
 Processor time is user and system time of all processes of a run. The first run of each build does not count: it
 creates the lock and checks the store.

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Tests the recipes for schedulers and shells: docs/recipes/check [LEASELOCK]
+"""Tests the recipes for schedulers and shells: docs/recipes/check.py [LEASELOCK]
 
 Runs the commands from the files unchanged, as cron, a CI system or a scheduler would run them. A directory replaces the
-bucket, and small scripts replace the work. Needs PyYAML. verify/recipes tests the recipes that wrap other programs.
+bucket, and small scripts replace the work. Needs PyYAML. verify/recipes.py tests the recipes that wrap other programs.
 """
 
 import pathlib
@@ -101,7 +101,7 @@ def wait_for(condition, what):
         if condition():
             return
         time.sleep(0.01)
-    sys.exit(f"docs/recipes/check: timed out while waiting for {what}")
+    sys.exit(f"docs/recipes/check.py: timed out while waiting for {what}")
 
 
 def text(name):
@@ -110,7 +110,7 @@ def text(name):
 
 def expect(found, expected, what):
     if found != expected:
-        sys.exit(f"docs/recipes/check: {what}: expected {expected!r}, found {found!r}")
+        sys.exit(f"docs/recipes/check.py: {what}: expected {expected!r}, found {found!r}")
 
 
 def recipe(check):
@@ -467,7 +467,7 @@ def payments():
 def links_in_operations_md():
     page = (RECIPES.parent / "OPERATIONS.md").read_text()
     for path in sorted(RECIPES.iterdir()):
-        if path.name != "check":
+        if path.name != "check.py":
             expect(f"recipes/{path.name}" in page, True, f"docs/OPERATIONS.md links recipes/{path.name}")
     crontab = (RECIPES / "crontab").read_text()
     expect(f"\n{crontab}```" in page, True, "docs/OPERATIONS.md has an exact copy of recipes/crontab")

@@ -11,7 +11,7 @@ upload into
 and answers as the XML API does: with ETag and x-goog-generation, or with 412. It
 forwards all other requests unchanged.
 
-    gcs-bridge --port 4444 --upstream 127.0.0.1:4443
+    gcs-bridge.py --port 4444 --upstream 127.0.0.1:4443
 """
 
 import argparse
