@@ -5,66 +5,28 @@ use std::process::ExitCode;
 use clap::error::ErrorKind;
 
 use crate::args::Command;
-use crate::runtime::block_on;
+use crate::commands::{
+    break_lock, doctor, escape, forget, handle, history, hold, init, latch, ls, manual, run, show,
+};
+use crate::config::log;
+use crate::output::{exit, format, stderr};
+use crate::sys::runtime::block_on;
 
+mod acquire;
 mod args;
-mod break_lock;
-mod child;
 mod clock;
+mod commands;
 mod config;
-mod dead_if;
-mod display;
-mod doctor;
-mod enforce;
-mod escape;
-mod exit;
-mod forget;
-mod handle;
-mod held;
-mod history;
-mod hold;
-mod identity;
-mod init;
-mod job;
-mod latch;
-mod log;
-mod ls;
-mod manual;
 mod metrics;
-mod outer;
 mod output;
-mod owned_file;
-mod process;
-mod question;
-mod report;
-mod request;
-mod run;
-mod runtime;
-mod secrets;
-mod shards;
-mod show;
-mod show_config;
-mod signals;
-mod spinner;
-mod status_file;
-mod stderr;
-mod stop_times;
-mod store_settings;
-mod stores;
-mod supervise;
-mod terminal;
-#[cfg(feature = "test-clock")]
-mod test_clock;
-mod tree;
-mod unstoppable;
-mod waiting;
+mod supervisor;
+mod sys;
 mod watchdog;
-mod watchdog_message;
 
 fn main() -> ExitCode {
     let (mut cli, matches) = match args::parse() {
         Ok(parsed) => parsed,
-        Err(error) => return refuse(&error),
+        Err(error) => return usage_error(&error),
     };
     let settings = match config::configure(&mut cli, &matches) {
         Ok(settings) => settings,
@@ -90,7 +52,7 @@ fn main() -> ExitCode {
         Command::Barrier(command) => block_on(latch::barrier(global, &command)),
         Command::Init => block_on(init::init(global)),
         Command::Doctor(args) => block_on(doctor::doctor(global, &args)),
-        Command::Config => show_config::show_config(global, &settings),
+        Command::Config => commands::config::show_config(global, &settings),
         Command::Completions(args) => manual::completions(&args),
         Command::Man(args) => manual::manual(&args),
     };
@@ -101,7 +63,7 @@ fn main() -> ExitCode {
 }
 
 /// clap's own exit code 2 could also come from CMD.
-fn refuse(error: &clap::Error) -> ExitCode {
+fn usage_error(error: &clap::Error) -> ExitCode {
     let is_usage = error.use_stderr();
     // If printing fails, there is no way to report that.
     let _ = error.print();
@@ -114,7 +76,9 @@ fn refuse(error: &clap::Error) -> ExitCode {
         _ => false,
     };
     if wants_it_free {
-        display::say("hint: to free the lock of another process, run `leaselock break LOCK`");
+        format::print_status(
+            "hint: to free the lock of another process, run `leaselock break LOCK`",
+        );
     }
     if is_usage { ExitCode::from(exit::USAGE) } else { ExitCode::SUCCESS }
 }

@@ -8,8 +8,8 @@ use clap::{ArgGroup, Args, ValueEnum};
 use leaselock::HolderId;
 
 use super::values::{DEFAULT_TTL, duration, holder, not_empty};
-use crate::display;
-use crate::exit;
+use crate::output::exit;
+use crate::output::format;
 
 /// What to do if the lock is busy.
 #[derive(Args, Debug, Default)]
@@ -64,7 +64,7 @@ pub(crate) struct OwnerArgs {
 
 impl OwnerArgs {
     pub(crate) fn label(&self) -> String {
-        self.owner.clone().unwrap_or_else(display::user)
+        self.owner.clone().unwrap_or_else(format::user)
     }
 }
 

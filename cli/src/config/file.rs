@@ -16,9 +16,9 @@ use toml::de::{DeTable, DeValue};
 
 use super::keys::{KEYS, Key, Origin, STORE, STORE_OPTIONS, Setting};
 use crate::args::GlobalArgs;
-use crate::display;
-use crate::exit::{self, Failure};
-use crate::owned_file::{self, OpenError};
+use crate::output::exit::{self, CliError};
+use crate::output::format;
+use crate::sys::owned_file::{self, OpenError};
 
 /// In bytes.
 const MAX_SIZE: u64 = 64 * 1024;
@@ -30,19 +30,22 @@ type Profiles = BTreeMap<String, Vec<Setting>>;
 ///
 /// # Errors
 /// The file is unreadable, untrusted or wrong. Ignoring it could mean to lock in another store.
-pub(super) fn settings(global: &GlobalArgs) -> Result<Vec<Setting>, Failure> {
+pub(super) fn settings(global: &GlobalArgs) -> Result<Vec<Setting>, CliError> {
     let (mut settings, mut profiles) = Default::default();
     if let Some(file) = ConfigFile::read(global)? {
         (settings, profiles) = file.parse()?;
         let mut all = settings.iter().chain(profiles.values().flatten());
         if file.is_readable_by_others && !global.quiet && all.any(|it| it.shown() != it.text) {
-            display::say(&format!("warning: other users can read the secrets in {}", file.name));
-            display::say(&format!("hint: chmod 600 {}", file.name));
+            format::print_status(&format!(
+                "warning: other users can read the secrets in {}",
+                file.name
+            ));
+            format::print_status(&format!("hint: chmod 600 {}", file.name));
         }
     }
     if let Some(name) = global.profile.as_ref().filter(|name| !name.is_empty()) {
         settings.extend(profiles.remove(name).ok_or_else(|| {
-            Failure::new(exit::CONFIGURATION, format!("there is no profile {name:?}"))
+            CliError::new(exit::CONFIGURATION, format!("there is no profile {name:?}"))
                 .hint(format!("--profile and LEASELOCK_PROFILE accept {:?}", profiles.keys()))
         })?);
     }
@@ -63,12 +66,12 @@ struct ConfigFile {
 }
 
 impl ConfigFile {
-    fn read(global: &GlobalArgs) -> Result<Option<Self>, Failure> {
+    fn read(global: &GlobalArgs) -> Result<Option<Self>, CliError> {
         let path = global.config.as_ref().map(PathBuf::from).or_else(user_path);
         let Some(path) = path.filter(|path| path != Path::new("")) else { return Ok(None) };
-        let name = display::printable(&path.to_string_lossy());
+        let name = format::printable(&path.to_string_lossy());
         let unreadable = |error| {
-            Failure::new(exit::CONFIGURATION, format!("cannot read {name}: {error}"))
+            CliError::new(exit::CONFIGURATION, format!("cannot read {name}: {error}"))
                 .hint("pass another file with --config, or '' for none")
         };
         let opened = match global.config {
@@ -82,8 +85,11 @@ impl ConfigFile {
             Err(OpenError::Absent) => return Ok(None),
             Err(OpenError::Unreadable(error)) => return Err(unreadable(error)),
             Err(OpenError::Untrusted(fault)) => {
-                return Err(Failure::new(exit::CONFIGURATION, format!("refusing {name}: {fault}"))
-                    .hint(format!("pass --config {name} if you trust it, or '' for none")));
+                return Err(CliError::new(
+                    exit::CONFIGURATION,
+                    format!("refusing {name}: {fault}"),
+                )
+                .hint(format!("pass --config {name} if you trust it, or '' for none")));
             }
         };
         let metadata = file.metadata().map_err(unreadable)?;
@@ -95,7 +101,7 @@ impl ConfigFile {
         Ok(Some(Self { name, text, is_readable_by_others }))
     }
 
-    fn parse(&self) -> Result<(Vec<Setting>, Profiles), Failure> {
+    fn parse(&self) -> Result<(Vec<Setting>, Profiles), CliError> {
         let mut top = DeTable::parse(&self.text).map(Spanned::into_inner).map_err(|error| {
             let message = format!("this is not TOML: {}", error.message());
             self.fault(error.span().unwrap_or_default(), &message).hint("see https://toml.io")
@@ -110,7 +116,7 @@ impl ConfigFile {
         Ok((self.settings(&top)?, profiles))
     }
 
-    fn settings(&self, table: &DeTable<'_>) -> Result<Vec<Setting>, Failure> {
+    fn settings(&self, table: &DeTable<'_>) -> Result<Vec<Setting>, CliError> {
         let mut settings = Vec::new();
         for (name, value) in table {
             let key = KEYS.iter().find(|key| key.name == name.get_ref()).ok_or_else(|| {
@@ -136,12 +142,12 @@ impl ConfigFile {
         Ok(settings)
     }
 
-    fn setting(&self, key: &Key, text: &str, at: &Value<'_>) -> Result<Setting, Failure> {
+    fn setting(&self, key: &Key, text: &str, at: &Value<'_>) -> Result<Setting, CliError> {
         key.setting(text, Origin::File(self.place(at.span())))
             .map_err(|expected| self.fault(at.span(), &format!("{} = {expected}", key.name)))
     }
 
-    fn text(&self, value: &Value<'_>) -> Result<String, Failure> {
+    fn text(&self, value: &Value<'_>) -> Result<String, CliError> {
         match value.get_ref() {
             DeValue::String(text) => Ok(text.to_string()),
             DeValue::Boolean(truth) => Ok(truth.to_string()),
@@ -151,18 +157,18 @@ impl ConfigFile {
     }
 
     /// An empty one would mean the default store.
-    fn url<'a>(&self, value: &'a Value<'_>) -> Result<&'a str, Failure> {
+    fn url<'a>(&self, value: &'a Value<'_>) -> Result<&'a str, CliError> {
         let url = value.get_ref().as_str().filter(|url| !url.trim().is_empty());
         url.ok_or_else(|| self.fault(value.span(), "store is a URL or a list of URLs"))
     }
 
-    fn table<'a>(&self, value: &'a Value<'_>, example: &str) -> Result<&'a DeTable<'a>, Failure> {
+    fn table<'a>(&self, value: &'a Value<'_>, example: &str) -> Result<&'a DeTable<'a>, CliError> {
         let wrong = || self.fault(value.span(), &format!("a table such as {example} is expected"));
         value.get_ref().as_table().ok_or_else(wrong)
     }
 
-    fn fault(&self, at: Range<usize>, message: &str) -> Failure {
-        Failure::new(exit::CONFIGURATION, format!("{}: {message}", self.place(at)))
+    fn fault(&self, at: Range<usize>, message: &str) -> CliError {
+        CliError::new(exit::CONFIGURATION, format!("{}: {message}", self.place(at)))
     }
 
     fn place(&self, at: Range<usize>) -> String {

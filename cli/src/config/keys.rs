@@ -5,7 +5,7 @@ use std::fmt;
 use clap::ValueEnum;
 
 use crate::args::{self, OnLost};
-use crate::secrets;
+use crate::output::redact;
 
 /// URLs, one a line. Several make a quorum.
 pub(crate) const STORE: &str = "store";
@@ -81,8 +81,8 @@ impl Setting {
     /// The value without its secrets.
     pub(crate) fn shown(&self) -> String {
         match (self.key, &self.option) {
-            (STORE, _) => self.text.lines().map(secrets::shown_url).collect::<Vec<_>>().join("\n"),
-            (_, Some(option)) => secrets::shown_option(option, &self.text).to_owned(),
+            (STORE, _) => self.text.lines().map(redact::shown_url).collect::<Vec<_>>().join("\n"),
+            (_, Some(option)) => redact::shown_option(option, &self.text).to_owned(),
             _ => self.text.clone(),
         }
     }

@@ -1,148 +1,142 @@
-//! The order of the command's modules, read from its sources.
+//! The layers of the command, checked by reading the imports in its sources.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-/// The modules of `src/`, from the top. Each imports only modules further down.
-const FLOORS: &[&str] = &[
+/// The folders of `src/`, from the top. Each imports only itself and folders further down.
+const LAYERS: &[&str] = &[
     "main",
-    // commands
-    "run",
-    "hold",
-    "handle",
-    "latch",
-    "break_lock",
-    "forget",
-    "escape",
-    "history",
-    "show",
-    "ls",
-    "doctor",
-    "init",
-    "show_config",
-    "manual",
-    // settings and log
-    "log",
-    "config",
-    // CMD under a lock, from its start to its report
-    "job",
-    "report",
-    "supervise",
+    "commands",
+    "supervisor",
     "watchdog",
-    "enforce",
-    "unstoppable",
-    "tree",
-    "child",
-    "terminal",
-    // the wait for a lock
-    "waiting",
+    "acquire",
+    "config",
     "metrics",
-    "signals",
-    "identity",
-    "outer",
-    // processes, and when they are stopped
-    "watchdog_message",
-    "process",
-    "status_file",
-    "stop_times",
-    // locks and their stores
-    "request",
-    "dead_if",
-    "held",
-    "success",
-    "shards",
-    "stores",
-    // the command line
     "args",
-    "store_settings",
-    // basics
-    "runtime",
-    "spinner",
-    "question",
+    "sys",
     "output",
-    "exit",
-    "display",
-    "stderr",
-    "owned_file",
-    "secrets",
     "clock",
-    "test_clock",
 ];
 
-/// Each file by its module path, such as `config/keys`, without comments and unit tests.
-fn sources() -> BTreeMap<String, String> {
+/// The code of each module, without comments and unit tests, by a path such as `config/keys`.
+type Sources = BTreeMap<String, String>;
+
+fn sources() -> Sources {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let (mut found, mut folders) = (BTreeMap::new(), vec![root.clone()]);
+    let mut sources = Sources::new();
+    let mut folders = vec![root.clone()];
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder).unwrap() {
             let path = entry.unwrap().path();
-            let name = path.strip_prefix(&root).unwrap().to_str().unwrap();
             if path.is_dir() {
                 folders.push(path);
-            } else if let Some(name) = name.strip_suffix(".rs").filter(|it| !it.ends_with("tests"))
-            {
+                continue;
+            }
+            let file = path.strip_prefix(&root).unwrap().to_str().unwrap();
+            let Some(module) = file.strip_suffix(".rs") else { continue };
+            if !module.ends_with("tests") {
                 let text = fs::read_to_string(&path).unwrap();
-                let code = text.split("\n#[cfg(test)]").next().unwrap().lines();
-                let code = code.filter(|line| !line.trim_start().starts_with("//"));
-                found.insert(name.to_owned(), code.collect::<Vec<_>>().join("\n"));
+                sources.insert(module.trim_end_matches("/mod").to_owned(), code_only(&text));
             }
         }
     }
-    found
+    sources
 }
 
-/// The files that each file imports. A file also imports its child modules.
+fn code_only(text: &str) -> String {
+    let before_tests = text.split("\n#[cfg(test)]").next().unwrap();
+    let lines = before_tests.lines().filter(|line| !line.trim_start().starts_with("//"));
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+fn is_path_character(character: char) -> bool {
+    character.is_alphanumeric() || "_:".contains(character)
+}
+
+/// The paths that `text` begins with: `a::b` gives `a/b`, and `a::{b, c}` gives `a/b` and `a/c`.
+fn leading_paths(text: &str) -> Vec<String> {
+    let end = text.find(|character| !is_path_character(character)).unwrap_or(text.len());
+    let (path, rest) = text.split_at(end);
+    let path = path.replace("::", "/");
+    let Some(group) = rest.strip_prefix('{') else { return vec![path] };
+
+    let members = group.split('}').next().unwrap().split(',').map(str::trim);
+    let members = members.filter(|member| !member.is_empty()).flat_map(leading_paths);
+    members.map(|member| format!("{path}{member}")).collect()
+}
+
+/// The paths that the code of `module` names. A declaration `mod child;` names none, but a use of
+/// `child::Item` does.
+fn paths_named_in(module: &str, code: &str) -> Vec<String> {
+    let parent = module.rsplit_once('/').map_or("", |(parent, _)| parent);
+    let mut paths: Vec<_> = code.split("crate::").skip(1).flat_map(leading_paths).collect();
+    for (keyword, base) in [("super::", parent), ("self::", module)] {
+        let relative = code.split(keyword).skip(1).flat_map(leading_paths);
+        paths.extend(relative.map(|path| format!("{base}/{path}")));
+    }
+
+    let children = code.lines().filter_map(|line| line.split_once("mod ")?.1.strip_suffix(';'));
+    for child in children {
+        let prefix = format!("{child}::");
+        let mut words = code.split(|character| !is_path_character(character));
+        if words.any(|word| word.starts_with(&prefix)) {
+            paths.push(format!("{module}/{child}").trim_start_matches("main/").to_owned());
+        }
+    }
+    paths
+}
+
+/// The module that defines an item: `config/keys/Key` is in `config/keys`.
+fn defining_module(sources: &Sources, item: &str) -> String {
+    let mut path = item;
+    while !sources.contains_key(path) {
+        (path, _) = path.rsplit_once('/').unwrap_or_else(|| panic!("{item} has no file"));
+    }
+    path.to_owned()
+}
+
+/// The other modules that each module imports.
 fn imports() -> BTreeMap<String, BTreeSet<String>> {
     let sources = sources();
-    let path = |text: &str| {
-        let end = text.find(|c: char| !c.is_alphanumeric() && !"_:".contains(c));
-        text[..end.unwrap_or(text.len())].replace("::", "/")
-    };
-    // `config/keys/Key` is in the file `config/keys`.
-    let file = |path: String| {
-        let mut ends = path.match_indices('/').map(|(at, _)| at).chain([path.len()]).rev();
-        let found = ends.find(|end| sources.contains_key(&path[..*end]));
-        path[..found.unwrap_or_else(|| panic!("{path} has no file"))].to_owned()
-    };
-    let of = |(name, code): (&String, &String)| {
-        let folder = name.rsplit_once('/').map_or("", |(folder, _)| folder);
-        let absolute = code.split("crate::").skip(1).map(path);
-        let siblings = code.split("super::").skip(1).map(|it| format!("{folder}/{}", path(it)));
-        let lines = code.lines().map(|line| line.trim_start_matches("pub(crate) "));
-        let modules = lines.filter_map(|line| line.strip_prefix("mod ")?.strip_suffix(';'));
-        let children = modules.map(|child| match name.as_str() {
-            "main" => child.to_owned(),
-            name => format!("{name}/{child}"),
-        });
-        (name.clone(), absolute.chain(siblings).chain(children).map(file).collect())
-    };
-    sources.iter().map(of).collect()
+    let mut imports = BTreeMap::new();
+    for (module, code) in &sources {
+        let paths = paths_named_in(module, code);
+        let imported = paths.iter().map(|path| defining_module(&sources, path));
+        imports.insert(module.clone(), imported.filter(|other| other != module).collect());
+    }
+    imports
 }
 
 #[test]
-fn each_floor_imports_only_lower_floors() {
-    let floor = |file: &str| {
-        let module = file.split('/').next().unwrap();
-        let floor = FLOORS.iter().position(|floor| *floor == module);
-        floor.unwrap_or_else(|| panic!("{module} has no place in FLOORS"))
+fn each_folder_imports_only_lower_folders() {
+    let depth = |module: &str| {
+        let folder = module.split('/').next().unwrap();
+        let depth = LAYERS.iter().position(|layer| *layer == folder);
+        depth.unwrap_or_else(|| panic!("{folder} is missing from LAYERS"))
     };
+
     let mut upward = Vec::new();
-    for (file, imports) in &imports() {
-        let upper = imports.iter().filter(|import| floor(import) < floor(file));
-        upward.extend(upper.map(|import| format!("{file} imports {import}")));
+    for (module, imports) in &imports() {
+        let higher = imports.iter().filter(|import| depth(import) < depth(module));
+        upward.extend(higher.map(|import| format!("{module} imports {import}")));
     }
+
     assert_eq!(upward, [""; 0]);
 }
 
+/// Removes modules that import none of the remaining ones. Whatever is left in the end is part of
+/// a circle, or imports one.
 #[test]
 fn files_import_each_other_without_a_circle() {
     let mut left = imports();
-    let is_free = |left: &BTreeMap<String, BTreeSet<String>>, file: &String| {
-        left[file].iter().all(|import| !left.contains_key(import))
+    let is_leaf = |left: &BTreeMap<String, BTreeSet<String>>, module: &String| {
+        left[module].iter().all(|import| !left.contains_key(import))
     };
-    while let Some(file) = left.keys().find(|file| is_free(&left, file)).cloned() {
-        left.remove(&file);
+
+    while let Some(module) = left.keys().find(|module| is_leaf(&left, module)).cloned() {
+        left.remove(&module);
     }
+
     assert_eq!(left, BTreeMap::new());
 }

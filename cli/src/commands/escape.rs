@@ -1,0 +1,19 @@
+//! `leaselock escape`: turns any text into a valid part of a name.
+
+use std::os::unix::ffi::OsStrExt;
+
+use crate::args::EscapeArgs;
+use crate::output::exit::{self, CliError};
+use crate::output::stdout;
+
+pub(crate) fn escape(args: &EscapeArgs) -> Result<u8, CliError> {
+    // The library has a form for the empty text. Here it would turn a variable that is not set into a valid key,
+    // which all such callers would share.
+    if args.text.is_empty() {
+        return Err(
+            CliError::new(exit::USAGE, "TEXT is empty").hint("check that its variable is set")
+        );
+    }
+    stdout::print(&leaselock::escape(args.text.as_bytes()))?;
+    Ok(0)
+}

@@ -1,0 +1,19 @@
+//! One module for each subcommand. `main` calls exactly one of them, which returns the exit code.
+//!
+//! All of them run in the process that the user started. Only `run` and `elect` fork: that process
+//! then becomes the supervisor, and its copy the watchdog.
+
+pub(crate) mod break_lock;
+pub(crate) mod config;
+pub(crate) mod doctor;
+pub(crate) mod escape;
+pub(crate) mod forget;
+pub(crate) mod handle;
+pub(crate) mod history;
+pub(crate) mod hold;
+pub(crate) mod init;
+pub(crate) mod latch;
+pub(crate) mod ls;
+pub(crate) mod manual;
+pub(crate) mod run;
+pub(crate) mod show;

@@ -1,0 +1,49 @@
+//! The log of `-v`.
+
+use std::io::{self, IsTerminal, Write};
+
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+
+use crate::args::GlobalArgs;
+use crate::output::format;
+use crate::output::redact;
+use crate::output::stderr;
+
+/// Starts the log if `-v` or `LEASELOCK_LOG` asks for it: it costs start-up time. The variable is a level, or a list
+/// such as `leaselock=debug,object_store=info`.
+pub(crate) fn start(global: &GlobalArgs) {
+    let filter = match (std::env::var("LEASELOCK_LOG"), global.verbose) {
+        (Ok(filter), _) if !filter.is_empty() => filter,
+        (_, 0) => return,
+        (_, 1) => "leaselock=info".to_owned(),
+        (_, 2) => "leaselock=debug".to_owned(),
+        (_, _) => "leaselock=trace,object_store=debug".to_owned(),
+    };
+    let filter: Targets = match filter.parse() {
+        Ok(filter) => filter,
+        Err(error) => return format::print_status(&format!("ignoring LEASELOCK_LOG: {error}")),
+    };
+    let layer = tracing_subscriber::fmt::layer()
+        .with_ansi(io::stderr().is_terminal())
+        .with_writer(|| Redacted)
+        // It would panic if nobody reads stderr.
+        .log_internal_errors(false);
+    tracing_subscriber::registry().with(layer).with(filter).init();
+}
+
+/// stderr without secrets: other crates log errors with whole URLs.
+struct Redacted;
+
+impl Write for Redacted {
+    // Each call has a whole event.
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        stderr::write(redact::redact(&String::from_utf8_lossy(event)));
+        Ok(event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,112 @@
+//! Opens the stores of the options.
+
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use leaselock::Store;
+use nix::unistd::{User, geteuid};
+
+use crate::args::GlobalArgs;
+use crate::output::exit::{self, CliError};
+use crate::output::format;
+use crate::output::stderr;
+
+/// Opens the store of `--store`, or the default one of this user on this machine.
+pub(crate) async fn open(global: &GlobalArgs) -> Result<Store, CliError> {
+    match global.stores().as_slice() {
+        [url] => open_at(global, url).await,
+        [] if global.require_store => Err(CliError::new(exit::CONFIGURATION, "no store is set")
+            .hint("set --store or LEASELOCK_STORE: --require-store demands it")),
+        [] => {
+            let (url, directory) = default_store()?;
+            // Two hosts, or a user and `sudo`, do not exclude each other.
+            if !global.quiet {
+                let path = format::printable(&directory.display().to_string());
+                let scope = "locks are local to this user on this machine";
+                format::print_status(&format!("no store is set: {scope} ({path})"));
+            }
+            // Other users must not see names of locks.
+            DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(|error| {
+                no_default(&format!("cannot create {}: {error}", directory.display()))
+            })?;
+            open_at(global, &url).await
+        }
+        _ => Err(CliError::new(exit::USAGE, "only `run` and `hold` accept several --store")
+            .hint("choose one of them with --store")),
+    }
+}
+
+/// Opens every store of `--store`.
+pub(crate) async fn open_all(global: &GlobalArgs) -> Result<Vec<Store>, CliError> {
+    let urls = global.stores();
+    if urls.len() < 2 {
+        return Ok(vec![open(global).await?]);
+    }
+    let mut stores = Vec::new();
+    for url in urls {
+        stores.push(open_at(global, url).await?);
+    }
+    Ok(stores)
+}
+
+pub(crate) async fn open_at(global: &GlobalArgs, url: &str) -> Result<Store, CliError> {
+    stderr::allow_thread();
+    let store = Store::builder(url)
+        .options(global.store_settings.options(url))
+        .check_preconditions(!global.no_check);
+    #[cfg(feature = "test-clock")]
+    let store = match crate::clock::skewed::library_clock() {
+        Some(clock) => store.clock(clock),
+        None => store,
+    };
+    store.open().await.map_err(|error| global.store_settings.explain(error.into()))
+}
+
+/// The URL and the directory of the default store. The directory may not exist yet.
+///
+/// It depends on the user alone. Cron, `sudo` and CI change variables, and a sandbox may hide the home. A variable
+/// or a second choice would give one user two stores, and one lock two holders.
+pub(crate) fn default_store() -> Result<(String, PathBuf), CliError> {
+    let uid = geteuid();
+    let home = User::from_uid(uid).ok().flatten().map(|user| user.dir);
+    #[cfg(feature = "test-clock")]
+    let home = std::env::var_os("LEASELOCK_TEST_HOME").map(PathBuf::from).or(home);
+    let home = home.filter(|home| home.is_absolute() && home.is_dir()).ok_or_else(|| {
+        no_default(&format!("the user database names no existing home directory for uid {uid}"))
+    })?;
+    let directory = home.join(".local/state/leaselock/locks");
+    Ok((file_url(&directory)?, directory))
+}
+
+fn no_default(why: &str) -> CliError {
+    CliError::new(exit::CONFIGURATION, format!("no store is set, and there is no default: {why}"))
+        .hint("set --store or LEASELOCK_STORE, for example to file:///DIRECTORY")
+}
+
+fn file_url(path: &Path) -> Result<String, CliError> {
+    let path = path.to_str().ok_or_else(|| {
+        CliError::new(exit::CONFIGURATION, format!("{} is not UTF-8", path.display()))
+            .hint("choose a store with --store")
+    })?;
+    let mut url = String::from("file://");
+    for byte in path.bytes() {
+        if byte.is_ascii_alphanumeric() || b"/-._~".contains(&byte) {
+            url.push(char::from(byte));
+        } else {
+            url.push_str(&format!("%{byte:02X}"));
+        }
+    }
+    Ok(url)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_url_escapes_special_characters() {
+        let url = file_url(Path::new("/home/a b/100%/é?")).unwrap();
+        assert_eq!(url, "file:///home/a%20b/100%25/%C3%A9%3F");
+    }
+}

@@ -1,0 +1,158 @@
+//! Exit codes, and the errors that lead to them.
+
+use leaselock::{Error, ErrorKind};
+
+use crate::output::format;
+use crate::output::redact;
+
+/// Busy, or the wait timed out; `-E` changes it. `EX_TEMPFAIL` of sysexits.h: try again later.
+pub(crate) const BUSY: u8 = 75;
+/// The lease was lost, and CMD was stopped.
+pub(crate) const LOST: u8 = 120;
+/// CMD finished, but the lease was lost or broken by then.
+pub(crate) const OVERRUN: u8 = 121;
+/// `break`: the lock is not held, or not by this token. `forget`: there is no such success.
+pub(crate) const REFUSED: u8 = 1;
+/// `EX_USAGE`
+pub(crate) const USAGE: u8 = 64;
+/// The key of `--once` was used with another `--fingerprint`. `EX_DATAERR`
+const OTHER_REQUEST: u8 = 65;
+/// `EX_UNAVAILABLE`
+pub(crate) const UNAVAILABLE: u8 = 69;
+/// `EX_SOFTWARE`
+pub(crate) const INTERNAL: u8 = 70;
+/// `EX_NOPERM`
+const DENIED: u8 = 77;
+/// `EX_CONFIG`
+pub(crate) const CONFIGURATION: u8 = 78;
+/// The code of shells.
+pub(crate) const NOT_EXECUTABLE: u8 = 126;
+/// The code of shells.
+pub(crate) const NOT_FOUND: u8 = 127;
+
+/// The exit code for a process that died of `signal`.
+pub(crate) fn of_signal(signal: i32) -> u8 {
+    u8::try_from(128 + signal).unwrap_or(u8::MAX)
+}
+
+/// An error message with its exit code.
+#[derive(Debug)]
+pub(crate) struct CliError {
+    pub(crate) code: u8,
+    pub(crate) message: String,
+    hint: Option<String>,
+}
+
+impl CliError {
+    pub(crate) fn new(code: u8, message: impl Into<String>) -> Self {
+        Self { code, message: message.into(), hint: None }
+    }
+
+    pub(crate) fn hint(self, hint: impl Into<String>) -> Self {
+        Self { hint: Some(hint.into()), ..self }
+    }
+
+    /// Adds `detail` to the message, in parentheses.
+    pub(crate) fn detail(self, detail: &str) -> Self {
+        Self { message: format!("{} ({detail})", self.message), ..self }
+    }
+
+    /// Returns the exit code.
+    pub(crate) fn print(&self) -> u8 {
+        format::print_status(&self.message);
+        if let Some(hint) = &self.hint {
+            format::print_status(&format!("hint: {hint}"));
+        }
+        self.code
+    }
+}
+
+impl From<Error> for CliError {
+    fn from(error: Error) -> Self {
+        let (code, general_hint) = code_and_hint(error.kind());
+        let mut failure = Self::new(code, redact::redact(&format!("{error:#}")));
+        if error.kind() == ErrorKind::FingerprintMismatch {
+            failure = failure.detail("--fingerprint differs");
+        }
+
+        // The library's own hint is more specific.
+        match error.hint().or(general_hint) {
+            Some(hint) => failure.hint(hint),
+            None => failure,
+        }
+    }
+}
+
+fn code_and_hint(kind: ErrorKind) -> (u8, Option<&'static str>) {
+    match kind {
+        ErrorKind::InvalidName => (USAGE, Some("a lock's name is a path such as etl/nightly")),
+        ErrorKind::InvalidOptions => (USAGE, None),
+        ErrorKind::InvalidUrl => {
+            (USAGE, Some("`leaselock config` shows the store, its options and their sources"))
+        }
+        ErrorKind::TokenMismatch { .. } | ErrorKind::NotHeld => {
+            (REFUSED, Some("`leaselock show [--once] LOCK` shows the current holder"))
+        }
+        ErrorKind::WrongKind => {
+            (USAGE, Some("`leaselock show LOCK` shows its kind: lock, rwlock, semaphore, …"))
+        }
+        ErrorKind::LimitMismatch { .. } => (
+            USAGE,
+            Some("use the same number in every command with this semaphore, latch or barrier"),
+        ),
+        ErrorKind::FingerprintMismatch => (OTHER_REQUEST, None),
+        ErrorKind::Lost => (LOST, None),
+        ErrorKind::Unavailable => (
+            UNAVAILABLE,
+            Some("try again later; if the store is slow, a longer --ttl allows slower requests"),
+        ),
+        ErrorKind::Unconfirmed => (UNAVAILABLE, Some("repeat the command to find out")),
+        ErrorKind::MissingCredentials => (
+            DENIED,
+            Some("set the provider's environment variables, or pass --store-option KEY=VALUE"),
+        ),
+        ErrorKind::PermissionDenied => {
+            (DENIED, Some("allow reading, writing and listing below the prefix"))
+        }
+        ErrorKind::StoreAbsent => (CONFIGURATION, Some("create it, or correct --store")),
+        ErrorKind::UnfitStore => (
+            CONFIGURATION,
+            Some("do not keep locks there: --no-check only hides that two holders are possible"),
+        ),
+        ErrorKind::UnreadableRecord => (
+            CONFIGURATION,
+            Some(
+                "nothing was changed; `leaselock break LOCK --force` replaces the record (--once: of a key)",
+            ),
+        ),
+        ErrorKind::OutsideRoot => {
+            (CONFIGURATION, Some("remove the link, or name the real directory in --store"))
+        }
+        // The library may get new kinds. The command should handle them, so this is its fault.
+        _ => (INTERNAL, None),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn help_has_every_code() {
+        let help = include_str!("../args/help/exit_codes.txt");
+        for code in [
+            BUSY,
+            LOST,
+            OVERRUN,
+            USAGE,
+            OTHER_REQUEST,
+            UNAVAILABLE,
+            INTERNAL,
+            DENIED,
+            CONFIGURATION,
+        ] {
+            assert!(help.contains(&format!("\n  {code} ")), "{code} is missing");
+        }
+        assert_eq!(of_signal(15), 143);
+    }
+}

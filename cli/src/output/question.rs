@@ -1,0 +1,31 @@
+//! The question before a command that cannot be undone.
+
+use std::io::{self, IsTerminal, Write};
+
+use crate::output::exit::{self, CliError};
+use crate::output::format;
+
+/// Fails unless a person can answer.
+pub(crate) fn require_terminal() -> Result<(), CliError> {
+    if io::stdin().is_terminal() && io::stderr().is_terminal() {
+        return Ok(());
+    }
+    Err(CliError::new(exit::USAGE, "cannot ask for confirmation without a terminal")
+        .hint("pass the token with --expect-token (see `leaselock show`), or --force"))
+}
+
+/// Shows the `facts` and asks. Returns whether the answer was yes.
+pub(crate) fn ask(facts: &[String], question: &str) -> Result<bool, CliError> {
+    let mut terminal = io::stderr().lock();
+    let mut answer = String::new();
+    write!(terminal, "{}\n{question} [y/N] ", facts.join("\n"))
+        .and_then(|()| terminal.flush())
+        .and_then(|()| io::stdin().read_line(&mut answer))
+        .map_err(|error| CliError::new(exit::INTERNAL, format!("cannot ask: {error}")))?;
+
+    let yes = matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes");
+    if !yes {
+        format::print_status("nothing was changed");
+    }
+    Ok(yes)
+}

@@ -1,0 +1,11 @@
+//! The operating system: processes, `/proc`, signals, the terminal, files and the async runtime.
+//!
+//! These modules know nothing of locks. Every process of the command uses them, including the
+//! watchdog, and the child between its fork and its exec.
+
+pub(crate) mod owned_file;
+pub(crate) mod process;
+pub(crate) mod procfs;
+pub(crate) mod runtime;
+pub(crate) mod signals;
+pub(crate) mod terminal;
