@@ -45,10 +45,11 @@ def main():
 
     commands = [[build, "run", f"first-lock-{number}", "--", "true"] for number, build in enumerate(given.builds)]
     rounds = [[measure(command, environment) for command in commands] for _ in range(1 + given.runs)]
-    means = [[statistics.mean(values) for values in zip(*runs)] for runs in zip(*rounds[1:])]
+    runs_of_builds = zip(*rounds[1:], strict=True)
+    means = [[statistics.mean(values) for values in zip(*runs, strict=True)] for runs in runs_of_builds]
     print(f"means of {given.runs} runs, {processes()} processes, load {os.getloadavg()[0]:.1f}")
     print("processor ms  ratio   elapsed ms  ratio   page faults  build")
-    for build, (processor, elapsed, faults) in zip(given.builds, means):
+    for build, (processor, elapsed, faults) in zip(given.builds, means, strict=True):
         ratios = processor / means[0][0], elapsed / means[0][1]
         print(f"{processor:12.2f}  {ratios[0]:.3f} {elapsed:12.1f}  {ratios[1]:.3f} {faults:13.0f}  {build}")
 

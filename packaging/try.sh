@@ -11,6 +11,7 @@ cd "$empty"
 isolated() { env -i HOME="$empty" LEASELOCK_STORE="file://$empty/locks" PATH="$PATH" "$@"; }
 check_run() {
     local output
+    # shellcheck disable=SC2016 # The inner shell expands the variables.
     output=$(isolated "$1" run demo -- sh -c 'echo "holds $LEASELOCK_NAME"')
     [[ $output == "holds demo" ]] || { echo "packaging/try.sh: $1 did not acquire a lock" >&2; exit 1; }
 }

@@ -95,6 +95,7 @@ echo 0 >"$work/counter"
 loops=()
 for _ in 1 2 3 4 5 6 7 8; do
     for _ in 1 2 3 4; do
+        # shellcheck disable=SC2016 # The inner shell expands the variables.
         "$leaselock" -q --store "$(url_of locks)" run counter -- \
             sh -c 'n=$(cat "$1"); sleep 0.02; echo $((n + 1)) >"$1"' - "$work/counter"
     done &

@@ -60,6 +60,7 @@ count() { # name, directories
     echo 0 >"$work/counter"
     for directory; do
         for _ in 1 2 3 4 5 6 7 8; do
+            # shellcheck disable=SC2016 # The inner shell expands the variables.
             "$leaselock" -q --store "file://$directory" run --ttl 5s counter -- \
                 sh -c 'n=$(cat "$1"); sleep 0.02; echo $((n + 1)) >"$1"' - "$work/counter"
         done &
@@ -105,6 +106,7 @@ power() { # file system
     [[ $kind != xfs ]] || options+=,nouuid
     for cut in 1 2 3 4 5 6 7 8 9 10; do
         mkdir -p "$work/mount-before/locks"
+        # shellcheck disable=SC2016 # The inner shell expands the variables.
         "$leaselock" -q --store "file://$work/mount-before/locks" run --ttl 10m x -- \
             sh -c 'echo "$LEASELOCK_TOKEN" >"$1/token"; cp --sparse=always "$1/disk" "$1/copy"' - "$work"
         mount -o "$options" "$work/copy" "$work/mount-after"

@@ -155,6 +155,6 @@ def main(*kinds):
     for ending in (signal.SIGINT, signal.SIGTERM):
         signal.signal(ending, lambda *_: interrupted.set())
     with ThreadPoolExecutor(10) as pool:
-        results = list(pool.map(passes, *zip(*tests)))
+        results = list(pool.map(passes, *zip(*tests, strict=True)))
     print(f"recipes in real programs: {sum(results)} of {len(results)} tests passed")
     sys.exit(not all(results))

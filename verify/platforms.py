@@ -56,8 +56,9 @@ class Sandbox(contextlib.ExitStack):
         }
 
     def attempt(self, line, **variables):
+        env = self.env | variables
         return subprocess.run(
-            line, shell=True, cwd=self.folder, env=self.env | variables, text=True, capture_output=True, timeout=PATIENCE
+            line, shell=True, cwd=self.folder, env=env, text=True, capture_output=True, timeout=PATIENCE, check=False
         )
 
     def run(self, line, **variables):

@@ -5,8 +5,8 @@ Runs the commands from the files unchanged, as cron, a CI system or a scheduler 
 bucket, and small scripts replace the work. Needs PyYAML. verify/recipes.py tests the recipes that wrap other programs.
 """
 
-import pathlib
 import os
+import pathlib
 import re
 import shutil
 import signal
@@ -58,7 +58,7 @@ class Sandbox:
         """Runs a command, and returns its exit code."""
         environment = self.env | more.pop("env", {})
         ended = subprocess.run(
-            command, env=environment, cwd=self.folder, capture_output=True, text=True, timeout=60, **more
+            command, env=environment, cwd=self.folder, capture_output=True, text=True, timeout=60, check=False, **more
         )
         self.output = ended.stdout + ended.stderr
         return ended.returncode
