@@ -1,4 +1,12 @@
 //! `leaselock`: hold a lock on object storage while a command runs.
+//!
+//! `main` parses the command line, merges it with the configuration, and calls one of the
+//! [`commands`]. Most of them are a single process. `run` and `elect` are three: the [`supervisor`]
+//! holds the lock, and the [`watchdog`] keeps the user's command, the child, within the lease.
+//!
+//! Each folder imports only those that come after it in this list, which a test checks:
+//! [`commands`], [`supervisor`], [`watchdog`], [`acquire`], [`config`], [`metrics`], [`args`],
+//! [`sys`], [`output`], [`clock`].
 
 use std::process::ExitCode;
 
@@ -30,12 +38,14 @@ fn main() -> ExitCode {
     };
     let settings = match config::configure(&mut cli, &matches) {
         Ok(settings) => settings,
-        Err(failure) => return ExitCode::from(failure.print()),
+        Err(error) => return ExitCode::from(error.print()),
     };
     let global = &cli.global;
     log::start(global);
-    let ended = match cli.command {
-        // These fork their watchdog before they start the runtime.
+
+    let result = match cli.command {
+        // These two fork their watchdog, so nothing up to here may start a thread or a runtime.
+        // They return in both processes.
         Command::Run(args) => run::run(global, &args),
         Command::Elect(args) => run::elect(global, args),
         Command::Hold(args) => block_on(hold::hold(global, args)),
@@ -56,29 +66,46 @@ fn main() -> ExitCode {
         Command::Completions(args) => manual::completions(&args),
         Command::Man(args) => manual::manual(&args),
     };
-    let code = ended.inspect_err(metrics::count_failure).unwrap_or_else(|failure| failure.print());
+    let exit_code = match result {
+        Ok(exit_code) => exit_code,
+        Err(error) => {
+            metrics::count_failure(&error);
+            error.print()
+        }
+    };
+
+    // Other threads write the metrics and the messages, and the exit would cut them off. Messages
+    // come last, because the metrics may add one.
     metrics::finish();
     stderr::flush();
-    ExitCode::from(code)
+    ExitCode::from(exit_code)
 }
 
-/// clap's own exit code 2 could also come from CMD.
+/// Prints what clap has to say, which may also be the help or the version, and returns the exit
+/// code. We do not let clap exit, because its code 2 is one that the child could well return.
 fn usage_error(error: &clap::Error) -> ExitCode {
-    let is_usage = error.use_stderr();
     // If printing fails, there is no way to report that.
     let _ = error.print();
+    if tries_to_free_a_lock(error) {
+        format::print_status(
+            "hint: to free the lock of another process, run `leaselock break LOCK`",
+        );
+    }
+
+    // clap reports `--help` and `--version` as errors too, but prints them on stdout.
+    if error.use_stderr() { ExitCode::from(exit::USAGE) } else { ExitCode::SUCCESS }
+}
+
+/// Whether the user has typed `leaselock unlock` or `leaselock release LOCK`. Both are natural
+/// guesses for `break`, but the first does not exist, and the second needs `--holder` or
+/// `--handle`.
+fn tries_to_free_a_lock(error: &clap::Error) -> bool {
     let text = error.to_string();
-    let wants_it_free = match error.kind() {
+    match error.kind() {
         ErrorKind::InvalidSubcommand => text.contains("unlock'"),
         ErrorKind::MissingRequiredArgument | ErrorKind::UnknownArgument => {
             text.contains("leaselock release ")
         }
         _ => false,
-    };
-    if wants_it_free {
-        format::print_status(
-            "hint: to free the lock of another process, run `leaselock break LOCK`",
-        );
     }
-    if is_usage { ExitCode::from(exit::USAGE) } else { ExitCode::SUCCESS }
 }

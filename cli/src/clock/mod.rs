@@ -1,6 +1,12 @@
-//! The two clocks that end a lease, and sleeping. Only this file reads raw time.
+//! Time as the command sees it: the two clocks that can end a lease, and sleeping.
 //!
-//! The supervisor and the watchdog each read the clocks themselves.
+//! A lease runs out in real time, whether or not this host is awake, and no single clock can be
+//! trusted to show that. The *boot clock* cannot be set, but may stand still while a virtual
+//! machine is frozen. The *wall clock* is usually corrected after such a freeze, but can be set
+//! back. So a [`Timestamp`] has both, and a deadline is reached as soon as either clock says so.
+//!
+//! The supervisor and the watchdog each read the clocks themselves, and timestamps mean the same in
+//! both. No other folder reads a clock directly, which lets tests skew all of them in one place.
 
 use std::future::Future;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -11,29 +17,31 @@ use serde::{Deserialize, Serialize};
 #[cfg(feature = "test-clock")]
 pub(crate) mod skewed;
 
-/// Counts during suspend. Deadlines of the library are readings of it.
+/// The boot clock, which keeps counting while the host is suspended. It must be the clock that the
+/// library uses, because we compare it with the library's deadlines.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 const BOOT: ClockId = ClockId::CLOCK_BOOTTIME;
 /// On macOS this clock counts during sleep.
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
 const BOOT: ClockId = ClockId::CLOCK_MONOTONIC;
 
-/// A moment on both clocks: since boot, and since 1970.
-///
-/// A moment is reached when *either* clock reaches it. The wall clock reveals a frozen virtual machine, and the
-/// boot clock is safe from a wall clock that was set back.
+/// A point in time on both clocks. It has no order, because the two clocks may disagree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Timestamp {
+    /// The time since the host booted.
     pub(crate) boot: Duration,
+    /// The time since 1970.
     pub(crate) wall: Duration,
 }
 
 impl Timestamp {
+    /// A deadline that no working clock reaches.
     pub(crate) const NEVER: Self = Self { boot: Duration::MAX, wall: Duration::MAX };
 
-    #[allow(clippy::disallowed_methods, reason = "this is the file that may")]
+    #[allow(clippy::disallowed_methods, reason = "this is where the command reads the clocks")]
     pub(crate) fn now() -> Self {
-        // An unreadable boot clock ends every lease at once.
+        // Without the boot clock we cannot tell that a lease is still valid. We then report the end
+        // of time, so that every deadline is reached.
         let boot = clock_gettime(BOOT).map_or(Duration::MAX, Duration::from);
         let now = Self { boot, wall: since_epoch(SystemTime::now()) };
         #[cfg(feature = "test-clock")]
@@ -43,24 +51,32 @@ impl Timestamp {
 
     #[cfg(feature = "test-clock")]
     fn skewed(self, skew: skewed::Skew) -> Self {
-        match self.boot {
-            // The clock is unreadable.
-            Duration::MAX => self,
-            boot => Self { boot: skew.boot(boot), wall: skew.wall(self.wall, boot) },
+        // This stands for an unreadable clock, and scaling it could overflow.
+        if self.boot == Duration::MAX {
+            return self;
         }
+        Self { boot: skew.boot(self.boot), wall: skew.wall(self.wall, self.boot) }
     }
 
+    /// Converts a deadline of the library.
     pub(crate) fn at(boot: Duration, wall: SystemTime) -> Self {
         Self { boot, wall: since_epoch(wall) }
     }
 
+    /// Whether either clock has reached this time.
     pub(crate) fn reached(self, now: Self) -> bool {
         now.boot >= self.boot || now.wall >= self.wall
     }
 
-    /// The time until the moment is reached.
+    /// How long it is until the first clock reaches this time, or zero if one has.
     pub(crate) fn left(self, now: Self) -> Duration {
         self.boot.saturating_sub(now.boot).min(self.wall.saturating_sub(now.wall))
+    }
+
+    /// The time since this timestamp by the boot clock, so that setting the date does not change
+    /// it.
+    pub(crate) fn elapsed(self) -> Duration {
+        Self::now().boot.saturating_sub(self.boot)
     }
 
     pub(crate) fn plus(self, time: Duration) -> Self {
@@ -71,33 +87,39 @@ impl Timestamp {
         Self { boot: self.boot.saturating_sub(time), wall: self.wall.saturating_sub(time) }
     }
 
+    /// The deadline that is reached as soon as either of the two is. It takes the minimum on each
+    /// clock, so it need not equal either.
     pub(crate) fn earlier(self, other: Self) -> Self {
         Self { boot: self.boot.min(other.boot), wall: self.wall.min(other.wall) }
     }
 }
 
-/// Timers pause during suspend. Split a long sleep into slices, and read the clock between them.
-#[allow(clippy::disallowed_methods, reason = "this is the file that may")]
+/// Sleeps for `time`, not counting any time in which the host is suspended.
+///
+/// To meet a deadline, therefore, sleep in short slices and read the clocks between them.
+#[allow(clippy::disallowed_methods, reason = "this is where the command uses timers")]
 pub(crate) async fn sleep(time: Duration) {
     tokio::time::sleep(time).await;
 }
 
-/// Returns `None` and drops `work` if it takes longer than `limit`.
-#[allow(clippy::disallowed_methods, reason = "this is the file that may")]
-pub(crate) async fn timeout<T>(limit: Duration, work: impl Future<Output = T>) -> Option<T> {
-    tokio::time::timeout(limit, work).await.ok()
+/// Returns `None` and drops `work` if it takes longer than `time`, measured as by [`sleep`].
+#[allow(clippy::disallowed_methods, reason = "this is where the command uses timers")]
+pub(crate) async fn timeout<T>(time: Duration, work: impl Future<Output = T>) -> Option<T> {
+    tokio::time::timeout(time, work).await.ok()
 }
 
-/// The time since `then` by the wall clock of this machine, for people.
+/// The time since `then` by our wall clock, or zero if it is in the future. It is only good for
+/// display, because `then` usually comes from the clock of another host.
 pub(crate) fn age(then: SystemTime) -> Duration {
     Timestamp::now().wall.saturating_sub(since_epoch(then))
 }
 
-/// The time until `then` by the wall clock of this machine, for people.
+/// The time until `then`, or zero if it has passed. Like [`age`], it is only good for display.
 pub(crate) fn ahead(then: SystemTime) -> Duration {
     since_epoch(then).saturating_sub(Timestamp::now().wall)
 }
 
+/// A time before 1970 counts as 1970.
 fn since_epoch(time: SystemTime) -> Duration {
     time.duration_since(UNIX_EPOCH).unwrap_or_default()
 }
@@ -106,26 +128,33 @@ fn since_epoch(time: SystemTime) -> Duration {
 mod tests {
     use super::*;
 
-    fn moment(boot: u64, wall: u64) -> Timestamp {
+    fn timestamp(boot: u64, wall: u64) -> Timestamp {
         Timestamp { boot: Duration::from_secs(boot), wall: Duration::from_secs(wall) }
     }
 
     #[test]
-    fn moment_is_reached_on_either_clock() {
-        let end = moment(100, 1000);
-        assert!(!end.reached(moment(99, 999)));
-        assert!(end.reached(moment(100, 1)), "a wall clock set back delays nothing");
-        assert!(end.reached(moment(1, 1000)), "the wall clock reveals a frozen machine");
-        assert_eq!(end.left(moment(90, 995)), Duration::from_secs(5));
+    fn deadline_is_reached_on_either_clock() {
+        let deadline = timestamp(100, 1000);
+
+        assert!(!deadline.reached(timestamp(99, 999)));
+        assert!(deadline.reached(timestamp(100, 1)), "a wall clock set back delays nothing");
+        assert!(deadline.reached(timestamp(1, 1000)), "the wall clock reveals a frozen host");
+        assert_eq!(deadline.left(timestamp(90, 995)), Duration::from_secs(5));
         assert!(!Timestamp::NEVER.reached(Timestamp::now()));
+    }
+
+    #[test]
+    fn earlier_takes_the_minimum_of_each_clock() {
+        assert_eq!(timestamp(1, 20).earlier(timestamp(2, 10)), timestamp(1, 10));
     }
 
     #[test]
     fn clocks_move() {
         let before = Timestamp::now();
+
         std::thread::sleep(Duration::from_millis(2));
-        let after = Timestamp::now();
-        assert!(after.boot > before.boot);
-        assert!(before.plus(Duration::from_millis(1)).reached(after));
+
+        assert!(before.elapsed() >= Duration::from_millis(1));
+        assert!(before.plus(Duration::from_millis(1)).reached(Timestamp::now()));
     }
 }

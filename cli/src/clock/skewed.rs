@@ -1,5 +1,9 @@
-//! A wrong clock, for tests of processes whose clocks differ. It needs the feature `test-clock` and the variable
-//! `LEASELOCK_TEST_CLOCK`.
+//! Clocks that are wrong on purpose, for tests of processes whose clocks disagree.
+//!
+//! A test cannot change the clock of one process, so that process distorts what it reads. The
+//! command and the library must do so in the same way, because the watchdog compares the library's
+//! deadlines with its own clock. This file exists only with the feature `test-clock`, and changes
+//! nothing unless `LEASELOCK_TEST_CLOCK` is set.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -7,23 +11,28 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use leaselock::clock::{BootTime, Clock, ClockReading, SystemClock};
 
-/// Two whole numbers: how many milliseconds the wall clock is ahead, and how many millionths both clocks run too
-/// fast. Negative numbers mean behind and too slow. Example: `-3600000 20000`.
+/// Holds two whole numbers: by how many milliseconds the wall clock is ahead, and by how many
+/// millionths both clocks run too fast. Negative numbers mean behind and too slow. For example,
+/// `-3600000 20000` is an hour behind and 2 % too fast.
 const VARIABLE: &str = "LEASELOCK_TEST_CLOCK";
 
-/// The error of this process's clocks.
+/// The longest sleep before the clock is read again. Timers stand still while the host is
+/// suspended, and the boot clock does not.
+const MAX_SLEEP: Duration = Duration::from_secs(1);
+
+/// The error of this process's clocks. The default is none.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Skew {
+pub(super) struct Skew {
     ahead_ms: i64,
-    per_million: i32,
+    drift_per_million: i32,
 }
 
 impl Skew {
-    /// The value of the variable.
+    /// The skew that the variable asks for.
     ///
     /// # Panics
-    /// The value is invalid. The test would not use the clock that it needs.
-    pub(crate) fn get() -> Self {
+    /// The variable is invalid. If we ignored that, a test would pass without the clock it needs.
+    pub(super) fn get() -> Self {
         static SKEW: OnceLock<Skew> = OnceLock::new();
         *SKEW.get_or_init(|| {
             let text = std::env::var(VARIABLE).unwrap_or_default();
@@ -33,59 +42,78 @@ impl Skew {
 
     fn parse(text: &str) -> Option<Self> {
         let mut words = text.split_whitespace();
-        let Some(ahead) = words.next() else { return Some(Self::default()) };
-        let skew = Self { ahead_ms: ahead.parse().ok()?, per_million: words.next()?.parse().ok()? };
-        (skew.per_million > -1_000_000).then_some(skew)
+        let Some(ahead_ms) = words.next() else { return Some(Self::default()) };
+        let ahead_ms = ahead_ms.parse().ok()?;
+        let drift_per_million = words.next()?.parse().ok()?;
+
+        // Such a clock would stand still or run backwards.
+        if drift_per_million <= -1_000_000 {
+            return None;
+        }
+        Some(Self { ahead_ms, drift_per_million })
     }
 
-    /// The wrong reading for `boot`.
-    pub(crate) fn boot(self, boot: Duration) -> Duration {
-        boot.mul_f64(1.0 + f64::from(self.per_million) / 1e6)
+    /// The seconds that the skewed clocks count in one real second.
+    fn rate(self) -> f64 {
+        1.0 + f64::from(self.drift_per_million) / 1e6
     }
 
-    /// The wrong reading for `wall` at `boot`. Both clocks drift from boot on.
-    pub(crate) fn wall(self, wall: Duration, boot: Duration) -> Duration {
-        let (is, should_be) = (self.boot(boot), boot);
-        let ahead = Duration::from_millis(self.ahead_ms.unsigned_abs());
-        let wall = (wall + is).saturating_sub(should_be);
-        if self.ahead_ms < 0 { wall.saturating_sub(ahead) } else { wall + ahead }
+    /// What the skewed boot clock shows when the real one shows `boot`.
+    pub(super) fn boot(self, boot: Duration) -> Duration {
+        boot.mul_f64(self.rate())
     }
 
-    /// The real time in which the wrong clock advances by `time`.
+    /// What the skewed wall clock shows when the real clocks show `wall` and `boot`.
+    ///
+    /// It has drifted since boot, just as far as the boot clock. We do not count from the start of
+    /// the process, because all processes with the same skew must agree on the time.
+    pub(super) fn wall(self, wall: Duration, boot: Duration) -> Duration {
+        let drifted = (wall + self.boot(boot)).saturating_sub(boot);
+        let offset = Duration::from_millis(self.ahead_ms.unsigned_abs());
+        if self.ahead_ms < 0 { drifted.saturating_sub(offset) } else { drifted + offset }
+    }
+
+    /// The real time in which the skewed clocks advance by `time`.
     fn real_time(self, time: Duration) -> Duration {
-        time.div_f64(1.0 + f64::from(self.per_million) / 1e6)
+        time.div_f64(self.rate())
     }
 }
 
-/// A clock for the library, with the same error as the command's own.
-#[derive(Debug)]
-struct SkewedClock(Skew);
-
-/// `None` without the variable: processes with the system's clock hand locks on to each other.
+/// The clock to give to the library, or `None` if the variable is not set.
+///
+/// We do not return a clock without skew in that case. The library hands locks on between processes
+/// only if they use the system's clock, so tests could not cover that.
 pub(crate) fn library_clock() -> Option<Arc<dyn Clock>> {
     std::env::var_os(VARIABLE)?;
-    Some(Arc::new(SkewedClock(Skew::get())))
+    Some(Arc::new(SkewedClock { skew: Skew::get() }))
+}
+
+#[derive(Clone, Copy, Debug)]
+struct SkewedClock {
+    skew: Skew,
 }
 
 impl Clock for SkewedClock {
     fn now(&self) -> ClockReading {
-        let now = SystemClock.now();
-        let (boot, wall) = (now.boot.since_origin(), now.wall.micros());
-        let wall = Duration::from_micros(wall.unsigned_abs());
-        let shown = std::time::UNIX_EPOCH + self.0.wall(wall, boot);
-        ClockReading { boot: BootTime::new(self.0.boot(boot)), wall: shown.into() }
+        let real = SystemClock.now();
+        let boot = real.boot.since_origin();
+        let wall = Duration::from_micros(real.wall.micros().unsigned_abs());
+
+        let skewed_wall = std::time::UNIX_EPOCH + self.skew.wall(wall, boot);
+        ClockReading { boot: BootTime::new(self.skew.boot(boot)), wall: skewed_wall.into() }
     }
 
-    #[allow(clippy::disallowed_methods, reason = "`clock` imports this file")]
+    #[allow(clippy::disallowed_methods, reason = "`clock::sleep` would be a circular import")]
     fn sleep_until(&self, until: BootTime) -> BoxFuture<'static, ()> {
-        let clock = Self(self.0);
+        let clock = *self;
         Box::pin(async move {
+            // Only the skewed clock decides when we are done, so rounding cannot wake us early.
             loop {
                 let left = until.since(clock.now().boot);
                 if left.is_zero() {
                     return;
                 }
-                tokio::time::sleep(clock.0.real_time(left).min(Duration::from_secs(1))).await;
+                tokio::time::sleep(clock.skew.real_time(left).min(MAX_SLEEP)).await;
             }
         })
     }
@@ -100,19 +128,22 @@ mod tests {
         let right = Skew::parse("").unwrap();
         let (wall, boot) = (Duration::from_secs(1_000_000), Duration::from_secs(100));
         assert_eq!((right.boot(boot), right.wall(wall, boot)), (boot, wall));
+
         let fast = Skew::parse("5000 20000").unwrap();
         assert_eq!(fast.boot(boot), Duration::from_secs(102));
         assert_eq!(fast.wall(wall, boot), Duration::from_secs(1_000_007));
+
         let slow = Skew::parse("-5000 -20000").unwrap();
         assert_eq!(slow.boot(boot), Duration::from_secs(98));
         assert_eq!(slow.wall(wall, boot), Duration::from_secs(999_993));
+
         assert!(Skew::parse("5000").is_none() && Skew::parse("0 -1000000").is_none());
     }
 
     #[tokio::test]
     async fn sleep_is_never_early() {
         for text in ["0 50000", "86400000 -50000"] {
-            let clock = SkewedClock(Skew::parse(text).unwrap());
+            let clock = SkewedClock { skew: Skew::parse(text).unwrap() };
             let until = clock.now().boot.plus(Duration::from_millis(20));
             clock.sleep_until(until).await;
             assert!(clock.now().boot >= until);

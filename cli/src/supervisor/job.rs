@@ -1,170 +1,196 @@
-//! CMD and its surroundings: environment, status file, terminal and watchdog.
+//! A *job* is one invocation of `run` or `elect`: which command runs under which locks, and how.
+//!
+//! It is made before the fork, so the supervisor and the watchdog each have a copy, and it never
+//! changes. The supervisor uses it to run the child each time it has acquired the lock. Whichever
+//! of the two survives the other uses it to free the lock.
 
-use std::ffi::OsString;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
-use leaselock::{HolderId, Store};
+use leaselock::{HolderId, LeaseStatus, Store};
 
 use crate::acquire::guard::{AnyGuard, Tokens};
-use crate::acquire::nested;
 use crate::acquire::request::AcquireRequest;
 use crate::args::{GlobalArgs, RunArgs};
 use crate::clock::{self, Timestamp};
-use crate::output::exit::{self, CliError};
-use crate::output::format;
-use crate::output::redact;
+use crate::output::exit::CliError;
+use crate::output::{format, redact};
+use crate::supervisor::environment::ChildEnvironment;
+use crate::supervisor::outcome::Outcome;
 use crate::supervisor::status_file::{StatusDirectory, StatusFile};
-use crate::supervisor::{Outcome, Supervisor, SupervisorState};
+use crate::supervisor::{Supervisor, SupervisorConfig};
+use crate::sys::process::Environment;
 use crate::sys::signals::Signals;
-use crate::sys::terminal::Terminal;
-use crate::watchdog::deadlines::StopPolicy;
-use crate::watchdog::{self, WatchdogHandle};
+use crate::watchdog;
+use crate::watchdog::deadlines::{SignalDeadlines, StopPolicy};
+use crate::watchdog::handle::WatchdogHandle;
 
-/// Completes when another process waits for the lock, but not before `after`.
-fn yields(after: Duration, wanted: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
-    Box::pin(async move {
-        clock::sleep(after).await;
-        wanted.await;
-    })
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum JobKind {
+    /// `leaselock run`, which ends when its lease is lost.
+    Run,
+    /// `leaselock elect`, which then waits for the lock again.
+    Election,
 }
 
-/// How the hold before this one ended.
-fn previous(held: &AnyGuard) -> [(&'static str, Option<OsString>); 3] {
-    let past = held.previous();
-    let ended = past.as_ref().map_or("none", |past| past.ended.as_str());
-    [
-        ("LEASELOCK_PREVIOUS", Some(ended.into())),
-        ("LEASELOCK_PREVIOUS_TOKEN", past.as_ref().map(|past| past.token.to_string().into())),
-        ("LEASELOCK_PREVIOUS_OWNER", past.as_ref().map(|past| format::owner(&past.owner).into())),
-    ]
-}
-
-/// A call of `run` or `elect`.
 pub(crate) struct Job<'a> {
+    pub(crate) kind: JobKind,
     pub(crate) global: &'a GlobalArgs,
     pub(crate) args: &'a RunArgs,
-    /// Sorted and without duplicates.
+    /// The names of the locks, sorted and without duplicates.
     pub(crate) locks: Vec<String>,
-    /// All locks, for messages.
+    /// The same as one text, for messages.
     pub(crate) name: String,
     pub(crate) policy: StopPolicy,
-    pub(crate) directory: &'a StatusDirectory,
-    pub(crate) is_election: bool,
+    pub(crate) status_directory: StatusDirectory,
 }
 
 impl Job<'_> {
-    pub(crate) fn say(&self, text: &str) {
+    /// Prints a line about this job, except with `-q`.
+    pub(crate) fn inform(&self, text: &str) {
         if !self.global.quiet {
-            format::print_status(&format!("{}: {text}", self.name));
+            self.alert(text);
         }
     }
 
-    /// Runs CMD under a lock that is held.
+    /// Prints a line about this job, even with `-q`.
+    pub(crate) fn alert(&self, text: &str) {
+        format::print_status(&format!("{}: {text}", self.name));
+    }
+
+    /// Runs the child once under `guard`, and waits for its end. It does not release the lock.
     ///
     /// # Errors
-    /// CMD was not started.
-    pub(crate) async fn run(
+    /// The child was not started.
+    pub(crate) async fn run_child(
         &self,
         stores: &[Store],
         request: &AcquireRequest,
-        held: &AnyGuard,
+        guard: &AnyGuard,
         signals: &mut Signals,
         watchdog: &WatchdogHandle,
     ) -> Result<Outcome, CliError> {
-        if !self.policy.max_pause.is_zero() {
-            held.watch().allow_late_renewals();
+        // The library normally gives a lease up at its deadline. It may go on renewing if the work
+        // is stopped meanwhile, which the watchdog's pause sees to. We allow that before we read
+        // the status, so that even the first deadlines permit a pause.
+        if !self.policy.max_pause().is_zero() {
+            guard.watch().allow_late_renewals();
         }
-        let watch = held.watch();
-        let (status, now) = (watch.status(), Timestamp::now());
-        let times = self.policy.times(&status, now);
-        if !held.is_held() {
-            return Err(CliError::new(exit::LOST, watchdog::TOO_LATE));
+        let lease = guard.watch();
+        let status = lease.status();
+        let now = Timestamp::now();
+        let deadlines = self.policy.deadlines(&status, now);
+
+        // The lease may have been lost or run out since the acquisition. The watchdog would refuse
+        // to start the child only once KILL is due, and with `--on-lost warn` not at all.
+        if !guard.is_held() {
+            return Err(watchdog::lost_before_start());
         }
-        let yield_after = self.args.yield_after.or(self.args.shards.map(|_| Duration::ZERO));
-        let tokens = held.tokens(&self.name);
-        let status_file = StatusFile::create(self.directory, &self.name, &tokens, &status, times)
-            .inspect_err(|error| {
-                format::print_status(&format!(
-                    "{}: CMD has no status file ({error}); hint: set TMPDIR to a writable directory",
-                    self.name
-                ));
-            })
-            .ok();
-        let mut environment = self.environment(stores, request, &tokens, status_file.as_ref());
-        environment.extend(previous(held));
-        environment.push(("LEASELOCK_SHARDS", held.shards().map(Into::into)));
-        let supervisor = Supervisor {
+
+        let tokens = guard.tokens(&self.name);
+        let status_file = self.create_status_file(&tokens, &status, deadlines);
+        let environment = self.environment(stores, request, guard, &tokens, status_file.as_ref());
+        let config = SupervisorConfig {
             name: &self.name,
             policy: self.policy,
-            terminal: Terminal::find(),
-            watch,
-            times,
-            kept_until: now.plus(self.args.min_hold.unwrap_or_default()),
-            watchdog,
-            signals,
-            yields: yield_after.map(|after| yields(after, held.wanted())),
+            min_hold_end: now.plus(self.args.min_hold.unwrap_or_default()),
             max_hold: self.args.max_hold,
             is_shard_worker: self.args.shards.is_some(),
-            status_file,
             quiet: self.global.quiet,
-            state: SupervisorState::default(),
         };
-        let environment = environment.into_iter().map(|(name, value)| (name.to_owned(), value));
+        let trigger = self.yield_trigger(guard);
+        let supervisor =
+            Supervisor::new(config, watchdog, signals, lease, deadlines, trigger, status_file);
+
         tokio::select! {
             biased;
-            outcome = supervisor.run(environment.collect()) => outcome,
-            never = held.confirm_at_each_renewal() => match never {},
+            outcome = supervisor.run(environment) => outcome,
+            // Under a session, renewals do not touch the lock's own record. Without these reads,
+            // the child would work on after that record was deleted or replaced.
+            never = guard.confirm_at_each_renewal() => match never {},
         }
     }
 
-    /// Frees the entries of `holders` after a crash. All processes of CMD have ended.
-    pub(crate) async fn expire(&self, stores: &[Store], holders: &[HolderId]) {
-        let expire = async |store: &Store, name: &String| match self.args.once {
-            true => store.once(name).expire(holders).await,
-            false => store.lock(name).expire(holders).await,
+    /// Returns a future that completes when the child should make room for a waiter, or `None` if
+    /// it never has to.
+    fn yield_trigger(&self, guard: &AnyGuard) -> Option<BoxFuture<'static, ()>> {
+        let delay = match self.args.yield_after {
+            Some(delay) => delay,
+            // A worker always yields, or workers that join later would never get any shards.
+            None if self.args.shards.is_some() => Duration::ZERO,
+            None => return None,
         };
-        let each =
-            stores.iter().flat_map(|store| self.locks.iter().map(|name| expire(store, name)));
-        let all = clock::timeout(self.args.ttl, join_all(each)).await;
-        if let Some(error) = all.into_iter().flatten().find_map(Result::err) {
-            let cause = redact::redact(&format!("{error:#}"));
-            self.say(&format!(
-                "cannot free the lock after a crash: it expires by itself ({cause})"
-            ));
+        let wanted = guard.wanted();
+        Some(Box::pin(async move {
+            clock::sleep(delay).await;
+            wanted.await;
+        }))
+    }
+
+    /// Most commands never read the file, so a failure is a warning and the child runs without it.
+    fn create_status_file(
+        &self,
+        tokens: &Tokens,
+        status: &LeaseStatus,
+        deadlines: SignalDeadlines,
+    ) -> Option<StatusFile> {
+        match StatusFile::create(&self.status_directory, &self.name, tokens, status, deadlines) {
+            Ok(file) => Some(file),
+            Err(error) => {
+                self.alert(&format!(
+                    "CMD has no status file ({error}); hint: set TMPDIR to a writable directory"
+                ));
+                None
+            }
         }
     }
 
-    /// `None` removes a variable that an outer `run` has set for its own CMD.
     fn environment(
         &self,
         stores: &[Store],
         request: &AcquireRequest,
+        guard: &AnyGuard,
         tokens: &Tokens,
         status_file: Option<&StatusFile>,
-    ) -> Vec<(&'static str, Option<OsString>)> {
-        let lines = |lines: Vec<String>| Some(lines.join("\n").into());
-        let given = self.global.stores();
-        let address = |(number, store): (usize, &Store)| {
-            let url = given.get(number).copied().unwrap_or_default();
-            self.global.store_settings.address(url, store.url())
-        };
-        let token = tokens.one().map(|token| OsString::from(token.to_string()));
-        let all_tokens = if token.is_none() { lines(tokens.lines()) } else { None };
-        let mut environment = vec![
-            ("LEASELOCK_NAME", lines(self.locks.clone())),
-            ("LEASELOCK_TOKEN", token.clone()),
-            ("LEASELOCK_TOKENS", all_tokens),
-            ("LEASELOCK_HOLDER", tokens.holder.as_ref().map(Into::into)),
-            ("LEASELOCK_STORE", lines(stores.iter().enumerate().map(address).collect())),
-            ("LEASELOCK_STATUS_FILE", status_file.map(|file| file.path().into())),
-            (nested::HELD, Some(nested::held_with(tokens))),
-            ("LEASELOCK_PERMITS", request.permits().map(|permits| permits.to_string().into())),
-        ];
-        // Inside the CMD of an election, `run` keeps the term of that election.
-        if self.is_election {
-            environment.push(("LEASELOCK_TERM", token));
+    ) -> Environment {
+        let mut environment = ChildEnvironment::default();
+        environment.set_locks(&self.locks, tokens);
+        environment.set_stores(self.global, stores);
+        environment.set_status_file(status_file.map(StatusFile::path));
+        environment.set_held_locks(tokens);
+        environment.set_permits(request);
+        // A `run` inside the child of an election keeps the term of that election.
+        if self.kind == JobKind::Election {
+            environment.set_election_term(tokens);
         }
-        environment
+        environment.set_previous_holder(guard);
+        environment.set_shards(guard);
+        environment.into_changes()
+    }
+
+    /// Removes `holders` from every lock of this job, in every store, as if their leases had
+    /// expired. The next holder then need not wait for that.
+    ///
+    /// Call it only after a crash, when all processes of the child have ended (hazard H42).
+    pub(crate) async fn free_after_crash(&self, stores: &[Store], holders: &[HolderId]) {
+        let expire = async |store: &Store, name: &String| {
+            // Keys of `--once` and locks of the same name are separate records.
+            if self.args.once {
+                store.once(name).expire(holders).await
+            } else {
+                store.lock(name).expire(holders).await
+            }
+        };
+        let expiries =
+            stores.iter().flat_map(|store| self.locks.iter().map(|name| expire(store, name)));
+
+        // After one TTL the lease has expired by itself, so there is no point in trying for longer.
+        let Some(results) = clock::timeout(self.args.ttl, join_all(expiries)).await else { return };
+        if let Some(error) = results.into_iter().find_map(Result::err) {
+            let cause = redact::redact(&format!("{error:#}"));
+            self.inform(&format!(
+                "cannot free the lock after a crash: it expires by itself ({cause})"
+            ));
+        }
     }
 }

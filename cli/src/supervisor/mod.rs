@@ -1,392 +1,494 @@
-//! `leaselock` while CMD runs. It reports the lease and signals to the watchdog, and events to the user.
+//! The supervisor while the child runs.
 //!
-//! This folder runs in the supervisor, which is the process that the user started.
+//! This folder runs in the *supervisor*, which is the process that the user started with `run` or
+//! `elect`. It holds the lock, and the library renews the lease on a thread of its own. The user's
+//! command, the *child*, is started and signalled by a second process, the *watchdog*, so that it
+//! is stopped in time even if this process is frozen or dead (see [`crate::watchdog`]).
+//!
+//! [`Supervisor`] is the event loop between the two sides. It tells the watchdog when the child
+//! must stop, what to free after a crash, and which signals have arrived. It tells the user what
+//! happens to the lease, and keeps the [`status_file`] up to date. Only if the watchdog dies does
+//! it end the child itself. A [`job`] sets up one such loop each time the lock has been acquired.
 
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use leaselock::{HolderId, LeasePhase, LeaseStatus, LeaseWatch, LossReason};
 use nix::libc::{SIGCONT, SIGTERM};
-use nix::sys::signal::Signal;
 use nix::unistd::{Pid, getpid};
 
 use crate::clock::{self, Timestamp};
 use crate::output::exit::{self, CliError};
-use crate::output::format;
-use crate::output::redact;
+use crate::output::{format, redact};
+use crate::supervisor::outcome::{ChildEnd, LeaseEndCause, Outcome, StopReason};
 use crate::supervisor::status_file::StatusFile;
+use crate::supervisor::terminal_state::{AfterChildStop, TerminalState};
 use crate::sys::process::{ChildStatus, Environment};
 use crate::sys::procfs;
 use crate::sys::signals::{JOB_CONTROL, SignalEvent, Signals};
 use crate::sys::terminal::{self, Terminal};
-use crate::watchdog::WatchdogHandle;
 use crate::watchdog::deadlines::{SignalDeadlines, StopPolicy};
-use crate::watchdog::enforcer::{Enforcer, SLICE};
+use crate::watchdog::enforcer::{Enforcer, MAX_SLEEP};
+use crate::watchdog::handle::WatchdogHandle;
 use crate::watchdog::process_tree::ProcessTree;
 use crate::watchdog::protocol::{FromWatchdog, ToWatchdog};
 
+mod environment;
 pub(crate) mod job;
+pub(crate) mod outcome;
 pub(crate) mod report;
 pub(crate) mod status_file;
+mod terminal_state;
 
-pub(crate) struct Supervisor<'a> {
-    pub(crate) name: &'a str,
-    pub(crate) policy: StopPolicy,
-    pub(crate) terminal: Terminal,
-    pub(crate) watch: LeaseWatch,
-    pub(crate) times: SignalDeadlines,
-    /// The end of `--min-hold`. A crash does not free the lock before.
-    pub(crate) kept_until: Timestamp,
-    pub(crate) watchdog: &'a WatchdogHandle,
-    pub(crate) signals: &'a mut Signals,
-    /// Completes when CMD should end because another process waits.
-    pub(crate) yields: Option<BoxFuture<'static, ()>>,
-    pub(crate) max_hold: Option<Duration>,
-    pub(crate) is_shard_worker: bool,
-    pub(crate) status_file: Option<StatusFile>,
-    pub(crate) quiet: bool,
-    pub(crate) state: SupervisorState,
+/// What stays the same while one child runs.
+struct SupervisorConfig<'a> {
+    /// The names of the locks, for messages.
+    name: &'a str,
+    policy: StopPolicy,
+    /// When `--min-hold` is over. Without that option, it is over from the start.
+    min_hold_end: Timestamp,
+    max_hold: Option<Duration>,
+    is_shard_worker: bool,
+    quiet: bool,
 }
 
-#[derive(Debug, Default)]
-pub(crate) struct SupervisorState {
-    /// The number of CMD and of its group.
-    cmd: Option<Pid>,
-    /// The children of this process while the watchdog lived. They do not belong to CMD.
-    strangers: Vec<i32>,
-    /// CMD has got a signal of job control, so the next CONT is for CMD too.
-    may_stop_itself: bool,
-    /// The holders that the watchdog knows.
-    reported: Vec<HolderId>,
-    /// The lease has ended, and its status no longer changes.
-    lease_ended: bool,
-    at_risk: bool,
-    /// CMD was told to end because of the lease.
-    stopped: bool,
+/// The phase of the lease when we last heard of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LeaseView {
+    Held,
+    /// The user has been told, and is not told again for each failed renewal.
+    AtRisk,
+    /// The lease will not change any more, so we no longer watch it.
+    Ended,
+}
+
+/// Supervises one run of the child.
+struct Supervisor<'a> {
+    config: SupervisorConfig<'a>,
+    watchdog: &'a WatchdogHandle,
+    signals: &'a mut Signals,
+    terminal: TerminalState,
+
+    lease: LeaseWatch,
+    lease_view: LeaseView,
+    /// Our copy of the watchdog's deadlines, for the status file and in case the watchdog dies.
+    deadlines: SignalDeadlines,
+    /// The holders that the watchdog would free if we died now.
+    holders_at_watchdog: Vec<HolderId>,
+    /// Completes when the child should make room for another process. It is `None` if the child
+    /// never yields, or has been asked to already.
+    yield_trigger: Option<BoxFuture<'static, ()>>,
+    status_file: Option<StatusFile>,
+
+    /// The pid of the child, once it has been forked.
+    child: Option<Pid>,
+    /// Why the child was told to end, if that was our decision.
+    stop_reason: Option<StopReason>,
     /// What the user was first told about the end of the lease.
-    cause: Option<Cause>,
-    /// CMD was asked to end because another process waits.
-    yielded: bool,
-    /// This process has CMD's terminal during a pause, so that ^C works.
-    borrows_terminal: bool,
-    /// The terminal stopped CMD, so this process stops too.
-    suspended: bool,
+    lease_end_cause: Option<LeaseEndCause>,
+    /// The children that this process had while the watchdog was alive, which therefore are not
+    /// the child's. The first process of a container, for example, adopts every orphan in it.
+    unrelated_children: Vec<i32>,
 }
 
-#[derive(Debug)]
-pub(crate) enum Outcome {
-    Ended(Ended),
-    /// The watchdog died. The work of these holders is over.
-    Crashed(Vec<HolderId>),
-}
+impl<'a> Supervisor<'a> {
+    fn new(
+        config: SupervisorConfig<'a>,
+        watchdog: &'a WatchdogHandle,
+        signals: &'a mut Signals,
+        lease: LeaseWatch,
+        deadlines: SignalDeadlines,
+        yield_trigger: Option<BoxFuture<'static, ()>>,
+        status_file: Option<StatusFile>,
+    ) -> Self {
+        Self {
+            config,
+            watchdog,
+            signals,
+            terminal: TerminalState::new(Terminal::find()),
+            lease,
+            lease_view: LeaseView::Held,
+            deadlines,
+            holders_at_watchdog: Vec::new(),
+            yield_trigger,
+            status_file,
+            child: None,
+            stop_reason: None,
+            lease_end_cause: None,
+            unrelated_children: Vec::new(),
+        }
+    }
 
-/// How CMD ended.
-#[derive(Debug)]
-pub(crate) struct Ended {
-    pub(crate) status: ChildStatus,
-    /// CMD was stopped because of the lease.
-    pub(crate) stopped: bool,
-    /// Why the lease ended while CMD ran. The user has been told.
-    pub(crate) cause: Option<Cause>,
-    pub(crate) had_terminal: bool,
-    /// CMD was asked to end because another process waits.
-    pub(crate) yielded: bool,
-}
-
-/// Why a lease ends while CMD runs.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Cause {
-    /// The time of `--max-hold` is over.
-    MaxHold(Duration),
-    /// The lease was lost or cannot be renewed, in words for the user.
-    Lease(String),
-}
-
-impl Supervisor<'_> {
+    /// Has the watchdog start the child, and returns when the child and its descendants have ended
+    /// or the watchdog has died. The caller still has to release the lock.
+    ///
     /// # Errors
-    /// CMD was not started.
-    pub(crate) async fn run(mut self, environment: Environment) -> Result<Outcome, CliError> {
+    /// The child was not started.
+    async fn run(mut self, environment: Environment) -> Result<Outcome, CliError> {
         let mut events = self.watchdog.events().map_err(|error| {
             CliError::new(exit::INTERNAL, format!("cannot reach the watchdog: {error}"))
         })?;
+
+        // Without a terminal, TSTP, TTIN and TTOU can only be orders to a server such as gunicorn.
+        // Unhandled, they would stop this process, and with it the renewals.
         if !self.terminal.exists() {
             self.signals.listen_for_job_control();
         }
-        self.note_strangers();
-        self.report_holders();
-        let gets_terminal = self.terminal.is_for_cmd();
-        self.watchdog.send(&ToWatchdog::Start { environment, gets_terminal, times: self.times });
+
+        // Either process may die as soon as the child exists, so we prepare for that first.
+        self.refresh_unrelated_children();
+        self.send_holders_if_changed();
+        self.watchdog.send(&ToWatchdog::Start {
+            environment,
+            gets_terminal: self.terminal.child_starts_in_foreground(),
+            deadlines: self.deadlines,
+        });
+
         let outcome = loop {
+            // A child whose lease has ended is past yielding, and the watch has nothing more to
+            // say.
+            let lease_is_live = self.lease_view != LeaseView::Ended;
             tokio::select! {
                 biased;
                 event = events.next() => match event {
-                    Some(FromWatchdog::Forked(cmd)) => self.state.cmd = Some(Pid::from_raw(cmd)),
-                    Some(FromWatchdog::NotStarted { code, message }) => break Err(CliError::new(code, message)),
-                    Some(FromWatchdog::Suspended(signal)) => self.suspend(signal),
-                    Some(FromWatchdog::Paused) => self.paused(),
-                    Some(FromWatchdog::Resumed) => {
-                        self.return_terminal();
-                        self.say("the lease was renewed: the command continues");
+                    Some(FromWatchdog::Forked(pid)) => self.on_child_forked(Pid::from_raw(pid)),
+                    Some(FromWatchdog::Suspended(signal)) => self.on_child_suspended(signal),
+                    Some(FromWatchdog::Paused) => self.on_paused(),
+                    Some(FromWatchdog::Resumed) => self.on_resumed(),
+                    Some(FromWatchdog::Stopping) => self.on_stopping(),
+                    Some(FromWatchdog::Warning(text)) => self.inform(&text),
+                    Some(FromWatchdog::NotStarted { code, message }) => {
+                        break Err(CliError::new(code, message));
                     }
-                    Some(FromWatchdog::Stopping) => self.stopping(),
-                    Some(FromWatchdog::Warning(text)) => self.say(&text),
-                    Some(FromWatchdog::Ended(status)) => break Ok(self.finish(status).await),
-                    None => break self.replace_watchdog().await,
+                    Some(FromWatchdog::Ended(status)) => {
+                        break Ok(Outcome::ChildEnded(self.on_child_ended(status).await));
+                    }
+                    None => break self.on_watchdog_died().await,
                 },
-                event = self.signals.next() => match event {
-                    SignalEvent::Continued => {
-                        self.state.suspended |= std::mem::take(&mut self.state.may_stop_itself);
-                        self.resume();
-                    }
-                    SignalEvent::PassOn(signal) => {
-                        self.state.may_stop_itself |= JOB_CONTROL.contains(&signal);
-                        self.pass_on(signal);
-                    }
-                },
-                status = self.watch.changed(), if !self.state.lease_ended => {
-                    self.lease_changed(&status);
+                event = self.signals.next() => self.on_signal(event),
+                status = self.lease.changed(), if lease_is_live => self.on_lease_changed(&status),
+                Some(()) = OptionFuture::from(self.yield_trigger.as_mut()), if lease_is_live => {
+                    self.yield_to_waiter();
                 }
-                () = async { self.yields.as_mut().expect("is there").await }, if self.yields.is_some() && !self.state.lease_ended => {
-                    self.give_way();
-                }
-                () = clock::sleep(SLICE) => {
-                    self.note_strangers();
-                    self.report_holders();
-                    // This process was not stopped: terminal signals do not stop an orphaned group.
-                    self.resume();
-                }
+                () = clock::sleep(MAX_SLEEP) => self.on_tick(),
             }
         };
-        self.take_terminal();
-        // The release may hand the entry on to another process, so a crash must not free it (hazard H42).
+
+        // The child may have taken the terminal even if its exec failed.
+        self.terminal.take_from_child();
+
+        // The release that follows may hand our entry to another process of this host. If we died
+        // after that, the watchdog would free a lock that is in use (hazard H42).
         self.watchdog.send(&ToWatchdog::Holders(Vec::new()));
         outcome
     }
 
-    fn holders(&self) -> Vec<HolderId> {
-        if self.kept_until.reached(Timestamp::now()) { self.watch.holders() } else { Vec::new() }
+    fn on_child_forked(&mut self, pid: Pid) {
+        self.child = Some(pid);
+        self.terminal.on_child_forked(pid);
     }
 
-    /// They change with the members of a quorum, and at the end of a minimum hold.
-    fn report_holders(&mut self) {
-        let holders = self.holders();
-        if holders != self.state.reported {
-            self.watchdog.send(&ToWatchdog::Holders(holders.clone()));
-            self.state.reported = holders;
+    /// Looks after what changes without a notification.
+    fn on_tick(&mut self) {
+        self.refresh_unrelated_children();
+        self.send_holders_if_changed();
+
+        // We may have tried to stop along with the child, and are evidently running. The kernel
+        // ignores signals of job control in an orphaned process group, since no shell would
+        // continue it. No CONT will come then, and the child would stay stopped with the lock held.
+        if self.terminal.end_suspension_by_terminal() {
+            self.forward(SIGCONT);
         }
     }
 
-    fn pass_on(&self, signal: i32) {
+    fn on_signal(&mut self, event: SignalEvent) {
+        match event {
+            // A CONT is meant for the child only if job control has stopped it. Any other would
+            // also continue processes that the user's command has stopped on purpose.
+            SignalEvent::Continued => {
+                if self.terminal.end_any_suspension() {
+                    self.forward(SIGCONT);
+                }
+            }
+            SignalEvent::Forward(signal) => {
+                if JOB_CONTROL.contains(&signal) {
+                    self.terminal.on_job_control_forwarded();
+                }
+                self.forward(signal);
+            }
+        }
+    }
+
+    /// Sends a signal to the child by way of the watchdog, which knows whether the child may run.
+    fn forward(&self, signal: i32) {
         self.watchdog.send(&ToWatchdog::Signal(signal));
     }
 
-    /// Asks CMD to end because another process waits.
-    fn give_way(&mut self) {
-        self.yields = None;
-        self.state.yielded = true;
-        self.pass_on(SIGTERM);
+    /// Asks the child to end because another process waits. The lease is renewed until it has.
+    fn yield_to_waiter(&mut self) {
+        // A future that has completed must not be polled again.
+        self.yield_trigger = None;
+        // If the lease is stopping the child already, that remains the reason.
+        if self.stop_reason.is_none() {
+            self.stop_reason = Some(StopReason::Yield);
+        }
+        self.forward(SIGTERM);
 
-        // A worker starts CMD again with other shards, which is routine. Any other job is cut short.
-        if self.is_shard_worker {
-            self.say("another process waits: asking the command to end");
+        // A worker starts the child again with other shards, which is routine. Any other job is cut
+        // short, and the user must learn that even with `-q`.
+        if self.config.is_shard_worker {
+            self.inform("another process waits: asking the command to end");
         } else {
             self.alert("another process waits: asking the command to end (--yield-after)");
         }
     }
 
-    fn lease_changed(&mut self, status: &LeaseStatus) {
+    /// Passes a renewal, a failed renewal or a loss on to the watchdog, the user and the child.
+    fn on_lease_changed(&mut self, status: &LeaseStatus) {
         let now = Timestamp::now();
-        if !self.state.stopped {
-            self.times = self.policy.times(status, now);
-            if !self.times.first().reached(now) {
-                self.return_terminal();
+
+        // Once the watchdog is ending the child, it ignores new deadlines. If we still moved ours,
+        // the status file would promise the child time that it does not have.
+        if self.stop_reason != Some(StopReason::Lease) {
+            self.deadlines = self.config.policy.deadlines(status, now);
+            // Deadlines in the future end a pause. The child needs its terminal back before it
+            // continues, or its next read would stop it as a background job.
+            if !self.deadlines.first().reached(now) {
+                self.terminal.return_after_pause();
             }
-            self.watchdog.send(&ToWatchdog::Times(self.times));
+            self.watchdog.send(&ToWatchdog::Deadlines(self.deadlines));
         }
-        self.report_holders();
+        self.send_holders_if_changed();
+
         match &status.phase {
-            LeasePhase::AtRisk if !self.state.at_risk => {
-                self.say(&format!("the lease is at risk: {}", trouble(status)));
+            LeasePhase::Held => self.lease_view = LeaseView::Held,
+            LeasePhase::AtRisk => {
+                if self.lease_view != LeaseView::AtRisk {
+                    self.inform(&format!("the lease is at risk: {}", renewal_error(status)));
+                }
+                self.lease_view = LeaseView::AtRisk;
             }
-            LeasePhase::Held | LeasePhase::AtRisk => {}
             LeasePhase::Lost(reason) => {
-                self.state.lease_ended = true;
-                self.report_end(self.cause_of_loss(reason));
+                self.lease_view = LeaseView::Ended;
+                self.report_lease_end(self.cause_of_loss(reason));
             }
-            _ => self.state.lease_ended = true,
+            _ => self.lease_view = LeaseView::Ended,
         }
-        self.state.at_risk = status.phase == LeasePhase::AtRisk;
-        self.write(status);
+        self.update_status_file(status);
     }
 
-    fn paused(&mut self) {
-        self.state.borrows_terminal |= self.take_terminal();
-        let limit = humantime::format_duration(self.policy.max_pause);
-        self.say(&format!(
-            "the lease was not renewed in time: pausing the command for up to {limit}"
+    /// The watchdog has stopped the child until a late renewal succeeds.
+    fn on_paused(&mut self) {
+        self.terminal.borrow_during_pause();
+        let max_pause = humantime::format_duration(self.config.policy.max_pause());
+        self.inform(&format!(
+            "the lease was not renewed in time: pausing the command for up to {max_pause}"
         ));
     }
 
-    fn stopping(&mut self) {
-        self.state.stopped = true;
-        self.times = self.policy.stop_now(self.times, Timestamp::now());
-        let status = self.watch.status();
-        self.write(&status);
-        if !self.state.lease_ended {
-            let cause = match (&status.phase, self.max_hold) {
+    fn on_resumed(&mut self) {
+        // Usually the renewal has done this. But we may have heard of the pause only after it.
+        self.terminal.return_after_pause();
+        self.inform("the lease was renewed: the command continues");
+    }
+
+    /// The watchdog has begun to end the child because of the lease.
+    fn on_stopping(&mut self) {
+        self.stop_reason = Some(StopReason::Lease);
+        self.deadlines = self.config.policy.stop_now(self.deadlines, Timestamp::now());
+        let status = self.lease.status();
+        self.update_status_file(&status);
+
+        // If we have seen the lease end, the user knows the cause. Otherwise we explain it now: the
+        // watchdog acts ahead of the lease's deadline, so the library may never report a loss.
+        if self.lease_view != LeaseView::Ended {
+            let cause = match (&status.phase, self.config.max_hold) {
                 (LeasePhase::Lost(reason), _) => self.cause_of_loss(reason),
-                (_, Some(limit)) if status.ends_at_max_hold => Cause::MaxHold(limit),
-                _ => Cause::Lease(format!("the lease ends ({})", trouble(&status))),
+                (_, Some(max_hold)) if status.ends_at_max_hold => LeaseEndCause::MaxHold(max_hold),
+                _ => LeaseEndCause::Other(format!("the lease ends ({})", renewal_error(&status))),
             };
-            self.report_end(cause);
+            self.report_lease_end(cause);
         }
     }
 
-    fn cause_of_loss(&self, reason: &LossReason) -> Cause {
-        match (reason, self.max_hold) {
-            (LossReason::MaxHold, Some(limit)) => Cause::MaxHold(limit),
-            _ => Cause::Lease(format!(
-                "the lease was lost ({})",
-                format::printable(&redact::redact(&reason.to_string()))
-            )),
-        }
-    }
-
-    /// Tells the user why the lease ends. With `-q`, only the first cause is printed: later ones follow from it.
-    fn report_end(&mut self, cause: Cause) {
-        let why = match &cause {
-            Cause::MaxHold(limit) => {
-                format!("--max-hold {} is over", format::exact_duration(*limit))
+    fn cause_of_loss(&self, reason: &LossReason) -> LeaseEndCause {
+        match (reason, self.config.max_hold) {
+            (LossReason::MaxHold, Some(max_hold)) => LeaseEndCause::MaxHold(max_hold),
+            _ => {
+                // The reason can quote a URL with a secret, or text that another process wrote.
+                let reason = format::printable(&redact::redact(&reason.to_string()));
+                LeaseEndCause::Other(format!("the lease was lost ({reason})"))
             }
-            Cause::Lease(text) => text.clone(),
-        };
-        let action =
-            if self.policy.stops() { "stopping the command" } else { "the command runs on" };
-        let text = format!("{why}: {action}");
+        }
+    }
 
-        match &self.state.cause {
+    /// Tells the user why the lease ends.
+    ///
+    /// We can learn that twice, from the watchdog and from the library. The same cause is not
+    /// repeated, and with `-q` only the first is printed, because a later one follows from it.
+    fn report_lease_end(&mut self, cause: LeaseEndCause) {
+        let action = if self.config.policy.stops_child() {
+            "stopping the command"
+        } else {
+            "the command runs on"
+        };
+        let text = format!("{cause}: {action}");
+
+        match &self.lease_end_cause {
             None => {
                 self.alert(&text);
-                self.state.cause = Some(cause);
+                self.lease_end_cause = Some(cause);
             }
-            Some(first) if *first != cause => self.say(&text),
+            Some(first) if *first != cause => self.inform(&text),
             Some(_) => {}
         }
     }
 
-    fn write(&mut self, status: &LeaseStatus) {
+    fn update_status_file(&mut self, status: &LeaseStatus) {
         if let Some(file) = &mut self.status_file {
-            file.update(status, self.times);
+            file.update(status, self.deadlines);
         }
     }
 
-    /// Stops this process too if the terminal stopped CMD: for ^Z, or because CMD is in the background.
-    fn suspend(&mut self, signal: i32) {
-        let Ok(signal) = Signal::try_from(signal) else { return };
-        let wants_terminal = matches!(signal, Signal::SIGTTIN | Signal::SIGTTOU);
-        if !self.terminal.exists() || !(wants_terminal || signal == Signal::SIGTSTP) {
-            return;
-        }
-        self.state.suspended = true;
-        if wants_terminal && self.terminal.is_ours() {
-            return self.resume();
-        }
-        self.take_terminal();
-        if self.policy.stops() {
-            let left = format::duration(self.times.first().left(Timestamp::now()));
-            self.say(&format!("the lease is not renewed while stopped: it has {left} left"));
-        }
-        terminal::signal_own_group(signal);
-    }
-
-    fn resume(&mut self) {
-        if std::mem::take(&mut self.state.suspended) {
-            self.give_terminal();
-            self.pass_on(SIGCONT);
+    /// Job control has stopped the child: after ^Z, or because it used the terminal from the
+    /// background. The user's shell watches only us, so we may have to stop as well.
+    fn on_child_suspended(&mut self, signal: i32) {
+        match self.terminal.on_child_stopped(signal) {
+            AfterChildStop::Nothing => {}
+            AfterChildStop::ContinueChild => self.forward(SIGCONT),
+            AfterChildStop::StopSupervisor(signal) => {
+                // With `--on-lost warn` there is no deadline to tell of.
+                if self.config.policy.stops_child() {
+                    let left = format::duration(self.deadlines.first().left(Timestamp::now()));
+                    self.inform(&format!(
+                        "the lease is not renewed while stopped: it has {left} left"
+                    ));
+                }
+                terminal::signal_own_group(signal);
+            }
         }
     }
 
-    /// Returns whether CMD had it.
-    fn take_terminal(&self) -> bool {
-        self.state.cmd.is_some_and(|cmd| self.terminal.take_back(cmd))
-    }
+    /// Sums up the run, after the watchdog has reported the end of the child and its descendants.
+    async fn on_child_ended(&mut self, status: ChildStatus) -> ChildEnd {
+        let had_terminal = self.terminal.take_from_child();
 
-    fn give_terminal(&self) {
-        if let Some(cmd) = self.state.cmd.filter(|_| self.terminal.is_ours()) {
-            self.terminal.give(cmd);
-        }
-    }
-
-    fn return_terminal(&mut self) {
-        if std::mem::take(&mut self.state.borrows_terminal) {
-            self.give_terminal();
-        }
-    }
-
-    async fn finish(&mut self, status: ChildStatus) -> Outcome {
-        let had_terminal = self.take_terminal();
+        // Signals that are still queued were meant for the child. If we took them for a request to
+        // us, they would cut short the wait below, or the release.
         self.signals.discard_pending();
-        let SupervisorState { stopped, yielded, .. } = self.state;
-        // CMD may end in the instant after a sleep. Only a renewal shows that it still had the lock.
-        let limit = if stopped { Duration::ZERO } else { self.policy.max_pause };
-        let renewed = async {
-            while is_overdue(&self.watch.status()) {
-                self.watch.changed().await;
+
+        // The child may have ended just after the host woke from a sleep, before the watchdog could
+        // pause it. The lease is then overdue, and only a renewal can show that nobody else had the
+        // lock in between. A child that we stopped counts as failed anyway, so we do not wait then.
+        let timeout = match self.stop_reason {
+            Some(StopReason::Lease) => Duration::ZERO,
+            Some(StopReason::Yield) | None => self.config.policy.max_pause(),
+        };
+        let renewed_or_lost = async {
+            while is_overdue(&self.lease.status()) {
+                self.lease.changed().await;
             }
         };
         tokio::select! {
             biased;
-            _ = clock::timeout(limit, renewed) => {}
+            _ = clock::timeout(timeout, renewed_or_lost) => {}
             _ = self.signals.termination_signal() => {}
         }
-        let cause = self.state.cause.take();
-        Outcome::Ended(Ended { status, stopped, cause, had_terminal, yielded })
-    }
 
-    fn note_strangers(&mut self) {
-        let mut children = procfs::children(getpid().as_raw());
-        children.retain(|child| *child != self.watchdog.pid.as_raw());
-        if self.watchdog.lives() {
-            self.state.strangers = children;
+        ChildEnd {
+            status,
+            stop_reason: self.stop_reason,
+            lease_end_cause: self.lease_end_cause.take(),
+            had_terminal,
         }
     }
 
-    /// Ends the tree, which this process has adopted. Without a watchdog, CMD could outlive the lease.
-    async fn replace_watchdog(&mut self) -> Result<Outcome, CliError> {
-        self.watchdog.end();
-        let Some(cmd) = self.state.cmd else {
+    /// Ends the child and its descendants, which we have adopted from the dead watchdog.
+    ///
+    /// The lease may be healthy, but we cannot carry on: if this process were frozen or killed
+    /// next, nothing would stop the child at the end of the lease.
+    ///
+    /// # Errors
+    /// The watchdog died before it started the child.
+    async fn on_watchdog_died(&mut self) -> Result<Outcome, CliError> {
+        // Its pipe closes before the kernel has passed its children on to us. If we did not wait
+        // for that, we could find the tree empty while it is running.
+        self.watchdog.kill_and_reap();
+
+        let Some(child) = self.child else {
             return Err(CliError::new(exit::INTERNAL, "cannot start CMD: the watchdog is dead"));
         };
-        if !self.policy.stops() {
+        if !self.config.policy.stops_child() {
             self.alert("the watchdog is dead: the command runs on, and the lease expires");
-            return Ok(Outcome::Crashed(Vec::new()));
+            return Ok(Outcome::WatchdogDied { holders_to_free: Vec::new() });
         }
+
         self.alert("the watchdog is dead: stopping the command");
-        let tree = ProcessTree::new(std::mem::take(&mut self.state.strangers));
-        let mut enforcer = Enforcer::new(self.policy, tree, cmd, self.times).inherited();
-        let is_over = enforcer.end_after_crash().await;
-        Ok(Outcome::Crashed(if is_over { self.holders() } else { Vec::new() }))
+        let tree = ProcessTree::new(std::mem::take(&mut self.unrelated_children));
+        let mut enforcer =
+            Enforcer::after_watchdog_died(self.config.policy, tree, child, self.deadlines);
+        let work_is_over = enforcer.end_after_crash().await;
+
+        // If some work may have survived, the next holder has to wait for the lease (hazard H42).
+        let holders_to_free = if work_is_over { self.holders_to_free() } else { Vec::new() };
+        Ok(Outcome::WatchdogDied { holders_to_free })
     }
 
-    fn say(&self, text: &str) {
-        if !self.quiet {
+    /// Notes which of our children must be spared if we have to end the child's processes.
+    fn refresh_unrelated_children(&mut self) {
+        let mut children = procfs::children(getpid().as_raw());
+        children.retain(|child| *child != self.watchdog.pid().as_raw());
+
+        // We check this after making the list. If the watchdog has died, the list may contain the
+        // child and its descendants, and we would spare the very processes that we must end.
+        if self.watchdog.is_alive() {
+            self.unrelated_children = children;
+        }
+    }
+
+    /// The entries and sessions that may be removed from the store after a crash.
+    ///
+    /// There are none during `--min-hold`, which promises that the lock stays taken for that long,
+    /// however early the child ends.
+    fn holders_to_free(&self) -> Vec<HolderId> {
+        if self.config.min_hold_end.reached(Timestamp::now()) {
+            self.lease.holders()
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// The list changes with the members of a quorum, and at the end of `--min-hold`.
+    fn send_holders_if_changed(&mut self) {
+        let holders = self.holders_to_free();
+        if holders != self.holders_at_watchdog {
+            self.watchdog.send(&ToWatchdog::Holders(holders.clone()));
+            self.holders_at_watchdog = holders;
+        }
+    }
+
+    /// Prints a line, except with `-q`.
+    fn inform(&self, text: &str) {
+        if !self.config.quiet {
             self.alert(text);
         }
     }
 
-    /// Prints a line even with `-q`. cron mails output and ignores exit codes, so a job that was stopped in silence
-    /// would look like a success.
+    /// Prints a line even with `-q`. cron mails output and ignores exit codes, so a job that was
+    /// stopped in silence would look like a success.
     fn alert(&self, text: &str) {
-        format::print_status(&format!("{}: {text}", self.name));
+        format::print_status(&format!("{}: {text}", self.config.name));
     }
 }
 
+/// Whether the lease is past its deadline, but could still be saved by a late renewal.
 fn is_overdue(status: &LeaseStatus) -> bool {
     status.renews_late
         && Timestamp::at(status.boot_deadline, status.wall_deadline).reached(Timestamp::now())
 }
 
-fn trouble(status: &LeaseStatus) -> String {
-    let usual = "the store has not confirmed a renewal in time";
-    redact::redact(status.last_error.as_deref().unwrap_or(usual))
+/// Why the lease has not been renewed, in words for the user.
+fn renewal_error(status: &LeaseStatus) -> String {
+    let no_answer = "the store has not confirmed a renewal in time";
+    redact::redact(status.last_error.as_deref().unwrap_or(no_answer))
 }

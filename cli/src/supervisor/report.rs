@@ -1,65 +1,126 @@
-//! The object that `run --json` and `elect --json` print at the end.
+//! The summary of a `run` or `elect`, which `--json` prints at the end.
+//!
+//! It goes to stderr, because stdout belongs to the child. Scripts depend on its keys and on the
+//! names of the outcomes, which `leaselock run --help` lists.
 
 use std::time::Duration;
 
-use nix::libc::SIGINT;
+use leaselock::FencingToken;
+use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::output::exit;
+use crate::acquire::guard::Tokens;
 use crate::output::stderr;
-use crate::sys::terminal::{CtrlC, Terminal};
 
-#[derive(Debug)]
-pub(crate) struct Report {
-    pub(crate) outcome: &'static str,
-    pub(crate) token: Option<u64>,
-    /// The tokens of several locks by their names.
-    pub(crate) tokens: Option<Value>,
-    pub(crate) waited: Duration,
-    pub(crate) held: Duration,
-    /// A typed ^C that ended the command. It is not printed.
-    pub(crate) ctrl_c: Option<CtrlC>,
+/// How a job ended. An exit code cannot always tell, since the child may exit with any code.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum RunOutcome {
+    /// An error that has no outcome of its own, such as a store that cannot be reached.
+    #[default]
+    Failed,
+    /// The child ran under the lock until it ended, with whatever exit code.
+    Completed,
+    /// The lock was taken, and we were told not to wait.
+    Busy,
+    /// The lock was still taken when `--wait` was over.
+    TimedOut,
+    /// The lock was taken, and `--skip-if-busy` makes that a success.
+    Skipped,
+    /// An earlier run of `--once` has succeeded.
+    AlreadyDone,
+    /// A signal ended the wait for the lock.
+    Interrupted,
+    /// We had the lock, but could not start the child.
+    NotStarted,
+    /// The child was stopped because of the lease, or the watchdog died.
+    Lost,
+    /// The child ended by itself, but the lease had been lost by then.
+    Overrun,
+    /// The child of `--once` succeeded, but we do not know whether the store has recorded that.
+    Unrecorded,
 }
 
-impl Default for Report {
-    fn default() -> Self {
-        let none = Duration::ZERO;
-        Self {
-            outcome: "failed",
-            token: None,
-            tokens: None,
-            waited: none,
-            held: none,
-            ctrl_c: None,
-        }
-    }
+/// In an election, the outcome and the tokens are the latest ones, and the times are sums.
+#[derive(Debug, Default)]
+pub(crate) struct Report {
+    outcome: RunOutcome,
+    /// The fencing token, if one lock was acquired.
+    token: Option<u64>,
+    /// The tokens by name, if several were.
+    tokens: Option<Value>,
+    waited: Duration,
+    held: Duration,
 }
 
 impl Report {
-    /// Notes that a signal ended the wait. Returns the exit code.
-    pub(crate) fn interrupted(&mut self, signal: i32) -> u8 {
-        if signal == SIGINT && Terminal::find().is_ours() {
-            self.ctrl_c = Some(CtrlC::ToJob);
-        }
-        self.outcome = "interrupted";
-        exit::of_signal(signal)
+    pub(crate) fn outcome(&self) -> RunOutcome {
+        self.outcome
     }
 
-    pub(crate) fn print(&self, code: u8) {
+    pub(crate) fn set_outcome(&mut self, outcome: RunOutcome) {
+        self.outcome = outcome;
+    }
+
+    pub(crate) fn set_tokens(&mut self, tokens: &Tokens) {
+        self.token = tokens.one().map(FencingToken::get);
+        self.tokens = tokens.to_json();
+    }
+
+    pub(crate) fn add_wait(&mut self, time: Duration) {
+        self.waited += time;
+    }
+
+    pub(crate) fn add_hold(&mut self, time: Duration) {
+        self.held += time;
+    }
+
+    pub(crate) fn print(&self, exit_code: u8) {
+        stderr::write(format!("{}\n", self.to_json(exit_code)));
+    }
+
+    fn to_json(&self, exit_code: u8) -> Value {
         let mut object = json!({
             "outcome": self.outcome,
             "token": self.token,
-            "exit_code": code,
+            "exit_code": exit_code,
             "waited_ms": millis(self.waited),
             "held_ms": millis(self.held),
         });
         if let Some(tokens) = &self.tokens {
             object["tokens"] = tokens.clone();
         }
-        stderr::write(format!("{object}\n"));
+        object
     }
 }
 
 fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn report_is_a_failure_until_something_else_is_known() {
+        assert_eq!(Report::default().to_json(69)["outcome"], "failed");
+    }
+
+    #[test]
+    fn waits_are_added_up() {
+        let mut report = Report::default();
+        report.add_wait(Duration::from_millis(200));
+        report.add_wait(Duration::from_secs(1));
+        report.set_outcome(RunOutcome::TimedOut);
+
+        let expected = json!({
+            "outcome": "timed_out",
+            "token": null,
+            "exit_code": 75,
+            "waited_ms": 1200,
+            "held_ms": 0,
+        });
+        assert_eq!(report.to_json(75), expected);
+    }
 }

@@ -1,5 +1,8 @@
-//! `LEASELOCK_STATUS_FILE`: the state of the lease, for CMD. A deadline in the environment would be out of date
-//! after the first renewal.
+//! `LEASELOCK_STATUS_FILE`: a JSON file in which the child can read the state of its lease.
+//!
+//! A deadline in the environment would be out of date after the first renewal, so the supervisor
+//! replaces this file whenever the lease changes. A stale file would mislead the child, for example
+//! by saying `held` after a loss. We therefore delete the file as soon as we cannot update it.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -19,164 +22,227 @@ use crate::output::format;
 use crate::sys::owned_file;
 use crate::watchdog::deadlines::SignalDeadlines;
 
-/// How long the deletion of the file may delay the release.
-const AT_EXIT: Duration = Duration::from_secs(2);
+/// How long the deletion of the file may delay the release of the lock.
+const DELETION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A new directory for the file, so that nobody can put a file or a link in its place, even below a shared
-/// /tmp.
+/// A new, private directory for the file. In a shared `/tmp`, another user could otherwise put a
+/// file or a link in its place.
 #[derive(Clone, Debug)]
 pub(crate) struct StatusDirectory {
-    /// The first one that can be created is used.
+    /// We use the first of these that can be created.
     candidates: Vec<PathBuf>,
 }
 
 impl StatusDirectory {
-    /// Chooses a unique name, but creates nothing yet.
+    /// Chooses a unique name, but creates nothing yet. Call it before the fork, so that the
+    /// watchdog knows what to delete if the supervisor dies.
     pub(crate) fn choose() -> Self {
-        let own = ["XDG_RUNTIME_DIR", "TMPDIR"].into_iter().filter_map(std::env::var_os);
-        let own = own.map(PathBuf::from);
         let name = format!("leaselock-{}-{:x}", getpid(), Timestamp::now().boot.as_nanos());
-        let parents = own.chain([PathBuf::from("/tmp")]);
-        // The watchdog, and a CMD that changes its directory, would resolve a relative path differently.
-        let parents = parents.filter(|path| path.is_absolute());
+        let configured = ["XDG_RUNTIME_DIR", "TMPDIR"].into_iter().filter_map(std::env::var_os);
+        let parents = configured.map(PathBuf::from).chain([PathBuf::from("/tmp")]);
+
+        // A child that changes its working directory would not find a relative path.
+        let parents = parents.filter(|parent| parent.is_absolute());
         Self { candidates: parents.map(|parent| parent.join(&name)).collect() }
     }
 
+    /// Deletes the file and its directory. We try every candidate, because the watchdog does not
+    /// know which one the supervisor has used.
     pub(crate) fn remove(&self) {
         for directory in &self.candidates {
-            // Errors mean that a path does not exist.
-            let _ = fs::remove_file(file(directory));
-            let _ = fs::remove_file(draft(&file(directory)));
+            // Most of these paths do not exist, so errors are expected.
+            let file = file_in(directory);
+            let _ = fs::remove_file(&file);
+            let _ = fs::remove_file(temporary_path(&file));
             let _ = fs::remove_dir(directory);
         }
     }
 }
 
-fn file(directory: &Path) -> PathBuf {
-    directory.join("status.json")
-}
-
-fn draft(file: &Path) -> PathBuf {
-    file.with_extension("json.new")
-}
-
-/// Dropping it deletes the file.
+/// The file during one run of the child. Dropping this deletes it.
 #[derive(Debug)]
-pub(crate) struct StatusFile {
+pub(super) struct StatusFile {
     directory: StatusDirectory,
     path: PathBuf,
-    name: String,
+    lock_name: String,
     tokens: Tokens,
-    /// A short run needs none.
-    writer: Option<Writer>,
+    /// Started by the first update, so that a short run does not pay for a thread.
+    writer: Option<WriterThread>,
 }
 
-/// The channels to the thread for updates, and from it at its end.
-type Writer = (Sender<Value>, Receiver<()>);
-
 impl StatusFile {
-    /// `times` say when CMD gets TERM and KILL without another renewal.
-    pub(crate) fn create(
+    /// Writes the first version on this thread, since it must exist before the child starts.
+    ///
+    /// # Errors
+    /// None of the candidate directories can be used. The error says why for each.
+    pub(super) fn create(
         directory: &StatusDirectory,
-        name: &str,
+        lock_name: &str,
         tokens: &Tokens,
         status: &LeaseStatus,
-        times: SignalDeadlines,
+        deadlines: SignalDeadlines,
     ) -> io::Result<Self> {
-        let create_in = |path: &Path| -> io::Result<Self> {
-            // Fails if the path exists, even as a link.
-            DirBuilder::new().mode(0o700).create(path)?;
+        let create_in = |candidate: &Path| -> io::Result<Self> {
+            // This fails if the path exists, even as a link, so the directory is certainly ours.
+            DirBuilder::new().mode(0o700).create(candidate)?;
+
+            // If the write fails, dropping `file` removes the directory again.
             let file = Self {
                 directory: directory.clone(),
-                path: file(path),
-                name: name.to_owned(),
+                path: file_in(candidate),
+                lock_name: lock_name.to_owned(),
                 tokens: tokens.clone(),
                 writer: None,
             };
-            write(&file.path, &file.text(status, times))?;
+            write(&file.path, &file.contents(status, deadlines))?;
             Ok(file)
         };
+
         let mut errors = Vec::new();
-        for path in &directory.candidates {
-            match create_in(path) {
+        for candidate in &directory.candidates {
+            match create_in(candidate) {
                 Ok(file) => return Ok(file),
-                Err(error) => errors.push(format!("{}: {error}", path.display())),
+                Err(error) => errors.push(format!("{}: {error}", candidate.display())),
             }
         }
         Err(io::Error::other(errors.join("; ")))
     }
 
-    pub(crate) fn path(&self) -> &Path {
+    pub(super) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// A thread writes the file: a file system that hangs must delay neither signals nor the release.
-    pub(crate) fn update(&mut self, status: &LeaseStatus, times: SignalDeadlines) {
-        let text = self.text(status, times);
-        self.writer = self.writer.take().or_else(|| start_writer(&self.directory, &self.path).ok());
+    /// Replaces the file, on another thread if possible. A file system that hangs would otherwise
+    /// block the supervisor's event loop, and with it new deadlines, signals and the release.
+    pub(super) fn update(&mut self, status: &LeaseStatus, deadlines: SignalDeadlines) {
+        let contents = self.contents(status, deadlines);
+        if self.writer.is_none() {
+            self.writer = WriterThread::start(&self.directory, &self.path).ok();
+        }
+
         match &self.writer {
-            // After a failure, the file is gone.
-            Some((texts, _)) => drop(texts.send(text)),
-            // CMD may have used up the user's limit of processes.
-            None => write(&self.path, &text).unwrap_or_else(|_| self.directory.remove()),
+            Some(writer) => writer.send(contents),
+            // We got no thread, perhaps because the child has used up the user's limit of
+            // processes. A write that may block is better than a stale file.
+            None => {
+                if write(&self.path, &contents).is_err() {
+                    self.directory.remove();
+                }
+            }
         }
     }
 
-    fn text(&self, status: &LeaseStatus, times: SignalDeadlines) -> Value {
-        let mut text = json!({
-            "name": self.name,
+    fn contents(&self, status: &LeaseStatus, deadlines: SignalDeadlines) -> Value {
+        let rfc3339 = |time| humantime::format_rfc3339_millis(time).to_string();
+        let mut contents = json!({
+            "name": self.lock_name,
             "token": self.tokens.one().map(FencingToken::get),
             "holder": self.tokens.holder,
-            "state": state(&status.phase),
-            "deadline": humantime::format_rfc3339_millis(status.wall_deadline).to_string(),
-            "wanted_since": status.wanted_since.map(|at| {
-                humantime::format_rfc3339_millis(at).to_string()
-            }),
+            "state": state_name(&status.phase),
+            "deadline": rfc3339(status.wall_deadline),
+            "wanted_since": status.wanted_since.map(rfc3339),
             "boot_deadline": status.boot_deadline.as_secs_f64(),
-            "boot_term_at": boot_seconds(times.term),
-            "boot_kill_at": boot_seconds(times.kill),
+            "boot_term_at": boot_seconds(deadlines.term),
+            "boot_kill_at": boot_seconds(deadlines.kill),
         });
         if let Some(tokens) = self.tokens.to_json() {
-            text["tokens"] = tokens;
+            contents["tokens"] = tokens;
         }
-        text
+        contents
     }
 }
 
 impl Drop for StatusFile {
     fn drop(&mut self) {
-        let Some((texts, ended)) = self.writer.take() else { return self.directory.remove() };
-        drop(texts);
-        let _ = ended.recv_timeout(AT_EXIT);
+        match self.writer.take() {
+            // The thread may be in the middle of a write, so the deletion is left to it.
+            Some(writer) => writer.finish(),
+            None => self.directory.remove(),
+        }
     }
 }
 
-/// The thread deletes the file after the last text, or after a failure: the file would be out of date.
-fn start_writer(directory: &StatusDirectory, path: &Path) -> io::Result<Writer> {
-    let ((sender, texts), (running, ended)) = (channel(), channel());
-    let (directory, path) = (directory.clone(), path.to_owned());
-    thread::Builder::new().spawn(move || {
-        if let Err(error) = texts.into_iter().try_for_each(|text| write(&path, &text)) {
-            format::print_status(&format!("cannot update the status file: {error}"));
-        }
-        directory.remove();
-        drop(running);
-    })?;
-    Ok((sender, ended))
+/// A thread that writes each update, and deletes the file after the last one or after a failure.
+#[derive(Debug)]
+struct WriterThread {
+    updates: Sender<Value>,
+    /// Disconnects when the thread is done. Unlike a join, this can be awaited with a timeout.
+    done: Receiver<()>,
 }
 
-fn write(path: &Path, text: &Value) -> io::Result<()> {
-    owned_file::replace(path, &draft(path), text)
+impl WriterThread {
+    fn start(directory: &StatusDirectory, path: &Path) -> io::Result<Self> {
+        let (updates, queued_updates) = channel();
+        let (running, done) = channel();
+        let directory = directory.clone();
+        let path = path.to_owned();
+
+        thread::Builder::new().spawn(move || {
+            let written = queued_updates.into_iter().try_for_each(|update| write(&path, &update));
+            if let Err(error) = written {
+                format::print_status(&format!("cannot update the status file: {error}"));
+            }
+            directory.remove();
+            drop(running);
+        })?;
+        Ok(Self { updates, done })
+    }
+
+    fn send(&self, contents: Value) {
+        // An error means that a write has failed. The thread reports that and deletes the file.
+        let _ = self.updates.send(contents);
+    }
+
+    /// Waits until the file is deleted, unless the file system hangs.
+    fn finish(self) {
+        drop(self.updates);
+        let _ = self.done.recv_timeout(DELETION_TIMEOUT);
+    }
 }
 
-fn boot_seconds(moment: Timestamp) -> Option<f64> {
-    (moment != Timestamp::NEVER).then_some(moment.boot.as_secs_f64())
+fn file_in(directory: &Path) -> PathBuf {
+    directory.join("status.json")
 }
 
-fn state(phase: &LeasePhase) -> &'static str {
+fn temporary_path(file: &Path) -> PathBuf {
+    file.with_extension("json.new")
+}
+
+/// Replaces the file atomically, so that the child never reads half of it.
+fn write(path: &Path, contents: &Value) -> io::Result<()> {
+    owned_file::replace(path, &temporary_path(path), contents)
+}
+
+/// A signal that is never sent appears as `null`.
+fn boot_seconds(time: Timestamp) -> Option<f64> {
+    (time != Timestamp::NEVER).then_some(time.boot.as_secs_f64())
+}
+
+fn state_name(phase: &LeasePhase) -> &'static str {
     match phase {
         LeasePhase::Held => "held",
         LeasePhase::AtRisk => "at_risk",
         _ => "lost",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writer_deletes_the_directory_after_its_last_update() {
+        let parent = tempfile::tempdir().unwrap();
+        let used = parent.path().join("used");
+        fs::create_dir(&used).unwrap();
+        let directory =
+            StatusDirectory { candidates: vec![parent.path().join("unused"), used.clone()] };
+        let writer = WriterThread::start(&directory, &file_in(&used)).unwrap();
+
+        writer.send(json!({ "state": "held" }));
+        drop(writer.updates);
+        writer.done.recv().unwrap_err();
+
+        assert!(!used.exists());
     }
 }

@@ -1,4 +1,8 @@
-//! Files that other users cannot tamper with.
+//! Reads and writes files that other users of the host must not be able to tamper with.
+//!
+//! A configuration file chooses the store, and a handle file says which lock to release there.
+//! Whoever can write such a file can make us lock in the wrong place, so we check its owner and its
+//! mode before we believe it.
 
 use std::fmt::Display;
 use std::fs::{self, File, Metadata};
@@ -9,66 +13,117 @@ use std::path::Path;
 use nix::fcntl::OFlag;
 use nix::unistd::Uid;
 
+/// The bit of a mode that lets every user write. We allow the group to write, because it is often
+/// the user's own, or shares a project.
+const WRITABLE_BY_OTHERS: u32 = 0o002;
+
 #[derive(Debug)]
 pub(crate) enum OpenError {
+    /// There certainly is no such file.
     Absent,
+    /// There may be one, so the caller must not carry on as if there were none.
     Unreadable(io::Error),
-    /// Another user may have written the file; the text says how.
+    /// Another user may have written the file. The text says how.
     Untrusted(String),
 }
 
-/// The group may write: it is often the user's own, or shares a project.
-const WRITABLE_BY_OTHERS: u32 = 0o002;
-
-/// Opens a file that only `owners` and its group can have written.
+/// Opens a regular file for reading, if only `owners` and its group can have written it.
 pub(crate) fn open(path: &Path, owners: &[Uid]) -> Result<File, OpenError> {
-    let link = match fs::symlink_metadata(path) {
+    let entry = match fs::symlink_metadata(path) {
+        Ok(entry) => entry,
         Err(error) if proves_absence(&error) => return Err(OpenError::Absent),
-        found => found.map_err(OpenError::Unreadable)?,
+        Err(error) => return Err(OpenError::Unreadable(error)),
     };
-    // The owner of a link chooses the file.
-    if link.is_symlink() {
-        check(&link, owners, 0)?;
+    // Whoever owns a link chooses which file we read, and could choose another one of ours. The
+    // mode of a link means nothing.
+    if entry.is_symlink() {
+        check_owner(&entry, owners)?;
     }
-    // By now the file may be a pipe, which would block.
-    let nonblocking = OFlag::O_NONBLOCK.bits();
+
+    // The path may lead to a named pipe, and opening that would block until it has a writer.
     let file = File::options()
         .read(true)
-        .custom_flags(nonblocking)
+        .custom_flags(OFlag::O_NONBLOCK.bits())
         .open(path)
         .map_err(OpenError::Unreadable)?;
-    // Of the open file: by now the path may lead to another one.
+
+    // We check the open file and not the path, which someone could redirect after the check.
     let metadata = file.metadata().map_err(OpenError::Unreadable)?;
-    check(&metadata, owners, WRITABLE_BY_OTHERS)?;
+    check_owner(&metadata, owners)?;
+    if metadata.mode() & WRITABLE_BY_OTHERS != 0 {
+        return Err(OpenError::Untrusted("every user can write to it".to_owned()));
+    }
     if !metadata.is_file() {
         return Err(OpenError::Unreadable(io::Error::other("it is not a file")));
     }
     Ok(file)
 }
 
-/// Whether the error proves that there is no file. `ENOTDIR` does: services often have HOME=/dev/null.
+/// Whether the error proves that there is no file. `ENOTDIR` does, and it is common, because
+/// services often have `HOME=/dev/null`.
 fn proves_absence(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }
 
-fn check(metadata: &Metadata, owners: &[Uid], forbidden: u32) -> Result<(), OpenError> {
-    if !owners.contains(&Uid::from_raw(metadata.uid())) {
-        let fault = format!("it belongs to another user (uid {})", metadata.uid());
-        return Err(OpenError::Untrusted(fault));
-    }
-    match metadata.mode() & forbidden {
-        0 => Ok(()),
-        _ => Err(OpenError::Untrusted("every user can write to it".to_owned())),
+fn check_owner(metadata: &Metadata, owners: &[Uid]) -> Result<(), OpenError> {
+    let uid = metadata.uid();
+    if owners.contains(&Uid::from_raw(uid)) {
+        Ok(())
+    } else {
+        Err(OpenError::Untrusted(format!("it belongs to another user (uid {uid})")))
     }
 }
 
-/// Replaces a file atomically: a reader sees the old text or the new one. Only its owner can read it. `draft`
-/// is a path in the same directory.
-pub(crate) fn replace(path: &Path, draft: &Path, text: impl Display) -> io::Result<()> {
-    // An interrupted call may have left a draft.
-    let _ = fs::remove_file(draft);
-    // `create_new` refuses links too.
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(draft)?;
+/// Replaces a file by `text` and a newline, so that only its owner can read it.
+///
+/// We write to `temporary` and rename that, so a reader sees either the old text or the new one.
+/// `temporary` must be in the same directory, because a rename cannot cross file systems.
+pub(crate) fn replace(path: &Path, temporary: &Path, text: impl Display) -> io::Result<()> {
+    // An interrupted call may have left it behind, and every later call would then fail.
+    let _ = fs::remove_file(temporary);
+
+    // `create_new` also refuses a link, through which we would overwrite some other file.
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(temporary)?;
     file.write_all(format!("{text}\n").as_bytes())?;
-    fs::rename(draft, path)
+    fs::rename(temporary, path)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use nix::unistd::geteuid;
+
+    use super::*;
+
+    #[test]
+    fn replaced_file_is_private_and_trusted() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("file");
+        let temporary = directory.path().join("file.new");
+        fs::write(&temporary, "left by a crash").unwrap();
+
+        replace(&path, &temporary, "text").unwrap();
+
+        let file = open(&path, &[geteuid()]).unwrap();
+        assert_eq!(file.metadata().unwrap().mode() & 0o077, 0);
+        assert_eq!(io::read_to_string(file).unwrap(), "text\n");
+    }
+
+    #[test]
+    fn file_that_others_may_have_written_is_untrusted() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let someone_else = Uid::from_raw(geteuid().as_raw() + 1);
+        assert!(matches!(open(file.path(), &[someone_else]), Err(OpenError::Untrusted(_))));
+
+        fs::set_permissions(file.path(), fs::Permissions::from_mode(0o666)).unwrap();
+        assert!(matches!(open(file.path(), &[geteuid()]), Err(OpenError::Untrusted(_))));
+    }
+
+    #[test]
+    fn file_below_dev_null_is_absent() {
+        let opened = open(Path::new("/dev/null/leaselock.toml"), &[geteuid()]);
+
+        assert!(matches!(opened, Err(OpenError::Absent)));
+    }
 }

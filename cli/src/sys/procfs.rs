@@ -1,4 +1,9 @@
-//! Processes as `/proc` shows them.
+//! What Linux's `/proc` says about processes.
+//!
+//! Everything here can be out of date by the time it is returned, because processes fork and end
+//! at any moment, and the kernel reuses their pids. `/proc` may also be missing, as on macOS, or
+//! hide the processes of other users. So nothing here fails: what cannot be read is `None`, false
+//! or empty.
 
 use std::ffi::CStr;
 use std::fs;
@@ -9,157 +14,238 @@ use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getpid};
 
-/// The process name of watchdogs. It does not contain `leaselock`: `pkill leaselock` must not end both.
-pub(crate) const WATCHDOG: &CStr = c"lease-watchdog";
+/// The process name of watchdogs. It does not contain `leaselock`, because `pkill leaselock` would
+/// then end both the supervisor and the watchdog, and nobody would be left to stop the child.
+pub(crate) const WATCHDOG_NAME: &CStr = c"lease-watchdog";
 
-/// A process at one moment.
+/// The start time that stands for "cannot be read".
+const UNKNOWN_START: u64 = 0;
+
+/// Fields of `/proc/PID/stat`, by their numbers in proc_pid_stat(5).
+mod field {
+    pub(super) const STATE: usize = 3;
+    pub(super) const PARENT: usize = 4;
+    pub(super) const THREADS: usize = 20;
+    pub(super) const START_TIME: usize = 22;
+    #[cfg(target_os = "linux")]
+    pub(super) const ARGUMENTS_START: usize = 48;
+    #[cfg(target_os = "linux")]
+    pub(super) const ARGUMENTS_END: usize = 49;
+}
+
+/// Tells a process from a later one with the same pid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ProcessIdentity {
+    pid: i32,
+    start_time: u64,
+}
+
+/// A snapshot of one process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ProcessInfo {
     pub(crate) pid: i32,
+    /// Chosen by the process itself, so it may contain any character.
     pub(crate) name: String,
     pub(crate) parent: i32,
-    /// In ticks since boot. Processes with the same number differ in it.
-    pub(crate) started: u64,
-    /// The process is no zombie.
-    pub(crate) lives: bool,
+    /// In clock ticks since boot.
+    start_time: u64,
+    /// False for a zombie, which has ended and only waits to be reaped.
+    pub(crate) is_alive: bool,
+    /// Whether a signal has stopped it.
     pub(crate) is_stopped: bool,
 }
 
 impl ProcessInfo {
+    /// Returns `None` if the process is gone or hidden.
     pub(crate) fn read(pid: i32) -> Option<Self> {
         Self::parse(&read(&format!("/proc/{pid}/stat"))?)
     }
 
-    /// A process that `/proc` hides (`hidepid`).
+    /// A stand-in for a process that exists, but that `/proc` hides (`hidepid`). It counts as
+    /// running, which is the cautious assumption.
     pub(crate) fn hidden(pid: i32) -> Self {
         Self {
             pid,
             name: format!("process {pid}"),
             parent: 0,
-            started: 0,
-            lives: true,
+            start_time: UNKNOWN_START,
+            is_alive: true,
             is_stopped: false,
         }
     }
 
-    pub(crate) fn is_watchdog(&self) -> bool {
-        self.name.as_bytes() == WATCHDOG.to_bytes()
-    }
-
-    pub(crate) fn is_hidden(&self) -> bool {
-        self.started == 0
-    }
-
-    /// Parses a line of /proc/N/stat. The name, in parentheses, may contain any character.
     fn parse(line: &str) -> Option<Self> {
-        let (start, fields) = line.rsplit_once(") ")?;
-        let (pid, name) = start.split_once(" (")?;
-        let fields: Vec<_> = fields.split_ascii_whitespace().collect();
-        let threads: u32 = fields.get(17)?.parse().ok()?;
+        let line = StatLine::split(line)?;
+        let state = line.field(field::STATE)?;
+        let threads: u32 = line.field(field::THREADS)?.parse().ok()?;
         Some(Self {
-            pid: pid.parse().ok()?,
-            name: name.to_owned(),
-            parent: fields.get(1)?.parse().ok()?,
-            started: fields.get(19)?.parse().ok()?,
-            // The first thread may end before the others.
-            lives: !matches!(*fields.first()?, "Z" | "X") || threads > 1,
-            is_stopped: *fields.first()? == "T",
+            pid: line.pid.parse().ok()?,
+            name: line.name.to_owned(),
+            parent: line.field(field::PARENT)?.parse().ok()?,
+            start_time: line.field(field::START_TIME)?.parse().ok()?,
+            // The state is that of the first thread. It can be a zombie while the others work on.
+            is_alive: !matches!(state, "Z" | "X") || threads > 1,
+            is_stopped: state == "T",
         })
     }
 
-    pub(crate) fn identity(&self) -> (i32, u64) {
-        (self.pid, self.started)
+    pub(crate) fn identity(&self) -> ProcessIdentity {
+        ProcessIdentity { pid: self.pid, start_time: self.start_time }
     }
 
-    /// Signals this process, but never a later one with the same number.
-    pub(crate) fn signal(&self, signal: Signal) -> nix::Result<()> {
-        let exists = || Self::read(self.pid).map_or(0, |now| now.started) == self.started;
-        #[cfg(target_os = "linux")]
-        {
-            use rustix::process::{self as system, PidfdFlags};
-            // Opened before the check: this process may be frozen between the check and the signal.
-            let handle = system::Pid::from_raw(self.pid)
-                .and_then(|pid| system::pidfd_open(pid, PidfdFlags::empty()).ok());
-            let named = system::Signal::from_named_raw(signal as i32);
-            if let (Some(handle), Some(signal)) = (handle, named) {
-                let sent = match exists() {
-                    true => system::pidfd_send_signal(handle, signal),
-                    false => Ok(()),
-                };
-                return sent.map_err(|error| Errno::from_raw(error.raw_os_error()));
-            }
-        }
-        // Another system, an old kernel, or too many open files.
-        if exists() { kill(Pid::from_raw(self.pid), signal) } else { Ok(()) }
+    pub(crate) fn is_watchdog(&self) -> bool {
+        self.name.as_bytes() == WATCHDOG_NAME.to_bytes()
     }
 
+    pub(crate) fn is_hidden(&self) -> bool {
+        self.start_time == UNKNOWN_START
+    }
+
+    /// Whether we lack the permission to signal it. For root, this is normally false.
     pub(crate) fn belongs_to_another_user(&self) -> bool {
         kill(Pid::from_raw(self.pid), None) == Err(Errno::EPERM)
     }
+
+    /// Signals this process, unless its pid has gone to another one since the snapshot.
+    pub(crate) fn signal(&self, signal: Signal) -> nix::Result<()> {
+        #[cfg(target_os = "linux")]
+        if let Some(result) = self.signal_by_pidfd(signal) {
+            return result;
+        }
+
+        // Without a pidfd, the pid could be reused between the check and the signal. That is the
+        // best we can do on another system, on an old kernel, or with too many open files.
+        if self.still_has_its_pid() { kill(Pid::from_raw(self.pid), signal) } else { Ok(()) }
+    }
+
+    /// Returns `None` if no pidfd can be used.
+    #[cfg(target_os = "linux")]
+    fn signal_by_pidfd(&self, signal: Signal) -> Option<nix::Result<()>> {
+        use rustix::process::{self as system, PidfdFlags};
+
+        // A pidfd always refers to the same process. We open it before the check, so the signal
+        // reaches the process that we checked, even if we are frozen for a long time in between.
+        let pid = system::Pid::from_raw(self.pid)?;
+        let pidfd = system::pidfd_open(pid, PidfdFlags::empty()).ok()?;
+        let signal = system::Signal::from_named_raw(signal as i32)?;
+        if !self.still_has_its_pid() {
+            return Some(Ok(()));
+        }
+
+        let sent = system::pidfd_send_signal(pidfd, signal);
+        Some(sent.map_err(|error| Errno::from_raw(error.raw_os_error())))
+    }
+
+    /// A hidden process passes this check for as long as its pid cannot be read.
+    fn still_has_its_pid(&self) -> bool {
+        let start_time = Self::read(self.pid).map_or(UNKNOWN_START, |current| current.start_time);
+        start_time == self.start_time
+    }
 }
 
-/// Whether `/proc` shows the process numbers of this namespace. A new namespace may still have the old `/proc`,
-/// whose numbers belong to other processes.
+/// A line of `/proc/PID/stat`, such as `80 (sh) S 1 …`.
+struct StatLine<'a> {
+    pid: &'a str,
+    name: &'a str,
+    /// The fields from [`field::STATE`] on.
+    rest: Vec<&'a str>,
+}
+
+impl<'a> StatLine<'a> {
+    fn split(line: &'a str) -> Option<Self> {
+        // The name may contain spaces and parentheses itself, so it ends at the last parenthesis.
+        let (pid_and_name, rest) = line.rsplit_once(") ")?;
+        let (pid, name) = pid_and_name.split_once(" (")?;
+        Some(Self { pid, name, rest: rest.split_ascii_whitespace().collect() })
+    }
+
+    fn field(&self, number: usize) -> Option<&'a str> {
+        self.rest.get(number - field::STATE).copied()
+    }
+}
+
+/// Whether `/proc` shows the pids of our own namespace.
+///
+/// A new pid namespace keeps the outer `/proc` until someone mounts another. The pids in it mean
+/// other processes to us, so we must not signal them.
 pub(crate) fn is_proc_of_this_namespace() -> bool {
-    let own = getpid().to_string();
+    let own_pid = getpid().to_string();
     let Some(status) = read("/proc/self/status") else { return false };
-    let numbers = |name| {
-        let line = status.lines().find_map(|line| line.strip_prefix(name))?;
+    let pids_in = |key| {
+        let line = status.lines().find_map(|line| line.strip_prefix(key))?;
         Some(line.split_ascii_whitespace().collect::<Vec<_>>())
     };
-    // One number for each namespace from that of `/proc` to this one. Old kernels lack this line.
-    numbers("Pid:") == Some(vec![&own]) && numbers("NSpid:").is_none_or(|all| all.len() == 1)
+
+    // We could have the same pid in both namespaces by chance. `NSpid` settles that, since it lists
+    // one pid for each namespace from that of `/proc` down to ours, but old kernels lack it.
+    pids_in("Pid:") == Some(vec![&own_pid]) && pids_in("NSpid:").is_none_or(|pids| pids.len() == 1)
 }
 
-/// Whether a process still has the user and the group of this one. False if that is not visible.
-pub(crate) fn has_own_credentials(pid: i32) -> bool {
-    let ids = |pid: i32| {
+/// Whether a process has the same user and group ids as we do. False if we cannot see that.
+pub(crate) fn has_our_credentials(pid: i32) -> bool {
+    let credentials = |pid: i32| {
         let status = read(&format!("/proc/{pid}/status"))?;
-        let is_id = |line: &&str| line.starts_with("Uid:") || line.starts_with("Gid:");
-        Some(status.lines().filter(is_id).collect::<String>())
+        let has_ids = |line: &&str| line.starts_with("Uid:") || line.starts_with("Gid:");
+        Some(status.lines().filter(has_ids).collect::<String>())
     };
-    ids(pid).is_some_and(|its| ids(getpid().as_raw()) == Some(its))
+    let Some(theirs) = credentials(pid) else { return false };
+    credentials(getpid().as_raw()) == Some(theirs)
 }
 
-/// Whether a process catches this signal. False if that is not visible.
-pub(crate) fn handles(pid: i32, signal: i32) -> bool {
+/// Whether a process has a handler for `signal`. False if we cannot see that.
+pub(crate) fn catches_signal(pid: i32, signal: i32) -> bool {
     let status = read(&format!("/proc/{pid}/status")).unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigCgt:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
-        .is_some_and(|mask| mask >> (signal - 1) & 1 == 1)
+    let Some(mask) = status.lines().find_map(|line| line.strip_prefix("SigCgt:")) else {
+        return false;
+    };
+    // The lowest bit stands for signal 1.
+    u64::from_str_radix(mask.trim(), 16).is_ok_and(|mask| (mask >> (signal - 1)) & 1 == 1)
 }
 
-/// The children that any thread of a process has started or adopted, including zombies.
+/// The children that a process has started or adopted, including zombies.
 pub(crate) fn children(parent: i32) -> Vec<i32> {
-    static HAS_LISTS: OnceLock<bool> = OnceLock::new();
-    if !HAS_LISTS.get_or_init(|| fs::metadata("/proc/thread-self/children").is_ok()) {
-        // A kernel without CONFIG_PROC_CHILDREN.
-        let all = numbers("/proc").filter_map(ProcessInfo::read);
-        return all.filter(|stat| stat.parent == parent).map(|stat| stat.pid).collect();
+    static KERNEL_LISTS_CHILDREN: OnceLock<bool> = OnceLock::new();
+    let kernel_lists_children =
+        *KERNEL_LISTS_CHILDREN.get_or_init(|| fs::metadata("/proc/thread-self/children").is_ok());
+
+    // Without CONFIG_PROC_CHILDREN we have to read every process of the host, which is much slower.
+    if !kernel_lists_children {
+        let processes = numbered_entries("/proc").filter_map(ProcessInfo::read);
+        let children = processes.filter(|process| process.parent == parent);
+        return children.map(|process| process.pid).collect();
     }
-    let list = |thread| read(&format!("/proc/{parent}/task/{thread}/children"));
-    let lists: String = numbers(&format!("/proc/{parent}/task")).filter_map(list).collect();
+
+    // Each thread has a list of its own, in which every pid is followed by a space.
+    let list_of = |thread| read(&format!("/proc/{parent}/task/{thread}/children"));
+    let threads = numbered_entries(&format!("/proc/{parent}/task"));
+    let lists: String = threads.filter_map(list_of).collect();
     lists.split(' ').filter_map(|pid| pid.parse().ok()).collect()
 }
 
-/// The addresses of this process's arguments: fields 48 and 49 in proc_pid_stat(5).
+/// The addresses at which the kernel has put our command line. The range is never empty.
 #[cfg(target_os = "linux")]
 pub(super) fn own_arguments() -> Option<std::ops::Range<usize>> {
-    let line = read("/proc/self/stat")?;
-    let mut fields = line.rsplit_once(") ")?.1.split(' ').skip(45).map(str::parse);
-    let (start, end) = (fields.next()?.ok()?, fields.next()?.ok()?);
+    let text = read("/proc/self/stat")?;
+    let line = StatLine::split(&text)?;
+    let start = line.field(field::ARGUMENTS_START)?.parse().ok()?;
+    let end = line.field(field::ARGUMENTS_END)?.parse().ok()?;
+
+    // The kernel shows zeros if it does not tell, and the caller writes to these addresses.
     (0 < start && start < end).then_some(start..end)
 }
 
-/// Files of `/proc` report no size, so `fs::read` would begin with 32 bytes. Names need not be UTF-8.
+/// Reads a file of `/proc`. Names of processes need not be UTF-8, so invalid bytes are replaced.
 pub(crate) fn read(path: &str) -> Option<String> {
+    // These files report a size of zero, so `fs::read` would ask for it in vain and then begin with
+    // 32 bytes. `take` skips that question, and most files fit into our buffer at once.
     let mut bytes = Vec::with_capacity(4096);
     fs::File::open(path).ok()?.take(u64::MAX).read_to_end(&mut bytes).ok()?;
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-fn numbers(folder: &str) -> impl Iterator<Item = i32> + use<> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+/// The entries of a directory whose names are numbers, which are pids or ids of threads.
+fn numbered_entries(directory: &str) -> impl Iterator<Item = i32> + use<> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
@@ -167,19 +253,46 @@ fn numbers(folder: &str) -> impl Iterator<Item = i32> + use<> {
 mod tests {
     use super::*;
 
+    fn parse(name: &str, state: &str, threads: u32) -> ProcessInfo {
+        let fields = format!("1 77 78 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 {threads} 0 4711 9 10");
+        ProcessInfo::parse(&format!("80 ({name}) {state} {fields}")).unwrap()
+    }
+
     #[test]
-    fn line_with_parentheses_in_the_name_is_parsed() {
-        let rest = "1 77 78 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 4711 9 10";
-        let stat = ProcessInfo::parse(&format!("80 (a) b (c) Z {rest}")).unwrap();
-        assert_eq!((stat.pid, stat.name.as_str(), stat.parent), (80, "a) b (c", 1));
-        assert_eq!((stat.started, stat.lives), (4711, false));
-        assert!(ProcessInfo::parse(&format!("80 (sh) S {rest}")).unwrap().lives);
+    fn name_may_contain_parentheses() {
+        let process = parse("a) b (c", "S", 1);
+
+        assert_eq!((process.pid, process.name.as_str()), (80, "a) b (c"));
+        assert_eq!((process.parent, process.start_time), (1, 4711));
+    }
+
+    #[test]
+    fn empty_line_is_no_process() {
         assert_eq!(ProcessInfo::parse(""), None);
     }
 
     #[test]
-    fn process_lives_after_its_first_thread() {
-        let line = "80 (a) Z 1 77 78 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 3 0 4711 9 10";
-        assert!(ProcessInfo::parse(line).unwrap().lives);
+    fn process_is_alive_until_its_last_thread_has_ended() {
+        assert!(parse("sh", "S", 1).is_alive);
+        assert!(parse("sh", "Z", 3).is_alive);
+        assert!(!parse("sh", "Z", 1).is_alive);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn later_process_with_the_same_pid_gets_no_signal() {
+        let mut earlier = ProcessInfo::read(getpid().as_raw()).unwrap();
+        earlier.start_time += 1;
+
+        // This test would die if the signal were sent.
+        assert_eq!(earlier.signal(Signal::SIGKILL), Ok(()));
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn own_arguments_are_as_long_as_the_command_line() {
+        let command_line = fs::read("/proc/self/cmdline").unwrap();
+
+        assert_eq!(own_arguments().unwrap().len(), command_line.len());
     }
 }

@@ -1,13 +1,19 @@
-//! The async runtime.
+//! The async runtime of the command.
+//!
+//! It has a single thread, since the command mostly waits, and the library renews leases on a
+//! thread of its own. There is no `#[tokio::main]`, because `run` must fork before a runtime
+//! exists.
 
 use std::pin::{Pin, pin};
 
 use crate::output::exit::{self, CliError};
 
-/// Runs `work` on this thread. The library has its own thread for renewals.
+/// Creates a runtime, and runs `work` on the calling thread until it completes.
 pub(crate) fn block_on<T>(work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
-    // By value, tokio would be compiled for each command, and copy its large future over many pages of the stack.
+    // We pass a reference to a trait object. Given the future by value, tokio's `block_on` would be
+    // compiled once for each command, and would copy the large future over many pages of the stack.
     let work: Pin<&mut dyn Future<Output = _>> = pin!(work);
+
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

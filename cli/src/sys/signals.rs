@@ -1,4 +1,12 @@
-//! The signals that this process handles.
+//! The signals that the process which the user started receives.
+//!
+//! By default most signals would kill us, and our lock would stay taken until its lease expires. So
+//! we catch them, and what they mean depends on what we are doing. While we wait for a lock or for
+//! the store, a *termination signal* ends that wait. While a child runs, we forward it to the child
+//! and go on renewing, so that the child can clean up under the lock.
+//!
+//! The supervisor also reaps orphans here, because it is always waiting for signals anyway. The
+//! watchdog does not use [`Signals`]: it blocks them instead.
 
 use std::future::poll_fn;
 use std::io;
@@ -18,22 +26,34 @@ use crate::clock::Timestamp;
 use crate::output::exit::{self, CliError};
 use crate::sys::process::{self, ChildStatus};
 
-/// They end the wait for a lock, and go to CMD while it runs. systemd sends ABRT to a service that hangs.
-const PASSED_ON: [i32; 10] =
+/// The termination signals of all systems. ABRT is one because systemd sends it to a service that
+/// hangs.
+const TERMINATION: [i32; 10] =
     [SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2, SIGALRM, SIGABRT, SIGXCPU, SIGIO];
-/// At a terminal they stop a job. Elsewhere they are orders to servers such as gunicorn and Sidekiq.
+
+/// At a terminal, these stop a job. Elsewhere they are orders to servers such as gunicorn and
+/// Sidekiq.
 pub(crate) const JOB_CONTROL: [i32; 3] = [SIGTSTP, SIGTTIN, SIGTTOU];
 
-/// The same on Linux. Container managers stop an init with PWR or RTMIN+3.
-fn passed_on_by_linux() -> impl Iterator<Item = i32> {
+/// Signals within this time count as one request. One request often arrives several times:
+/// `timeout` signals its command and then its whole group, a service manager signals every process,
+/// and a program that is told to end often tells its children too.
+pub(crate) const SIGNAL_DEBOUNCE: Duration = Duration::from_secs(1);
+
+/// The termination signals that only Linux has.
+fn linux_termination_signals() -> impl Iterator<Item = i32> {
     #[cfg(target_os = "linux")]
     return (nix::libc::SIGRTMIN()..=nix::libc::SIGRTMAX()).chain([nix::libc::SIGPWR]);
     #[cfg(not(target_os = "linux"))]
     std::iter::empty()
 }
 
-/// HUP is no request to end: it may ask CMD to read its configuration again.
+/// Whether the sender of this signal certainly wants the whole job to end.
+///
+/// Other termination signals may be routine for the child. HUP, for example, often asks a server to
+/// reload its configuration, and must not keep it from campaigning again after a later loss.
 pub(crate) fn asks_to_end(signal: i32) -> bool {
+    // Container managers stop an init process with these.
     #[cfg(target_os = "linux")]
     if [nix::libc::SIGPWR, nix::libc::SIGRTMIN() + 3].contains(&signal) {
         return true;
@@ -41,150 +61,224 @@ pub(crate) fn asks_to_end(signal: i32) -> bool {
     [SIGINT, SIGTERM, SIGQUIT].contains(&signal)
 }
 
+/// A name such as `SIGTERM`, for messages. Real-time signals have only a number.
 pub(crate) fn name(signal: i32) -> String {
-    Signal::try_from(signal).map_or_else(|_| format!("signal {signal}"), |name| name.to_string())
+    match Signal::try_from(signal) {
+        Ok(named) => named.to_string(),
+        Err(_) => format!("signal {signal}"),
+    }
 }
 
-/// Signals within this time are one request. `timeout` signals its command and then its whole group. A
-/// service manager signals every process, and a program that is told to end often tells its children too.
-pub(crate) const SIGNAL_DEBOUNCE: Duration = Duration::from_secs(1);
+/// What arrives while a child runs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum SignalEvent {
+    /// This process has got CONT, usually after it was stopped.
+    Continued,
+    /// A signal that is meant for the child.
+    Forward(i32),
+}
 
+/// Receives signals, and remembers what they have asked for.
 #[derive(Debug)]
 pub(crate) struct Signals {
-    requests: Vec<(i32, unix::Signal)>,
-    children: unix::Signal,
-    continued: unix::Signal,
-    /// They go to CMD too, but end no wait.
-    notices: Vec<(i32, unix::Signal)>,
+    termination: SignalSet,
+    sigchld: unix::Signal,
+    sigcont: unix::Signal,
+    /// Signals that go to the child but end no wait, such as a change of the window's size.
+    forward_only: SignalSet,
     asked_to_end: bool,
-    interrupted: bool,
-    /// When the last request began.
-    last_request: Option<Timestamp>,
+    was_interrupted: bool,
+    /// When we last returned a termination signal.
+    last_termination: Option<Timestamp>,
+    /// Set in the supervisor, which then reaps its children.
     watchdog: Option<Pid>,
 }
 
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum SignalEvent {
-    /// This process was stopped, and continues.
-    Continued,
-    /// A signal for CMD.
-    PassOn(i32),
-}
-
 impl Signals {
-    /// Call this before other threads exist: they inherit the mask.
+    /// Installs the handlers. Call it before other threads exist, because they inherit the mask.
     pub(crate) fn listen() -> Result<Self, CliError> {
-        let listen = || -> io::Result<Self> {
-            // The parent may have blocked signals. CMD always starts with an empty mask.
-            SigSet::empty().thread_set_mask()?;
-            Ok(Self {
-                requests: streams(PASSED_ON.into_iter().chain(passed_on_by_linux())),
-                children: signal(SignalKind::child())?,
-                continued: signal(SignalKind::from_raw(Signal::SIGCONT as i32))?,
-                notices: streams([SIGWINCH].into_iter()),
-                asked_to_end: false,
-                interrupted: false,
-                last_request: None,
-                watchdog: None,
-            })
-        };
-        listen().map_err(|error| {
+        Self::install_handlers().map_err(|error| {
             CliError::new(exit::INTERNAL, format!("cannot handle signals: {error}"))
         })
     }
 
-    /// From now on, this process reaps the orphans that it adopts, and continues a stopped watchdog.
-    pub(crate) fn reap_children(&mut self, watchdog: Pid) {
-        self.watchdog = Some(watchdog);
-        while let Some((child, status)) = process::next_change(watchdog) {
-            if child == watchdog && matches!(status, ChildStatus::Stopped(_)) {
-                let _ = kill(watchdog, Signal::SIGCONT);
-            }
-        }
+    fn install_handlers() -> io::Result<Self> {
+        // We inherit the mask of our parent, and would never receive a signal that it has blocked.
+        SigSet::empty().thread_set_mask()?;
+
+        let termination = TERMINATION.into_iter().chain(linux_termination_signals());
+        Ok(Self {
+            termination: SignalSet::listen(termination),
+            sigchld: signal(SignalKind::child())?,
+            sigcont: signal(SignalKind::from_raw(Signal::SIGCONT as i32))?,
+            forward_only: SignalSet::listen([SIGWINCH]),
+            asked_to_end: false,
+            was_interrupted: false,
+            last_termination: None,
+            watchdog: None,
+        })
     }
 
-    /// Whether any request so far asked this program to end.
+    /// From now on, waiting for a signal also reaps our children and continues a stopped watchdog.
+    pub(crate) fn reap_children(&mut self, watchdog: Pid) {
+        self.watchdog = Some(watchdog);
+        // A SIGCHLD from before our handler was installed is lost, so we look once without one.
+        reap_ended_children(watchdog);
+    }
+
+    /// From now on, [`JOB_CONTROL`] signals are events for the child and do not stop this process.
+    pub(crate) fn listen_for_job_control(&mut self) {
+        self.forward_only.add(JOB_CONTROL);
+    }
+
+    /// Whether any signal so far, forwarded or not, has [asked the job to end](asks_to_end).
     pub(crate) fn asked_to_end(&self) -> bool {
         self.asked_to_end
     }
 
-    /// Whether there was an INT.
-    pub(crate) fn interrupted(&self) -> bool {
-        self.interrupted
+    /// Whether any signal so far was INT.
+    pub(crate) fn was_interrupted(&self) -> bool {
+        self.was_interrupted
     }
 
-    /// The next request while CMD does not run. Cancel safe.
+    /// Waits for a termination signal, while no child runs.
+    ///
+    /// # Cancel safety
+    /// No signal is lost if the future is dropped.
     pub(crate) async fn termination_signal(&mut self) -> i32 {
-        let signal = poll_fn(|context| self.poll_request(context)).await;
-        self.last_request = Some(Timestamp::now());
+        let signal = poll_fn(|cx| self.poll_termination(cx)).await;
+        self.last_termination = Some(Timestamp::now());
         signal
     }
 
-    /// The next request that is not part of the last one: its sender does not want to wait any longer.
-    /// Cancel safe.
+    /// Waits for a termination signal that is not a mere duplicate of the previous one, which means
+    /// that its sender does not want to wait any longer. If there was none before, any will do.
+    ///
+    /// Use it to interrupt a clean-up. A duplicate of the signal that started the clean-up would
+    /// otherwise abort it, and leave the lock taken.
+    ///
+    /// # Cancel safety
+    /// Only duplicates are lost if the future is dropped.
     pub(crate) async fn repeated_termination_signal(&mut self) -> i32 {
         loop {
-            let signal = poll_fn(|context| self.poll_request(context)).await;
+            let signal = poll_fn(|cx| self.poll_termination(cx)).await;
             let now = Timestamp::now();
-            if self.last_request.is_none_or(|last| last.plus(SIGNAL_DEBOUNCE).reached(now)) {
-                self.last_request = Some(now);
+
+            // A duplicate does not restart the interval, or a user who keeps pressing ^C would
+            // never get through.
+            if self.last_termination.is_none_or(|last| last.plus(SIGNAL_DEBOUNCE).reached(now)) {
+                self.last_termination = Some(now);
                 return signal;
             }
         }
     }
 
-    /// Discards requests that were meant for CMD, and came after its end.
+    /// Consumes the termination signals that have arrived, so that they end no later wait. They
+    /// still count for [`asked_to_end`](Self::asked_to_end).
     pub(crate) fn discard_pending(&mut self) {
         while self.termination_signal().now_or_never().is_some() {}
     }
 
-    /// From now on, [`JOB_CONTROL`] goes to CMD, and does not stop this process.
-    pub(crate) fn listen_for_job_control(&mut self) {
-        self.notices.extend(streams(JOB_CONTROL.into_iter()));
-    }
-
-    /// The next event while CMD runs. Cancel safe.
+    /// Waits for the next signal of any kind, while a child runs.
+    ///
+    /// # Cancel safety
+    /// No signal is lost if the future is dropped.
     pub(crate) async fn next(&mut self) -> SignalEvent {
-        poll_fn(|context| {
-            if let Poll::Ready(notice) = poll_first(&mut self.notices, context) {
-                return Poll::Ready(SignalEvent::PassOn(notice));
+        poll_fn(|cx| {
+            // If TSTP and CONT are both waiting, TSTP has to come first. In the other order, the
+            // child would be stopped with no CONT to follow.
+            if let Poll::Ready(signal) = self.forward_only.poll(cx) {
+                return Poll::Ready(SignalEvent::Forward(signal));
             }
-            if self.continued.poll_recv(context).is_ready() {
+            if self.sigcont.poll_recv(cx).is_ready() {
                 return Poll::Ready(SignalEvent::Continued);
             }
-            let request = ready!(self.poll_request(context));
-            self.last_request = Some(Timestamp::now());
-            Poll::Ready(SignalEvent::PassOn(request))
+
+            let signal = ready!(self.poll_termination(cx));
+            self.last_termination = Some(Timestamp::now());
+            Poll::Ready(SignalEvent::Forward(signal))
         })
         .await
     }
 
-    fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<i32> {
+    /// Every wait for a signal goes through here, which is why the reaping is here too.
+    fn poll_termination(&mut self, cx: &mut Context<'_>) -> Poll<i32> {
         if let Some(watchdog) = self.watchdog {
-            while self.children.poll_recv(context).is_ready() {
-                self.reap_children(watchdog);
+            // We poll until the stream is pending, because only then will it wake us again.
+            while self.sigchld.poll_recv(cx).is_ready() {
+                reap_ended_children(watchdog);
             }
         }
-        let request = ready!(poll_first(&mut self.requests, context));
-        self.asked_to_end |= asks_to_end(request);
-        self.interrupted |= request == SIGINT;
-        Poll::Ready(request)
+
+        let signal = ready!(self.termination.poll(cx));
+        self.asked_to_end |= asks_to_end(signal);
+        self.was_interrupted |= signal == SIGINT;
+        Poll::Ready(signal)
     }
 }
 
-/// The first of these signals that has arrived.
-fn poll_first(streams: &mut [(i32, unix::Signal)], context: &mut Context<'_>) -> Poll<i32> {
-    for (number, stream) in streams {
-        if stream.poll_recv(context).is_ready() {
-            return Poll::Ready(*number);
+/// Reaps the orphans that the supervisor has adopted, which would otherwise pile up as zombies.
+fn reap_ended_children(watchdog: Pid) {
+    while let Some((pid, status)) = process::reap_next(watchdog) {
+        // A stopped watchdog would neither enforce the lease nor report the end of the child.
+        if pid == watchdog && matches!(status, ChildStatus::Stopped(_)) {
+            let _ = kill(watchdog, Signal::SIGCONT);
         }
     }
-    Poll::Pending
 }
 
-fn streams(wanted: impl Iterator<Item = i32>) -> Vec<(i32, unix::Signal)> {
-    // `nohup leaselock run …`: an ignored signal stays ignored, for CMD too.
-    let wanted = wanted.filter(|number| !process::is_ignored(*number));
-    // Emulators and debuggers keep some real-time signals for themselves.
-    wanted.filter_map(|number| Some((number, signal(SignalKind::from_raw(number)).ok()?))).collect()
+/// Several signals that are awaited together.
+#[derive(Debug, Default)]
+struct SignalSet {
+    streams: Vec<(i32, unix::Signal)>,
+}
+
+impl SignalSet {
+    fn listen(numbers: impl IntoIterator<Item = i32>) -> Self {
+        let mut set = Self::default();
+        set.add(numbers);
+        set
+    }
+
+    fn add(&mut self, numbers: impl IntoIterator<Item = i32>) {
+        for number in numbers {
+            // Our parent wants this signal ignored, as `nohup` does with HUP. With a handler, we
+            // would end a wait for it, or forward it.
+            if process::is_ignored(number) {
+                continue;
+            }
+            // Emulators and debuggers keep some real-time signals for themselves. We can do without
+            // those, so that is no reason to fail.
+            if let Ok(stream) = signal(SignalKind::from_raw(number)) {
+                self.streams.push((number, stream));
+            }
+        }
+    }
+
+    /// Returns the first signal of the set that has arrived.
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<i32> {
+        for (number, stream) in &mut self.streams {
+            if stream.poll_recv(cx).is_ready() {
+                return Poll::Ready(*number);
+            }
+        }
+        Poll::Pending
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn term_asks_to_end_but_hup_may_only_ask_for_a_reload() {
+        assert!(asks_to_end(SIGTERM));
+        assert!(!asks_to_end(SIGHUP));
+    }
+
+    #[test]
+    fn signal_without_a_name_is_shown_by_its_number() {
+        assert_eq!(name(SIGTERM), "SIGTERM");
+        assert_eq!(name(40), "signal 40");
+    }
 }

@@ -1,10 +1,14 @@
-//! The start of CMD, as a child of the watchdog.
+//! Starts the user's command as a child of the watchdog.
+//!
+//! Most of the work happens in the new process between its fork and its exec. It needs the child's
+//! pid, and it must be finished before the first instruction of the user's command runs.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::Path;
 use std::process::Command;
 
+use nix::errno::Errno;
 use nix::sys::signal::SigSet;
 use nix::unistd::{Pid, getpid, getppid, setpgid};
 
@@ -12,71 +16,126 @@ use crate::output::exit::{self, CliError};
 use crate::sys::process::{self, Environment};
 use crate::sys::terminal::Terminal;
 
-/// systemd names the process that it starts in these variables. A program ignores its sockets or its watchdog
-/// if they name another process: see sd_listen_fds(3), sd_watchdog_enabled(3) and systemd.exec(5).
-const OWN_PROCESS: [&str; 3] = ["LISTEN_PID", "WATCHDOG_PID", "SYSTEMD_EXEC_PID"];
+/// systemd puts the pid of the process that it starts into these variables, and that process is the
+/// supervisor. A program ignores its sockets or systemd's watchdog if the pid is not its own: see
+/// sd_listen_fds(3), sd_watchdog_enabled(3) and systemd.exec(5).
+const SYSTEMD_PID_VARIABLES: [&str; 3] = ["LISTEN_PID", "WATCHDOG_PID", "SYSTEMD_EXEC_PID"];
 
 #[derive(Debug)]
-pub(crate) struct ChildSetup {
-    pub(crate) environment: Environment,
-    pub(crate) gets_terminal: bool,
-    /// Whether CMD gets TERM when the watchdog dies. This also works if `leaselock` dies at the same time.
-    pub(crate) dies_with_parent: bool,
+pub(super) struct ChildSetup {
+    pub(super) environment: Environment,
+    /// Whether the child starts in the foreground of the terminal.
+    pub(super) gets_terminal: bool,
+    /// Whether the kernel sends the child TERM when the watchdog dies. This is the only protection
+    /// that is left if the supervisor dies at the same time.
+    pub(super) dies_with_parent: bool,
 }
 
-/// Starts `command` without a shell, in a process group of its own. The new process calls `announce` before CMD
-/// can run. Call it in a process with one thread.
-pub(crate) fn start(
+/// Starts `command` without a shell, in a process group of its own, and returns its pid.
+///
+/// The new process calls `report_pid` before its exec. The caller must have only one thread.
+pub(super) fn start(
     command: &[OsString],
     setup: ChildSetup,
-    announce: impl Fn(Pid) + Send + Sync + 'static,
+    report_pid: impl Fn(Pid) + Send + Sync + 'static,
 ) -> Result<Pid, CliError> {
     let Some((program, arguments)) = command.split_first() else {
         return Err(CliError::new(exit::USAGE, "CMD is missing"));
     };
     let mut command = Command::new(program);
     command.args(arguments);
-    let (watchdog, wrapper) = (getpid(), getppid().to_string());
-    let names_wrapper = |name: &&str| std::env::var(name).is_ok_and(|value| value == wrapper);
-    let renamed: Vec<_> = OWN_PROCESS.into_iter().filter(names_wrapper).collect();
+
+    let watchdog = getpid();
+    let pid_variables = variables_that_name(getppid());
     process::before_exec(&mut command, move || {
-        let own = getpid();
-        setpgid(own, own)?;
+        // A group of its own can be signalled, and given the terminal, without the watchdog.
+        let child = getpid();
+        setpgid(child, child)?;
         if setup.dies_with_parent {
-            die_with(watchdog)?;
+            request_term_at_death_of(watchdog)?;
         }
-        announce(own);
+
+        // The supervisor needs the pid to take the terminal back, so it is told first.
+        report_pid(child);
         if setup.gets_terminal {
-            Terminal::find().give(own);
+            Terminal::find().give(child);
         }
+
+        // The watchdog blocks nearly all signals, and the mask survives an exec. The command would
+        // never see TERM or ^C.
         SigSet::empty().thread_set_mask()?;
+
         let mut environment = setup.environment.clone();
-        for name in &renamed {
-            environment.push((name.to_string(), Some(own.to_string().into())));
-        }
-        if renamed.contains(&"LISTEN_PID") {
-            // An optional second name of the same process.
-            environment.push(("LISTEN_PIDFDID".to_owned(), None));
-        }
+        environment.extend(point_at_child(&pid_variables, child));
         Ok(environment)
     });
-    let child = command.spawn().map_err(|error| not_started(program, &error))?;
+
+    let child = command.spawn().map_err(|error| start_error(program, &error))?;
     Ok(Pid::from_raw(child.id().cast_signed()))
 }
 
-fn die_with(parent: Pid) -> nix::Result<()> {
-    #[cfg(target_os = "linux")]
-    nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGTERM)?;
-    // The parent may have died before the call above.
-    if getppid() == parent { Ok(()) } else { Err(nix::errno::Errno::ESRCH) }
+/// The variables of systemd that hold the pid of `supervisor`. One that holds another pid was meant
+/// for some process above us, and the child must go on ignoring it.
+fn variables_that_name(supervisor: Pid) -> Vec<&'static str> {
+    let pid = supervisor.to_string();
+    let names_supervisor = |name: &&str| std::env::var(name).is_ok_and(|value| value == pid);
+    SYSTEMD_PID_VARIABLES.into_iter().filter(names_supervisor).collect()
 }
 
-fn not_started(program: &OsStr, error: &io::Error) -> CliError {
+/// The changes of the environment that make `pid_variables` name the child.
+fn point_at_child(pid_variables: &[&str], child: Pid) -> Environment {
+    let mut changes = Environment::new();
+    for name in pid_variables {
+        changes.push((name.to_string(), Some(child.to_string().into())));
+    }
+
+    // This optional variable identifies the same process in a second way. It would still identify
+    // the supervisor, and so contradict `LISTEN_PID`.
+    if pid_variables.contains(&"LISTEN_PID") {
+        changes.push(("LISTEN_PIDFDID".to_owned(), None));
+    }
+    changes
+}
+
+/// Asks Linux to send this process TERM when `parent` dies. Fails if it is dead already.
+fn request_term_at_death_of(parent: Pid) -> nix::Result<()> {
+    #[cfg(target_os = "linux")]
+    nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGTERM)?;
+
+    // If the parent died before the request, no signal will come, and the command would start with
+    // no watchdog at all. We have another parent in that case.
+    if getppid() == parent { Ok(()) } else { Err(Errno::ESRCH) }
+}
+
+/// Chooses the exit code that a shell would give.
+fn start_error(program: &OsStr, error: &io::Error) -> CliError {
     let code = match error.kind() {
         io::ErrorKind::NotFound => exit::NOT_FOUND,
-        // The machine has no resources left.
+        // The host is out of processes or memory, which says nothing about the program.
         io::ErrorKind::WouldBlock | io::ErrorKind::OutOfMemory => exit::INTERNAL,
         _ => exit::NOT_EXECUTABLE,
     };
     CliError::new(code, format!("cannot start {}: {error}", Path::new(program).display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sockets_of_systemd_go_to_the_child() {
+        let changes = point_at_child(&["LISTEN_PID"], Pid::from_raw(42));
+
+        let listen_pid = ("LISTEN_PID".to_owned(), Some("42".into()));
+        assert_eq!(changes, [listen_pid, ("LISTEN_PIDFDID".to_owned(), None)]);
+    }
+
+    #[test]
+    fn failed_start_has_the_exit_code_of_a_shell() {
+        let code = |kind: io::ErrorKind| start_error(OsStr::new("backup"), &kind.into()).code;
+
+        assert_eq!(code(io::ErrorKind::NotFound), 127);
+        assert_eq!(code(io::ErrorKind::PermissionDenied), 126);
+        assert_eq!(code(io::ErrorKind::OutOfMemory), exit::INTERNAL);
+    }
 }

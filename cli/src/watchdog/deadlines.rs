@@ -1,4 +1,14 @@
-//! When CMD gets TERM and KILL, so that it never outlives the lease.
+//! When the child gets TERM and KILL, so that it never outlives the lease.
+//!
+//! We count backwards from the deadline of the lease, after which another process may hold the
+//! lock. Each renewal moves all three times, so a healthy child never sees either signal.
+//!
+//! ```text
+//! ──── renewal ─────────── TERM ──────────── KILL ──────────── deadline of the lease ────►
+//!                            └───── grace ─────┴───── margin ─────┘
+//! ```
+//!
+//! The supervisor computes the times from its lease, and the watchdog enforces them.
 
 use std::time::Duration;
 
@@ -8,96 +18,127 @@ use serde::{Deserialize, Serialize};
 use crate::args::OnLost;
 use crate::clock::Timestamp;
 
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct StopPolicy {
-    on_lost: OnLost,
-    /// Between TERM and KILL.
-    pub(crate) grace: Duration,
-    /// Between KILL and the end of the lease. A busy machine needs time to deliver the signal.
-    margin: Duration,
-    /// How long CMD may be paused for a late renewal.
-    pub(crate) max_pause: Duration,
-}
+/// The default of `--kill-grace`, unless the lease is short.
+const DEFAULT_GRACE: Duration = Duration::from_secs(5);
+/// The time between KILL and the deadline of the lease, unless the lease is short.
+const MAX_MARGIN: Duration = Duration::from_millis(500);
 
+/// When the child gets each signal unless the lease is renewed first. A signal that `--on-lost`
+/// excludes has [`Timestamp::NEVER`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SignalDeadlines {
     pub(crate) term: Timestamp,
     pub(crate) kill: Timestamp,
-    /// Whether CMD is paused instead, because a late renewal can move these times.
-    pub(crate) pauses: bool,
+    /// Whether a late renewal could still move these times. The child is then paused with SIGSTOP
+    /// at the first of them, instead of being ended.
+    pub(crate) may_pause: bool,
 }
 
 impl SignalDeadlines {
-    /// When CMD gets its first signal.
+    /// When the child gets its first signal.
     pub(crate) fn first(self) -> Timestamp {
         self.term.earlier(self.kill)
     }
 }
 
+/// The user's choices of how the child is stopped: `--on-lost`, `--kill-grace` and `--max-pause`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StopPolicy {
+    on_lost: OnLost,
+    /// Between TERM and KILL, for the child to clean up.
+    grace: Duration,
+    /// Between KILL and the deadline of the lease. A busy host needs time to wake the watchdog and
+    /// to deliver the signal, and the child would run without the lock during that time.
+    margin: Duration,
+    /// How long the child may be paused while we wait for a late renewal. Zero means never.
+    max_pause: Duration,
+}
+
 impl StopPolicy {
-    /// `shortest` is the shorter of the TTL and of `--max-hold`. The default of `grace` is a sixth of it, at
-    /// most 5 s.
+    /// Creates a policy without pauses.
+    ///
+    /// `shortest_lease` is the shorter of the TTL and `--max-hold`. `grace` defaults to a sixth of
+    /// it, but at most 5 s.
     ///
     /// # Errors
-    /// `grace` leaves no time for a renewal. A lease of 0.9 TTL is renewed at up to 0.44 TTL, so TERM must not
-    /// come before TTL/2.
+    /// `grace` is so long that a healthy child would get TERM. A holder trusts its lease for
+    /// 0.9 TTL and may renew it as late as 0.44 TTL, so TERM must not come before half the TTL.
+    /// With the margin, that leaves a third of the TTL for `grace`.
     pub(crate) fn new(
         on_lost: OnLost,
-        shortest: Duration,
+        shortest_lease: Duration,
         grace: Option<Duration>,
     ) -> Result<Self, String> {
-        let grace = grace.unwrap_or_else(|| Duration::from_secs(5).min(shortest / 6));
-        if grace > shortest / 3 {
+        let grace = grace.unwrap_or_else(|| DEFAULT_GRACE.min(shortest_lease / 6));
+        if grace > shortest_lease / 3 {
             return Err(format!(
                 "--kill-grace {} is more than a third of {}, the shorter of --ttl and --max-hold: \
                  CMD would be stopped before the lease is renewed",
                 humantime::format_duration(grace),
-                humantime::format_duration(shortest),
+                humantime::format_duration(shortest_lease),
             ));
         }
-        let margin = Duration::from_millis(500).min(shortest / 20);
+
+        let margin = MAX_MARGIN.min(shortest_lease / 20);
         Ok(Self { on_lost, grace, margin, max_pause: Duration::ZERO })
     }
 
-    pub(crate) fn pausing(self, limit: Duration) -> Self {
-        Self { max_pause: if self.stops() { limit } else { Duration::ZERO }, ..self }
+    /// Allows pauses of up to `max_pause`, except with `--on-lost warn`.
+    ///
+    /// Pauses make the library renew after the deadline instead of reporting a loss, which is only
+    /// right if the work stops meanwhile. With `warn` it would go on, and nobody would be warned.
+    pub(crate) fn with_max_pause(self, max_pause: Duration) -> Self {
+        let max_pause = if self.stops_child() { max_pause } else { Duration::ZERO };
+        Self { max_pause, ..self }
     }
 
-    /// Whether CMD is stopped at all.
-    pub(crate) fn stops(&self) -> bool {
+    /// False with `--on-lost warn`, which lets the child run on without the lock.
+    pub(crate) fn stops_child(&self) -> bool {
         self.on_lost != OnLost::Warn
     }
 
-    /// The times for a lease in this state.
-    pub(crate) fn times(&self, lease: &LeaseStatus, now: Timestamp) -> SignalDeadlines {
-        let times = self.before(Timestamp::at(lease.boot_deadline, lease.wall_deadline));
+    pub(crate) fn grace(&self) -> Duration {
+        self.grace
+    }
+
+    pub(crate) fn max_pause(&self) -> Duration {
+        self.max_pause
+    }
+
+    /// The deadlines for a lease in this state.
+    pub(crate) fn deadlines(&self, lease: &LeaseStatus, now: Timestamp) -> SignalDeadlines {
+        let scheduled = self.before(Timestamp::at(lease.boot_deadline, lease.wall_deadline));
         match lease.phase {
             LeasePhase::Held | LeasePhase::AtRisk => {
-                SignalDeadlines { pauses: lease.renews_late, ..times }
+                SignalDeadlines { may_pause: lease.renews_late, ..scheduled }
             }
-            _ => self.stop_now(times, now),
+            // The lease has ended, perhaps long before its deadline, for example by a break.
+            _ => self.stop_now(scheduled, now),
         }
     }
 
-    fn before(&self, deadline: Timestamp) -> SignalDeadlines {
-        let kill = deadline.minus(self.margin);
-        self.allowed(kill.minus(self.grace), kill)
-    }
-
-    /// The times after a loss of the lease: at once, and no later than before.
-    pub(crate) fn stop_now(&self, times: SignalDeadlines, now: Timestamp) -> SignalDeadlines {
+    /// The deadlines for stopping the child at once.
+    ///
+    /// KILL never comes later than `scheduled` has it. Otherwise a loss shortly before the deadline
+    /// of the lease would start a whole new grace period, which would reach beyond the lease.
+    pub(crate) fn stop_now(&self, scheduled: SignalDeadlines, now: Timestamp) -> SignalDeadlines {
+        // Without TERM, the child does not know that it should clean up, so waiting is pointless.
         let grace = if self.on_lost == OnLost::Term { self.grace } else { Duration::ZERO };
-        self.allowed(now, times.kill.earlier(now.plus(grace)))
+        self.without_excluded_signals(now, scheduled.kill.earlier(now.plus(grace)))
     }
 
-    /// Leaves out the signals that `--on-lost` excludes.
-    fn allowed(&self, term: Timestamp, kill: Timestamp) -> SignalDeadlines {
+    fn before(&self, lease_deadline: Timestamp) -> SignalDeadlines {
+        let kill = lease_deadline.minus(self.margin);
+        self.without_excluded_signals(kill.minus(self.grace), kill)
+    }
+
+    fn without_excluded_signals(&self, term: Timestamp, kill: Timestamp) -> SignalDeadlines {
         let (term, kill) = match self.on_lost {
             OnLost::Term => (term, kill),
             OnLost::Kill => (Timestamp::NEVER, kill),
             OnLost::Warn => (Timestamp::NEVER, Timestamp::NEVER),
         };
-        SignalDeadlines { term, kill, pauses: false }
+        SignalDeadlines { term, kill, may_pause: false }
     }
 }
 
@@ -105,49 +146,63 @@ impl StopPolicy {
 mod tests {
     use super::*;
 
-    fn moment(seconds: f64) -> Timestamp {
+    const TTL: Duration = Duration::from_secs(30);
+
+    fn at(seconds: f64) -> Timestamp {
         let time = Duration::from_secs_f64(seconds);
         Timestamp { boot: time, wall: time }
     }
 
+    fn deadlines(term: Timestamp, kill: Timestamp) -> SignalDeadlines {
+        SignalDeadlines { term, kill, may_pause: false }
+    }
+
     #[test]
     fn term_and_kill_come_before_the_deadline() {
-        let ttl = Duration::from_secs(30);
-        let policy = StopPolicy::new(OnLost::Term, ttl, None).unwrap();
-        let times = policy.before(moment(27.0));
-        assert_eq!(
-            times,
-            SignalDeadlines { term: moment(21.5), kill: moment(26.5), pauses: false }
-        );
-        let lost = policy.stop_now(times, moment(10.0));
-        assert_eq!(lost, SignalDeadlines { term: moment(10.0), kill: moment(15.0), pauses: false });
-        let late = policy.stop_now(times, moment(25.0));
-        assert_eq!(late.kill, moment(26.5), "never later than the lease allows");
+        let policy = StopPolicy::new(OnLost::Term, TTL, None).unwrap();
+
+        assert_eq!(policy.before(at(27.0)), deadlines(at(21.5), at(26.5)));
+    }
+
+    #[test]
+    fn loss_starts_the_grace_period_but_never_delays_kill() {
+        let policy = StopPolicy::new(OnLost::Term, TTL, None).unwrap();
+        let scheduled = policy.before(at(27.0));
+
+        assert_eq!(policy.stop_now(scheduled, at(10.0)), deadlines(at(10.0), at(15.0)));
+        assert_eq!(policy.stop_now(scheduled, at(25.0)), deadlines(at(25.0), at(26.5)));
     }
 
     #[test]
     fn short_lease_has_a_short_grace_and_margin() {
         let policy = StopPolicy::new(OnLost::Term, Duration::from_secs(1), None).unwrap();
+
         assert_eq!(policy.grace, Duration::from_secs(1) / 6);
         assert_eq!(policy.margin, Duration::from_millis(50));
     }
 
     #[test]
     fn on_lost_kill_sends_no_term() {
-        let policy = StopPolicy::new(OnLost::Kill, Duration::from_secs(30), None).unwrap();
-        let times = policy.before(moment(27.0));
-        assert_eq!(
-            times,
-            SignalDeadlines { term: Timestamp::NEVER, kill: moment(26.5), pauses: false }
-        );
-        assert_eq!(policy.stop_now(times, moment(3.0)).kill, moment(3.0));
+        let policy = StopPolicy::new(OnLost::Kill, TTL, None).unwrap();
+        let scheduled = policy.before(at(27.0));
+
+        assert_eq!(scheduled, deadlines(Timestamp::NEVER, at(26.5)));
+        assert_eq!(policy.stop_now(scheduled, at(3.0)).kill, at(3.0));
+    }
+
+    #[test]
+    fn on_lost_warn_neither_signals_nor_pauses() {
+        let policy = StopPolicy::new(OnLost::Warn, TTL, None).unwrap().with_max_pause(TTL);
+
+        assert_eq!(policy.before(at(27.0)).first(), Timestamp::NEVER);
+        assert_eq!(policy.max_pause(), Duration::ZERO);
     }
 
     #[test]
     fn grace_without_time_to_renew_is_refused() {
-        let ttl = Duration::from_secs(30);
-        assert!(StopPolicy::new(OnLost::Term, ttl, Some(Duration::from_secs(10))).is_ok());
-        let error = StopPolicy::new(OnLost::Term, ttl, Some(Duration::from_secs(11))).unwrap_err();
+        assert!(StopPolicy::new(OnLost::Term, TTL, Some(Duration::from_secs(10))).is_ok());
+
+        let error = StopPolicy::new(OnLost::Term, TTL, Some(Duration::from_secs(11))).unwrap_err();
         assert!(error.contains("11s") && error.contains("30s"), "{error}");
     }
 }

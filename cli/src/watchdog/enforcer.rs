@@ -1,7 +1,29 @@
-//! Keeps the processes of CMD within the lease. All signals to them come from here, so each gets one TERM.
+//! Keeps the *tree*, which is the child and all its descendants, within the lease.
 //!
-//! **Invariant.** From the time of KILL on, every process is stopped or killed. Only later times, from an
-//! acknowledged renewal, let it continue (hazard H41).
+//! The watchdog owns an [`Enforcer`] while a child runs, and calls [`Enforcer::step`] after every
+//! message, signal and timer. If the watchdog dies, the supervisor makes one to end the tree. All
+//! our signals to the tree come from here, which is how we avoid sending a process a second TERM:
+//! many programs take that as an order to exit without cleaning up.
+//!
+//! ```text
+//!            first deadline, and a late renewal is possible
+//!   Running ────────────────────────────────────────────────► Paused
+//!      │    ◄────────────────────────────────────────────────   │
+//!      │               a renewal moves the deadlines            │ lease lost, --max-pause is
+//!      │ first deadline, a crash, or the child                  │ over, or the user asks the
+//!      ▼ has left processes behind                              │ child to end
+//!   Ending ◄────────────────────────────────────────────────────┘
+//!      │ deadline of KILL
+//!      ▼
+//!   Killed
+//! ```
+//!
+//! TERM goes from the top down. The child gets it first, because a parent may want to end its
+//! children in its own way. Every other process gets it when its parent has ended, or else after
+//! three quarters of the grace period.
+//!
+//! **Invariant.** From the deadline of KILL on, every process is stopped or killed. Only later
+//! deadlines, which come from an acknowledged renewal, let it continue (hazard H41).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,7 +36,7 @@ use nix::unistd::Pid;
 use crate::clock::{self, Timestamp};
 use crate::output::format;
 use crate::sys::process::{self, ChildStatus};
-use crate::sys::procfs::{self, ProcessInfo};
+use crate::sys::procfs::{self, ProcessIdentity, ProcessInfo};
 use crate::sys::signals::{self, JOB_CONTROL, SIGNAL_DEBOUNCE};
 use crate::sys::terminal::Terminal;
 use crate::watchdog::deadlines::{SignalDeadlines, StopPolicy};
@@ -22,352 +44,577 @@ use crate::watchdog::process_tree::ProcessTree;
 use crate::watchdog::protocol::FromWatchdog;
 use crate::watchdog::unstoppable::{self, UnstoppableProcesses};
 
-/// The longest sleep between two readings of the clocks: timers pause during suspend.
-pub(crate) const SLICE: Duration = Duration::from_millis(250);
-/// The pause between two checks of processes that are paused, or were told to end.
-const RECHECK: Duration = Duration::from_millis(50);
-/// A process that survives KILL for this long is stuck in the kernel, or runs as another user.
-const STUCK: Duration = Duration::from_secs(1);
-/// A process that stops within this time after a pause only reacts to that.
-const SETTLED: Duration = Duration::from_secs(5);
-/// How many process names a message contains.
-const NAMES: usize = 3;
+/// The longest sleep before we read the clocks again. Timers stand still while the host is
+/// suspended, so after one long sleep the child could run far beyond its lease.
+pub(crate) const MAX_SLEEP: Duration = Duration::from_millis(250);
+/// The interval between two looks at a tree that is paused or was told to end. The kernel notifies
+/// us only about our own children, not about the processes below them.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// A process that survives KILL for this long is stuck in the kernel, or runs as another user. We
+/// stop waiting for it then, or we might never exit.
+const STUCK_AFTER: Duration = Duration::from_secs(1);
+/// A process that stops within this time after we have continued it is taken to be reacting to the
+/// pause, as `su` does, and is continued again.
+const RESUME_SETTLE_TIME: Duration = Duration::from_secs(5);
+/// How many names of processes a warning lists.
+const MAX_NAMES: usize = 3;
 
 #[derive(Debug)]
 pub(crate) struct Enforcer {
     policy: StopPolicy,
     tree: ProcessTree,
-    cmd: Pid,
+    /// The pid of the child, which is also the id of its process group.
+    child: Pid,
+    /// Set once the child itself has ended. Other processes of the tree may still run.
+    child_exit: Option<ChildExit>,
+    /// Whether there is a controlling terminal.
     at_terminal: bool,
-    /// How CMD ended, and when.
-    ended: Option<(ChildStatus, Timestamp)>,
-    times: SignalDeadlines,
+    deadlines: SignalDeadlines,
     phase: Phase,
-    /// When CMD got its last TERM.
-    term_sent: Option<Timestamp>,
-    /// The processes that got TERM.
-    asked: BTreeSet<(i32, u64)>,
-    /// Processes that get TERM at this time, even if their parents still run.
-    rest: Option<(Timestamp, Vec<ProcessInfo>)>,
-    /// When the tree last continued after a pause.
-    resumed: Option<Timestamp>,
+    /// When the child got its last TERM.
+    child_term_at: Option<Timestamp>,
+    /// The processes that have got a TERM.
+    term_sent_to: BTreeSet<ProcessIdentity>,
+    pending_term: Option<PendingTerm>,
+    /// When we last continued the tree, unless that is more than [`RESUME_SETTLE_TIME`] ago.
+    resumed_at: Option<Timestamp>,
     unstoppable: UnstoppableProcesses,
-    /// The receiver removes them.
-    pub(crate) events: Vec<FromWatchdog>,
+    /// What the supervisor has not been told yet.
+    events: Vec<FromWatchdog>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Running,
-    /// `waited` leaves out the time in which this machine slept.
+    /// The tree is stopped with SIGSTOP, in the hope of a late renewal.
     Paused {
+        /// How much of `--max-pause` is used up.
         waited: Duration,
-        checked: Timestamp,
+        /// When we last added to `waited`.
+        last_step: Timestamp,
     },
     /// The tree must end, even if a renewal succeeds meanwhile.
     Ending,
-    Killed(Timestamp),
+    /// We have sent KILL, and repeat it until the tree is empty.
+    Killed {
+        since: Timestamp,
+    },
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ChildExit {
+    status: ChildStatus,
+    at: Timestamp,
+}
+
+/// Processes that get TERM at a certain time, even if their parents are still running then.
+#[derive(Debug)]
+struct PendingTerm {
+    at: Timestamp,
+    processes: Vec<ProcessInfo>,
 }
 
 impl Enforcer {
-    pub(crate) fn new(
+    /// Begins to watch a child that has just been started.
+    pub(super) fn new(
         policy: StopPolicy,
         tree: ProcessTree,
-        cmd: Pid,
-        times: SignalDeadlines,
+        child: Pid,
+        deadlines: SignalDeadlines,
     ) -> Self {
         Self {
             policy,
-            tree: tree.of(cmd),
-            cmd,
+            tree: tree.with_group(child),
+            child,
+            child_exit: None,
             at_terminal: Terminal::find().exists(),
-            ended: None,
-            times,
+            deadlines,
             phase: Phase::Running,
-            term_sent: None,
-            asked: BTreeSet::new(),
-            rest: None,
-            resumed: None,
+            child_term_at: None,
+            term_sent_to: BTreeSet::new(),
+            pending_term: None,
+            resumed_at: None,
             unstoppable: UnstoppableProcesses::new(Timestamp::now()),
             events: Vec::new(),
         }
     }
 
-    /// The same in `leaselock`, after the death of the watchdog. Linux has sent CMD a TERM for that, unless
-    /// CMD has changed its user.
-    pub(crate) fn inherited(mut self) -> Self {
+    /// Takes over, in the supervisor, the tree of a watchdog that has died.
+    pub(crate) fn after_watchdog_died(
+        policy: StopPolicy,
+        tree: ProcessTree,
+        child: Pid,
+        deadlines: SignalDeadlines,
+    ) -> Self {
+        let mut enforcer = Self::new(policy, tree, child, deadlines);
         let now = Timestamp::now();
-        if procfs::has_own_credentials(self.cmd.as_raw()) {
-            self.note_term(now);
+
+        // The child has asked Linux for a TERM at the death of its parent, so ours would be its
+        // second. But Linux forgets that request when a process changes its user or group.
+        if procfs::has_our_credentials(child.as_raw()) {
+            enforcer.on_term_sent_to_child(now);
         }
-        if !process::child_lives(self.cmd) {
-            self.ended = Some((ChildStatus::Killed(SIGTERM), now));
+
+        // The child may have been reaped already. We would then never see it end, and would signal
+        // a pid that is no longer its own. Nobody reads the status, so we make one up.
+        if !process::is_child_alive(child) {
+            enforcer.child_exit = Some(ChildExit { status: ChildStatus::Killed(SIGTERM), at: now });
         }
-        self
+        enforcer
     }
 
-    pub(crate) fn set_times(&mut self, times: SignalDeadlines) {
+    /// Replaces the deadlines after a renewal or a loss. The next [`step`](Self::step) acts on
+    /// them.
+    pub(super) fn set_deadlines(&mut self, deadlines: SignalDeadlines) {
+        // Once the tree has been told to end, a renewal must not postpone KILL. A process that
+        // ignores TERM would otherwise run, and keep the lock, for as long as renewals succeed.
         if !self.is_ending() {
-            self.times = times;
+            self.deadlines = deadlines;
         }
     }
 
-    pub(crate) fn pass_on(&mut self, signal: i32) {
+    /// Delivers a signal that the supervisor has received on behalf of the child.
+    pub(super) fn forward(&mut self, signal: i32) {
         let now = Timestamp::now();
-        let may_run = self.may_run(now);
-        match signal {
-            _ if self.ended.is_some() => {}
-            // The request cannot wait for the store.
-            _ if !may_run && signals::asks_to_end(signal) => self.end_with_lease(now),
-            SIGCONT if !may_run => self.tree.count_all_as_paused(),
-            SIGTERM if self.term_sent.is_some_and(|at| !at.plus(SIGNAL_DEBOUNCE).reached(now)) => {}
-            SIGTERM => {
-                self.plan_rest(now, self.policy.grace);
-                self.term_to_cmd(now);
-                self.wake_for_term(now);
+
+        // The child has been reaped, so its pid may belong to another process by now.
+        if self.child_exit.is_some() {
+            return;
+        }
+
+        if !self.may_run(now) {
+            // A paused child could handle the signal only after a renewal, which may take as long
+            // as `--max-pause`. The user wants it to end now, so we give the lease up.
+            if signals::asks_to_end(signal) {
+                self.end_because_of_lease(now);
+                return;
             }
-            // A terminal sends these to a whole job.
-            SIGINT | SIGQUIT | SIGCONT => self.send(-self.cmd.as_raw(), signal),
-            SIGHUP | SIGWINCH if self.at_terminal => self.send(-self.cmd.as_raw(), signal),
-            // It would stop CMD, which would keep the lock.
-            _ if JOB_CONTROL.contains(&signal) && !procfs::handles(self.cmd.as_raw(), signal) => {}
-            _ => self.send(self.cmd.as_raw(), signal),
+            // CONT would let the tree run without a lease. We hold it back until the renewal.
+            if signal == SIGCONT {
+                self.tree.mark_all_for_resume();
+                return;
+            }
+        }
+
+        match signal {
+            SIGTERM => self.forward_term(now),
+            // A terminal or a shell would send these to the whole job.
+            SIGINT | SIGQUIT | SIGCONT => self.signal_child_group(signal),
+            // Likewise at a terminal. Without one they are orders to a server, for example to
+            // reload its configuration, and HUP would kill its workers.
+            SIGHUP | SIGWINCH if self.at_terminal => self.signal_child_group(signal),
+            // Some servers take these as orders too. A child without a handler would be stopped,
+            // and since no shell is there to continue it, it would keep the lock forever.
+            _ if JOB_CONTROL.contains(&signal) => {
+                if procfs::catches_signal(self.child.as_raw(), signal) {
+                    self.signal_child(signal);
+                }
+            }
+            _ => self.signal_child(signal),
         }
     }
 
-    /// This process continues after a stop. An outer `run` leaves it to this one to continue the tree.
-    pub(crate) fn continued(&mut self) {
+    /// Passes on a TERM from outside. No KILL follows, because the lease is still being renewed.
+    fn forward_term(&mut self, now: Timestamp) {
+        // One request often reaches us twice: `timeout`, for example, signals its command and then
+        // its whole group. A later TERM is a deliberate second request, and goes through.
+        if self.child_term_at.is_some_and(|sent| !sent.plus(SIGNAL_DEBOUNCE).reached(now)) {
+            return;
+        }
+        self.schedule_term(now, self.policy.grace());
+        self.send_term_to_child(now);
+        self.resume_all(now);
+    }
+
+    /// Handles a CONT to this process, which was stopped and perhaps the tree with it.
+    ///
+    /// An outer `leaselock run` that ends a pause continues only us, and leaves our tree to us,
+    /// because our lease may have run out in the meantime.
+    pub(super) fn on_continued(&mut self) {
+        // This pauses or kills the tree if a deadline has passed while we were stopped.
         self.step();
-        self.tree.count_all_as_paused();
+
+        // We did not stop these processes ourselves, so `resume` would skip them, now or after a
+        // renewal.
+        self.tree.mark_all_for_resume();
         let now = Timestamp::now();
         if self.may_run(now) {
             self.resume(now);
         }
     }
 
-    /// Reaps children, and sends the signals that are due.
-    pub(crate) fn step(&mut self) {
+    /// Reaps children, moves to the next phase if it is time, and sends the signals that are due.
+    pub(super) fn step(&mut self) {
         let now = Timestamp::now();
-        self.reap(now);
-        if self.tree.is_empty() {
+        self.reap_children(now);
+
+        // There is nothing left to stop. Going on would tell the user that we are stopping it.
+        if self.tree.poll_empty() {
             return;
         }
-        let is_due = self.times.first().reached(now);
-        let phase = self.phase;
-        match phase {
-            Phase::Running if self.ended.is_some() => self.end_leftovers(now),
-            Phase::Running if is_due && self.pause() => {
-                self.phase = Phase::Paused { waited: Duration::ZERO, checked: now };
-                self.events.push(FromWatchdog::Paused);
-            }
-            Phase::Running if is_due => self.end_with_lease(now),
-            Phase::Running if self.policy.stops() => {
-                let warnings = self.unstoppable.check(&self.tree, now);
-                self.events.extend(warnings.into_iter().map(FromWatchdog::Warning));
-            }
-            Phase::Paused { .. } if !is_due => {
-                self.phase = Phase::Running;
-                self.resume(now);
-                self.events.push(FromWatchdog::Resumed);
-            }
-            Phase::Paused { waited, checked } => {
-                let waited = waited + now.boot.saturating_sub(checked.boot).min(SLICE);
-                self.phase = Phase::Paused { waited, checked: now };
-                // The stop is repeated: another process may have sent CONT.
-                if waited >= self.policy.max_pause || !self.pause() {
-                    self.end_with_lease(now);
-                }
-            }
-            _ => {}
+
+        match self.phase {
+            Phase::Running => self.step_running(now),
+            Phase::Paused { waited, last_step } => self.step_paused(waited, last_step, now),
+            Phase::Ending | Phase::Killed { .. } => {}
         }
-        if self.is_ending() && self.times.kill.reached(now) {
+
+        // A paused tree is not killed at its deadline, since a renewal may still save it.
+        if self.is_ending() && self.deadlines.kill.reached(now) {
             self.tree.kill();
+            // We keep the time of the first KILL, or we would never find that the tree is stuck.
             if self.phase == Phase::Ending {
-                self.phase = Phase::Killed(now);
+                self.phase = Phase::Killed { since: now };
             }
         } else if self.may_run(now) {
-            self.term_to_rest(now);
-            match self.resumed.take_if(|at| at.plus(SETTLED).reached(now)) {
-                Some(_) => self.tree.forget_pause(),
-                None if self.resumed.is_some() => self.tree.resume_again(),
-                None => {}
-            }
+            self.send_due_terms(now);
+            self.keep_resumed(now);
         }
     }
 
-    /// The time until the next [`step`](Self::step), unless a child changes before.
-    pub(crate) fn idle(&self) -> Duration {
+    fn step_running(&mut self, now: Timestamp) {
+        if let Some(exit) = self.child_exit {
+            // This comes before the deadlines. The child has finished under the lock, so its
+            // result must not be reported as cut short by the lease.
+            self.end_leftovers(exit.at, now);
+        } else if self.deadlines.first().reached(now) {
+            if self.try_pause() {
+                self.phase = Phase::Paused { waited: Duration::ZERO, last_step: now };
+                self.events.push(FromWatchdog::Paused);
+            } else {
+                self.end_because_of_lease(now);
+            }
+        } else if self.policy.stops_child() {
+            // With `--on-lost warn` we stop nothing anyway, so these warnings would be noise.
+            let warnings = self.unstoppable.poll_warnings(&self.tree, now);
+            self.events.extend(warnings.into_iter().map(FromWatchdog::Warning));
+        }
+    }
+
+    fn step_paused(&mut self, waited: Duration, last_step: Timestamp, now: Timestamp) {
+        // The deadlines are in the future again, so the store has acknowledged a renewal.
+        if !self.deadlines.first().reached(now) {
+            self.phase = Phase::Running;
+            self.resume(now);
+            self.events.push(FromWatchdog::Resumed);
+            return;
+        }
+
+        // A longer gap between two steps means that the host was asleep. That time does not count,
+        // or we would kill the tree on waking, before a renewal has had a chance.
+        let waited = waited + now.boot.saturating_sub(last_step.boot).min(MAX_SLEEP);
+        self.phase = Phase::Paused { waited, last_step: now };
+
+        // We pause again at every step, because any other process may have sent the tree CONT. This
+        // is also where we notice that the lease was lost, since `may_pause` is false then.
+        if waited >= self.policy.max_pause() || !self.try_pause() {
+            self.end_because_of_lease(now);
+        }
+    }
+
+    /// How long the caller may sleep before the next [`step`](Self::step), if nothing else happens.
+    pub(super) fn next_wakeup(&self) -> Duration {
         let now = Timestamp::now();
         match self.phase {
-            Phase::Running => self.times.first().left(now).min(SLICE),
-            Phase::Ending => self.times.kill.left(now).min(RECHECK),
-            Phase::Paused { .. } | Phase::Killed(_) => RECHECK,
+            Phase::Running => self.deadlines.first().left(now).min(MAX_SLEEP),
+            Phase::Ending => self.deadlines.kill.left(now).min(RECHECK_INTERVAL),
+            Phase::Paused { .. } | Phase::Killed { .. } => RECHECK_INTERVAL,
         }
     }
 
-    /// How CMD ended, once no process is left to wait for.
-    pub(crate) fn outcome(&mut self) -> Option<ChildStatus> {
-        let (status, _) = self.ended?;
-        if !self.tree.is_empty() {
-            self.warn(match self.phase {
-                _ if self.is_stuck() => "cannot stop processes in the background",
-                _ if self.policy.stops() => return None,
-                _ => "processes that the command left in the background run on without the lock",
-            });
+    /// Returns how the child ended, once there is no process left to wait for.
+    ///
+    /// The supervisor releases the lock when it learns this. If we answered as soon as the child
+    /// has ended, its background processes would work alongside the next holder.
+    pub(super) fn poll_exit(&mut self) -> Option<ChildStatus> {
+        let exit = self.child_exit?;
+        if self.tree.poll_empty() {
+            return Some(exit.status);
         }
-        Some(status)
+
+        if self.is_stuck() {
+            self.warn_with_names("cannot stop processes in the background");
+        } else if self.policy.stops_child() {
+            return None;
+        } else {
+            self.warn_with_names(
+                "processes that the command left in the background run on without the lock",
+            );
+        }
+        Some(exit.status)
     }
 
-    /// Ends the tree after the death of `leaselock` or of the watchdog. Returns whether all its work is over.
+    /// Removes and returns the events for the supervisor, oldest first.
+    pub(super) fn take_events(&mut self) -> Vec<FromWatchdog> {
+        std::mem::take(&mut self.events)
+    }
+
+    /// Ends the tree after the death of the supervisor or of the watchdog, and waits for that.
+    ///
+    /// Returns whether all its work is over. Only then may the caller free the lock before the
+    /// lease expires (hazard H42).
     pub(crate) async fn end_after_crash(&mut self) -> bool {
+        // A container goes on when its docker client is killed. We must look for such clients now,
+        // while they still exist.
         let uses_a_service = self.tree.all().iter().any(unstoppable::uses_a_service);
-        self.end(Timestamp::now());
-        let mut pause = Duration::from_millis(1);
+        self.end_within_lease(Timestamp::now());
+
+        // No SIGCHLD wakes this loop. Most trees end at once, so we start with short delays.
+        let mut delay = Duration::from_millis(1);
         loop {
             self.step();
-            if self.tree.is_empty() || self.is_stuck() {
-                return self.tree.is_empty() && !uses_a_service;
+            if self.tree.poll_empty() || self.is_stuck() {
+                return self.tree.poll_empty() && !uses_a_service;
             }
-            clock::sleep(self.idle().min(pause)).await;
-            pause = (pause * 2).min(RECHECK);
+            clock::sleep(self.next_wakeup().min(delay)).await;
+            delay = (delay * 2).min(RECHECK_INTERVAL);
         }
     }
 
     fn is_ending(&self) -> bool {
-        matches!(self.phase, Phase::Ending | Phase::Killed(_))
+        matches!(self.phase, Phase::Ending | Phase::Killed { .. })
     }
 
     fn is_stuck(&self) -> bool {
-        matches!(self.phase, Phase::Killed(at) if at.plus(STUCK).reached(Timestamp::now()))
+        let Phase::Killed { since } = self.phase else { return false };
+        since.plus(STUCK_AFTER).reached(Timestamp::now())
     }
 
+    /// Whether the lease still covers the tree. Every CONT depends on this.
+    ///
+    /// The phase alone does not tell us. If this process was frozen, it can be `Running` long after
+    /// the deadline.
     fn may_run(&self, now: Timestamp) -> bool {
-        !matches!(self.phase, Phase::Paused { .. }) && !self.times.kill.reached(now)
+        !matches!(self.phase, Phase::Paused { .. }) && !self.deadlines.kill.reached(now)
     }
 
-    fn reap(&mut self, now: Timestamp) {
-        while let Some((child, status)) = process::next_change(self.cmd) {
+    /// Reaps the child and the orphans that have ended, and notes what has happened to the child.
+    fn reap_children(&mut self, now: Timestamp) {
+        while let Some((pid, status)) = process::reap_next(self.child) {
+            // Orphans only need to be reaped. After the child's end, one of them may have its pid.
+            if pid != self.child || self.child_exit.is_some() {
+                continue;
+            }
             match status {
-                _ if child != self.cmd || self.ended.is_some() => {}
+                // This is our own pause, or someone's `kill -STOP`. It does not come from the
+                // terminal, so the supervisor has no reason to stop as well.
                 ChildStatus::Stopped(SIGSTOP) => {}
                 ChildStatus::Stopped(signal) => {
-                    self.resumed = None;
+                    // Shortly after a resume, `keep_resumed` would otherwise undo the user's ^Z.
+                    self.resumed_at = None;
                     self.events.push(FromWatchdog::Suspended(signal));
                 }
-                status => self.ended = Some((status, now)),
+                ChildStatus::Exited(_) | ChildStatus::Killed(_) => {
+                    self.child_exit = Some(ChildExit { status, at: now });
+                }
             }
         }
     }
 
-    /// Stops the tree, if a late renewal may come. Returns whether that stops all its work.
-    fn pause(&mut self) -> bool {
-        self.times.pauses
-            && self.tree.all().iter().all(unstoppable::may_be_paused)
-            && self.tree.pause()
+    /// Stops the tree if a late renewal is possible. Returns whether all its work has stopped.
+    ///
+    /// If it has not, part of the tree would work without a lease, so the caller must end it.
+    fn try_pause(&mut self) -> bool {
+        if !self.deadlines.may_pause {
+            return false;
+        }
+        if !self.tree.all().iter().all(unstoppable::may_be_paused) {
+            return false;
+        }
+        self.tree.pause()
     }
 
     fn resume(&mut self, now: Timestamp) {
+        debug_assert!(self.may_run(now), "the tree must not continue without a lease");
         self.tree.resume();
-        self.resumed = Some(now);
+        self.resumed_at = Some(now);
     }
 
-    /// A stopped process would not see its TERM. systemd and `timeout` also send CONT after it.
-    fn wake_for_term(&mut self, now: Timestamp) {
-        self.tree.count_all_as_paused();
+    /// Continues every process, whoever has stopped it, because a stopped process cannot handle its
+    /// TERM. systemd and `timeout` also send CONT after TERM.
+    fn resume_all(&mut self, now: Timestamp) {
+        self.tree.mark_all_for_resume();
         self.resume(now);
     }
 
-    fn end_with_lease(&mut self, now: Timestamp) {
+    /// For a while after a resume, continues the processes that stop again in reaction to the
+    /// pause. After that time we take a stop to be intended, and leave it alone.
+    fn keep_resumed(&mut self, now: Timestamp) {
+        let Some(resumed_at) = self.resumed_at else { return };
+        if resumed_at.plus(RESUME_SETTLE_TIME).reached(now) {
+            self.resumed_at = None;
+            self.tree.forget_pause();
+        } else {
+            self.tree.resume_again();
+        }
+    }
+
+    /// Begins to end the tree, and tells the supervisor that the lease is the reason.
+    fn end_because_of_lease(&mut self, now: Timestamp) {
         if !self.is_ending() {
             self.events.push(FromWatchdog::Stopping);
-            self.end(now);
+            self.end_within_lease(now);
         }
     }
 
-    /// Ends the processes that CMD left running: they must not work after the release. The end of a pipeline
-    /// gets some time first. In `tee >(gzip > log)`, `gzip` may outlive its shell for a moment.
-    fn end_leftovers(&mut self, now: Timestamp) {
-        let Some((_, ended)) = self.ended.filter(|_| self.policy.stops()) else { return };
-        let limit = self.times.first().earlier(ended.plus(self.policy.grace));
-        if self.term_sent.is_none() {
-            if self.tree.group_lives() && !limit.reached(now) {
+    /// Ends the processes that the child has left behind, since they must not work after the
+    /// release.
+    fn end_leftovers(&mut self, child_ended_at: Timestamp, now: Timestamp) {
+        // With `--on-lost warn` they may run on.
+        if !self.policy.stops_child() {
+            return;
+        }
+
+        // If the child was told to end, its leftovers are meant too, and need no warning.
+        if self.child_term_at.is_none() {
+            // Otherwise the rest of its process group gets some time first, as far as the lease
+            // allows. In `tee >(gzip > log)`, `gzip` outlives its shell for a moment, and TERM
+            // would truncate the log. Daemons have left the group, and would not end by themselves.
+            let grace_end = child_ended_at.plus(self.policy.grace());
+            let wait_until = self.deadlines.first().earlier(grace_end);
+            if self.tree.poll_group_alive() && !wait_until.reached(now) {
                 return;
             }
-            self.warn("stopping processes that the command left in the background");
+            self.warn_with_names("stopping processes that the command left in the background");
         }
-        self.end_at(now, now.plus(self.policy.grace));
+        self.begin_ending(now, now.plus(self.policy.grace()));
     }
 
-    fn end(&mut self, now: Timestamp) {
-        self.end_at(now, self.policy.stop_now(self.times, now).kill);
+    /// Begins to end the tree in the way that `--on-lost` prescribes.
+    fn end_within_lease(&mut self, now: Timestamp) {
+        self.begin_ending(now, self.policy.stop_now(self.deadlines, now).kill);
     }
 
-    fn end_at(&mut self, now: Timestamp, kill: Timestamp) {
+    /// Enters [`Phase::Ending`]: TERM now, and KILL at `kill_at` or at the current deadline,
+    /// whichever is earlier.
+    fn begin_ending(&mut self, now: Timestamp, kill_at: Timestamp) {
         if self.is_ending() {
             return;
         }
         self.phase = Phase::Ending;
-        self.times.kill = self.times.kill.earlier(kill);
-        if self.may_run(now) {
-            self.plan_rest(now, self.times.kill.left(now));
-            if self.term_sent.is_none() && self.ended.is_none() {
-                self.term_to_cmd(now);
+        self.deadlines.kill = self.deadlines.kill.earlier(kill_at);
+
+        // KILL may be due already, after a long pause or with `--on-lost kill`. To handle a TERM,
+        // the tree would have to run without the lease, so it gets none and stays stopped.
+        if !self.may_run(now) {
+            return;
+        }
+
+        self.schedule_term(now, self.deadlines.kill.left(now));
+        // A child that has had its TERM is cleaning up, and one that has ended has lost its pid.
+        if self.child_term_at.is_none() && self.child_exit.is_none() {
+            self.send_term_to_child(now);
+        }
+        self.resume_all(now);
+    }
+
+    /// Schedules TERM for all current processes, after three quarters of `grace`.
+    ///
+    /// A shell runs its trap only when its foreground command has ended, so that command needs a
+    /// TERM of its own, in time for the trap to run. We list the processes now, because those that
+    /// start later may be the clean-up itself.
+    fn schedule_term(&mut self, now: Timestamp, grace: Duration) {
+        let mut at = now.plus(grace / 4 * 3);
+        // Repeated requests must not postpone it.
+        if let Some(pending) = &self.pending_term {
+            at = at.earlier(pending.at);
+        }
+        self.pending_term = Some(PendingTerm { at, processes: self.tree.without_nested_runs() });
+    }
+
+    fn send_term_to_child(&mut self, now: Timestamp) {
+        self.on_term_sent_to_child(now);
+        self.signal_child(SIGTERM);
+    }
+
+    fn on_term_sent_to_child(&mut self, now: Timestamp) {
+        self.child_term_at = Some(now);
+        // The child is among the processes of `pending_term`, and must be skipped there.
+        if let Some(child) = ProcessInfo::read(self.child.as_raw()) {
+            self.term_sent_to.insert(child.identity());
+        }
+    }
+
+    /// Sends TERM to the descendants whose turn has come, at most once to each.
+    fn send_due_terms(&mut self, now: Timestamp) {
+        // While the child lives, it may be ending the others in its own way. And if it has ended
+        // without being asked to, `end_leftovers` may still be giving them time.
+        let was_told_to_end = self.is_ending() || self.child_term_at.is_some();
+        let orphans_are_due = self.child_exit.is_some() && was_told_to_end;
+
+        // Going from the top down takes further steps, which we do not make with `--on-lost warn`,
+        // and needs a visible tree. Failing that, all processes get their TERM together.
+        let can_go_top_down = self.policy.stops_child() && self.tree.is_visible();
+        let all_are_due = orphans_are_due && !can_go_top_down;
+
+        let mut due = Vec::new();
+        let pending = self.pending_term.take_if(|pending| all_are_due || pending.at.reached(now));
+        if let Some(pending) = pending {
+            // The list is empty if we cannot see the tree, so the group is all that we can reach.
+            if !self.tree.is_visible() {
+                self.tree.signal_group(Signal::SIGTERM);
             }
-            self.wake_for_term(now);
+            due = pending.processes;
         }
-    }
-
-    /// A shell with a trap waits for its child, so the child needs its own TERM within `grace`. Processes that
-    /// start from now on may be the clean-up.
-    fn plan_rest(&mut self, now: Timestamp, grace: Duration) {
-        let planned = self.rest.as_ref().map_or(Timestamp::NEVER, |(at, _)| *at);
-        self.rest = Some((planned.earlier(now.plus(grace / 4 * 3)), self.tree.own()));
-    }
-
-    fn note_term(&mut self, now: Timestamp) {
-        self.term_sent = Some(now);
-        self.asked.extend(ProcessInfo::read(self.cmd.as_raw()).as_ref().map(ProcessInfo::identity));
-    }
-
-    fn term_to_cmd(&mut self, now: Timestamp) {
-        self.note_term(now);
-        self.send(self.cmd.as_raw(), SIGTERM);
-    }
-
-    /// A parent may end its children in its own way. So a process gets TERM after its parent, or at the last
-    /// moment.
-    fn term_to_rest(&mut self, now: Timestamp) {
-        let has_ended = self.ended.is_some() && (self.is_ending() || self.term_sent.is_some());
-        // Without a next step, or without a way to single processes, all get it at once.
-        let at_once = has_ended && !(self.policy.stops() && self.tree.is_visible());
-        let rest = self.rest.take_if(|(at, _)| at_once || at.reached(now)).map(|(_, rest)| rest);
-        if rest.is_some() && !self.tree.is_visible() {
-            self.tree.signal_group(Signal::SIGTERM);
+        if orphans_are_due {
+            due.extend(self.tree.top_level());
         }
-        let orphans = has_ended.then(|| self.tree.orphans());
-        for process in rest.into_iter().chain(orphans).flatten() {
-            if self.asked.insert(process.identity()) {
+
+        for process in due {
+            let is_first_term = self.term_sent_to.insert(process.identity());
+            if is_first_term {
                 let _ = process.signal(Signal::SIGTERM);
             }
         }
     }
 
-    /// CMD was not reaped, so its number and that of its group are still its own.
-    fn send(&mut self, target: i32, signal: i32) {
-        if process::signal(target, signal) == Err(Errno::EPERM) {
+    fn signal_child(&mut self, signal: i32) {
+        self.signal_or_warn(self.child.as_raw(), signal);
+    }
+
+    fn signal_child_group(&mut self, signal: i32) {
+        self.signal_or_warn(-self.child.as_raw(), signal);
+    }
+
+    /// `target` is the child's pid, or its negative for the group. We need not check who has that
+    /// pid now, because the kernel does not reuse it before we have reaped the child.
+    fn signal_or_warn(&mut self, target: i32, signal: i32) {
+        debug_assert!(self.child_exit.is_none(), "the child's pid may have been reused");
+        if process::send_signal(target, signal) == Err(Errno::EPERM) {
             let signal = signals::name(signal);
             let text = format!("cannot send {signal}: the command runs as another user");
             self.events.push(FromWatchdog::Warning(text));
         }
     }
 
-    /// Adds some names of live processes to the text.
-    fn warn(&mut self, text: &str) {
-        let names: BTreeSet<_> =
-            self.tree.all().iter().map(|process| format::printable(&process.name)).collect();
-        let colon = if names.is_empty() { "" } else { ": " };
-        let more = if names.len() > NAMES { ", …" } else { "" };
-        let names = names.into_iter().take(NAMES).collect::<Vec<_>>().join(", ");
-        self.events.push(FromWatchdog::Warning(format!("{text}{colon}{names}{more}")));
+    /// Warns the user with `text`, followed by the names of some live processes.
+    fn warn_with_names(&mut self, text: &str) {
+        let names = self.tree.all().into_iter().map(|process| format::printable(&process.name));
+        self.events.push(FromWatchdog::Warning(with_names(text, &names.collect())));
+    }
+}
+
+fn with_names(text: &str, names: &BTreeSet<String>) -> String {
+    if names.is_empty() {
+        return text.to_owned();
+    }
+    let listed: Vec<_> = names.iter().take(MAX_NAMES).map(String::as_str).collect();
+    let more = if names.len() > MAX_NAMES { ", …" } else { "" };
+    format!("{text}: {}{more}", listed.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warning_lists_at_most_three_names() {
+        let warning = |names: &[&str]| {
+            with_names("stopping", &names.iter().map(|name| name.to_string()).collect())
+        };
+
+        assert_eq!(warning(&[]), "stopping");
+        assert_eq!(warning(&["sleep", "gzip", "sleep"]), "stopping: gzip, sleep");
+        assert_eq!(warning(&["a", "b", "c", "d"]), "stopping: a, b, c, …");
     }
 }

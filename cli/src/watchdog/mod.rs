@@ -1,16 +1,36 @@
-//! The process between `leaselock` and CMD. It keeps CMD within the lease, even if `leaselock` is frozen or dead.
+//! The watchdog: the process that keeps the user's command within the lease.
 //!
-//! `leaselock` renews the lease, and sends the new times. The watchdog starts CMD, reads the clocks itself, and
-//! sends all signals. If one of the two dies, the other ends the tree and frees the lease.
+//! `run` and `elect` consist of three processes. The *supervisor* is the one that the user started.
+//! It holds the lock and renews the lease. It forks the *watchdog*, and the watchdog starts the
+//! user's command, which we call the *child* (CMD in the help). The child and all its descendants
+//! are the *tree*.
+//!
+//! ```text
+//! supervisor ── ToWatchdog: start, deadlines, holders, signals ──► watchdog ──► child ──► …
+//!            ◄── FromWatchdog: forked, paused, stopping, ended ───
+//! ```
+//!
+//! The supervisor cannot enforce the lease itself, because a lease usually runs out when the
+//! supervisor has been frozen or killed. It therefore tells the watchdog in advance when the tree
+//! must stop, and moves these deadlines after each renewal. The watchdog reads the clocks itself
+//! and needs no further message to act. It is the child's parent because only a parent can learn
+//! from the kernel that no descendant is left.
+//!
+//! Each of the two notices the death of the other when its pipe closes:
+//!
+//! - If the supervisor dies, the watchdog ends the tree and then frees the lock at the store.
+//! - If the watchdog dies, the supervisor adopts the tree, and does the same.
+//! - If both die, Linux sends the child TERM, and the lease expires by itself.
+//!
+//! This folder runs in the watchdog, except for [`handle`], which is the supervisor's view of it.
+//! The supervisor also computes the [`deadlines`], and runs an [`Enforcer`] if the watchdog dies.
 
 use std::ffi::OsString;
 use std::io::{self, PipeReader, PipeWriter};
 use std::sync::Arc;
 
 use leaselock::HolderId;
-use nix::errno::Errno;
-use nix::sys::signal::{SigSet, Signal, kill};
-use nix::sys::wait::waitpid;
+use nix::sys::signal::{SigSet, Signal};
 use nix::unistd::{ForkResult, Pid, getpid, setpgid};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -18,167 +38,211 @@ use crate::clock::{self, Timestamp};
 use crate::output::exit::{self, CliError};
 use crate::output::format;
 use crate::sys::process;
-use crate::sys::procfs::WATCHDOG;
+use crate::sys::procfs::WATCHDOG_NAME;
 use crate::watchdog::child::ChildSetup;
 use crate::watchdog::deadlines::{SignalDeadlines, StopPolicy};
 use crate::watchdog::enforcer::Enforcer;
+use crate::watchdog::handle::WatchdogHandle;
 use crate::watchdog::process_tree::ProcessTree;
 use crate::watchdog::protocol::{FromWatchdog, Receiver, ToWatchdog};
 
 mod child;
 pub(crate) mod deadlines;
 pub(crate) mod enforcer;
+pub(crate) mod handle;
 pub(crate) mod process_tree;
 pub(crate) mod protocol;
 mod unstoppable;
 
-pub(crate) const TOO_LATE: &str = "the lease was lost before the command could be started";
+/// The error for a lease that has run out between its acquisition and the start of the child.
+pub(crate) fn lost_before_start() -> CliError {
+    CliError::new(exit::LOST, "the lease was lost before the command could be started")
+}
 
-/// What a process is after the fork.
+/// Which of the two processes the caller of [`fork`] has become.
 #[derive(Debug)]
 pub(crate) enum Role {
     Supervisor(WatchdogHandle),
     Watchdog(Watchdog),
 }
 
-/// Call it before any thread exists.
+/// Splits this process into the supervisor and the watchdog, connected by two pipes.
+///
+/// Call it before any thread exists. A fork copies only the calling thread, so a lock that another
+/// thread held would stay locked in the watchdog forever.
 pub(crate) fn fork() -> io::Result<Role> {
-    let ((orders, to_watchdog), (events, to_wrapper)) = (io::pipe()?, io::pipe()?);
-    // The tree comes to this process if the watchdog dies.
+    let (from_supervisor, to_watchdog) = io::pipe()?;
+    let (from_watchdog, to_supervisor) = io::pipe()?;
+
+    // If the watchdog dies, the tree must come to the supervisor. It would otherwise go to init,
+    // where we could neither find it nor learn that it has ended.
     process::adopt_orphans();
+
+    // On return, each process closes the two ends that it does not keep. A process that kept the
+    // other's writing end open would never see the end of the pipe, and so miss the other's death.
     Ok(match process::fork()? {
         ForkResult::Parent { child } => {
-            Role::Supervisor(WatchdogHandle { pid: child, to_watchdog, events })
+            Role::Supervisor(WatchdogHandle::new(child, to_watchdog, from_watchdog))
         }
-        ForkResult::Child => Role::Watchdog(Watchdog { orders, to_wrapper: Arc::new(to_wrapper) }),
+        ForkResult::Child => {
+            Role::Watchdog(Watchdog { from_supervisor, to_supervisor: Arc::new(to_supervisor) })
+        }
     })
 }
 
-/// The watchdog, as `leaselock` sees it.
-#[derive(Debug)]
-pub(crate) struct WatchdogHandle {
-    pub(crate) pid: Pid,
-    to_watchdog: PipeWriter,
-    events: PipeReader,
-}
-
-impl WatchdogHandle {
-    pub(crate) fn send(&self, order: &ToWatchdog) {
-        protocol::send(&self.to_watchdog, order);
-    }
-
-    /// The events of the next CMD.
-    pub(crate) fn events(&self) -> io::Result<Receiver> {
-        Receiver::new(&self.events)
-    }
-
-    pub(crate) fn lives(&self) -> bool {
-        process::child_lives(self.pid)
-    }
-
-    /// Ends the watchdog. Afterwards its children belong to this process.
-    pub(crate) fn end(&self) {
-        if self.lives() {
-            let _ = kill(self.pid, Signal::SIGKILL);
-        }
-        while waitpid(self.pid, None) == Err(Errno::EINTR) {}
-    }
-}
-
+/// The watchdog's ends of the two pipes.
 #[derive(Debug)]
 pub(crate) struct Watchdog {
-    orders: PipeReader,
-    to_wrapper: Arc<PipeWriter>,
+    from_supervisor: PipeReader,
+    /// Shared with the closure that runs in the child before its exec.
+    to_supervisor: Arc<PipeWriter>,
 }
 
 impl Watchdog {
-    /// Follows orders until `leaselock` dies, and then ends the tree. Returns the holders whose work is over.
+    /// Serves the supervisor until it dies, and then ends the tree.
+    ///
+    /// One watchdog starts `command` once for each term of an election. After a normal end the
+    /// supervisor kills the watchdog, so this function returns only after a crash. It then returns
+    /// the holders that may be removed from the record, or none if their work may still go on.
     pub(crate) async fn serve(
         &self,
-        name: &str,
+        lock_name: &str,
         command: &[OsString],
         policy: StopPolicy,
     ) -> io::Result<Vec<HolderId>> {
-        avoid_signals()?;
-        let mut orders = Receiver::new(&self.orders)?;
-        let mut children = signal(SignalKind::child())?;
-        let mut continued = signal(SignalKind::from_raw(Signal::SIGCONT as i32))?;
-        let (mut running, mut holders) = (None::<Enforcer>, Vec::new());
+        shield_from_signals()?;
+        let mut messages = Receiver::new(&self.from_supervisor)?;
+        let mut sigchld = signal(SignalKind::child())?;
+        let mut sigcont = signal(SignalKind::from_raw(Signal::SIGCONT as i32))?;
+
+        // `Some` from the start of a child until its tree has ended.
+        let mut running: Option<Enforcer> = None;
+        let mut holders = Vec::new();
         loop {
-            let idle = running.as_ref().map(Enforcer::idle);
+            let wakeup = running.as_ref().map(Enforcer::next_wakeup);
             tokio::select! {
+                // Messages come first, so that a renewal which is already in the pipe moves the
+                // deadlines before the timer enforces the old ones.
                 biased;
-                order = orders.next() => match (order, &mut running) {
+                message = messages.next() => match (message, &mut running) {
+                    // The pipe has closed: the supervisor is dead.
                     (None, _) => break,
-                    (Some(ToWatchdog::Start { environment, gets_terminal, times }), _) => {
-                        let dies_with_parent = policy.stops();
+                    (Some(ToWatchdog::Start { environment, gets_terminal, deadlines }), _) => {
+                        let dies_with_parent = policy.stops_child();
                         let setup = ChildSetup { environment, gets_terminal, dies_with_parent };
-                        match self.start(command, setup, policy, times) {
+                        match self.start_child(command, setup, policy, deadlines) {
                             Ok(enforcer) => running = Some(enforcer),
                             Err(CliError { code, message, .. }) => {
                                 self.send(&FromWatchdog::NotStarted { code, message });
                             }
                         }
                     }
-                    (Some(ToWatchdog::Holders(new)), _) => holders = new,
-                    (Some(ToWatchdog::Times(times)), Some(enforcer)) => enforcer.set_times(times),
-                    (Some(ToWatchdog::Signal(signal)), Some(enforcer)) => enforcer.pass_on(signal),
-                    (Some(_), None) => {}
+                    (Some(ToWatchdog::Holders(current)), _) => holders = current,
+                    (Some(ToWatchdog::Deadlines(deadlines)), Some(enforcer)) => {
+                        enforcer.set_deadlines(deadlines);
+                    }
+                    (Some(ToWatchdog::Signal(signal)), Some(enforcer)) => enforcer.forward(signal),
+                    // The supervisor sent this before it learned that no child is running.
+                    (Some(ToWatchdog::Deadlines(_) | ToWatchdog::Signal(_)), None) => {}
                 },
-                _ = continued.recv() => running.iter_mut().for_each(Enforcer::continued),
-                _ = children.recv() => {}
-                () = clock::sleep(idle.unwrap_or_default()), if idle.is_some() => {}
+                _ = sigcont.recv() => {
+                    if let Some(enforcer) = &mut running {
+                        enforcer.on_continued();
+                    }
+                }
+                // These two only wake us for the step below.
+                _ = sigchld.recv() => {}
+                () = clock::sleep(wakeup.unwrap_or_default()), if wakeup.is_some() => {}
             }
+
             let Some(enforcer) = &mut running else { continue };
             enforcer.step();
-            let outcome = enforcer.outcome();
-            enforcer.events.drain(..).for_each(|event| self.send(&event));
-            if let Some(status) = outcome {
+            let exit_status = enforcer.poll_exit();
+
+            // `Ended` goes last, because the supervisor stops reading when it gets that.
+            for event in enforcer.take_events() {
+                self.send(&event);
+            }
+            if let Some(status) = exit_status {
                 self.send(&FromWatchdog::Ended(status));
                 running = None;
             }
         }
-        let is_over = match &mut running {
-            Some(enforcer) => policy.stops() && enforcer.end_after_crash().await,
-            None => !process::has_children(),
-        };
 
-        if running.is_some() {
-            // Also with `-q`, because nobody else is left to say why the job has ended.
-            let fate = if policy.stops() { "was stopped" } else { "runs on without the lock" };
-            format::print_status(&format!("{name}: leaselock was killed: the command {fate}"));
-        }
-        Ok(if is_over { holders } else { Vec::new() })
+        // Freeing the lock lets the next holder start at once. If any of our work may still go on,
+        // we leave the lease to expire instead (hazard H42).
+        let work_is_over = end_after_supervisor_died(running, lock_name, policy).await;
+        Ok(if work_is_over { holders } else { Vec::new() })
     }
 
-    fn start(
+    /// Starts the child, and returns the enforcer for its tree.
+    fn start_child(
         &self,
         command: &[OsString],
         setup: ChildSetup,
         policy: StopPolicy,
-        times: SignalDeadlines,
+        deadlines: SignalDeadlines,
     ) -> Result<Enforcer, CliError> {
-        if times.kill.reached(Timestamp::now()) {
-            return Err(CliError::new(exit::LOST, TOO_LATE));
+        // The supervisor has checked the lease, but either process may have been frozen since. The
+        // child would then run without the lock until our first step.
+        if deadlines.kill.reached(Timestamp::now()) {
+            return Err(lost_before_start());
         }
-        let (tree, pipe) = (ProcessTree::new(Vec::new()), Arc::clone(&self.to_wrapper));
-        let announce = move |cmd: Pid| protocol::send(&pipe, &FromWatchdog::Forked(cmd.as_raw()));
-        Ok(Enforcer::new(policy, tree, child::start(command, setup, announce)?, times))
+
+        // This makes us adopt orphans, so it must precede the child, which may detach a daemon at
+        // once. The watchdog has no other children.
+        let tree = ProcessTree::new(Vec::new());
+
+        // The child sends its pid itself, before its exec. If we sent it afterwards and died in
+        // between, the supervisor would not know that there is a child to stop.
+        let to_supervisor = Arc::clone(&self.to_supervisor);
+        let report_pid =
+            move |pid: Pid| protocol::send(&to_supervisor, &FromWatchdog::Forked(pid.as_raw()));
+
+        let child = child::start(command, setup, report_pid)?;
+        Ok(Enforcer::new(policy, tree, child, deadlines))
     }
 
     fn send(&self, event: &FromWatchdog) {
-        protocol::send(&self.to_wrapper, event);
+        protocol::send(&self.to_supervisor, event);
     }
 }
 
-/// The watchdog must outlive CMD. Users signal the group or the name of `leaselock`, and a shutdown signals every
-/// process.
-fn avoid_signals() -> nix::Result<()> {
+/// Ends the tree, if one is running. Returns whether all work under the lock is certainly over.
+async fn end_after_supervisor_died(
+    running: Option<Enforcer>,
+    lock_name: &str,
+    policy: StopPolicy,
+) -> bool {
+    let Some(mut enforcer) = running else {
+        // The last child may have left processes that we could not stop, or were told not to.
+        return !process::has_children();
+    };
+
+    // With `--on-lost warn`, the user has asked us never to stop the child.
+    let (work_is_over, fate) = if policy.stops_child() {
+        (enforcer.end_after_crash().await, "was stopped")
+    } else {
+        (false, "runs on without the lock")
+    };
+
+    // We print this even with `-q`, because nobody else is left to say why the job has ended.
+    format::print_status(&format!("{lock_name}: leaselock was killed: the command {fate}"));
+    work_is_over
+}
+
+/// Keeps signals that are meant for the supervisor from ending the watchdog too, since the
+/// watchdog must outlive the child.
+fn shield_from_signals() -> nix::Result<()> {
+    // A shutdown sends TERM to every process. We need only the two signals that `serve` waits for.
     let mut blocked = SigSet::all();
     blocked.remove(Signal::SIGCHLD);
     blocked.remove(Signal::SIGCONT);
     blocked.thread_set_mask()?;
+
+    // KILL and STOP cannot be blocked. Users send them to the supervisor's process group, or to
+    // every process with its name, so we take a group and a name of our own.
     setpgid(getpid(), getpid())?;
-    process::rename(WATCHDOG);
+    process::rename(WATCHDOG_NAME);
     Ok(())
 }

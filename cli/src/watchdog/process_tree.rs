@@ -1,9 +1,16 @@
-//! All processes that CMD has started, in any process group, in any session, as any user.
+//! The child and all its descendants, in any process group, in any session, as any user.
 //!
-//! The watchdog starts CMD, and adopts every descendant that loses its parent. So no process can leave the tree,
-//! and the kernel says when it is empty: the watchdog then has no child. `/proc` only says where signals go.
+//! A process group is not enough to find them, because `setsid`, `timeout` and daemons leave it. So
+//! this process becomes a *subreaper*: Linux makes it the parent of every descendant whose own
+//! parent has ended. No process can then leave the tree, and the kernel tells us reliably when the
+//! tree is empty, because we then have no children. `/proc` only tells us where to send signals.
 //!
-//! Without `/proc`, as on macOS, signals go to CMD's process group.
+//! The tree is *visible* if we can walk it in `/proc`. Where we cannot, as on macOS, signals go to
+//! the child's process group instead.
+//!
+//! The child may itself call `leaselock run`, so the tree can contain a *nested watchdog*. The
+//! processes below that one depend on a second lease, which only it knows. We pause and kill them
+//! like all others, but leave it to their watchdog to continue them and to send them TERM.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,181 +21,271 @@ use nix::unistd::{Pid, getpid};
 
 use crate::clock::Timestamp;
 use crate::sys::process;
-use crate::sys::procfs::{self, ProcessInfo};
+use crate::sys::procfs::{self, ProcessIdentity, ProcessInfo};
 
-/// How many searches for new processes a stop makes. A process of another user may start new ones forever.
-const PASSES: usize = 20;
-/// How long a pause waits for all parents together. It is the least margin before the end of a lease.
-const IN_ORDER: Duration = Duration::from_millis(50);
+/// How often we walk the tree to stop processes that were forked during the previous walk. There
+/// has to be a limit, because a process of another user cannot be stopped and may fork forever.
+const MAX_STOP_PASSES: usize = 20;
+/// How long a pause waits, in total, for parents to stop before it stops their children. It must
+/// fit into the margin between KILL and the end of the lease, which is this long for a TTL of 1 s.
+const MAX_WAIT_FOR_PARENTS: Duration = Duration::from_millis(50);
+/// The interval at which we look whether a parent has stopped.
+const STOP_POLL_INTERVAL: Duration = Duration::from_micros(100);
 
-/// The descendants of this process.
+/// The descendants of this process that belong to the user's command.
 #[derive(Debug)]
 pub(crate) struct ProcessTree {
-    /// CMD's process group, until it is empty: another group may then get its number.
+    /// The child's process group. We forget it once it is empty, because an unrelated group may
+    /// then get its id, and would get our signals.
     group: Option<Pid>,
+    /// Whether this process is a subreaper.
     adopts_orphans: bool,
     /// Whether `/proc` leads to all processes of the tree.
     is_visible: bool,
-    /// Children that do not belong to CMD. The watchdog has none.
-    strangers: Vec<i32>,
-    /// The processes that ran before a pause. CMD may have stopped others on purpose.
-    paused: BTreeSet<(i32, u64)>,
+    /// Children of this process that do not belong to the tree. The watchdog has none. The
+    /// supervisor may, for example as the first process of a container, which adopts all orphans.
+    unrelated_children: Vec<i32>,
+    /// The processes that [`resume`](Self::resume) continues. A pause adds only those that it has
+    /// stopped itself, because the user's command may have stopped others on purpose.
+    to_resume: BTreeSet<ProcessIdentity>,
 }
 
 impl ProcessTree {
-    /// This process adopts orphans from now on.
-    pub(crate) fn new(strangers: Vec<i32>) -> Self {
+    /// Makes this process adopt orphans from now on.
+    pub(crate) fn new(unrelated_children: Vec<i32>) -> Self {
         let adopts_orphans = process::adopt_orphans();
+        // Without adoption, a walk would miss every orphan. With the `/proc` of another pid
+        // namespace, it would find pids that mean other processes here, and we would kill those.
         let is_visible = adopts_orphans && procfs::is_proc_of_this_namespace();
-        Self { group: None, adopts_orphans, is_visible, strangers, paused: BTreeSet::new() }
+        Self {
+            group: None,
+            adopts_orphans,
+            is_visible,
+            unrelated_children,
+            to_resume: BTreeSet::new(),
+        }
     }
 
-    pub(crate) fn of(self, cmd: Pid) -> Self {
-        Self { group: Some(cmd), ..self }
+    /// Sets the process group of the child, once that has been started.
+    pub(super) fn with_group(self, group: Pid) -> Self {
+        Self { group: Some(group), ..self }
     }
 
-    pub(crate) fn is_visible(&self) -> bool {
+    pub(super) fn is_visible(&self) -> bool {
         self.is_visible
     }
 
-    /// Whether all processes have ended, and were reaped.
-    pub(crate) fn is_empty(&mut self) -> bool {
-        let group_lives = self.group_lives();
-        match (self.adopts_orphans, self.is_visible && !self.strangers.is_empty()) {
-            (false, _) => !group_lives,
-            (true, false) => !process::has_children(),
-            (true, true) => self.roots().is_empty(),
+    /// Returns whether all processes have ended and been reaped. It also forgets an empty group.
+    pub(super) fn poll_empty(&mut self) -> bool {
+        let group_is_alive = self.poll_group_alive();
+        if !self.adopts_orphans {
+            // Orphans go to init, so the group is all that we can know about.
+            !group_is_alive
+        } else if self.is_visible && !self.unrelated_children.is_empty() {
+            // The kernel's answer would include the unrelated children, which may never end.
+            self.roots().is_empty()
+        } else {
+            !process::has_children()
         }
     }
 
-    pub(crate) fn group_lives(&mut self) -> bool {
-        self.group = self.group.filter(|group| killpg(*group, None) != Err(Errno::ESRCH));
+    /// Returns whether the child's process group has members, and forgets the group if it has none.
+    pub(super) fn poll_group_alive(&mut self) -> bool {
+        // Only ESRCH proves that it is empty. EPERM means that its members belong to another user.
+        if let Some(group) = self.group
+            && killpg(group, None) == Err(Errno::ESRCH)
+        {
+            self.group = None;
+        }
         self.group.is_some()
     }
 
-    pub(crate) fn signal_group(&self, signal: Signal) {
-        // An error means that the group has ended, or runs as another user.
-        let _ = self.group.map(|group| killpg(group, signal));
+    pub(super) fn signal_group(&self, signal: Signal) {
+        if let Some(group) = self.group {
+            // An error means that the group has ended, or runs as another user.
+            let _ = killpg(group, signal);
+        }
     }
 
-    /// The processes that run, parents before their children.
-    pub(crate) fn all(&self) -> Vec<ProcessInfo> {
-        self.walk(|_| true)
+    /// The live processes, parents before their children. Empty if the tree is not visible.
+    pub(super) fn all(&self) -> Vec<ProcessInfo> {
+        self.walk(|_| Descend::Yes)
     }
 
-    /// The same without the CMD of an inner `run`. Its own watchdog knows whether it may run, and sends its TERM.
-    pub(crate) fn own(&self) -> Vec<ProcessInfo> {
-        self.walk(|process| !process.is_watchdog())
+    /// Like [`all`](Self::all), but without the processes below a nested watchdog. If we continued
+    /// those, they might run after their own lease has ended, and our TERM would be their second.
+    pub(super) fn without_nested_runs(&self) -> Vec<ProcessInfo> {
+        self.walk(|process| if process.is_watchdog() { Descend::No } else { Descend::Yes })
     }
 
-    /// CMD, and the processes whose parents have ended.
-    pub(crate) fn orphans(&self) -> Vec<ProcessInfo> {
-        self.walk(|_| false)
+    /// Our own live children: the child, and the processes whose parents have ended.
+    pub(super) fn top_level(&self) -> Vec<ProcessInfo> {
+        self.walk(|_| Descend::No)
     }
 
-    /// Stops all processes. Returns whether that worked. Each parent gets a moment to stop before its children:
-    /// shells, `su` and `sudo` react to the stop of a child.
-    pub(crate) fn pause(&mut self) -> bool {
-        self.stop(Timestamp::now().plus(IN_ORDER))
+    /// Stops all processes with SIGSTOP. Returns false if some may still be running.
+    ///
+    /// Each parent gets a moment to stop before its children do. Shells, `su` and `sudo` would
+    /// otherwise see their child stop, and go on to their next command or stop themselves.
+    pub(super) fn pause(&mut self) -> bool {
+        self.stop_all(Timestamp::now().plus(MAX_WAIT_FOR_PARENTS))
     }
 
-    /// Continues the processes that this one has stopped, children first.
-    pub(crate) fn resume(&self) {
+    /// Continues the paused processes. Children go first, so that no parent finds its child
+    /// stopped.
+    pub(super) fn resume(&self) {
         if !self.is_visible {
-            return self.signal_group(Signal::SIGCONT);
+            self.signal_group(Signal::SIGCONT);
+            return;
         }
-        for process in self.own().iter().rev().filter(|it| self.paused.contains(&it.identity())) {
-            let _ = process.signal(Signal::SIGCONT);
-        }
-    }
-
-    /// Continues those that have stopped again. `su` does that when it learns that its child was stopped.
-    pub(crate) fn resume_again(&self) {
-        for process in self.own() {
-            if process.is_stopped && self.paused.contains(&process.identity()) {
+        for process in self.without_nested_runs().iter().rev() {
+            if self.to_resume.contains(&process.identity()) {
                 let _ = process.signal(Signal::SIGCONT);
             }
         }
     }
 
-    /// Lets [`resume`](Self::resume) continue all processes, also those that others have stopped.
-    pub(crate) fn count_all_as_paused(&mut self) {
-        self.paused.extend(self.own().iter().map(ProcessInfo::identity));
-    }
-
-    pub(crate) fn forget_pause(&mut self) {
-        self.paused.clear();
-    }
-
-    /// Kills all processes, after stopping them: none may react to the death of another. The watchdog of an inner
-    /// `run` frees its lease, and ends by itself.
-    pub(crate) fn kill(&mut self) {
-        if !self.is_visible {
-            return self.signal_group(Signal::SIGKILL);
-        }
-        self.stop(Timestamp::now());
-        let (watchdogs, others): (Vec<_>, Vec<_>) =
-            self.all().into_iter().partition(ProcessInfo::is_watchdog);
-        for (processes, signal) in [(others, Signal::SIGKILL), (watchdogs, Signal::SIGCONT)] {
-            for process in processes {
-                let _ = process.signal(signal);
+    /// Continues the resumed processes that have stopped again. `su` stops itself when it learns
+    /// that its child was stopped, even if that is over, and nobody else would continue it.
+    pub(super) fn resume_again(&self) {
+        for process in self.without_nested_runs() {
+            if process.is_stopped && self.to_resume.contains(&process.identity()) {
+                let _ = process.signal(Signal::SIGCONT);
             }
         }
-        // The children of a hidden process are found only after its death.
+    }
+
+    /// Makes [`resume`](Self::resume) continue every current process, whoever has stopped it.
+    pub(super) fn mark_all_for_resume(&mut self) {
+        self.to_resume.extend(self.without_nested_runs().iter().map(ProcessInfo::identity));
+    }
+
+    /// Forgets the last pause, so that the next one does not continue a process that the user's
+    /// command has stopped in the meantime.
+    pub(super) fn forget_pause(&mut self) {
+        self.to_resume.clear();
+    }
+
+    /// Kills all processes that we can find. Call it again until the tree is empty.
+    pub(super) fn kill(&mut self) {
+        if !self.is_visible {
+            self.signal_group(Signal::SIGKILL);
+            return;
+        }
+
+        // We stop everything first. Otherwise a shell could react to the death of its child by
+        // starting its next command. The lease is about to end, so we wait for no parent.
+        self.stop_all(Timestamp::now());
+
+        // A nested watchdog is spared and continued. It finds its supervisor dead, frees its own
+        // lock and exits. If we killed it, that lock would stay taken until its lease expires.
+        let (watchdogs, others): (Vec<_>, Vec<_>) =
+            self.all().into_iter().partition(ProcessInfo::is_watchdog);
+        for process in others {
+            let _ = process.signal(Signal::SIGKILL);
+        }
+        for watchdog in watchdogs {
+            let _ = watchdog.signal(Signal::SIGCONT);
+        }
+
+        // We find the children of a process that `/proc` hides only when we adopt them after its
+        // death. Through the group, we may reach them now.
         self.signal_group(Signal::SIGKILL);
     }
 
-    fn stop(&mut self, in_order_until: Timestamp) -> bool {
+    /// Sends SIGSTOP to every running process. Until `wait_for_parents_until`, each parent may stop
+    /// before we go on to its children. Returns whether we have certainly reached all processes.
+    fn stop_all(&mut self, wait_for_parents_until: Timestamp) -> bool {
         if !self.is_visible {
-            return self.group.is_some_and(|group| killpg(group, Signal::SIGSTOP).is_ok());
+            let Some(group) = self.group else { return false };
+            return killpg(group, Signal::SIGSTOP).is_ok();
         }
-        let (mut met, mut paused, mut escapes) = (BTreeSet::new(), Vec::new(), false);
-        let is_complete = (0..PASSES).any(|_| {
-            let before = met.len();
+
+        let mut seen = BTreeSet::new();
+        let mut stopped = Vec::new();
+        let mut some_may_run = false;
+        let mut found_all = false;
+
+        // A process may fork just before its SIGSTOP arrives, so one walk is not enough. We are
+        // done when a whole walk meets no new process.
+        for _ in 0..MAX_STOP_PASSES {
+            let seen_before = seen.len();
             self.walk(|process| {
-                if met.insert(process.pid) && process.lives && !process.is_stopped {
-                    paused.push(process.identity());
-                    escapes |= process.signal(Signal::SIGSTOP) == Err(Errno::EPERM);
-                    escapes |= process.is_hidden();
-                    wait_for_stop_of_parent(process.pid, in_order_until);
+                let is_new = seen.insert(process.pid);
+                // A process that is stopped already was stopped by an earlier call, or by someone
+                // else. In the second case it is not ours to continue.
+                if is_new && process.is_alive && !process.is_stopped {
+                    stopped.push(process.identity());
+                    let is_denied = process.signal(Signal::SIGSTOP) == Err(Errno::EPERM);
+                    // We cannot list the children of a hidden process, so they would run on.
+                    some_may_run |= is_denied || process.is_hidden();
+                    wait_until_parent_stops(process.pid, wait_for_parents_until);
                 }
-                true
+                Descend::Yes
             });
-            met.len() == before
-        });
-        self.paused.extend(paused);
-        is_complete && !escapes
+            if seen.len() == seen_before {
+                found_all = true;
+                break;
+            }
+        }
+
+        self.to_resume.extend(stopped);
+        found_all && !some_may_run
     }
 
+    /// Our children that belong to the tree, including zombies.
     fn roots(&self) -> Vec<i32> {
         let mut children = procfs::children(getpid().as_raw());
-        children.retain(|child| !self.strangers.contains(child));
+        children.retain(|child| !self.unrelated_children.contains(child));
         children
     }
 
-    /// `visit` returns whether the children of a process count.
-    fn walk(&self, mut visit: impl FnMut(&ProcessInfo) -> bool) -> Vec<ProcessInfo> {
-        let mut next = if self.is_visible { self.roots() } else { Vec::new() };
-        let mut found = Vec::new();
-        while let Some(pid) = next.pop() {
-            let exists = || kill(Pid::from_raw(pid), None) != Err(Errno::ESRCH);
-            let process =
-                ProcessInfo::read(pid).or_else(|| exists().then(|| ProcessInfo::hidden(pid)));
-            let Some(process) = process else { continue };
-            if visit(&process) {
-                next.extend(procfs::children(pid));
+    /// Visits the processes, parents first, and returns the live ones.
+    ///
+    /// We list the children of a process after `visit` has returned. So if `visit` stops the
+    /// process, the list includes whatever it has forked until then.
+    fn walk(&self, mut visit: impl FnMut(&ProcessInfo) -> Descend) -> Vec<ProcessInfo> {
+        let mut unvisited = if self.is_visible { self.roots() } else { Vec::new() };
+        let mut alive = Vec::new();
+        while let Some(pid) = unvisited.pop() {
+            let Some(process) = look_up(pid) else { continue };
+            if visit(&process) == Descend::Yes {
+                unvisited.extend(procfs::children(pid));
             }
-            found.extend(process.lives.then_some(process));
+            if process.is_alive {
+                alive.push(process);
+            }
         }
-        found
+        alive
     }
 }
 
-fn wait_for_stop_of_parent(pid: i32, limit: Timestamp) {
-    while !limit.reached(Timestamp::now())
+/// Whether a walk goes on to the children of a process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Descend {
+    Yes,
+    No,
+}
+
+/// Returns `None` if the process is gone.
+fn look_up(pid: i32) -> Option<ProcessInfo> {
+    if let Some(process) = ProcessInfo::read(pid) {
+        return Some(process);
+    }
+
+    // A `/proc` that is mounted with `hidepid` hides the processes of other users. If we took those
+    // for ended, we would believe that a pause had stopped everything.
+    let exists = kill(Pid::from_raw(pid), None) != Err(Errno::ESRCH);
+    exists.then(|| ProcessInfo::hidden(pid))
+}
+
+/// Blocks until the process has stopped or is gone, but not beyond `deadline`. A process without
+/// children has no stop of a child to react to, so we do not wait for it.
+fn wait_until_parent_stops(pid: i32, deadline: Timestamp) {
+    while !deadline.reached(Timestamp::now())
         && !procfs::children(pid).is_empty()
         && ProcessInfo::read(pid).is_some_and(|parent| !parent.is_stopped)
     {
-        std::thread::sleep(Duration::from_micros(100));
+        std::thread::sleep(STOP_POLL_INTERVAL);
     }
 }

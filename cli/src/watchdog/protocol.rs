@@ -1,6 +1,12 @@
-//! Messages between `leaselock` and its watchdog: lines of JSON in two pipes.
+//! The messages between the supervisor and its watchdog: lines of JSON, in one pipe each way.
+//!
+//! For each child, the supervisor sends [`ToWatchdog::Start`], and the watchdog's last answer is
+//! [`FromWatchdog::NotStarted`] or [`FromWatchdog::Ended`]. No message is acknowledged, and none
+//! says goodbye: the end of a pipe means that the other process has died. The watchdog is a fork of
+//! the supervisor, so both always have the same version, and the format may change freely.
 
 use std::io::{self, PipeReader, PipeWriter, Write};
+use std::marker::PhantomData;
 
 use leaselock::HolderId;
 use serde::de::DeserializeOwned;
@@ -11,62 +17,104 @@ use tokio::net::unix::pipe;
 use crate::sys::process::{ChildStatus, Environment};
 use crate::watchdog::deadlines::SignalDeadlines;
 
-/// From `leaselock` to the watchdog.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum ToWatchdog {
+    /// The lock is held: start the child.
     Start {
         environment: Environment,
+        /// Whether the child starts in the foreground of the terminal.
         gets_terminal: bool,
-        times: SignalDeadlines,
+        deadlines: SignalDeadlines,
     },
-    /// The lease was renewed or lost.
-    Times(SignalDeadlines),
-    /// The entries on record that the watchdog frees if `leaselock` dies.
+    /// The lease was renewed or lost, so these deadlines replace the previous ones.
+    Deadlines(SignalDeadlines),
+    /// The entries and sessions that the watchdog removes from the store if the supervisor dies.
+    /// This replaces the previous list.
     Holders(Vec<HolderId>),
-    /// A signal to pass on.
+    /// Forward this signal to the child.
     Signal(i32),
 }
 
-/// From the watchdog to `leaselock`.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum FromWatchdog {
-    /// CMD has this number. Its exec may still fail.
+    /// The child has this pid, which is also the id of its process group. Its exec may still fail.
     Forked(i32),
-    NotStarted {
-        code: u8,
-        message: String,
-    },
-    /// CMD was stopped by this signal.
+    /// The child could not be started, and the supervisor should exit with this error.
+    NotStarted { code: u8, message: String },
+    /// The child was stopped by this signal of job control, for example after ^Z.
     Suspended(i32),
-    /// The tree waits for a renewal.
+    /// No renewal came in time, so the watchdog has stopped the tree until one does.
     Paused,
+    /// A renewal has ended the pause.
     Resumed,
-    /// The tree must end because of the lease.
+    /// The watchdog has begun to end the tree because of the lease. No renewal will change that.
     Stopping,
     /// A message for the user.
     Warning(String),
-    /// CMD has ended, and all its processes that can be stopped.
+    /// The child has ended, and so have all its descendants that the watchdog can and may stop.
     Ended(ChildStatus),
 }
 
-pub(crate) fn send(mut pipe: &PipeWriter, message: &impl Serialize) {
+/// Writes one message. It blocks while the pipe is full.
+pub(super) fn send(mut pipe: &PipeWriter, message: &impl Serialize) {
     if let Ok(line) = serde_json::to_string(message) {
-        // An error means that the other process is dead. The receiver reports that.
+        // An error means that the other process is dead. We learn that from our own `Receiver`, so
+        // that there is one place to handle it.
         let _ = pipe.write_all((line + "\n").as_bytes());
     }
 }
 
+/// Reads messages of type `T` from a pipe.
 #[derive(Debug)]
-pub(crate) struct Receiver(Lines<BufReader<pipe::Receiver>>);
+pub(crate) struct Receiver<T> {
+    lines: Lines<BufReader<pipe::Receiver>>,
+    message: PhantomData<fn() -> T>,
+}
 
-impl Receiver {
-    /// Call it within the runtime.
-    pub(crate) fn new(pipe: &PipeReader) -> io::Result<Self> {
-        Ok(Self(BufReader::new(pipe::Receiver::from_owned_fd(pipe.try_clone()?.into())?).lines()))
+impl<T: DeserializeOwned> Receiver<T> {
+    /// Registers a duplicate of `pipe` with the runtime, so it must be called within one.
+    pub(super) fn new(pipe: &PipeReader) -> io::Result<Self> {
+        let pipe = pipe::Receiver::from_owned_fd(pipe.try_clone()?.into())?;
+        Ok(Self { lines: BufReader::new(pipe).lines(), message: PhantomData })
     }
 
-    /// `None` after the death of the other process. Cancel safe.
-    pub(crate) async fn next<T: DeserializeOwned>(&mut self) -> Option<T> {
-        serde_json::from_str(&self.0.next_line().await.ok()??).ok()
+    /// Returns the next message, or `None` if the other process has died. A line that does not
+    /// parse counts as its death too, since it may have been killed in the middle of a write.
+    ///
+    /// # Cancel safety
+    /// No message is lost if the future is dropped.
+    pub(crate) async fn next(&mut self) -> Option<T> {
+        let Ok(Some(line)) = self.lines.next_line().await else { return None };
+        serde_json::from_str(&line).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn messages_arrive_in_order_until_the_sender_dies() {
+        let (reader, writer) = io::pipe().unwrap();
+        let mut receiver = Receiver::new(&reader).unwrap();
+
+        send(&writer, &FromWatchdog::Warning("two\nlines".to_owned()));
+        send(&writer, &FromWatchdog::Ended(ChildStatus::Exited(3)));
+        drop(writer);
+
+        assert_eq!(receiver.next().await, Some(FromWatchdog::Warning("two\nlines".to_owned())));
+        assert_eq!(receiver.next().await, Some(FromWatchdog::Ended(ChildStatus::Exited(3))));
+        assert_eq!(receiver.next().await, None);
+    }
+
+    #[tokio::test]
+    async fn half_a_message_means_that_the_sender_has_died() {
+        let (reader, mut writer) = io::pipe().unwrap();
+        let mut receiver = Receiver::<FromWatchdog>::new(&reader).unwrap();
+
+        writer.write_all(br#"{"Forked":12"#).unwrap();
+        drop(writer);
+
+        assert_eq!(receiver.next().await, None);
     }
 }

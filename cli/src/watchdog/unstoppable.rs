@@ -1,4 +1,9 @@
-//! Warns of processes that CMD has started and that leaselock cannot stop.
+//! Recognises processes of the child's tree whose work our signals cannot stop.
+//!
+//! There are two kinds. We may not signal a process of another user, such as one below `sudo`. And
+//! a client of a *service*, such as `docker run`, only asks a daemon to do the work, which goes on
+//! when the client is paused or killed. Such work may outlive the lease, so we warn the user while
+//! the lease is still healthy.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,62 +14,114 @@ use crate::output::format;
 use crate::sys::procfs::ProcessInfo;
 use crate::watchdog::process_tree::ProcessTree;
 
-/// The time until the first check. Each pause is twice as long as the one before.
-const FIRST: Duration = Duration::from_millis(250);
-/// The longest pause: a check reads the state of every process of the tree.
-const LONGEST: Duration = Duration::from_secs(30);
+/// The time until the first check. Each interval is twice as long as the one before, because a
+/// check reads the state of every process of the tree, which a long job should not pay for often.
+const FIRST_INTERVAL: Duration = Duration::from_millis(250);
+const MAX_INTERVAL: Duration = Duration::from_secs(30);
 
+/// Looks for unstoppable processes from time to time.
 #[derive(Debug)]
-pub(crate) struct UnstoppableProcesses {
-    next: Timestamp,
-    pause: Duration,
+pub(super) struct UnstoppableProcesses {
+    next_check: Timestamp,
+    interval: Duration,
+    /// The warnings so far. Each would otherwise be repeated at every check.
     reported: BTreeSet<String>,
 }
 
 impl UnstoppableProcesses {
-    pub(crate) fn new(now: Timestamp) -> Self {
-        Self { next: now.plus(FIRST), pause: FIRST, reported: BTreeSet::new() }
+    pub(super) fn new(now: Timestamp) -> Self {
+        Self {
+            next_check: now.plus(FIRST_INTERVAL),
+            interval: FIRST_INTERVAL,
+            reported: BTreeSet::new(),
+        }
     }
 
-    /// Returns each warning once. Most calls do nothing, because no check is due.
-    pub(crate) fn check(&mut self, tree: &ProcessTree, now: Timestamp) -> Vec<String> {
-        if !self.next.reached(now) {
+    /// Checks the tree if a check is due, and returns the warnings that are new.
+    pub(super) fn poll_warnings(&mut self, tree: &ProcessTree, now: Timestamp) -> Vec<String> {
+        if !self.next_check.reached(now) {
             return Vec::new();
         }
-        self.pause = (self.pause * 2).min(LONGEST);
-        self.next = now.plus(self.pause);
-        let mut warnings: Vec<_> = tree.all().iter().filter_map(warning).collect();
-        warnings.retain(|text| self.reported.insert(text.clone()));
-        warnings
+        self.interval = (self.interval * 2).min(MAX_INTERVAL);
+        self.next_check = now.plus(self.interval);
+
+        let mut new_warnings = Vec::new();
+        for warning in tree.all().iter().filter_map(warning_about) {
+            let is_new = self.reported.insert(warning.clone());
+            if is_new {
+                new_warnings.push(warning);
+            }
+        }
+        new_warnings
     }
 }
 
-fn warning(stat: &ProcessInfo) -> Option<String> {
-    let name = format::printable(&stat.name);
-    if stat.belongs_to_another_user() {
-        return Some(format!(
-            "{name} runs as another user and cannot be stopped: it may outlive the lease"
-        ));
+fn warning_about(process: &ProcessInfo) -> Option<String> {
+    let name = format::printable(&process.name);
+    if process.belongs_to_another_user() {
+        Some(format!("{name} runs as another user and cannot be stopped: it may outlive the lease"))
+    } else if uses_a_service(process) {
+        Some(format!("{name} starts processes through a service: they may outlive the lease"))
+    } else {
+        None
     }
-    uses_a_service(stat)
-        .then(|| format!("{name} starts processes through a service: they may outlive the lease"))
 }
 
-/// `script` of util-linux 2.38 has hung after a pause, and the lock would then be renewed forever.
-pub(crate) fn may_be_paused(stat: &ProcessInfo) -> bool {
-    stat.name != "script" && !uses_a_service(stat)
+/// Whether it is safe to pause this process with SIGSTOP, and to continue it later.
+///
+/// The work of a service would go on during the pause, whereas a TERM gives its client the chance
+/// to end it. `script` of util-linux 2.38 has hung after a pause, and we would then renew the lease
+/// forever.
+pub(super) fn may_be_paused(process: &ProcessInfo) -> bool {
+    process.name != "script" && !uses_a_service(process)
 }
 
-/// Whether the work of this process goes on without it.
-pub(crate) fn uses_a_service(stat: &ProcessInfo) -> bool {
-    let has = |wanted: &[&str]| {
-        // Read only for these programs: the read can hang if the disk of a process hangs.
-        let arguments = fs::read(format!("/proc/{}/cmdline", stat.pid)).unwrap_or_default();
-        arguments.split(|byte| *byte == 0).any(|one| wanted.iter().any(|it| it.as_bytes() == one))
-    };
-    match stat.name.as_str() {
-        "docker" | "nerdctl" => has(&["run", "exec", "start", "up"]),
-        "systemd-run" => !has(&["--scope"]),
+/// Whether this process is a known client of a service, whose work goes on without it.
+pub(super) fn uses_a_service(process: &ProcessInfo) -> bool {
+    // We look at the name first, and read the arguments only of these few programs. That read
+    // touches the memory of the process and can hang if its disk does, and the watchdog with it.
+    match process.name.as_str() {
+        "docker" | "nerdctl" => has_any_argument(process, &["run", "exec", "start", "up"]),
+        // With `--scope`, it runs the command itself, so the command stays in our tree.
+        "systemd-run" => !has_any_argument(process, &["--scope"]),
         _ => false,
+    }
+}
+
+fn has_any_argument(process: &ProcessInfo, words: &[&str]) -> bool {
+    let command_line = fs::read(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();
+    let mut arguments = command_line.split(|byte| *byte == 0);
+    arguments.any(|argument| words.iter().any(|word| word.as_bytes() == argument))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A process without arguments: no process has this pid.
+    fn named(name: &str) -> ProcessInfo {
+        let mut process = ProcessInfo::hidden(i32::MAX);
+        process.name = name.to_owned();
+        process
+    }
+
+    #[test]
+    fn ordinary_program_may_be_paused_and_causes_no_warning() {
+        assert!(may_be_paused(&named("sh")));
+        assert_eq!(warning_about(&named("sh")), None);
+    }
+
+    #[test]
+    fn client_of_a_service_causes_a_warning_and_is_not_paused() {
+        let client = named("systemd-run");
+
+        assert!(!may_be_paused(&client));
+        assert!(warning_about(&client).unwrap().contains("through a service"));
+    }
+
+    #[test]
+    fn script_can_be_ended_but_not_paused() {
+        assert!(!may_be_paused(&named("script")));
+        assert_eq!(warning_about(&named("script")), None);
     }
 }

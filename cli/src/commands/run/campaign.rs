@@ -1,0 +1,446 @@
+//! The supervisor's outer loop: acquire the lock, run the child, release the lock, perhaps again.
+//!
+//! One such round is a *term*, and all terms of a job are its *campaign*. A plain `run` has a
+//! single term. `elect` begins another whenever it has lost its lease, and `run --shards` whenever
+//! the shards of this worker have changed.
+//!
+//! While the child runs, signals are forwarded to it. At all other times a *termination signal*,
+//! such as INT or TERM, ends what we are waiting for. The release is an exception and gives way
+//! only to a *repeated* signal, because the one that ended the child often reaches us twice, and
+//! the lock would then stay taken until its lease expires.
+
+use std::time::Duration;
+
+use futures::future::OptionFuture;
+use leaselock::once::{Recording, Run};
+use leaselock::{ErrorKind, HolderId, ReleaseOutcome, Store};
+use nix::libc::SIGINT;
+
+use crate::acquire::guard::AnyGuard;
+use crate::acquire::identity::IdentityLock;
+use crate::acquire::request::{AcquireOutcome, AcquireRequest};
+use crate::acquire::wait;
+use crate::clock::Timestamp;
+use crate::config::open;
+use crate::metrics::{self, Stopwatch};
+use crate::output::exit::{self, CliError};
+use crate::output::{format, redact};
+use crate::supervisor::job::{Job, JobKind};
+use crate::supervisor::outcome::{ChildEnd, LeaseEndCause, Outcome, StopReason};
+use crate::supervisor::report::{Report, RunOutcome};
+use crate::sys::signals::{self, Signals};
+use crate::sys::terminal::{CtrlC, Terminal};
+use crate::watchdog::handle::WatchdogHandle;
+
+/// What a campaign leaves behind for the exit of the process, even if it ends with an error.
+#[derive(Debug, Default)]
+pub(super) struct Summary {
+    pub(super) report: Report,
+    /// Set if the user ended the wait or the child by typing ^C.
+    pub(super) ctrl_c: Option<CtrlC>,
+}
+
+impl Summary {
+    /// Notes that a signal has ended the wait for the lock, and returns the exit code.
+    fn on_wait_interrupted(&mut self, signal: i32) -> u8 {
+        // In the background or without a terminal, an INT came from `kill` and not from a key.
+        if signal == SIGINT && Terminal::find().is_ours() {
+            self.ctrl_c = Some(CtrlC::ToJob);
+        }
+        self.report.set_outcome(RunOutcome::Interrupted);
+        exit::of_signal(signal)
+    }
+}
+
+/// How a term ended, as far as that decides what comes next.
+#[derive(Clone, Copy, Debug)]
+enum TermEnd {
+    /// There is nothing more to do: the child has finished, or we did not get the lock.
+    Finished { exit_code: u8 },
+    /// The child was asked to end because this worker should have other shards.
+    ShardsChanged { exit_code: u8 },
+    /// The child was stopped because of the lease.
+    LeaseLost,
+    /// The watchdog died while the child ran. Processes of the child may have survived.
+    WatchdogDied,
+}
+
+impl TermEnd {
+    /// The exit code if this term is the last one.
+    fn exit_code(self) -> u8 {
+        match self {
+            Self::Finished { exit_code } | Self::ShardsChanged { exit_code } => exit_code,
+            Self::LeaseLost | Self::WatchdogDied => exit::LOST,
+        }
+    }
+}
+
+/// Opens the stores and runs all terms of `job`. Returns the exit code.
+pub(super) async fn run(
+    job: &Job<'_>,
+    watchdog: &WatchdogHandle,
+    identity_lock: Option<&IdentityLock>,
+    summary: &mut Summary,
+) -> Result<u8, CliError> {
+    let mut signals = Signals::listen()?;
+    signals.reap_children(watchdog.pid());
+
+    // Opening a store can take long, so it can be interrupted, and counts as waiting.
+    let started = Timestamp::now();
+    let stores = tokio::select! {
+        biased;
+        signal = signals.termination_signal() => return Ok(summary.on_wait_interrupted(signal)),
+        opened = open::open_all(job.global) => opened?,
+    };
+    summary.report.add_wait(started.elapsed());
+
+    let request = AcquireRequest::new(job.args, &job.locks, &stores)?;
+    Campaign { job, stores, request, signals, watchdog, identity_lock, summary }.run().await
+}
+
+struct Campaign<'a> {
+    job: &'a Job<'a>,
+    stores: Vec<Store>,
+    request: AcquireRequest,
+    signals: Signals,
+    watchdog: &'a WatchdogHandle,
+    /// The local lock of `--identity`, for as long as we are still waiting for it.
+    identity_lock: Option<&'a IdentityLock>,
+    summary: &'a mut Summary,
+}
+
+impl Campaign<'_> {
+    async fn run(mut self) -> Result<u8, CliError> {
+        let last_term = loop {
+            let term = self.run_term().await;
+            if !self.wants_another_term(&term) {
+                break term;
+            }
+
+            if self.job.kind == JobKind::Election {
+                // Only the watchdog can start the child, and we cannot fork a new one now that we
+                // have threads. We would win the lock only to give it up again.
+                if !self.watchdog.is_alive() {
+                    self.job.alert("not campaigning again without a watchdog");
+                    break term;
+                }
+                self.job.inform("the lease was lost: campaigning again");
+            }
+
+            // If the next term ends with an error, the report must not show this term's outcome.
+            self.summary.report.set_outcome(RunOutcome::Failed);
+        };
+
+        if matches!(last_term, Ok(TermEnd::WatchdogDied)) {
+            // Dropping the request would release its shards. The watchdog has died, so the child's
+            // processes may still be working on them. We leak it on purpose and let the leases
+            // expire. For the same reason we do not shut down, which would end our session.
+            std::mem::forget(self.request);
+        } else if self.request.needs_cleanup() {
+            // A quorum does not wait for the checks of its slower stores. We let them finish, so
+            // that the next run finds their results cached, unless the user is waiting for an
+            // error or has typed ^C.
+            if last_term.is_ok() && self.summary.ctrl_c.is_none() {
+                wait::finish_checks(&self.stores, &mut self.signals, self.job.global.quiet).await;
+            }
+            // A session, or an entry at a slow store of a quorum, would otherwise stay behind until
+            // it expires.
+            wait::shut_down(&self.stores, &mut self.signals, wait::CLEANUP).await;
+        }
+        last_term.map(TermEnd::exit_code)
+    }
+
+    fn wants_another_term(&self, term: &Result<TermEnd, CliError>) -> bool {
+        // A request to end may coincide with a loss of the lease, and must not be forgotten over
+        // it. The terminal sends ^C to the child alone, but the user means this process too.
+        if self.signals.asked_to_end() || self.summary.ctrl_c.is_some() {
+            return false;
+        }
+
+        let is_election = self.job.kind == JobKind::Election;
+        match term {
+            Ok(TermEnd::Finished { .. }) => false,
+            Ok(TermEnd::ShardsChanged { .. }) => true,
+            Ok(TermEnd::LeaseLost | TermEnd::WatchdogDied) => is_election,
+            // The lease can also be lost before the child has started. Other errors, such as a
+            // missing program, would only repeat themselves.
+            Err(error) => is_election && error.code == exit::LOST,
+        }
+    }
+
+    /// Waits for the lock, and holds it while the child runs.
+    async fn run_term(&mut self) -> Result<TermEnd, CliError> {
+        let wait_started = Timestamp::now();
+        let acquired = self.acquire().await;
+        let wait_ended = Timestamp::now();
+        // A wait that ends with an error is reported too.
+        self.summary.report.add_wait(wait_started.elapsed());
+
+        let exit_code = match acquired? {
+            AcquireOutcome::Acquired(guard) => {
+                let _holding = Stopwatch::start(metrics::HOLD_SECONDS);
+                let term = self.hold(guard).await;
+                if matches!(self.summary.report.outcome(), RunOutcome::Lost | RunOutcome::Overrun) {
+                    metrics::count(metrics::LOST);
+                }
+                self.summary.report.add_hold(wait_ended.elapsed());
+                return term;
+            }
+            AcquireOutcome::Busy(_) => self.on_busy(),
+            AcquireOutcome::Done(done) => {
+                self.summary.report.set_outcome(RunOutcome::AlreadyDone);
+                let at = humantime::format_rfc3339_seconds(done.at);
+                let owner = format::owner(&done.owner);
+                self.job.inform(&format!("not run again: {owner} succeeded at {at}"));
+                0
+            }
+            AcquireOutcome::Interrupted(signal) => self.summary.on_wait_interrupted(signal),
+        };
+        Ok(TermEnd::Finished { exit_code })
+    }
+
+    /// Waits for the lock for as long as the options allow.
+    ///
+    /// With `--identity`, the store lets us replace the previous holder of that identity at once.
+    /// Its processes may still be working on this host, though, so we use the identity only once we
+    /// have the local lock that they keep. Until then we wait like any other contender.
+    async fn acquire(&mut self) -> Result<AcquireOutcome, CliError> {
+        let args = self.job.args;
+        let quiet = self.job.global.quiet;
+        // Zero does not wait, and `None` waits forever.
+        let mut timeout = if args.skip_if_busy { Some(Duration::ZERO) } else { args.busy.limit() };
+
+        loop {
+            let started = Timestamp::now();
+            let identity_locked = OptionFuture::from(self.identity_lock.map(IdentityLock::acquire));
+            let signals = &mut self.signals;
+            let outcome = tokio::select! {
+                // The identity comes first. It is usually free, and then even an attempt that does
+                // not wait is made with it.
+                biased;
+                Some(()) = identity_locked => {
+                    self.identity_lock = None;
+                    self.request.set_identity(args.identity.as_deref().unwrap_or_default());
+                    timeout = timeout.map(|timeout| timeout.saturating_sub(started.elapsed()));
+                    continue;
+                }
+                outcome = wait::acquire(&self.stores, &self.request, timeout, signals, quiet) => {
+                    outcome?
+                }
+            };
+
+            match outcome {
+                // This process was frozen after the acquisition, and the lease has run out. No work
+                // has been done under it, so we can try again instead of failing.
+                AcquireOutcome::Acquired(guard) if !guard.is_held() => {
+                    self.release(guard, None).await;
+                }
+                outcome => return Ok(outcome),
+            }
+        }
+    }
+
+    /// Notes that someone else has the lock, and returns the exit code.
+    fn on_busy(&mut self) -> u8 {
+        let args = self.job.args;
+        let (outcome, exit_code) = if args.skip_if_busy {
+            (RunOutcome::Skipped, 0)
+        } else if args.busy.wait.is_some() {
+            (RunOutcome::TimedOut, args.busy.exit_code())
+        } else {
+            (RunOutcome::Busy, args.busy.exit_code())
+        };
+        self.summary.report.set_outcome(outcome);
+        exit_code
+    }
+
+    /// Runs the child under `guard`, and gives the lock up afterwards.
+    async fn hold(&mut self, guard: AnyGuard) -> Result<TermEnd, CliError> {
+        // A waiter that was admitted from a queue may have a provisional lease of a few seconds.
+        // The deadlines for the child are counted back from its end, and could be due at once.
+        guard.renew_first_lease(self.job.args.ttl).await;
+        self.summary.report.set_tokens(&guard.tokens(&self.job.name));
+
+        let signals = &mut self.signals;
+        let run = self.job.run_child(&self.stores, &self.request, &guard, signals, self.watchdog);
+        match run.await {
+            Ok(Outcome::ChildEnded(child)) => self.on_child_ended(guard, &child).await,
+            Ok(Outcome::WatchdogDied { holders_to_free }) => {
+                self.on_watchdog_died(guard, &holders_to_free).await;
+                Ok(TermEnd::WatchdogDied)
+            }
+            Err(error) => {
+                self.summary.report.set_outcome(RunOutcome::NotStarted);
+                // The history of a key of `--once` says how each of its runs failed.
+                let reason =
+                    self.job.args.once.then(|| format!("not started: exit {}", error.code));
+                self.release(guard, reason).await;
+                Err(error)
+            }
+        }
+    }
+
+    async fn on_watchdog_died(&mut self, guard: AnyGuard, holders_to_free: &[HolderId]) {
+        // Dropping the guard would release the lock, although some work may have survived. And if
+        // none has, we remove the entry below, so a release could hand another process of this host
+        // an entry that is no longer in the record (hazard H42).
+        std::mem::forget(guard);
+        self.summary.report.set_outcome(RunOutcome::Lost);
+
+        tokio::select! {
+            () = self.job.free_after_crash(&self.stores, holders_to_free) => {}
+            _ = self.signals.repeated_termination_signal() => {}
+        }
+    }
+
+    /// Releases the lock or records the success of `--once`, and decides how the term has ended.
+    ///
+    /// # Errors
+    /// The success of `--once` may not have been recorded.
+    async fn on_child_ended(
+        &mut self,
+        guard: AnyGuard,
+        child: &ChildEnd,
+    ) -> Result<TermEnd, CliError> {
+        let has_shards = matches!(guard, AnyGuard::Shards(_));
+        // A child that we stopped may answer TERM with 0. If we recorded that as a success, its
+        // unfinished work would never run again.
+        let has_succeeded = child.exit_code() == 0 && !child.was_stopped_for_lease();
+
+        let loss = match guard {
+            AnyGuard::Run(run) if has_succeeded => match self.record_success(run).await {
+                Ok(loss) => loss,
+                Err(error) => {
+                    self.summary.report.set_outcome(RunOutcome::Unrecorded);
+                    return Err(error);
+                }
+            },
+            guard => self.release(guard, self.reason_for_history(child)).await,
+        };
+        if let Some(loss) = &loss {
+            self.report_loss_found_at_release(loss, child);
+        }
+        self.summary.ctrl_c = self.ctrl_c_that_killed(child);
+
+        if child.was_stopped_for_lease() {
+            self.summary.report.set_outcome(RunOutcome::Lost);
+            return Ok(TermEnd::LeaseLost);
+        }
+
+        // If the lease was lost, another holder may have worked at the same time. The child's own
+        // exit code would hide that, especially if it is 0.
+        let (outcome, exit_code) = match loss {
+            Some(_) => (RunOutcome::Overrun, exit::OVERRUN),
+            None => (RunOutcome::Completed, child.exit_code()),
+        };
+        self.summary.report.set_outcome(outcome);
+
+        // Only a worker starts again after it has yielded. For others, `--yield-after` is the end.
+        if has_shards && child.stop_reason == Some(StopReason::Yield) {
+            Ok(TermEnd::ShardsChanged { exit_code })
+        } else {
+            Ok(TermEnd::Finished { exit_code })
+        }
+    }
+
+    /// Tells the user that the release has found the lease lost, unless they know that already.
+    fn report_loss_found_at_release(&self, loss: &str, child: &ChildEnd) {
+        let text = format::printable(&format!("the command finished without the lock: {loss}"));
+        if child.lease_end_cause.is_none() {
+            // Nothing has explained the exit code yet, so we print this even with `-q`.
+            self.job.alert(&text);
+        } else if !child.was_stopped_for_lease() {
+            // The user knows of the loss, but not that the child has run to its end in spite of it.
+            self.job.inform(&text);
+        }
+    }
+
+    /// Returns who got the INT, if the child died of a ^C that was typed at the terminal.
+    fn ctrl_c_that_killed(&self, child: &ChildEnd) -> Option<CtrlC> {
+        // A child that handles ^C and exits has dealt with it, and a shell would carry on too.
+        if child.fatal_signal() != Some(SIGINT) {
+            return None;
+        }
+
+        if child.had_terminal {
+            Some(CtrlC::ToChild)
+        } else if self.signals.was_interrupted() && Terminal::find().is_ours() {
+            // We were in the foreground, got the INT and forwarded it.
+            Some(CtrlC::ToJob)
+        } else {
+            None
+        }
+    }
+
+    /// What the lock's history says about a child that `--max-hold` has cut short, or about a run
+    /// of `--once` that has failed. An ordinary release has no reason.
+    fn reason_for_history(&self, child: &ChildEnd) -> Option<String> {
+        if let Some(LeaseEndCause::MaxHold(max_hold)) = &child.lease_end_cause
+            && child.was_stopped_for_lease()
+        {
+            return Some(format!("stopped by --max-hold {}", format::exact_duration(*max_hold)));
+        }
+        if !self.job.args.once {
+            return None;
+        }
+
+        Some(if child.was_stopped_for_lease() {
+            "stopped at the end of its lease".to_owned()
+        } else if let Some(signal) = child.fatal_signal() {
+            format!("killed by {}", signals::name(signal))
+        } else {
+            format!("exit {}", child.exit_code())
+        })
+    }
+
+    /// Records the success of `--once`. If the lease had been lost, returns a description of that.
+    ///
+    /// # Errors
+    /// We do not know whether the success was recorded, so the work may run again.
+    async fn record_success(&mut self, run: Run) -> Result<Option<String>, CliError> {
+        let result = serde_json::json!({ "exit_code": 0 });
+        let Recording { outcome, loss } = tokio::select! {
+            biased;
+            recording = run.record(Ok(&result)) => recording,
+            signal = self.signals.repeated_termination_signal() => {
+                let name = &self.job.name;
+                let signal = signals::name(signal);
+                let message = format!("{name}: {signal}: the success may not have been recorded");
+                return Err(CliError::new(exit::UNAVAILABLE, message));
+            }
+        };
+
+        // After a loss, the library still records the success unless another run came first.
+        let fate = match outcome {
+            Ok(()) => "its success is recorded all the same",
+            Err(error) if error.kind() == ErrorKind::Lost => "its success is not recorded",
+            Err(error) => return Err(error.into()),
+        };
+        Ok(loss.map(|loss| redact::redact(&format!("{loss}; {fate}"))))
+    }
+
+    /// Releases the lock, with `reason` for its history. If the lease had been lost, returns a
+    /// description of that.
+    ///
+    /// A release that fails is only a warning. The work was done under the lock, and the lease
+    /// expires by itself, so the caller should still get the child's exit code.
+    async fn release(&mut self, guard: AnyGuard, reason: Option<String>) -> Option<String> {
+        let unconfirmed = "the store did not confirm the release: the lock expires by itself";
+        tokio::select! {
+            biased;
+            released = guard.release(reason) => match released {
+                Ok(ReleaseOutcome::Released) => {}
+                Ok(ReleaseOutcome::AlreadyLost(loss)) => {
+                    return Some(redact::redact(&loss.to_string()));
+                }
+                Ok(ReleaseOutcome::Unconfirmed) => self.job.inform(unconfirmed),
+                Err(error) => self.job.inform(&format!("{unconfirmed} ({error:#})")),
+            },
+            // The child has ended, so it is safe to let an impatient user skip a slow store.
+            signal = self.signals.repeated_termination_signal() => {
+                self.job.inform(&format!("{}: {unconfirmed}", signals::name(signal)));
+            }
+        }
+        None
+    }
+}

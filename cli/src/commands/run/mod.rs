@@ -1,0 +1,166 @@
+//! `leaselock run` and `elect`: hold a lock while the user's command, the *child*, runs.
+//!
+//! This file checks the options and then forks, so it has the main functions of two processes:
+//!
+//! - [`run_supervisor`] goes on in the process that the user started. It acquires the lock, has the
+//!   child started, releases the lock and exits with the child's code (see [`campaign`]).
+//! - [`run_watchdog`] runs in the copy. It starts the child and stops it before the lease ends,
+//!   even if the supervisor is frozen or dead (see [`crate::watchdog`]).
+//!
+//! `elect` is a `run` that waits for the lock again whenever it has lost its lease.
+
+use std::io;
+use std::time::Duration;
+
+use crate::acquire::identity::IdentityLock;
+use crate::acquire::request;
+use crate::args::{ElectArgs, GlobalArgs, RunArgs};
+use crate::commands::run::campaign::Summary;
+use crate::config::open;
+use crate::metrics;
+use crate::output::exit::{self, CliError};
+use crate::supervisor::job::{Job, JobKind};
+use crate::supervisor::status_file::StatusDirectory;
+use crate::sys::runtime::block_on;
+use crate::sys::terminal;
+use crate::watchdog::deadlines::StopPolicy;
+use crate::watchdog::handle::WatchdogHandle;
+use crate::watchdog::{self, Role, Watchdog};
+
+mod campaign;
+
+/// Call it before any thread or runtime exists, because it forks.
+pub(crate) fn run(global: &GlobalArgs, args: &RunArgs) -> Result<u8, CliError> {
+    run_job(JobKind::Run, global, args)
+}
+
+/// Like [`run`], but runs the child again after each loss of the lease.
+pub(crate) fn elect(global: &GlobalArgs, args: ElectArgs) -> Result<u8, CliError> {
+    if global.stores().len() > 1 {
+        return Err(CliError::new(exit::USAGE, "an election needs a single --store"));
+    }
+    let args = RunArgs {
+        ttl: args.ttl,
+        owner: args.owner,
+        identity: args.identity,
+        on_lost: args.on_lost,
+        kill_grace: args.kill_grace,
+        json: args.json,
+        locks: vec![args.name],
+        command: args.command,
+        ..RunArgs::default()
+    };
+    run_job(JobKind::Election, global, &args)
+}
+
+/// Forks the watchdog, and returns in both processes with the exit code of each.
+fn run_job(kind: JobKind, global: &GlobalArgs, args: &RunArgs) -> Result<u8, CliError> {
+    let job = plan_job(kind, global, args)?;
+
+    // `--identity` replaces the previous holder of that identity at once, which is only safe if
+    // none of its processes is left on this host. A local lock proves that. We open it before the
+    // fork, so that the watchdog and the child inherit it and keep it locked while they live.
+    let identity_lock = match &args.identity {
+        Some(identity) => Some(IdentityLock::new(&job.name, identity).map_err(|error| {
+            CliError::new(exit::INTERNAL, format!("cannot claim the identity: {error}"))
+        })?),
+        None => None,
+    };
+
+    // Nothing so far has started a thread, which would make the fork unsound.
+    match watchdog::fork().map_err(watchdog_error)? {
+        Role::Supervisor(watchdog) => Ok(run_supervisor(&job, &watchdog, identity_lock.as_ref())),
+        Role::Watchdog(watchdog) => block_on(run_watchdog(&job, &watchdog, identity_lock)),
+    }
+}
+
+/// Checks the options, and works out what both processes need to know.
+fn plan_job<'a>(
+    kind: JobKind,
+    global: &'a GlobalArgs,
+    args: &'a RunArgs,
+) -> Result<Job<'a>, CliError> {
+    let locks = request::lock_names(args);
+    request::check(args, locks.len(), global.stores().len())?;
+
+    // `--max-hold` can end a lease before its TTL, and the grace period has to fit into either.
+    let shortest_lease = args.ttl.min(args.max_hold.unwrap_or(Duration::MAX));
+    let policy =
+        StopPolicy::new(args.on_lost, shortest_lease, args.kill_grace).map_err(|text| {
+            CliError::new(exit::USAGE, text).hint("`leaselock config` shows the source of each")
+        })?;
+
+    Ok(Job {
+        kind,
+        global,
+        args,
+        name: locks.join(", "),
+        locks,
+        policy: policy.with_max_pause(args.max_pause),
+        status_directory: StatusDirectory::choose(),
+    })
+}
+
+/// The main function of the supervisor. Returns the exit code, unless it dies of a ^C.
+fn run_supervisor(
+    job: &Job<'_>,
+    watchdog: &WatchdogHandle,
+    identity_lock: Option<&IdentityLock>,
+) -> u8 {
+    metrics::start(job.global, &job.name);
+    let mut summary = Summary::default();
+    let result = block_on(campaign::run(job, watchdog, identity_lock, &mut summary));
+
+    // If we simply exited, the watchdog would take that for a crash, and outlive us.
+    watchdog.kill_and_reap();
+
+    // We do here what `main` does for other commands. The report has to be the last line, after
+    // any message about an error or the metrics, and after a ^C we never return to `main`.
+    let exit_code = match result {
+        Ok(exit_code) => exit_code,
+        Err(error) => {
+            metrics::count_failure(&error);
+            error.print()
+        }
+    };
+    metrics::finish();
+    if job.args.json {
+        summary.report.print(exit_code);
+    }
+
+    // A shell ends its loop or script after ^C only if the command has died of the signal.
+    if let Some(ctrl_c) = summary.ctrl_c {
+        terminal::die_of(ctrl_c);
+    }
+    exit_code
+}
+
+/// The main function of the watchdog. It gets past `serve` only if the supervisor has crashed, and
+/// then cleans up in its place.
+async fn run_watchdog(
+    job: &Job<'_>,
+    watchdog: &Watchdog,
+    identity_lock: Option<IdentityLock>,
+) -> Result<u8, CliError> {
+    let served = watchdog.serve(&job.name, &job.args.command, job.policy).await;
+    let holders_to_free = served.map_err(watchdog_error)?;
+    job.status_directory.remove();
+
+    // We let go of the identity before we talk to the store, so that a restarted run does not wait
+    // for that. Any process of the child that has survived still holds its own copy.
+    drop(identity_lock);
+
+    // The list is empty if no lock was held, or if its lease has to expire. We then have no reason
+    // to open a store.
+    if !holders_to_free.is_empty() {
+        metrics::start(job.global, &job.name);
+        metrics::count(metrics::LOST);
+        let stores = open::open_all(job.global).await?;
+        job.free_after_crash(&stores, &holders_to_free).await;
+    }
+    Ok(0)
+}
+
+fn watchdog_error(error: io::Error) -> CliError {
+    CliError::new(exit::INTERNAL, format!("cannot start the watchdog: {error}"))
+}

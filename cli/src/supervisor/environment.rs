@@ -1,0 +1,99 @@
+//! The `LEASELOCK_*` variables that tell the child what it runs under. `leaselock run --help`
+//! describes them for users.
+//!
+//! A variable that does not apply is removed rather than left alone. We may be running inside the
+//! child of another `leaselock run`, and our child would take that one's values for its own.
+
+use std::ffi::OsString;
+use std::path::Path;
+
+use leaselock::Store;
+
+use crate::acquire::guard::{AnyGuard, Tokens};
+use crate::acquire::nested;
+use crate::acquire::request::AcquireRequest;
+use crate::args::GlobalArgs;
+use crate::output::format;
+use crate::sys::process::Environment;
+
+/// Collects the changes to the child's environment.
+#[derive(Debug, Default)]
+pub(super) struct ChildEnvironment {
+    changes: Environment,
+}
+
+impl ChildEnvironment {
+    /// Names the locks and their fencing tokens.
+    pub(super) fn set_locks(&mut self, locks: &[String], tokens: &Tokens) {
+        let only_token = tokens.one().map(|token| token.to_string());
+        let all_tokens = match only_token {
+            Some(_) => None,
+            None => Some(tokens.lines().join("\n")),
+        };
+        self.set("LEASELOCK_NAME", locks.join("\n"));
+        self.set_or_remove("LEASELOCK_TOKEN", only_token);
+        self.set_or_remove("LEASELOCK_TOKENS", all_tokens);
+        self.set_or_remove("LEASELOCK_HOLDER", tokens.holder.as_ref());
+    }
+
+    /// Names the stores with their options, so that a `leaselock` in the child locks in the same
+    /// place. The URL alone could lead to another endpoint.
+    pub(super) fn set_stores(&mut self, global: &GlobalArgs, stores: &[Store]) {
+        let given_urls = global.stores();
+        let mut addresses = Vec::new();
+        for (index, store) in stores.iter().enumerate() {
+            // The user has given no URL for the default store.
+            let given_url = given_urls.get(index).copied().unwrap_or_default();
+            addresses.push(global.store_settings.address(given_url, store.url()));
+        }
+        self.set("LEASELOCK_STORE", addresses.join("\n"));
+    }
+
+    pub(super) fn set_status_file(&mut self, path: Option<&Path>) {
+        self.set_or_remove("LEASELOCK_STATUS_FILE", path);
+    }
+
+    /// Adds our locks to those of outer runs, so that a `leaselock` in the child can tell when it
+    /// would wait for a lock that it runs under.
+    pub(super) fn set_held_locks(&mut self, tokens: &Tokens) {
+        self.set(nested::HELD, nested::held_with(tokens));
+    }
+
+    pub(super) fn set_permits(&mut self, request: &AcquireRequest) {
+        let permits = request.permits().map(|permits| permits.to_string());
+        self.set_or_remove("LEASELOCK_PERMITS", permits);
+    }
+
+    /// Sets the term of an election, which is its fencing token. Unlike the other variables, a
+    /// plain `run` does not remove it, so that it stays valid anywhere inside a leader.
+    pub(super) fn set_election_term(&mut self, tokens: &Tokens) {
+        self.set_or_remove("LEASELOCK_TERM", tokens.one().map(|token| token.to_string()));
+    }
+
+    /// Says how the previous hold ended, so that the child can tell whether it has to recover from
+    /// work that was cut short.
+    pub(super) fn set_previous_holder(&mut self, guard: &AnyGuard) {
+        let previous = guard.previous();
+        let previous = previous.as_ref();
+        self.set("LEASELOCK_PREVIOUS", previous.map_or("none", |past| past.ended.as_str()));
+        self.set_or_remove("LEASELOCK_PREVIOUS_TOKEN", previous.map(|past| past.token.to_string()));
+        let owner = previous.map(|past| format::owner(&past.owner));
+        self.set_or_remove("LEASELOCK_PREVIOUS_OWNER", owner);
+    }
+
+    pub(super) fn set_shards(&mut self, guard: &AnyGuard) {
+        self.set_or_remove("LEASELOCK_SHARDS", guard.shards());
+    }
+
+    pub(super) fn into_changes(self) -> Environment {
+        self.changes
+    }
+
+    fn set(&mut self, name: &str, value: impl Into<OsString>) {
+        self.set_or_remove(name, Some(value));
+    }
+
+    fn set_or_remove(&mut self, name: &str, value: Option<impl Into<OsString>>) {
+        self.changes.push((name.to_owned(), value.map(Into::into)));
+    }
+}

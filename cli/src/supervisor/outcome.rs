@@ -1,0 +1,87 @@
+//! How one run of the child ended. The supervisor returns this, and `run` turns it into a release,
+//! an entry in the lock's history and an exit code.
+
+use std::fmt;
+use std::time::Duration;
+
+use leaselock::HolderId;
+
+use crate::output::{exit, format};
+use crate::sys::process::ChildStatus;
+
+#[derive(Debug)]
+pub(crate) enum Outcome {
+    /// The child has ended, and the lock can be released.
+    ChildEnded(ChildEnd),
+    /// The watchdog died while the child ran, and the lock must not be released in the usual way.
+    WatchdogDied {
+        /// What may be removed from the store. It is empty if the lease has to expire instead, for
+        /// example because a process may have survived.
+        holders_to_free: Vec<HolderId>,
+    },
+}
+
+#[derive(Debug)]
+pub(crate) struct ChildEnd {
+    pub(crate) status: ChildStatus,
+    /// `None` if the child ended by itself, or because of a signal from outside.
+    pub(crate) stop_reason: Option<StopReason>,
+    /// Set if the user has been told that the lease ends. The child need not have been stopped for
+    /// it: it may have finished first, or run with `--on-lost warn`.
+    pub(crate) lease_end_cause: Option<LeaseEndCause>,
+    /// Whether the child was in the foreground, so that a ^C went to it and not to us.
+    pub(crate) had_terminal: bool,
+}
+
+impl ChildEnd {
+    /// Whether we stopped the child because of the lease. Its work then counts as unfinished, even
+    /// if it answered TERM by exiting with 0.
+    pub(crate) fn was_stopped_for_lease(&self) -> bool {
+        self.stop_reason == Some(StopReason::Lease)
+    }
+
+    /// The child's exit code, as a shell would report it.
+    pub(crate) fn exit_code(&self) -> u8 {
+        match self.status {
+            ChildStatus::Exited(code) => u8::try_from(code & 0xff).unwrap_or(u8::MAX),
+            ChildStatus::Killed(signal) | ChildStatus::Stopped(signal) => exit::of_signal(signal),
+        }
+    }
+
+    /// The signal that the child died of.
+    pub(crate) fn fatal_signal(&self) -> Option<i32> {
+        match self.status {
+            ChildStatus::Exited(_) => None,
+            ChildStatus::Killed(signal) | ChildStatus::Stopped(signal) => Some(signal),
+        }
+    }
+}
+
+/// Why we told the child to end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StopReason {
+    /// Another process waits for the lock (`--yield-after`), or for some of our shards.
+    Yield,
+    /// The lease was lost or was about to end. If both reasons apply, this one counts.
+    Lease,
+}
+
+/// Why a lease ends while the child runs. It is displayed in words for the user.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum LeaseEndCause {
+    /// The time of `--max-hold` is over.
+    MaxHold(Duration),
+    /// The lease was lost or could not be renewed.
+    Other(String),
+}
+
+impl fmt::Display for LeaseEndCause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::MaxHold(max_hold) => {
+                write!(f, "--max-hold {} is over", format::exact_duration(*max_hold))
+            }
+            Self::Other(text) => f.write_str(text),
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! Job control: makes the supervisor and the child look like one job to the user's shell.
+//!
+//! The shell knows only the supervisor's process group, but the child has a group of its own. Only
+//! one group at a time *has the terminal*, that is, is in its foreground: it may read from it, and
+//! gets the signals of ^C and ^Z. So the supervisor acts as a small shell for the child. It passes
+//! the terminal on, stops itself when the terminal has stopped the child, and continues the child
+//! when the shell continues the supervisor.
+//!
+//! This file moves the terminal and decides. Its caller sends the signals.
+
+use nix::sys::signal::Signal;
+use nix::unistd::Pid;
+
+use crate::sys::terminal::Terminal;
+
+#[derive(Debug)]
+pub(super) struct TerminalState {
+    terminal: Terminal,
+    /// The child's process group, once the child has been forked.
+    child_group: Option<Pid>,
+    suspension: Suspension,
+    /// Whether we took the terminal from the child for a pause, and so have to give it back.
+    is_borrowed: bool,
+}
+
+/// Whether job control has stopped the child. A pause for a late renewal is a different matter,
+/// which the watchdog begins and ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Suspension {
+    None,
+    /// The terminal has stopped the child, and we are stopping along with it.
+    ByTerminal,
+    /// There is no terminal, and we have forwarded TSTP, TTIN or TTOU. A handler of these often
+    /// stops its own process, so the child may be waiting for the next CONT.
+    Possible,
+}
+
+/// What the supervisor has to do after a signal has stopped the child.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub(super) enum AfterChildStop {
+    Nothing,
+    /// The child has been given the terminal that it wanted, and needs CONT.
+    ContinueChild,
+    /// Send this signal to our own group, so that the shell sees the job stop and shows its prompt.
+    StopSupervisor(Signal),
+}
+
+impl TerminalState {
+    pub(super) fn new(terminal: Terminal) -> Self {
+        Self { terminal, child_group: None, suspension: Suspension::None, is_borrowed: false }
+    }
+
+    /// Whether there is a controlling terminal at all.
+    pub(super) fn exists(&self) -> bool {
+        self.terminal.exists()
+    }
+
+    pub(super) fn child_starts_in_foreground(&self) -> bool {
+        self.terminal.should_go_to_child()
+    }
+
+    pub(super) fn on_child_forked(&mut self, group: Pid) {
+        self.child_group = Some(group);
+    }
+
+    pub(super) fn on_job_control_forwarded(&mut self) {
+        if self.suspension == Suspension::None {
+            self.suspension = Suspension::Possible;
+        }
+    }
+
+    pub(super) fn on_child_stopped(&mut self, signal: i32) -> AfterChildStop {
+        let Ok(signal) = Signal::try_from(signal) else { return AfterChildStop::Nothing };
+        // The kernel sends these to a process that uses the terminal from the background.
+        let wants_terminal = matches!(signal, Signal::SIGTTIN | Signal::SIGTTOU);
+        let is_job_control = wants_terminal || signal == Signal::SIGTSTP;
+
+        // Without a terminal, no shell would continue us, and nothing would renew the lease.
+        if !self.terminal.exists() || !is_job_control {
+            return AfterChildStop::Nothing;
+        }
+
+        // The job is in the foreground, and we have merely not passed the terminal on, as in
+        // `leaselock run … | less`. Without us in between, the child would not have been stopped.
+        if wants_terminal && self.terminal.is_ours() {
+            self.suspension = Suspension::None;
+            self.give_to_child();
+            return AfterChildStop::ContinueChild;
+        }
+
+        self.suspension = Suspension::ByTerminal;
+        self.take_from_child();
+        AfterChildStop::StopSupervisor(signal)
+    }
+
+    /// Call it when the supervisor has got CONT. Returns whether the child needs CONT too.
+    #[must_use]
+    pub(super) fn end_any_suspension(&mut self) -> bool {
+        if self.suspension == Suspension::None {
+            return false;
+        }
+        self.suspension = Suspension::None;
+        self.give_to_child();
+        true
+    }
+
+    /// Call it when the supervisor finds itself running without a CONT. Returns whether the child
+    /// needs CONT. A child that may have stopped itself goes on waiting for a real one.
+    #[must_use]
+    pub(super) fn end_suspension_by_terminal(&mut self) -> bool {
+        if self.suspension != Suspension::ByTerminal {
+            return false;
+        }
+        self.end_any_suspension()
+    }
+
+    /// Takes the terminal while the watchdog has paused the child. A stopped child does not react
+    /// to ^C, so the user could not end the job otherwise.
+    pub(super) fn borrow_during_pause(&mut self) {
+        if self.take_from_child() {
+            self.is_borrowed = true;
+        }
+    }
+
+    /// Gives the terminal back, if the child had it before the pause.
+    pub(super) fn return_after_pause(&mut self) {
+        if self.is_borrowed {
+            self.is_borrowed = false;
+            self.give_to_child();
+        }
+    }
+
+    /// Takes the terminal if the child has it, and returns whether it had.
+    pub(super) fn take_from_child(&self) -> bool {
+        match self.child_group {
+            Some(group) => self.terminal.take_back(group),
+            None => false,
+        }
+    }
+
+    fn give_to_child(&self) {
+        // After `bg`, the shell has the terminal, and we must not take it away from the prompt.
+        if let Some(group) = self.child_group
+            && self.terminal.is_ours()
+        {
+            self.terminal.give(group);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn without_terminal() -> TerminalState {
+        TerminalState::new(Terminal::absent())
+    }
+
+    #[test]
+    fn cont_is_not_for_a_child_that_was_never_stopped() {
+        assert!(!without_terminal().end_any_suspension());
+    }
+
+    #[test]
+    fn supervisor_does_not_stop_without_a_terminal() {
+        let response = without_terminal().on_child_stopped(Signal::SIGTSTP as i32);
+
+        assert_eq!(response, AfterChildStop::Nothing);
+    }
+
+    #[test]
+    fn child_that_may_have_stopped_itself_gets_the_next_cont() {
+        let mut state = without_terminal();
+        state.on_job_control_forwarded();
+
+        assert!(!state.end_suspension_by_terminal(), "time alone does not continue it");
+        assert!(state.end_any_suspension());
+        assert!(!state.end_any_suspension(), "only the next CONT is for the child");
+    }
+}

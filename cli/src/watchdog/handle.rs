@@ -1,0 +1,57 @@
+//! The watchdog as the supervisor sees it: a child process, with a pipe in each direction.
+//!
+//! This file runs in the supervisor.
+
+use std::io::{self, PipeReader, PipeWriter};
+
+use nix::errno::Errno;
+use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::waitpid;
+use nix::unistd::Pid;
+
+use crate::sys::process;
+use crate::watchdog::protocol::{self, FromWatchdog, Receiver, ToWatchdog};
+
+/// Dropping it closes the pipes, which the watchdog takes for a crash of the supervisor. A normal
+/// exit therefore calls [`kill_and_reap`](Self::kill_and_reap) first.
+#[derive(Debug)]
+pub(crate) struct WatchdogHandle {
+    pid: Pid,
+    to_watchdog: PipeWriter,
+    from_watchdog: PipeReader,
+}
+
+impl WatchdogHandle {
+    pub(super) fn new(pid: Pid, to_watchdog: PipeWriter, from_watchdog: PipeReader) -> Self {
+        Self { pid, to_watchdog, from_watchdog }
+    }
+
+    pub(crate) fn pid(&self) -> Pid {
+        self.pid
+    }
+
+    /// Does nothing if the watchdog is dead, which the receiver of [`events`](Self::events) shows.
+    pub(crate) fn send(&self, message: &ToWatchdog) {
+        protocol::send(&self.to_watchdog, message);
+    }
+
+    /// Opens a receiver for the events of the next child. Receivers share one pipe and buffer what
+    /// they read, so use only one at a time.
+    pub(crate) fn events(&self) -> io::Result<Receiver<FromWatchdog>> {
+        Receiver::new(&self.from_watchdog)
+    }
+
+    pub(crate) fn is_alive(&self) -> bool {
+        process::is_child_alive(self.pid)
+    }
+
+    /// Ends the watchdog and waits for that. Afterwards, its children belong to this process.
+    pub(crate) fn kill_and_reap(&self) {
+        // A watchdog that died earlier may have been reaped, and its pid given to another process.
+        if self.is_alive() {
+            // It blocks every other signal that could end it.
+            let _ = kill(self.pid, Signal::SIGKILL);
+        }
+        while waitpid(self.pid, None) == Err(Errno::EINTR) {}
+    }
+}
