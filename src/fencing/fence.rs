@@ -1,4 +1,9 @@
 //! Writes under a fencing token.
+//!
+//! A holder first *claims* an object: it writes it back unchanged, with its token in the metadata.
+//! Each later `put` is conditional on the version that the claim or the previous `put` created. A
+//! successor's claim replaces that version, so the store refuses every later write of ours. We
+//! cannot claim again either, because we would find the larger token.
 
 use std::fmt;
 
@@ -6,8 +11,9 @@ use bytes::Bytes;
 use object_store::path::Path;
 use object_store::{Attributes, UpdateVersion};
 
-use crate::fencing::objects::{FencedCall, Objects, WriteResult};
-use crate::fencing::{fenced, refused};
+use crate::fencing::errors::{fenced, refused};
+use crate::fencing::objects::Objects;
+use crate::fencing::requests::WriteResult;
 use crate::lease::guard::{LockGuard, lost_or_ended};
 use crate::lease::state::{LeaseState, LeaseWatch};
 use crate::protocol::fencing::{Claim, claim, is_empty, next};
@@ -19,13 +25,13 @@ use crate::types::token::FencingToken;
 
 /// Writes objects with a guard's fencing token: see [`LockGuard::fence`]. Cheap to clone.
 ///
-/// It outlives its guard: the store alone judges its writes. Until a later holder claims an object, a write
-/// can only replace content that this holder knows, even without a lease.
+/// It outlives its guard: the store alone checks its writes. Until a later holder claims an object,
+/// a write can only replace content that this holder knows, even without a lease.
 #[derive(Clone)]
 pub struct Fence {
     objects: Objects,
     token: FencingToken,
-    /// Only a guard has one.
+    /// The guard's lease. A `LeaseGrant` has nothing to watch.
     lease: Option<LeaseWatch>,
     attributes: Attributes,
 }
@@ -40,8 +46,8 @@ impl fmt::Debug for Fence {
 }
 
 impl LockGuard {
-    /// Writes objects with this guard's token, so that the store refuses late writes of earlier holders: see
-    /// [`fencing`](crate::fencing).
+    /// Writes objects with this guard's token, so that the store refuses late writes of earlier
+    /// holders: see [`fencing`](crate::fencing).
     pub fn fence(&self, objects: &Objects) -> Fence {
         Fence::new(objects.clone(), self.token(), Some(self.watch()))
     }
@@ -57,59 +63,76 @@ impl Fence {
         self.token
     }
 
-    /// The attributes of new objects, such as a content type and metadata. Existing objects keep theirs.
+    /// The attributes of new objects, such as a content type and metadata. Existing objects keep
+    /// theirs.
     #[must_use]
     pub fn attributes(mut self, attributes: Attributes) -> Self {
         self.attributes = attributes;
         self
     }
 
-    /// Puts the guard's token on an object, and reads it. From then on, the store refuses every write of an
-    /// earlier holder. A path without an object can be claimed too; [`Objects::read`] still returns `None`
-    /// for it.
+    /// Puts the guard's token on an object, and reads it. From then on, the store refuses every
+    /// write of an earlier holder. A path without an object can be claimed too; [`Objects::read`]
+    /// still returns `None` for it.
     ///
-    /// It costs one read and one write of the whole object, and only the read if the token is there already.
+    /// It costs one read and one write of the whole object, and only the read if the token is there
+    /// already.
     ///
     /// # Errors
     /// - [`Fenced`](ErrorKind::Fenced): a later holder has claimed the object.
     /// - [`Lost`](ErrorKind::Lost): the guard's lease has ended.
     /// - [`Conflict`](ErrorKind::Conflict): writers without a fence kept changing the object.
     /// - [`InvalidName`](ErrorKind::InvalidName): the path belongs to a lock.
-    /// - [`UnfitStore`](ErrorKind::UnfitStore): the store has no conditional writes, or keeps no metadata.
+    /// - [`UnfitStore`](ErrorKind::UnfitStore): the store has no conditional writes, or keeps no
+    ///   metadata.
     /// - Errors of the store.
     ///
     /// # Cancel safety
     /// The content stays the same. The object may have been claimed.
     pub async fn claim(&self, path: impl Into<Path>) -> Result<Claimed> {
         let path = path.into();
-        if let Some(lease) = self.lease.as_ref().filter(|lease| !lease.is_held()) {
+
+        // A claim locks out all smaller tokens. Safety does not depend on this check, but a holder
+        // that knows of its loss should not start new work.
+        if let Some(lease) = &self.lease
+            && !lease.is_held()
+        {
             return Err(lost_or_ended(lease.states().find_map(LeaseState::loss)));
         }
-        let mut call = FencedCall::begin(&self.objects, &path).await?;
-        let mut found = call.read().await?;
+
+        let mut requests = self.objects.begin_write(&path).await?;
+        let mut current = requests.read().await?;
         loop {
-            let stamp = found.as_ref().and_then(|object| object.stamp.as_ref());
-            let stamp = match claim(stamp, found.is_some(), self.token(), call.new_write_id()) {
-                Claim::Fenced(by) => return Err(fenced(&path, self.token(), by)),
-                Claim::AlreadyClaimed => return Ok(self.claimed(path, found.expect("has a stamp"))),
-                Claim::Write(stamp) => stamp,
-            };
-            let (version, content, attributes) = match found {
+            let old_metadata = current.as_ref().and_then(|object| object.stamp.as_ref());
+            let metadata =
+                match claim(old_metadata, current.is_some(), self.token, requests.new_write_id()) {
+                    Claim::Fenced(by) => return Err(fenced(&path, self.token, by)),
+                    Claim::AlreadyClaimed => {
+                        return Ok(self.claimed(path, current.expect("only an object has a token")));
+                    }
+                    // Reading alone would not do. Until the version changes, an earlier holder can
+                    // still write, and change what we have read.
+                    Claim::Write(metadata) => metadata,
+                };
+
+            let (version, content, attributes) = match current {
                 Some(object) => (Some(object.version), object.content, object.attributes),
                 None => (None, Bytes::new(), self.attributes.clone()),
             };
-            let new = NewObject { content, attributes, stamp };
-            match call.swap(version.as_ref(), new.clone()).await? {
+            let new = NewObject { content, attributes, stamp: metadata };
+            match requests.compare_and_swap(version.as_ref(), new.clone()).await? {
                 WriteOutcome::Applied(version) => {
                     let NewObject { content, attributes, stamp } = new;
                     let stored = FencedObject { content, attributes, stamp: Some(stamp), version };
                     return Ok(self.claimed(path, stored));
                 }
-                // If it is applied later, only the token changes.
+                // An unknown outcome is a plain error here: if the claim is applied later, only the
+                // token changes.
                 WriteOutcome::Unknown(error) | WriteOutcome::Failed(error) => return Err(error),
-                WriteOutcome::Conflict(conflict) => found = conflict.now,
+                // If a duplicate of our own write was in the way, the next pass finds our token.
+                WriteOutcome::Conflict(conflict) => current = conflict.now,
             }
-            call.pause().await?;
+            requests.back_off().await?;
         }
     }
 
@@ -127,8 +150,8 @@ impl Fence {
         self.objects.replace(path.into(), self.token(), &self.attributes, change).await.map(drop)
     }
 
-    /// Writes an object that must not exist yet, such as an immutable data file: [`Objects::put_new`] with
-    /// the guard's token in the metadata.
+    /// Writes an object that must not exist yet, such as an immutable data file:
+    /// [`Objects::put_new`] with the guard's token in the metadata.
     ///
     /// # Errors
     /// As [`Objects::put_new`].
@@ -141,7 +164,7 @@ impl Fence {
     }
 
     fn claimed(&self, path: Path, stored: FencedObject) -> Claimed {
-        Claimed { fence: self.clone(), path, stored, unresolved: Vec::new() }
+        Claimed { fence: self.clone(), path, stored, ambiguous_writes: Vec::new() }
     }
 }
 
@@ -149,9 +172,10 @@ impl Fence {
 pub struct Claimed {
     fence: Fence,
     path: Path,
+    /// The object as we last wrote or read it. The next `put` expects this version.
     stored: FencedObject,
-    /// Writes of this claim with an unknown outcome.
-    unresolved: Vec<WriteId>,
+    /// The ids of our writes that may have been applied without our knowing, newest first.
+    ambiguous_writes: Vec<WriteId>,
 }
 
 impl fmt::Debug for Claimed {
@@ -176,7 +200,7 @@ impl Claimed {
 
     /// The content at the claim or the last [`put`](Self::put); `None` if there was no object.
     pub fn bytes(&self) -> Option<&Bytes> {
-        (!is_empty(self.stored.stamp.as_ref())).then_some(&self.stored.content)
+        if is_empty(self.stored.stamp.as_ref()) { None } else { Some(&self.stored.content) }
     }
 
     /// The version at the claim or the last [`put`](Self::put), for your own conditional requests.
@@ -194,52 +218,71 @@ impl Claimed {
         &mut self.stored.attributes
     }
 
-    /// Replaces the claimed content, with one write. The store alone decides: the lease does not matter.
+    /// Replaces the claimed content, with one write. The store alone decides: the lease does not
+    /// matter.
     ///
-    /// After an error that leaves the outcome unknown, or a dropped future, call it again. It then also
-    /// replaces its own earlier content.
+    /// After an error that leaves the outcome unknown, or a dropped future, call it again. It then
+    /// also replaces its own earlier content.
     ///
     /// # Errors
     /// - [`Fenced`](ErrorKind::Fenced): a later holder has claimed the object.
-    /// - [`Conflict`](ErrorKind::Conflict): a writer without a fence has changed or deleted the object.
+    /// - [`Conflict`](ErrorKind::Conflict): a writer without a fence has changed or deleted the
+    ///   object.
     /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the content may have been written.
     /// - Errors of the store.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop a write that has begun.
     pub async fn put(&mut self, bytes: impl Into<Bytes>) -> Result<()> {
-        let (path, token, content) = (self.path.clone(), self.token(), bytes.into());
-        let mut call = FencedCall::begin(&self.fence.objects, &path).await?;
+        let content = bytes.into();
+        let token = self.token();
+        let mut requests = self.fence.objects.begin_write(&self.path).await?;
         loop {
-            let write_id = call.new_write_id();
-            let stamp = next(self.stored.stamp.as_ref(), token, write_id);
-            let attributes = self.stored.attributes.clone();
-            let new = NewObject { content: content.clone(), attributes, stamp: stamp.clone() };
-            // If this future is dropped, the next call recognises the write.
-            self.unresolved.insert(0, write_id);
-            self.unresolved.truncate(MAX_WRITE_IDS);
-            let written = call.write(Some(&self.stored), new).await;
-            if !written.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unconfirmed) {
-                self.unresolved.remove(0);
+            let write_id = requests.new_write_id();
+            let metadata = next(self.stored.stamp.as_ref(), token, write_id);
+            let new = NewObject {
+                content: content.clone(),
+                attributes: self.stored.attributes.clone(),
+                stamp: metadata.clone(),
+            };
+
+            // The write counts as ambiguous from before it is sent, because this future may be
+            // dropped. The next `put` would otherwise take it for a stranger's, and fail.
+            self.ambiguous_writes.insert(0, write_id);
+            self.ambiguous_writes.truncate(MAX_WRITE_IDS);
+            let result = requests.write(Some(&self.stored), new).await;
+            let is_ambiguous =
+                result.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unconfirmed);
+            if !is_ambiguous {
+                self.ambiguous_writes.remove(0);
             }
-            let is_own = |write_id| self.unresolved.contains(&write_id);
-            match written? {
+
+            let is_ours = |write_id| self.ambiguous_writes.contains(&write_id);
+            match result? {
                 WriteResult::Written(version) => {
-                    (self.stored.content, self.stored.stamp) = (content, Some(stamp));
-                    // Without a version, another write has replaced this one: the next write will fail.
+                    self.stored.content = content;
+                    self.stored.stamp = Some(metadata);
+                    // Without a version, another write has replaced ours already. We keep the
+                    // outdated one, so that the next `put` fails as it should.
                     if let Some(version) = version {
                         self.stored.version = version;
                     }
-                    self.unresolved.clear();
+                    // They all expected a version that is gone now, so none can be applied any
+                    // more.
+                    self.ambiguous_writes.clear();
                     return Ok(());
                 }
-                // An earlier write of this claim was in the way: write over it.
-                WriteResult::Refused(Some(own)) if own.mark().is_some_and(is_own) => {
-                    (self.stored.stamp, self.stored.version) = (own.stamp, own.version);
+                // The last write was an earlier one of ours, so nobody has claimed the object
+                // since. We may write over it.
+                WriteResult::Refused(Some(current)) if current.mark().is_some_and(is_ours) => {
+                    self.stored.stamp = current.stamp;
+                    self.stored.version = current.version;
                 }
-                WriteResult::Refused(other) => return Err(refused(&path, token, other.as_ref())),
+                WriteResult::Refused(current) => {
+                    return Err(refused(&self.path, token, current.as_ref()));
+                }
             }
-            call.pause().await?;
+            requests.back_off().await?;
         }
     }
 }

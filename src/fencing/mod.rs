@@ -1,9 +1,10 @@
 //! Objects that a paused writer cannot overwrite, because the store refuses its write.
 //!
-//! A lease cannot stop a process that pauses between a check of its guard and its write. A *fence* can. Each
-//! holder first puts its fencing token on the object, by compare-and-swap, and writes over the version that
-//! this created. Late writes of earlier holders expect a version that is gone. `docs/PROTOCOL.md` has the
-//! argument. `docs/GUIDE.md` shows how to fence databases, services and table formats.
+//! A lease cannot stop a process that pauses between a check of its guard and its write. A *fence*
+//! can. Each holder first puts its fencing token on the object, by compare-and-swap, and writes
+//! over the version that this created. Late writes of earlier holders expect a version that is
+//! gone. `docs/PROTOCOL.md` has the argument. `docs/GUIDE.md` shows how to fence databases,
+//! services and table formats.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -26,37 +27,10 @@
 //! # }
 //! ```
 
+mod errors;
 mod fence;
 mod objects;
+mod requests;
 
 pub use crate::fencing::fence::{Claimed, Fence};
 pub use crate::fencing::objects::{Object, Objects};
-
-use object_store::path::Path;
-
-use crate::protocol::fencing::fenced_by;
-use crate::storage::objects::FencedObject;
-use crate::types::error::{Error, ErrorKind};
-use crate::types::token::FencingToken;
-
-/// The object has a larger token than `ours`.
-fn fenced(path: &Path, ours: FencingToken, by_token: FencingToken) -> Error {
-    metrics::counter!("leaselock_fenced_total").increment(1);
-    let message = format!("{path} was claimed by token {by_token}; {ours} is too old");
-    Error::new(ErrorKind::Fenced { by_token }, message)
-}
-
-/// The store refused a write of the holder of `ours`, and has `found` instead.
-fn refused(path: &Path, ours: FencingToken, found: Option<&FencedObject>) -> Error {
-    let Some(object) = found else {
-        return conflict(format!("{path} was deleted after it was claimed"));
-    };
-    match fenced_by(object.stamp.as_ref(), ours) {
-        Some(by) => fenced(path, ours, by),
-        None => conflict(format!("a writer without a fence changed {path}")),
-    }
-}
-
-fn conflict(message: String) -> Error {
-    Error::new(ErrorKind::Conflict, message)
-}

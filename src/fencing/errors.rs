@@ -1,0 +1,33 @@
+//! The errors for writes that the store has refused.
+//!
+//! Callers must be able to tell two cases apart. After `Fenced`, a later holder exists, and they
+//! have to stop. After `Conflict`, someone has changed the object without a larger token.
+
+use object_store::path::Path;
+
+use crate::protocol::fencing::fenced_by;
+use crate::storage::objects::FencedObject;
+use crate::types::error::{Error, ErrorKind};
+use crate::types::token::FencingToken;
+
+/// The error for an object that has a larger token than `ours`. It is also counted in the metrics.
+pub(super) fn fenced(path: &Path, ours: FencingToken, by_token: FencingToken) -> Error {
+    metrics::counter!("leaselock_fenced_total").increment(1);
+    let message = format!("{path} was claimed by token {by_token}; {ours} is too old");
+    Error::new(ErrorKind::Fenced { by_token }, message)
+}
+
+/// The error for a write over a claimed version, when the store has `current` instead.
+pub(super) fn refused(path: &Path, ours: FencingToken, current: Option<&FencedObject>) -> Error {
+    let Some(object) = current else {
+        return conflict(format!("{path} was deleted after it was claimed"));
+    };
+    match fenced_by(object.stamp.as_ref(), ours) {
+        Some(by) => fenced(path, ours, by),
+        None => conflict(format!("a writer without a fence changed {path}")),
+    }
+}
+
+pub(super) fn conflict(message: String) -> Error {
+    Error::new(ErrorKind::Conflict, message)
+}

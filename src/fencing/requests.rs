@@ -1,0 +1,197 @@
+//! The requests of one operation on one object, with their common deadline.
+//!
+//! The hard part is a write that the store seems to have refused. A duplicate of it may have been
+//! applied first, and others may have written since. So every write carries a random *write id* in
+//! the object's metadata, in front of the ids of the writes before it. After a conflict, that list
+//! shows whether ours was applied.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use object_store::path::Path;
+
+use crate::driver::client::Client;
+use crate::fencing::errors::conflict;
+use crate::protocol::fencing::{FencedWrite, outcome};
+use crate::record::{WriteId, key};
+use crate::runtime::backoff::Backoff;
+use crate::storage::objects::{ConflictingObject, FencedObject, NewObject};
+use crate::storage::{RecordStore, RetryPolicy, Version, WriteOutcome};
+use crate::types::error::{Error, ErrorKind, Result};
+
+/// A store, and how to send requests for its objects.
+#[derive(Clone, Debug)]
+pub(super) struct ObjectAccess {
+    /// Runs the requests in tasks. A `LeaseStore` has none, and runs them in the caller's future.
+    pub(super) client: Option<Arc<Client>>,
+    pub(super) store: Arc<RecordStore>,
+    /// For a whole operation, with its retries.
+    pub(super) timeout: Duration,
+    /// Whether the user has promised that equal bodies get different ETags.
+    pub(super) etags_are_unique: bool,
+}
+
+impl ObjectAccess {
+    /// Runs `work` in a task of the library if there is one, where it completes even if the caller
+    /// drops its future.
+    async fn run<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Result<T> {
+        match &self.client {
+            Some(client) => client.call(work).await,
+            None => work.await,
+        }
+    }
+}
+
+/// The known outcome of a write.
+pub(super) enum WriteResult {
+    /// It was applied. The version is unknown if another write has already replaced it.
+    Written(Option<Version>),
+    /// It was not applied, and never will be. This is the current object.
+    Refused(Option<FencedObject>),
+}
+
+/// One operation on one object.
+#[derive(Debug)]
+pub(super) struct ObjectRequests<'a> {
+    access: &'a ObjectAccess,
+    /// The path as the user gave it, for errors.
+    path: &'a Path,
+    /// The path from the root of the store.
+    key: Path,
+    retry: RetryPolicy,
+    backoff: Backoff,
+    /// Whether to pad the body on a store whose ETags are digests. A claim rewrites the same
+    /// content, so without padding it would keep the ETag that an earlier holder expects (hazard
+    /// H3).
+    pad: bool,
+}
+
+impl<'a> ObjectRequests<'a> {
+    /// Begins an operation that only reads. Its timeout starts now.
+    pub(super) fn for_reading(access: &'a ObjectAccess, path: &'a Path) -> Self {
+        let ObjectAccess { client, store, timeout, etags_are_unique } = access;
+        let key = store.prefix.parts().chain(path.parts()).collect();
+
+        // Without a client there are no timers, so failed requests could only be retried in a tight
+        // loop. One request gets half of the time, to leave room for another if it hangs.
+        let until = store.clock.now().boot.plus(*timeout);
+        let attempts = if client.is_some() { u32::MAX } else { 1 };
+        let retry = RetryPolicy { request: *timeout / 2, until, attempts };
+
+        Self { access, path, key, retry, backoff: store.backoff(), pad: !etags_are_unique }
+    }
+
+    /// Begins an operation that writes, and checks the store unless that was done before.
+    ///
+    /// # Errors
+    /// The path belongs to the library. The store is unfit, or does not answer.
+    pub(super) async fn for_writing(access: &'a ObjectAccess, path: &'a Path) -> Result<Self> {
+        let requests = Self::for_reading(access, path);
+        let store = Arc::clone(&access.store);
+
+        // Overwriting a record would corrupt its lock.
+        if key::is_reserved(&store.prefix, &requests.key) {
+            let message = format!("{path} belongs to leaselock: a lock's record, or scratch");
+            return Err(Error::new(ErrorKind::InvalidName, message));
+        }
+        if store.is_verified_for_objects() {
+            return Ok(requests);
+        }
+
+        // A store that ignores conditions or drops metadata would accept every late write. The
+        // check can be slow, so the timeout starts again after it.
+        access.run(async move { store.ensure_verified_for_objects().await }).await?;
+        Ok(Self::for_reading(access, path))
+    }
+
+    /// Writes bodies exactly as they are given.
+    pub(super) fn without_padding(self) -> Self {
+        Self { pad: false, ..self }
+    }
+
+    pub(super) fn new_write_id(&self) -> WriteId {
+        WriteId::from_random(self.access.store.rng.bits())
+    }
+
+    pub(super) async fn read(&self) -> Result<Option<FencedObject>> {
+        let store = Arc::clone(&self.access.store);
+        let key = self.key.clone();
+        let retry = self.retry;
+        self.access.run(async move { store.read_object(&key, retry).await }).await
+    }
+
+    /// Writes `new` if the object has the `expected` version, or is absent for `None`. A conflict
+    /// may hide that the write was applied: [`write`](Self::write) finds that out.
+    pub(super) async fn compare_and_swap(
+        &self,
+        expected: Option<&Version>,
+        new: NewObject,
+    ) -> Result<WriteOutcome<ConflictingObject>> {
+        let store = Arc::clone(&self.access.store);
+        let key = self.key.clone();
+        let expected = expected.cloned();
+        let Self { retry, pad, .. } = *self;
+        let work = async move {
+            Ok(store.compare_and_swap_object(&key, expected.as_ref(), &new, pad, retry).await)
+        };
+        self.access.run(work).await
+    }
+
+    /// Writes `new` over `old`, and finds out whether it was applied.
+    ///
+    /// # Errors
+    /// [`Unconfirmed`](ErrorKind::Unconfirmed): it may have been. Any other error: it was not.
+    pub(super) async fn write(
+        &self,
+        old: Option<&FencedObject>,
+        new: NewObject,
+    ) -> Result<WriteResult> {
+        let unconfirmed = || {
+            let message = format!("the store did not confirm the write of {}", self.path);
+            Error::new(ErrorKind::Unconfirmed, message)
+        };
+
+        let write_id = new.stamp.last_write();
+        let conflict = match self.compare_and_swap(old.map(|old| &old.version), new).await? {
+            WriteOutcome::Applied(version) => return Ok(WriteResult::Written(Some(version))),
+            WriteOutcome::Unknown(error) => return Err(unconfirmed().caused_by(error)),
+            WriteOutcome::Failed(error) => return Err(error),
+            WriteOutcome::Conflict(conflict) => conflict,
+        };
+
+        let before = old.and_then(|old| old.stamp.as_ref());
+        let after = conflict.now.as_ref().and_then(|object| object.stamp.as_ref());
+        match write_id.map(|write_id| outcome(write_id, before, after)) {
+            Some(FencedWrite::Landed) => Ok(WriteResult::Written(None)),
+            Some(FencedWrite::Refused) => Ok(WriteResult::Refused(conflict.now)),
+            // The list of write ids does not reach back to our write. We can then only rely on the
+            // refusal if no duplicate can have been sent. Guessing could make the caller apply its
+            // change twice.
+            Some(FencedWrite::Unknown) | None if conflict.refused => {
+                Ok(WriteResult::Refused(conflict.now))
+            }
+            Some(FencedWrite::Unknown) | None => Err(unconfirmed()),
+        }
+    }
+
+    /// Waits before the next attempt after a conflict.
+    ///
+    /// # Errors
+    /// [`Conflict`](ErrorKind::Conflict): the timeout would pass.
+    pub(super) async fn back_off(&mut self) -> Result<()> {
+        let store = Arc::clone(&self.access.store);
+        let retry_at = store.clock.now().boot.plus(self.backoff.next());
+        if retry_at >= self.retry.until {
+            return Err(conflict(format!("other writers kept changing {}", self.path)));
+        }
+
+        let sleep = async move {
+            store.pause_until(retry_at).await;
+            Ok(())
+        };
+        self.access.run(sleep).await
+    }
+}
