@@ -174,7 +174,7 @@ impl Store {
     /// The barrier called `name`, where `parties` members wait for each other: 1 to 1,024. The first use
     /// checks both arguments.
     pub fn barrier(&self, name: impl Into<String>, parties: u32) -> Barrier {
-        Barrier(self.latch(name, parties))
+        Barrier::new(self.latch(name, parties))
     }
 
     /// The election called `name`. It is the lock with that name, and the lock's holder leads. The first use

@@ -1,4 +1,9 @@
-//! The request for a plain lease, and the lease.
+//! [`LeaseGrant`]: a lease as plain data.
+//!
+//! A grant can be copied by serializing it, and two copies would both hold the lock. To notice
+//! that, it tracks the count of renewals in its entry. Any count from the last one that the store
+//! has acknowledged to the last one that we have attempted can be ours. Another count means that a
+//! *clone* renews the same entry (hazard H22).
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
@@ -9,81 +14,34 @@ use crate::fencing::{Fence, Objects};
 use crate::lease::guard::lost;
 use crate::lease::options::LockOptions;
 use crate::lease::state::LossReason;
-use crate::primitives::detached::ended;
-use crate::primitives::methods::{common_setters, setters};
+use crate::primitives::detached::entry_lost_error;
+use crate::primitives::methods::common_setters;
 use crate::protocol::expiry::{holder_validity, remaining};
 use crate::protocol::lock::{EntryLost, OwnEntry, confirm};
-use crate::record::{HolderEntry, Mode, Payload, Record};
+use crate::record::{HolderEntry, Record};
 use crate::runtime::clock::ClockReading;
 use crate::runtime::mutex::Mutex;
 use crate::types::error::Result;
 use crate::types::holder::{HolderId, Owner};
 use crate::types::token::FencingToken;
 
-/// The options of one [acquisition](crate::LeaseStore::acquire).
-#[derive(Clone)]
-pub struct LeaseRequest {
-    pub(super) name: String,
-    /// Only for a read-write lock.
-    pub(super) mode: Option<Mode>,
-    pub(super) options: LockOptions,
-}
-
-impl fmt::Debug for LeaseRequest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LeaseRequest")
-            .field("name", &self.name)
-            .field("mode", &self.mode)
-            .finish_non_exhaustive()
-    }
-}
-
-impl LeaseRequest {
-    /// The [`Lock`](crate::Lock) with this name.
-    pub fn lock(name: impl Into<String>) -> Self {
-        Self { name: name.into(), mode: None, options: LockOptions::default() }
-    }
-
-    /// The [`RwLock`](crate::RwLock) with this name, shared with other readers.
-    ///
-    /// Each reader renews its entry in the one record of the lock, and only one such write can succeed in a round trip
-    /// to the store. So keep the number of readers below a quarter of the TTL divided by the round trip: with the
-    /// default TTL of 30 s, that is 75 readers at 100 ms and 37 at 200 ms. On a store that takes one write of an object
-    /// a second, count a second as the round trip. More readers need a longer TTL, or some of them lose their leases.
-    /// A record has room for 128.
-    pub fn read(name: impl Into<String>) -> Self {
-        Self { mode: Some(Mode::Shared), ..Self::lock(name) }
-    }
-
-    /// The [`RwLock`](crate::RwLock) with this name, alone. It does not queue: overlapping readers keep it out.
-    pub fn write(name: impl Into<String>) -> Self {
-        Self { mode: Some(Mode::Exclusive), ..Self::lock(name) }
-    }
-
-    common_setters!(ttl owner note);
-
-    setters! {
-        /// Replaces the lock's payload, which others can read.
-        payload(payload: Payload) { payload: Some(payload) }
-    }
-}
-
-/// A lease, as data that serde can store. Tasks share it by reference or in an `Arc`: no call waits for another.
+/// A lease, as data that serde can store. Tasks share it by reference or in an `Arc`: no call waits
+/// for another.
 ///
-/// Store it after each renewal, and restore it once. Call [`confirm`](crate::LeaseStore::confirm) before you trust a
-/// restored lease: it may have been released since. Of two copies, one is lost at its next renewal. Until then,
-/// both hold the lock.
+/// Store it after each renewal, and restore it once. Call [`confirm`](crate::LeaseStore::confirm)
+/// before you trust a restored lease: it may have been released since. Of two copies, one is lost
+/// at its next renewal. Until then, both hold the lock.
 ///
-/// The stored data does not say who holds the lease, because another job may restore it. Name that job with
-/// [`owner`](Self::owner). Its first `confirm` or `renew` then puts it on record in place of the former holder, whose end
-/// could otherwise be taken for the end of the lease.
+/// The stored data does not say who holds the lease, because another job may restore it. Name that
+/// job with [`owner`](Self::owner). Its first `confirm` or `renew` then puts it in the record in
+/// place of the former holder, whose end could otherwise be taken for the end of the lease.
 #[derive(Serialize, Deserialize)]
 pub struct LeaseGrant {
     name: String,
     holder: HolderId,
     token: FencingToken,
-    pub(super) ttl: Duration,
-    pub(super) state: Mutex<GrantState>,
+    ttl: Duration,
+    state: Mutex<GrantState>,
     /// Only the owner and the note are used.
     #[serde(skip)]
     options: LockOptions,
@@ -98,23 +56,33 @@ impl fmt::Debug for LeaseGrant {
     }
 }
 
+/// What changes during a lease. Users store this, so the names of the fields are a format.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct GrantState {
-    /// The largest count of renewals that the store has confirmed, and a reading before that write.
-    pub(super) confirmed: u64,
+struct GrantState {
+    /// The largest count of renewals that the store has acknowledged.
+    confirmed: u64,
+    /// A timestamp from before that write was sent. The lease is measured from it.
     sent: ClockReading,
-    /// The largest count that may have landed.
+    /// The largest count that may have been applied.
     attempted: u64,
     /// Whether a release has begun.
-    pub(super) is_released: bool,
-    pub(super) loss: Option<LossReason>,
+    is_released: bool,
+    /// Set for good once the record has shown that the entry is not ours. Expiry is not stored,
+    /// because a late renewal can undo it.
+    loss: Option<LossReason>,
 }
 
 impl LeaseGrant {
+    /// The lease of `entry`, which a write sent after `sent` has put into the record.
     pub(super) fn new(name: String, entry: &HolderEntry, sent: ClockReading) -> Self {
-        let (confirmed, attempted) = (entry.renewals, entry.renewals);
-        let state = GrantState { confirmed, sent, attempted, is_released: false, loss: None };
-        let HolderEntry { id, token, ttl, .. } = *entry;
+        let HolderEntry { id, token, ttl, renewals, .. } = *entry;
+        let state = GrantState {
+            confirmed: renewals,
+            sent,
+            attempted: renewals,
+            is_released: false,
+            loss: None,
+        };
         let options = LockOptions {
             owner: Some(entry.owner.label.clone()),
             note: entry.owner.note.clone(),
@@ -124,11 +92,6 @@ impl LeaseGrant {
     }
 
     common_setters!(owner note);
-
-    /// How the record has to describe the holder: this process, with the owner and the note of this grant.
-    pub(super) fn description(&self) -> Result<Owner> {
-        Ok(self.options.check()?.owner)
-    }
 
     /// The lock's name.
     pub fn name(&self) -> &str {
@@ -145,10 +108,11 @@ impl LeaseGrant {
         self.token
     }
 
-    /// For how long the lock is still held at [`now`](crate::LeaseStore::now): at most 0.9 × TTL, counted from
-    /// before the last confirmed write. Zero means that another process may hold it.
+    /// For how long the lock is still held at [`now`](crate::LeaseStore::now): at most 0.9 × TTL,
+    /// measured from before the last confirmed write. Zero means that another process may hold it.
     ///
-    /// After a move to another machine or a restart of this one, renew the lease first: the clocks differ.
+    /// After a move to another host or a restart of this one, renew the lease first: the clocks
+    /// differ.
     pub fn remaining(&self, now: ClockReading) -> Duration {
         let state = self.state.lock();
         let has_ended = state.is_released || state.loss.is_some();
@@ -160,48 +124,151 @@ impl LeaseGrant {
         (self.ttl / 3).saturating_sub(now.since(self.state.lock().sent))
     }
 
-    /// The end of the lease by this machine's wall clock, for people. Decide by [`remaining`](Self::remaining).
+    /// The end of the lease by this host's wall clock, for people. Decide by
+    /// [`remaining`](Self::remaining).
     pub fn deadline(&self) -> SystemTime {
         self.state.lock().sent.wall.plus(holder_validity(self.ttl)).into()
     }
 
-    /// Writes [`objects`](crate::LeaseStore::objects) with this token: see [`fencing`](crate::fencing). Only the
-    /// store judges these claims and writes. It refuses them once a later holder has claimed the object.
+    /// Writes [`objects`](crate::LeaseStore::objects) with this token: see
+    /// [`fencing`](crate::fencing). Only the store checks these claims and writes. It refuses them
+    /// once a later holder has claimed the object.
     pub fn fence(&self, objects: &Objects) -> Fence {
         Fence::new(objects.clone(), self.token, None)
     }
 
-    /// Refuses a lease that was lost or released.
+    pub(super) fn ttl(&self) -> Duration {
+        self.ttl
+    }
+
+    /// How the record has to describe the holder: this process, with the owner and the note of this
+    /// grant.
+    pub(super) fn description(&self) -> Result<Owner> {
+        Ok(self.options.check()?.owner)
+    }
+
+    pub(super) fn is_released(&self) -> bool {
+        self.state.lock().is_released
+    }
+
+    pub(super) fn loss(&self) -> Option<LossReason> {
+        self.state.lock().loss.clone()
+    }
+
+    pub(super) fn confirmed_renewals(&self) -> u64 {
+        self.state.lock().confirmed
+    }
+
+    /// Refuses a lease that was lost or released. One that has merely expired passes.
     pub(super) fn check(&self) -> Result<()> {
         match &*self.state.lock() {
             GrantState { loss: Some(reason), .. } => Err(lost(reason)),
-            GrantState { is_released: true, .. } => Err(ended(EntryLost::Released)),
+            GrantState { is_released: true, .. } => Err(entry_lost_error(EntryLost::Released)),
             _ => Ok(()),
         }
     }
 
-    /// The entry to expect in a record. Ends the lease if it is not there. Other tasks may renew during the read, so
-    /// each count from the one `confirmed` before it is ours, up to the last attempt. Others are a clone's (hazard H22).
-    pub(super) fn find(&self, found: &Record, confirmed: u64) -> OwnEntry {
-        let (mut state, mut own) = (self.state.lock(), OwnEntry::from_record(found, self.holder));
-        own.renewals = own.renewals.max(confirmed).min(state.attempted);
-        match confirm(found, own) {
+    /// Ends the lease for its user, before the release is written.
+    pub(super) fn begin_release(&self) {
+        self.state.lock().is_released = true;
+    }
+
+    pub(super) fn on_record_deleted(&self) {
+        self.state.lock().loss.get_or_insert(LossReason::RecordDeleted);
+    }
+
+    /// Compares the lease with `record`, and marks it as lost if the entry is no longer ours.
+    /// Returns the entry that a renewal or release has to expect.
+    ///
+    /// `confirmed_before` is [`confirmed_renewals`](Self::confirmed_renewals) from before `record`
+    /// was requested. Another task may have renewed the lease since, and by the current count, the
+    /// older record would look like a clone's.
+    pub(super) fn on_record_read(&self, record: &Record, confirmed_before: u64) -> OwnEntry {
+        let mut state = self.state.lock();
+
+        // A count that can be ours stays as it is. Any other is changed, and then fails to match.
+        let mut own = OwnEntry::from_record(record, self.holder);
+        own.renewals = own.renewals.max(confirmed_before).min(state.attempted);
+
+        match confirm(record, own) {
+            Ok(_) => {}
+            // An earlier attempt of our own release was applied.
             Err(EntryLost::Released) if state.is_released => {}
-            Err(gone) if state.loss.is_none() => state.loss = Some(gone.into()),
-            _ => {}
+            Err(reason) => {
+                state.loss.get_or_insert(reason.into());
+            }
         }
         own
     }
 
-    pub(super) fn attempt(&self, renewals: u64) {
+    /// Notes a write with this count of renewals, before it is sent. If its response is lost, the
+    /// count must not look like a clone's.
+    pub(super) fn on_write_sent(&self, renewals: u64) {
         let mut state = self.state.lock();
         state.attempted = state.attempted.max(renewals);
     }
 
-    pub(super) fn acknowledge(&self, renewals: u64, sent: ClockReading) {
+    /// Extends the lease by an acknowledged write that was sent after `sent`.
+    pub(super) fn on_write_applied(&self, renewals: u64, sent: ClockReading) {
         let mut state = self.state.lock();
+
+        // The responses to concurrent renewals can arrive in any order, and an older one must not
+        // move the lease back. A release leaves no entry, so its count is zero.
         if renewals > state.confirmed {
-            (state.confirmed, state.sent) = (renewals, sent);
+            state.confirmed = renewals;
+            state.sent = sent;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::Kind;
+    use crate::runtime::clock::{BootTime, WallTime};
+
+    fn at(seconds: u64) -> ClockReading {
+        let elapsed = Duration::from_secs(seconds);
+        ClockReading { boot: BootTime::new(elapsed), wall: WallTime::from_micros(0).plus(elapsed) }
+    }
+
+    /// A record whose entry has a TTL of 30 s and this many renewals.
+    fn record(renewals: u64) -> Record {
+        let id = HolderId::from_random(1);
+        let token = FencingToken::ZERO.next();
+        let mut entry =
+            HolderEntry::acquired(id, token, Duration::from_secs(30), at(0).wall, Owner::default());
+        entry.renewals = renewals;
+        let mut record = Record::free(Kind::Lock, 1, token);
+        record.holders.push(entry);
+        record
+    }
+
+    fn grant() -> LeaseGrant {
+        LeaseGrant::new("x".to_owned(), &record(0).holders[0], at(0))
+    }
+
+    #[test]
+    fn renewal_whose_response_was_lost_is_recognised() {
+        let lease = grant();
+        lease.on_write_sent(1);
+        lease.on_record_read(&record(1), 0);
+        assert_eq!(lease.loss(), None);
+    }
+
+    #[test]
+    fn renewal_that_we_never_sent_is_a_clones() {
+        let lease = grant();
+        lease.on_record_read(&record(1), 0);
+        assert_eq!(lease.loss(), Some(LossReason::Cloned));
+        assert_eq!(lease.remaining(at(1)), Duration::ZERO);
+    }
+
+    #[test]
+    fn late_response_does_not_move_the_lease_back() {
+        let lease = grant();
+        lease.on_write_applied(2, at(20));
+        lease.on_write_applied(1, at(10));
+        assert_eq!(lease.remaining(at(20)), Duration::from_secs(27));
     }
 }

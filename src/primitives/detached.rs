@@ -1,8 +1,12 @@
 //! Leases that outlive their process: detached, and then resumed or released by id.
 //!
-//! **Invariants.** A resumed lease is held from an acknowledged renewal on, counted from before that was
-//! decided, and never by the word of a record. Until then nothing is released: the lease belongs to the owner
-//! of its id, not to the call.
+//! To *detach* is to end a guard and leave its entry in the record. Whoever knows the entry's id
+//! can later *resume* the lease, which gives a new guard with the same token.
+//!
+//! Finding the entry in the record does not prove that the lease is valid, because a contender may
+//! be about to take it over. Resuming therefore renews the entry: the renewal changes the version,
+//! so that such a takeover fails. Until the renewal is acknowledged there is no guard, so a failed
+//! or cancelled attempt releases nothing, and the owner of the id can try again (hazard H28).
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -12,18 +16,18 @@ use crate::lease::guard::{LeaseOp, LockGuard, lost};
 use crate::lease::options::{LeaseConfig, LockOptions};
 use crate::lease::state::LossReason;
 use crate::machine::{Snapshot, Update, wrong_kind};
-use crate::primitives::lock::Lock;
 use crate::protocol::expiry::remaining;
-use crate::protocol::lock::{EntryLost, OwnEntry, Renewal, release, renew, why_entry_is_lost};
+use crate::protocol::lock::{self, EntryLost, OwnEntry, Renewal, why_entry_is_lost};
 use crate::record::{HolderEntry, Record};
 use crate::types::error::{Error, ErrorKind, Result, shut_down};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
 
-/// A lease without a process: any process can [resume](Lock::resume) or [release](Lock::release_detached) it.
+/// A lease without a process: any process can [resume](crate::Lock::resume) or
+/// [release](crate::Lock::release_detached) it.
 ///
-/// Nothing renews it. It is held until [`deadline`](Self::deadline), and blocks others a little longer. Keep
-/// the holder's id secret: it is the only key.
+/// Nothing renews it. It is held until [`deadline`](Self::deadline), and blocks others a little
+/// longer. Keep the holder's id secret: it is the only key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DetachedLease {
@@ -35,19 +39,20 @@ pub struct DetachedLease {
     pub token: FencingToken,
     /// How long the lease lasts from each renewal on.
     pub ttl: Duration,
-    /// The end of the lease, by this machine's wall clock. If that clock is set back, this time is late, but
-    /// the lease on record still ends in time.
+    /// The end of the lease, by this host's wall clock. If that clock is set back, this time is
+    /// late, but the lease in the record still ends in time.
     pub deadline: SystemTime,
 }
 
 impl LockGuard {
-    /// Leaves the lease on record for another process, such as the next step of a pipeline. It sends no
-    /// request, but waits for a write that has begun.
+    /// Leaves the lease in the record for another process, such as the next step of a pipeline. It
+    /// sends no request, but waits for a write that has begun.
     ///
     /// The lease must not be shared with other holders. Acquire it with
-    /// [`auto_renew(false)`](Lock::auto_renew), or with [`local_handoff(false)`](Lock::local_handoff) and
-    /// [`queue_after_lost_race(false)`](Lock::queue_after_lost_race). Limits such as
-    /// [`max_hold`](Lock::max_hold) end with this guard.
+    /// [`auto_renew(false)`](crate::Lock::auto_renew), or with
+    /// [`local_handoff(false)`](crate::Lock::local_handoff) and
+    /// [`queue_after_lost_race(false)`](crate::Lock::queue_after_lost_race). Limits such as
+    /// [`max_hold`](crate::Lock::max_hold) end with this guard.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -65,23 +70,33 @@ impl LockGuard {
     /// ```
     ///
     /// # Errors
-    /// - [`Lost`](ErrorKind::Lost): the lease has ended. [`ShutDown`](ErrorKind::ShutDown): a shutdown came meanwhile.
-    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the lease is shared in this process, or under a
-    ///   session. The lock is released.
+    /// - [`Lost`](ErrorKind::Lost): the lease has ended. [`ShutDown`](ErrorKind::ShutDown): a
+    ///   shutdown came meanwhile.
+    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the lease is shared in this process, or
+    ///   under a session. The lock is released.
     ///
     /// # Cancel safety
     /// Dropping the future before it is done releases the lock.
     pub async fn detach(self) -> Result<DetachedLease> {
+        // An entry that tasks hand to each other, or that lives by our session, still depends on
+        // this process.
         if !self.backend.can_detach() {
             let message = "cannot detach a shared lease: acquire the lock with auto_renew(false)";
             return Err(Error::new(ErrorKind::InvalidOptions, message));
         }
-        // A renewal that lands later would look like a clone's to the next process (hazard H12).
+
+        // Wait until none of our renewals is in flight. One that was applied later would look to
+        // the next process like the renewal of a clone, and end its guard (hazard H12).
         self.execute(LeaseOp::StopRenewals).await?;
+
+        // This ends the guard without submitting a release, so dropping `self` writes nothing. If
+        // the guard has been released already, that was a shutdown, which also removes the entry.
         let status = self.state.status();
-        if !self.state.begin_release().map_err(|reason| lost(&reason))? {
+        let is_first = self.state.begin_release().map_err(|reason| lost(&reason))?;
+        if !is_first {
             return Err(shut_down());
         }
+
         Ok(DetachedLease {
             name: self.name().to_owned(),
             holder: self.id(),
@@ -92,120 +107,136 @@ impl LockGuard {
     }
 }
 
-impl Lock {
-    /// Continues a [detached](LockGuard::detach) lease, with one read and one write that renews it. It works
-    /// after the deadline too, unless another holder has taken over.
-    ///
-    /// The lease keeps its TTL. All other options are those of this lock. So the record then shows this process, with
-    /// this lock's [`owner`](Self::owner), [`note`](Self::note) and [`identity`](Self::identity), or without them if
-    /// they are not set. Otherwise the end of the former process could be taken for the end of the lease.
-    ///
-    /// Resume a lease in one process only: a second one also gets a guard. The first reports its [loss](LossReason::Cloned) at its next renewal,
-    /// and until then both hold the lock.
-    ///
-    /// # Errors
-    /// As [`acquire`](Self::acquire); also
-    /// - [`Lost`](ErrorKind::Lost): the lease is no longer on record.
-    /// - [`Unavailable`](ErrorKind::Unavailable): the store did not confirm the renewal. The lease stays on
-    ///   record, so you can try again.
-    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): this lock has another TTL, or the lease is under a
-    ///   session.
-    ///
-    /// # Cancel safety
-    /// Dropping the future does not stop a renewal that has begun, and does not release the lock.
-    pub async fn resume(&self, holder: HolderId) -> Result<LockGuard> {
-        // Wrong options are an error without a request.
-        self.options.check()?;
-        let client = &self.target.client;
-        let (target, options, rng) =
-            (self.target.clone(), self.options.clone(), Arc::clone(&client.store.rng));
-        let caller = Arc::new(());
-        let waits = Arc::downgrade(&caller);
-        let record = self.target.record()?;
-        let written = record.update(Update::DEFAULT, move |known, now| {
-            // After a dropped call, another one may have resumed the lease. A renewal would end its guard.
-            if waits.strong_count() == 0 {
+/// Renews the detached entry `holder`, and returns a guard for it: see
+/// [`Lock::resume`](crate::Lock::resume).
+pub(super) async fn resume(
+    target: &LockTarget,
+    options: &LockOptions,
+    holder: HolderId,
+) -> Result<LockGuard> {
+    // Invalid options should fail before the first request.
+    options.check()?;
+    let client = &target.client;
+
+    // The driver carries on with an update after its future is dropped. `caller` is dropped with
+    // this future, which is how the update finds out.
+    let caller = Arc::new(());
+    let renew = {
+        let caller = Arc::downgrade(&caller);
+        let target = target.clone();
+        let options = options.clone();
+        let rng = Arc::clone(&client.store.rng);
+        move |snapshot: &Snapshot, now| {
+            // Our caller has gone, and may have resumed the lease by another attempt since. That
+            // attempt's guard would take our renewal for a clone's, and end.
+            if caller.strong_count() == 0 {
                 return Ok(None);
             }
-            let found = on_record(&target, known, holder)?;
-            let lease = found.entry(holder);
-            let terms = lease.map(|lease| terms_of(&options, lease)).transpose()?;
-            let next_in = terms.as_ref().and_then(|terms| terms.until_renewal(&*rng));
-            let payload = options.payload.as_ref();
-            let with = Renewal { payload, next_in, ..Renewal::default() };
-            let mut renewed =
-                renew(found, OwnEntry::from_record(found, holder), with, now).map_err(ended)?;
-            if let Some(terms) = &terms {
-                renewed.set_holder(holder, &terms.owner, terms.identity.as_ref());
+
+            // Without the entry there is no config, and `renew` reports why the entry is gone.
+            let current = record_of_detached(&target, snapshot, holder)?;
+            let entry = current.entry(holder);
+            let config = entry.map(|entry| config_for(&options, entry)).transpose()?;
+            let next_in = config.as_ref().and_then(|config| config.until_renewal(&*rng));
+            let renewal =
+                Renewal { payload: options.payload.as_ref(), next_in, ..Renewal::default() };
+            let own = OwnEntry::from_record(current, holder);
+            let mut renewed = lock::renew(current, own, renewal, now).map_err(entry_lost_error)?;
+
+            // If the entry still named the former process, a waiter that finds that process dead
+            // would end our lease (hazard H54).
+            if let Some(config) = &config {
+                renewed.set_holder(holder, &config.owner, config.identity.as_ref());
             }
             Ok(Some(renewed))
-        });
-        let (record, decided) = written.await?.written().expect("the caller has waited");
-        let lease = record.entry(holder).expect("a renewal keeps its entry");
-        metrics::counter!("leaselock_renewals_total").increment(1);
-        let terms = terms_of(&self.options, lease)?;
-        client.ensure_open()?;
-        if remaining(terms.ttl, decided, client.store.clock.now()).is_zero() {
-            let message = "the store confirmed the renewal too late: the lease had expired again";
-            return Err(Error::new(ErrorKind::Unavailable, message));
         }
-        self.target.resume(terms, lease, decided).await
-    }
+    };
+    let handle = target.record()?;
+    let updated = handle.update(Update::DEFAULT, renew).await?;
+    let (record, sent) = updated.written().expect("the update writes while its caller waits");
+    let entry = record.entry(holder).expect("a renewal keeps its entry");
+    metrics::counter!("leaselock_renewals_total").increment(1);
 
-    /// Releases a [detached](LockGuard::detach) lease at once, with one read and one write. A lease that has
-    /// expired or was released before is no error. A [shortest hold](Self::min_hold) does not count.
-    ///
-    /// # Errors
-    /// As [`acquire`](Self::acquire), and the lock is free when the lease expires. [`Lost`](ErrorKind::Lost)
-    /// means that another holder took over, or that the lease was released by force.
-    ///
-    /// # Cancel safety
-    /// Dropping the future does not stop the release.
-    pub async fn release_detached(&self, holder: HolderId) -> Result<()> {
-        let target = self.target.clone();
-        let record = self.target.record()?;
-        let written = record.update(Update::DEFAULT, move |known, now| {
-            let found = on_record(&target, known, holder)?;
-            match release(found, OwnEntry::from_record(found, holder), None, now) {
-                Err(EntryLost::Released) => Ok(None),
-                released => released.map(Some).map_err(ended),
-            }
-        });
-        if let Some((record, _)) = written.await?.written() {
-            if let gone @ EntryLost::Broken { .. } = why_entry_is_lost(&record, holder) {
-                return Err(ended(gone));
-            }
-            tracing::info!(lock = %self.name(), %holder, "released");
-        }
-        Ok(())
+    let config = config_for(options, entry)?;
+    // A shutdown that has begun would miss the new guard.
+    client.ensure_open()?;
+
+    // The lease is measured from before the write, because contenders may have been timing it since
+    // the store applied it. After a slow response, nothing may be left of it.
+    if remaining(config.ttl, sent, client.store.clock.now()).is_zero() {
+        let message = "the store confirmed the renewal too late: the lease had expired again";
+        return Err(Error::new(ErrorKind::Unavailable, message));
     }
+    target.resume(config, entry, sent).await
 }
 
-/// The record, if it can have a detached lease of `holder`.
-fn on_record<'a>(target: &LockTarget, known: &'a Snapshot, holder: HolderId) -> Result<&'a Record> {
-    let found = known.readable(&target.name)?.ok_or_else(|| lost(&LossReason::RecordDeleted))?;
-    if found.kind != target.kind {
-        return Err(wrong_kind(&target.name, target.kind, found.kind));
+/// Removes the detached entry `holder`: see
+/// [`Lock::release_detached`](crate::Lock::release_detached).
+pub(super) async fn release(target: &LockTarget, holder: HolderId) -> Result<()> {
+    let remove_entry = {
+        let target = target.clone();
+        move |snapshot: &Snapshot, now| {
+            let current = record_of_detached(&target, snapshot, holder)?;
+            match lock::release(current, OwnEntry::from_record(current, holder), None, now) {
+                Ok(released) => Ok(Some(released)),
+                // Releasing twice is no error, so that a caller can retry after a lost response.
+                Err(EntryLost::Released) => Ok(None),
+                Err(reason) => Err(entry_lost_error(reason)),
+            }
+        }
+    };
+    let handle = target.record()?;
+    let updated = handle.update(Update::DEFAULT, remove_entry).await?;
+    let Some((record, _)) = updated.written() else { return Ok(()) };
+
+    // The release of a broken entry succeeds, and lets the next holder in. The owner had no guard
+    // that could have told it of the break, so it learns of it here.
+    if let reason @ EntryLost::Broken { .. } = why_entry_is_lost(&record, holder) {
+        return Err(entry_lost_error(reason));
     }
-    if found.entry(holder).is_some_and(|lease| lease.session.is_some()) {
+    tracing::info!(lock = %target.name, %holder, "released");
+    Ok(())
+}
+
+/// The record in `snapshot`, unless it cannot contain a detached lease of `holder`.
+fn record_of_detached<'a>(
+    target: &LockTarget,
+    snapshot: &'a Snapshot,
+    holder: HolderId,
+) -> Result<&'a Record> {
+    let Some(record) = snapshot.readable(&target.name)? else {
+        return Err(lost(&LossReason::RecordDeleted));
+    };
+    if record.kind != target.kind {
+        return Err(wrong_kind(&target.name, target.kind, record.kind));
+    }
+
+    // Such an entry cannot have been detached. Its process does not watch the lock's record, and
+    // would go on working if we took the entry away.
+    if record.entry(holder).is_some_and(|entry| entry.session.is_some()) {
         let message = format!("{holder} is under a session, which its own process renews");
         return Err(Error::new(ErrorKind::InvalidOptions, message));
     }
-    Ok(found)
+    Ok(record)
 }
 
-/// The options with the TTL on record, by which others judge the lease.
-fn terms_of(options: &LockOptions, lease: &HolderEntry) -> Result<LeaseConfig> {
-    if let Some(ttl) = options.rounded_ttl().filter(|ttl| *ttl != lease.ttl) {
-        let message = format!("the TTL is {ttl:?}, but the lease has {:?}", lease.ttl);
+/// Checks `options` with the TTL of `entry`. Contenders check the lease for expiry by that TTL, so
+/// a guard with a longer one would outlast a takeover.
+fn config_for(options: &LockOptions, entry: &HolderEntry) -> Result<LeaseConfig> {
+    if let Some(ttl) = options.rounded_ttl()
+        && ttl != entry.ttl
+    {
+        let message = format!("the TTL is {ttl:?}, but the lease has {:?}", entry.ttl);
         return Err(Error::new(ErrorKind::InvalidOptions, message));
     }
-    LockOptions { ttl: Some(lease.ttl), ..options.clone() }.check()
+    LockOptions { ttl: Some(entry.ttl), ..options.clone() }.check()
 }
 
-pub(crate) fn ended(gone: EntryLost) -> Error {
-    match gone {
+/// The [`Lost`](ErrorKind::Lost) error for an entry that is gone. A release is no loss, so that
+/// error has no [`LossReason`].
+pub(crate) fn entry_lost_error(reason: EntryLost) -> Error {
+    match reason {
         EntryLost::Released => Error::new(ErrorKind::Lost, "the lease has been released"),
-        gone => lost(&gone.into()),
+        other => lost(&other.into()),
     }
 }

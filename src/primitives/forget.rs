@@ -1,22 +1,23 @@
 //! Erasing the result of work that ran once, so that it runs again.
 //!
-//! This is apart from a break on purpose. An operator who wants to stop a hung run must never erase the success of
-//! a run that finished a moment earlier, and one who wants to erase a result must never stop a run.
+//! This is apart from a break on purpose. An operator who wants to stop a hung run must never erase
+//! the success of a run that finished a moment earlier, and one who wants to erase a result must
+//! never stop a run.
 
+use crate::driver::LockTarget;
 use crate::driver::update::RecordAccess;
 use crate::inspect::Completed;
 use crate::machine::{MAX_CONFLICTS, too_many_conflicts};
-use crate::primitives::break_lease::author;
-use crate::primitives::once::Once;
-use crate::protocol::once::forget;
+use crate::primitives::break_lease::operator_name;
+use crate::protocol::once;
 use crate::record::{OnceResult, PendingBreak, Record};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
 
-/// An order to erase a result: see [`Once::forget`].
+/// A request to erase a result: see [`Once::forget`](crate::Once::forget).
 #[derive(Clone, Debug)]
-#[must_use = "`Once::forget` carries out the order"]
+#[must_use = "`Once::forget` carries out the request"]
 pub struct Forget {
     expected: Option<FencingToken>,
     reason: Option<String>,
@@ -24,13 +25,13 @@ pub struct Forget {
 }
 
 impl Forget {
-    /// Erases only the result of the run with this token. If a colleague was faster and the work has run again
-    /// since, the new result is safe.
+    /// Erases only the result of the run with this token. If a colleague was faster and the work
+    /// has run again since, the new result is safe.
     pub fn expecting(token: FencingToken) -> Self {
         Self { expected: Some(token), ..Self::force() }
     }
 
-    /// Erases the result that is on record now, whichever run it came from.
+    /// Erases the result that is in the record now, whichever run it came from.
     pub fn force() -> Self {
         Self { expected: None, reason: None, by: None }
     }
@@ -46,57 +47,60 @@ impl Forget {
     }
 }
 
-impl Once {
-    /// Erases the result, so that **the next caller runs the work again**, and returns what was erased.
-    ///
-    /// The history gets a line `forgotten` with the operator and the reason. The token counter stays. A run that is
-    /// under way is never touched: [`break_lease`](Self::break_lease) stops one.
-    ///
-    /// # Errors
-    /// - [`NotHeld`](ErrorKind::NotHeld): there is no result, for example because the work is still running.
-    /// - [`TokenMismatch`](ErrorKind::TokenMismatch): the result is another run's.
-    /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord): the record is damaged. A forced break replaces it.
-    ///
-    /// # Cancel safety
-    /// Dropping the future does not stop a write that has begun.
-    pub async fn forget(&self, order: Forget) -> Result<Completed> {
-        let Forget { expected, reason, by } = order;
-        let by = Some(author(by.as_deref(), reason.as_deref())?);
-        let (record, key) = (self.target.record()?, self.key().to_owned());
-        let store = self.target.client.store.clone();
-        let line = PendingBreak { id: HolderId::from_random(store.rng.bits()), by, reason };
+/// Erases the result in the record of `target`, and returns it.
+pub(super) async fn run(target: &LockTarget, request: Forget) -> Result<Completed> {
+    let Forget { expected, reason, by } = request;
+    let by = Some(operator_name(by.as_deref(), reason.as_deref())?);
+    let handle = target.record()?;
+    let key = target.name.clone();
+    let store = target.client.store.clone();
 
-        let work = async move {
-            store.ensure_basic_check().await?;
+    // What the history will say. Its new id lets us recognise our own write.
+    let forgetting = PendingBreak { id: HolderId::from_random(store.rng.bits()), by, reason };
 
-            // Every attempt means the result that the first one saw. The work may run again between two attempts,
-            // and its new result must stay.
-            let mut meant: Option<OnceResult> = None;
-            for _ in 0..MAX_CONFLICTS {
-                let known = record.load().await?;
-                let found =
-                    known.readable(&key)?.ok_or_else(|| no_result(&key, "it has never run"))?;
-                if let (Some(done), Some(_)) = (&meant, found.history_entry(line.id)) {
-                    // An earlier attempt has landed, although its answer was lost.
-                    return Ok(done.clone().into());
-                }
+    let work = async move {
+        // A store that ignores conditions would let our write replace a run that began after our
+        // read.
+        store.ensure_basic_check().await?;
 
-                let expected = meant.as_ref().map(|done| done.token).or(expected);
-                let done = expected_result(&key, found, expected)?.clone();
-                if record.save(&known, &forget(found, line.clone(), store.clock.now().wall)).await?
-                {
-                    tracing::warn!(key, by = line.by, reason = line.reason, "forgot a result");
-                    return Ok(done.into());
-                }
-                meant = Some(done);
+        // Every attempt aims at the result that the first one saw, even under `force`. The work may
+        // run again between two attempts, and its new result must stay.
+        let mut aimed_at: Option<OnceResult> = None;
+        for _ in 0..MAX_CONFLICTS {
+            let snapshot = handle.load().await?;
+            let Some(current) = snapshot.readable(&key)? else {
+                return Err(no_result(&key, "it has never run"));
+            };
+
+            // An earlier attempt was applied, although it looked like a conflict. Without this
+            // check, we would report that there is nothing to forget.
+            if let Some(result) = &aimed_at
+                && current.history_entry(forgetting.id).is_some()
+            {
+                return Ok(result.clone().into());
             }
-            Err(too_many_conflicts(&key))
-        };
-        self.target.client.call(work).await
-    }
+
+            let expected = aimed_at.as_ref().map(|result| result.token).or(expected);
+            let result = expected_result(&key, current, expected)?.clone();
+            let erased = once::forget(current, forgetting.clone(), store.clock.now().wall);
+            if handle.save(&snapshot, &erased).await? {
+                tracing::warn!(
+                    key,
+                    by = forgetting.by,
+                    reason = forgetting.reason,
+                    "forgot a result"
+                );
+                return Ok(result.into());
+            }
+            aimed_at = Some(result);
+        }
+        Err(too_many_conflicts(&key))
+    };
+    target.client.call(work).await
 }
 
-/// The result on record, unless there is none or it has another token.
+/// The result in `record`. It is an error if there is none, or if it is from another run than the
+/// `expected` one.
 fn expected_result<'a>(
     key: &str,
     record: &'a Record,

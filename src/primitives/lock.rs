@@ -1,4 +1,7 @@
 //! [`Lock`]: one holder at a time.
+//!
+//! This file is the public face of a lock. It collects options, and passes each acquisition to the
+//! driver. The longer operations are in [`detached`], [`break_lease`] and [`expire`].
 
 use std::fmt;
 use std::time::Duration;
@@ -7,11 +10,14 @@ use crate::driver::LockTarget;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
 use crate::machine::Wait;
+use crate::primitives::break_lease::{self, Break, BreakOutcome, StoreClock};
 use crate::primitives::methods::{common_setters, record_methods, setters};
+use crate::primitives::{detached, expire};
 use crate::record::Payload;
 #[cfg(doc)]
 use crate::types::error::ErrorKind;
 use crate::types::error::Result;
+use crate::types::holder::HolderId;
 
 /// A lock on a store, by name. Cheap to clone. Nothing is sent before the first acquisition.
 ///
@@ -27,8 +33,8 @@ use crate::types::error::Result;
 /// ```
 #[derive(Clone)]
 pub struct Lock {
-    pub(super) target: LockTarget,
-    pub(super) options: LockOptions,
+    target: LockTarget,
+    options: LockOptions,
 }
 
 impl fmt::Debug for Lock {
@@ -45,14 +51,16 @@ impl Lock {
         Self { target, options: LockOptions::default() }
     }
 
-    /// Serves waiters in order of arrival. A release hands the lock to the first waiter in the same write.
-    ///
-    /// Use `fair` for all users of a lock, or for none: other waiters enter only when the queue is empty.
-    /// A waiter writes its place in the queue, which costs one write. A dead waiter delays others by about one TTL.
-    ///
-    /// The lock is held under a [session](crate::Session) that the process shares. The queue has no room for
-    /// notes and payloads: a holder from the queue has no note on record, and its payload costs one more
+    /// Serves waiters in order of arrival. A release hands the lock to the first waiter in the same
     /// write.
+    ///
+    /// Use `fair` for all users of a lock, or for none: other waiters acquire it only when the
+    /// queue is empty. A waiter writes its place in the queue, which costs one write. A dead waiter
+    /// delays others by about one TTL.
+    ///
+    /// The lock is held under a [session](crate::Session) that the process shares. The queue has no
+    /// room for notes and payloads: a holder from the queue has no note in the record, and its
+    /// payload costs one more write.
     #[must_use]
     pub fn fair(mut self) -> Self {
         self.target.access.queue = true;
@@ -63,40 +71,43 @@ impl Lock {
 
     setters! {
         /// The shortest hold, up to 24 h. After an earlier release the lock stays taken until then:
-        /// schedulers with skewed clocks do not run a short job twice. It does not delay the expiry of a
-        /// crashed holder.
+        /// schedulers with skewed clocks do not run a short job twice. It does not delay the expiry
+        /// of a crashed holder.
         min_hold(time: Duration) { min_hold: Some(time) }
 
-        /// The lease is lost unless the work calls [`LockGuard::heartbeat`] at least this often. For work
-        /// that may hang while the library renews its lease.
+        /// The lease is lost unless the work calls [`LockGuard::heartbeat`] at least this often.
+        /// For work that may hang while the library renews its lease.
         heartbeat_every(interval: Duration) { heartbeat_every: Some(interval) }
 
-        /// A payload to set with the acquisition. Without one, the payload on record stays.
+        /// A payload to set with the acquisition. Without one, the payload in the record stays.
         payload(payload: Payload) { payload: Some(payload) }
 
-        /// Whether the library renews the lease in the background. On by default. Turn it off for functions
-        /// whose threads freeze between calls, and call [`LockGuard::renew`].
+        /// Whether the library renews the lease in the background. On by default. Turn it off for
+        /// functions whose threads freeze between calls, and call [`LockGuard::renew`].
         auto_renew(on: bool) { manual_renewal: !on }
 
-        /// Whether a waiter joins the queue of [`fair`](Self::fair) after it has lost one race for the lock.
-        /// On by default. Turn it off if waiters crash often: each dead waiter delays the queue by one TTL.
+        /// Whether a waiter joins the queue of [`fair`](Self::fair) after it has lost one race for
+        /// the lock. On by default. Turn it off if waiters crash often: each dead waiter delays the
+        /// queue by one TTL.
         ///
-        /// A payload, a note, an identity or own renewals turn it off. Such a waiter still joins after half of its
-        /// TTL if others have queued, unless the store does not let it write a session.
+        /// A payload, a note, an identity or own renewals turn it off. Such a waiter still joins
+        /// after half of its TTL if others have queued, unless the store does not let it write a
+        /// session.
         queue_after_lost_race(on: bool) { no_queue: !on }
 
-        /// Whether a release hands the lock to the next waiter in this process without a request. On by
-        /// default.
+        /// Whether a release hands the lock to the next waiter in this process without a request.
+        /// On by default.
         ///
-        /// It serves waiters with the same options, and gives each its own token. The record names their
-        /// process and owner, but shows only the first token. After six round trips to the store, or sooner if other machines queue, the lock is
-        /// released there, so that they get it. This takes 0.5 to 5 s.
+        /// It serves waiters with the same options, and gives each its own token. The record names
+        /// their process and owner, but shows only the first token. After six round trips to the
+        /// store, or sooner if other hosts queue, the lock is released there, so that they get it.
+        /// This takes 0.5 to 5 s.
         ///
-        /// Other processes of the machine take part only if you turn on
+        /// Other processes of the host take part only if you turn on
         /// [`host_handoff`](crate::StoreBuilder::host_handoff).
         ///
-        /// It is never used in a queue or a session, without [`auto_renew`](Self::auto_renew), or with a
-        /// payload, a shortest or longest hold, or a heartbeat.
+        /// It is never used in a queue or a session, without [`auto_renew`](Self::auto_renew), or
+        /// with a payload, a shortest or longest hold, or a heartbeat.
         local_handoff(on: bool) { no_local_handoff: !on }
     }
 
@@ -108,20 +119,21 @@ impl Lock {
     ///   nothing was sent.
     /// - [`UnfitStore`](ErrorKind::UnfitStore), [`PermissionDenied`](ErrorKind::PermissionDenied).
     /// - [`Unavailable`](ErrorKind::Unavailable): the store has not answered for 30 s.
-    /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord), or [`WrongKind`](ErrorKind::WrongKind) if the
-    ///   name belongs to another primitive.
+    /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord), or [`WrongKind`](ErrorKind::WrongKind)
+    ///   if the name belongs to another primitive.
     ///
     /// # Cancel safety
-    /// Cancel safe. If the future is dropped during a write, the write is completed in the background and
-    /// the lock released. A future that was polled once, and is then neither polled nor dropped, may
-    /// receive the lock from another task of this process, and keeps it.
+    /// Cancel safe. If the future is dropped during a write, the write is completed in the
+    /// background and the lock released. A future that was polled once, and is then neither polled
+    /// nor dropped, may receive the lock from another task of this process, and keeps it.
     pub async fn acquire(&self) -> Result<LockGuard> {
         self.target.guard(&self.options, Wait::Forever).await
     }
 
     /// As [`acquire`](Self::acquire), without waiting.
     ///
-    /// A busy lock is an error, as with tokio's `try_lock`, so `?` never lets your code go on without the lock.
+    /// A busy lock is an error, as with tokio's `try_lock`, so `?` never lets your code go on
+    /// without the lock.
     ///
     /// ```
     /// use leaselock::ErrorKind;
@@ -138,8 +150,8 @@ impl Lock {
     ///
     /// # Errors
     /// [`Busy`](ErrorKind::Busy) if another owner holds the lock; the error names the
-    /// [holder](crate::Error::holder). Otherwise as [`acquire`](Self::acquire), but after four failures of the
-    /// store.
+    /// [holder](crate::Error::holder). Otherwise as [`acquire`](Self::acquire), but after four
+    /// failures of the store.
     ///
     /// # Cancel safety
     /// As [`acquire`](Self::acquire).
@@ -147,12 +159,13 @@ impl Lock {
         self.target.guard(&self.options, Wait::Try).await
     }
 
-    /// As [`acquire`](Self::acquire), waiting for at most `limit`. A limit of zero does not wait; `None` waits forever.
+    /// As [`acquire`](Self::acquire), waiting for at most `limit`. A limit of zero does not wait;
+    /// `None` waits forever.
     ///
     /// # Errors
-    /// [`Busy`](ErrorKind::Busy) if another owner still holds the lock at the limit; the error names the
-    /// [holder](crate::Error::holder). Otherwise as [`acquire`](Self::acquire), but a store that does not answer
-    /// is retried until the limit.
+    /// [`Busy`](ErrorKind::Busy) if another owner still holds the lock at the limit; the error
+    /// names the [holder](crate::Error::holder). Otherwise as [`acquire`](Self::acquire), but a
+    /// store that does not answer is retried until the limit.
     ///
     /// # Cancel safety
     /// As [`acquire`](Self::acquire).
@@ -160,10 +173,11 @@ impl Lock {
         self.target.guard(&self.options, Wait::from_timeout(limit.into(), &**self.clock())).await
     }
 
-    /// Acquires the lock, runs `work`, and releases the lock. A loss of the lease drops the work at once.
+    /// Acquires the lock, runs `work`, and releases the lock. A loss of the lease drops the work at
+    /// once.
     ///
-    /// Write the work as `async |guard| { … }`. The older form `|guard| async move { … }` does not compile,
-    /// because its future cannot borrow the guard.
+    /// Write the work as `async |guard| { … }`. The older form `|guard| async move { … }` does not
+    /// compile, because its future cannot borrow the guard.
     ///
     /// # Errors
     /// As [`acquire`](Self::acquire); also as [`LockGuard::run`], until the release.
@@ -172,6 +186,98 @@ impl Lock {
     /// Dropping the future drops the work, and releases the lock in the background.
     pub async fn with<T>(&self, work: impl AsyncFnOnce(&LockGuard) -> T) -> Result<T> {
         self.acquire().await?.run_and_release(work).await
+    }
+
+    /// Continues a [detached](LockGuard::detach) lease, with one read and one write that renews it.
+    /// It works after the deadline too, unless another holder has taken over.
+    ///
+    /// The lease keeps its TTL. All other options are those of this lock. So the record then shows
+    /// this process, with this lock's [`owner`](Self::owner), [`note`](Self::note) and
+    /// [`identity`](Self::identity), or without them if they are not set. Otherwise the end of the
+    /// former process could be taken for the end of the lease.
+    ///
+    /// Resume a lease in one process only: a second one also gets a guard. The first reports its
+    /// [loss](crate::LossReason::Cloned) at its next renewal, and until then both hold the lock.
+    ///
+    /// # Errors
+    /// As [`acquire`](Self::acquire); also
+    /// - [`Lost`](ErrorKind::Lost): the lease is no longer in the record.
+    /// - [`Unavailable`](ErrorKind::Unavailable): the store did not confirm the renewal. The lease
+    ///   stays in the record, so you can try again.
+    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): this lock has another TTL, or the lease is
+    ///   under a session.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop a renewal that has begun, and does not release the lock.
+    pub async fn resume(&self, holder: HolderId) -> Result<LockGuard> {
+        detached::resume(&self.target, &self.options, holder).await
+    }
+
+    /// Releases a [detached](LockGuard::detach) lease at once, with one read and one write. A lease
+    /// that has expired or was released before is no error. A [shortest hold](Self::min_hold) does
+    /// not count.
+    ///
+    /// # Errors
+    /// As [`acquire`](Self::acquire), and the lock is free when the lease expires.
+    /// [`Lost`](ErrorKind::Lost) means that another holder took over, or that the lease was
+    /// released by force.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop the release.
+    pub async fn release_detached(&self, holder: HolderId) -> Result<()> {
+        detached::release(&self.target, holder).await
+    }
+
+    /// Ends the holder's lease. The next holder acquires the lock once this one has stopped: see
+    /// [`Break`].
+    ///
+    /// It works on every lock, read-write lock and semaphore with this name. The token counter
+    /// stays, and the history shows the operator, the time and the reason. Other locks of its
+    /// [session](crate::Session) stay held.
+    ///
+    /// A new record in place of a corrupt one continues from the largest known token: the one that
+    /// is parseable there, the one that this process knows, or the store's time.
+    ///
+    /// # Errors
+    /// - [`NotHeld`](ErrorKind::NotHeld): there is no holder.
+    /// - [`TokenMismatch`](ErrorKind::TokenMismatch): another holder has the lock. Or it may have
+    ///   it by a hand-off, and the break is for [`now`](Break::now).
+    /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord): the record is corrupt, and the break
+    ///   does not replace it. Or its token is above
+    ///   [`FencingToken::LAST`](crate::FencingToken::LAST), and has no successor.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop a break that has begun.
+    pub async fn break_lease(&self, order: Break) -> Result<BreakOutcome> {
+        let store_clock =
+            if self.options.no_store_clock { StoreClock::Ignored } else { StoreClock::Trusted };
+        break_lease::run(&self.target, order, store_clock).await
+    }
+
+    /// Ends the lease of a process that is known to be dead, so that waiters need not wait for its
+    /// TTL. This is for supervisors that watch the holder from the outside.
+    ///
+    /// `holders` is what [`LeaseWatch::holders`](crate::LeaseWatch::holders) returned in that
+    /// process. Its entry in the lock, read-write lock or semaphore of this name goes to the
+    /// history as `expired`. If the entry was under a session, the session is deleted, which also
+    /// ends every other lock under it. One call removes at most one entry, and it is no error if
+    /// there is none.
+    ///
+    /// # Warning
+    /// Nothing checks that the holder is dead, and the lock is free at once. **You vouch that the
+    /// process and all work that it has started have stopped, and that it had not begun to release
+    /// the lock.** Otherwise two holders work at the same time: a release may have handed the same
+    /// entry to another process. If in doubt, use [`break_lease`](Self::break_lease), which waits
+    /// for the holder.
+    ///
+    /// # Errors
+    /// The name is invalid, or the store refuses the write or still does not answer after twelve
+    /// attempts. The lease then expires by itself.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop the writes.
+    pub async fn expire(&self, holders: &[HolderId]) -> Result<()> {
+        expire::expire(&self.target, holders).await
     }
 
     record_methods!();

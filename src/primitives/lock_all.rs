@@ -1,11 +1,15 @@
 //! [`MultiLock`]: several locks at once, all of them or none.
 //!
-//! **Invariants.** Every caller acquires locks in the order of their names. So no caller waits for a lock
-//! while it holds a later one, and no circle of waiters can close. If a lock is lost during the wait for a
-//! later one, all are released.
+//! Each lock is an ordinary one with a lease of its own. Every caller acquires them one after the
+//! other, in the order of their names. No caller therefore waits for a lock while it holds a later
+//! one, so waiters cannot form a cycle.
 //!
-//! Nothing here is a task. If the caller stops waiting, the dropped guards and the contender undo the
-//! acquisition.
+//! An *attempt* is one pass over the names. If a lock is lost while we wait for a later one, we
+//! cannot simply acquire it again, since that would break the order. We release all of them and
+//! begin another attempt.
+//!
+//! Everything runs in the caller's future. If that is dropped, so are the guards that it has
+//! collected, which releases them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -27,14 +31,15 @@ use crate::runtime::clock::{Clock, timeout};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::token::FencingToken;
 
-/// Several locks of one store that are acquired together: all of them or none. Cheap to clone. Nothing is
-/// sent before the first acquisition.
+/// Several locks of one store that are acquired together: all of them or none. Cheap to clone.
+/// Nothing is sent before the first acquisition.
 ///
-/// The order of the names does not matter, and duplicates count once. The library always locks in the order
-/// of names, so callers cannot deadlock. If you acquire another lock while you hold some, keep that order
-/// yourself.
+/// The order of the names does not matter, and duplicates count once. The library always locks in
+/// the order of names, so callers cannot deadlock. If you acquire another lock while you hold some,
+/// keep that order yourself.
 ///
-/// The locks do not change hands in one instant: the first ones are held during the wait for the last one.
+/// The locks do not change hands in one instant: the first ones are held during the wait for the
+/// last one.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -49,8 +54,9 @@ use crate::types::token::FencingToken;
 /// ```
 #[derive(Clone)]
 pub struct MultiLock {
-    /// Each lock has this request, with its name.
+    /// What all the locks have in common. Its name is replaced for each of them.
     target: LockTarget,
+    /// Sorted, which is what prevents deadlocks.
     names: BTreeSet<String>,
     options: LockOptions,
 }
@@ -79,16 +85,16 @@ impl MultiLock {
     waiting_methods! {
         /// Acquires all locks, one after the other. Waits while another owner holds one of them.
         ///
-        /// If a lock is still busy at the limit, the locks that were acquired before are released. If one is
-        /// lost during the wait for another, the call starts again within the same limit.
+        /// If a lock is still busy at the limit, the locks that were acquired before are released.
+        /// If one is lost during the wait for another, the call starts again within the same limit.
         ///
         /// # Errors
-        /// As [`Lock::acquire`](crate::Lock::acquire); also [`InvalidOptions`](ErrorKind::InvalidOptions) for
-        /// no names. No lock is held then.
+        /// As [`Lock::acquire`](crate::Lock::acquire); also
+        /// [`InvalidOptions`](ErrorKind::InvalidOptions) for no names. No lock is held then.
         ///
         /// # Cancel safety
-        /// Cancel safe. Locks that were acquired are released in the background, and a write that has begun
-        /// is completed there.
+        /// Cancel safe. Locks that were acquired are released in the background, and a write that
+        /// has begun is completed there.
         acquire, try_acquire, acquire_timeout() -> MultiLockGuard, by contend
     }
 
@@ -96,19 +102,23 @@ impl MultiLock {
         &self.target.client.store.clock
     }
 
-    async fn contend(&self, limit: Wait) -> Result<MultiLockGuard> {
-        let terms = self.check()?;
+    async fn contend(&self, wait: Wait) -> Result<MultiLockGuard> {
+        let config = self.check()?;
         loop {
             let mut guards = Vec::with_capacity(self.names.len());
-            let answer = self.acquire_each(limit, &mut guards).await;
-            self.release(guards, terms.request_allowance()).await;
-            if let Some(all) = answer? {
-                return Ok(all);
+            match self.attempt(wait, &mut guards).await {
+                Ok(Attempt::AllHeld) => return Ok(MultiLockGuard { guards }),
+                Ok(Attempt::OneLost) => self.abandon(guards, config.request_allowance()).await,
+                Err(error) => {
+                    self.abandon(guards, config.request_allowance()).await;
+                    return Err(error);
+                }
             }
         }
     }
 
-    /// Checks all names and options before the first request.
+    /// Checks all names and options, so that an invalid last name does not fail only after we have
+    /// waited for the others.
     fn check(&self) -> Result<LeaseConfig> {
         if self.names.is_empty() {
             let message = "no names of locks were given";
@@ -120,53 +130,74 @@ impl MultiLock {
         self.options.check()
     }
 
-    /// Returns `None` if a lock was lost before the last one was acquired. Without success, the locks that were
-    /// acquired stay in `guards`.
-    async fn acquire_each(
-        &self,
-        limit: Wait,
-        guards: &mut Vec<LockGuard>,
-    ) -> Result<Option<MultiLockGuard>> {
+    /// Acquires each lock in turn, and adds its guard to `guards`. They stay there after a failure
+    /// too, for the caller to release.
+    async fn attempt(&self, wait: Wait, guards: &mut Vec<LockGuard>) -> Result<Attempt> {
+        // Each lock gets an entry and a lease of its own: it is neither handed over by another
+        // task, nor queued for under a session after a lost race.
         let options =
             LockOptions { no_local_handoff: true, no_queue: true, ..self.options.clone() };
+
         let mut losses = FuturesUnordered::new();
         for name in &self.names {
-            let request = LockTarget { name: name.clone(), ..self.target.clone() };
-            let contending = request.guard(&options, limit);
+            let target = LockTarget { name: name.clone(), ..self.target.clone() };
+            let acquisition = target.guard(&options, wait);
+            // After a loss this attempt cannot succeed, and waiting on would block others for
+            // nothing.
             let guard = tokio::select! {
                 biased;
-                Some(_) = losses.next() => return Ok(None),
-                contended = contending => contended?,
+                Some(_) = losses.next() => return Ok(Attempt::OneLost),
+                acquired = acquisition => acquired?,
             };
-            // The wait for the other locks is not part of the hold.
+
+            // Suspend `max_hold`. It limits the caller's work, and a long wait for the other locks
+            // would use it up before that work begins.
             guard.state.delay_max_hold(Duration::MAX);
             losses.push(guard.lost());
             guards.push(guard);
         }
+
+        // A lease may have ended without `losses` having reported it yet.
         if !guards.iter().all(LockGuard::is_held) {
-            return Ok(None);
+            return Ok(Attempt::OneLost);
         }
-        for LockGuard { state, .. } in guards.iter() {
-            state.delay_max_hold(state.held_for());
+
+        // The work begins now, and so does `max_hold` for every lock.
+        for guard in guards.iter() {
+            guard.state.delay_max_hold(guard.state.held_for());
         }
-        Ok(Some(MultiLockGuard { guards: std::mem::take(guards) }))
+        Ok(Attempt::AllHeld)
     }
 
-    /// Releases the locks, and waits up to `limit`. Late releases complete in the background.
-    async fn release(&self, guards: Vec<LockGuard>, limit: Duration) {
+    /// Releases the locks of a failed attempt as unused.
+    ///
+    /// We wait for the releases so that the caller's next attempt does not find its own entries. We
+    /// wait only for `allowance`, so that a slow store cannot delay the result for long. Late
+    /// releases complete in the background.
+    async fn abandon(&self, guards: Vec<LockGuard>, allowance: Duration) {
         if guards.is_empty() {
             return;
         }
         let clock = Arc::clone(self.clock());
         let releases = join_all(guards.into_iter().map(LockGuard::abandon));
-        let limited = async move { Ok(timeout(&*clock, limit, releases).await) };
-        let _ = self.target.client.call(limited).await;
+
+        // The timer runs in a task of the library, because the caller may have no runtime.
+        let wait_for_releases = async move { Ok(timeout(&*clock, allowance, releases).await) };
+        let _ = self.target.client.call(wait_for_releases).await;
     }
+}
+
+/// How one pass over the names has ended.
+enum Attempt {
+    AllHeld,
+    /// A lock was lost before the last one was acquired.
+    OneLost,
 }
 
 /// The guards of several locks. The loss of one is the loss of all.
 ///
-/// After a loss, the other locks stay locked until you drop this value. Everything else is as for [`LockGuard`].
+/// After a loss, the other locks stay locked until you drop this value. Everything else is as for
+/// [`LockGuard`].
 #[derive(Debug)]
 #[must_use = "the locks are released when the guard is dropped"]
 pub struct MultiLockGuard {
@@ -185,8 +216,8 @@ impl MultiLockGuard {
         self.guards.iter().find(|guard| guard.name() == name).map(LockGuard::token)
     }
 
-    /// Whether all locks are held now, by this process's clocks. Once false, it stays false. Does not
-    /// allocate.
+    /// Whether all locks are held now, by this process's clocks. Once false, it stays false. Does
+    /// not allocate.
     pub fn is_held(&self) -> bool {
         self.guards.iter().all(LockGuard::is_held)
     }
@@ -217,7 +248,8 @@ impl MultiLockGuard {
         LeaseWatch::first_to_end(self.guards.iter().map(LockGuard::watch))
     }
 
-    /// Proves with a conditional read of each lock that all are on record: see [`LockGuard::confirm`].
+    /// Proves with a conditional read of each lock that all are in the record: see
+    /// [`LockGuard::confirm`].
     ///
     /// # Errors
     /// As there.
@@ -228,9 +260,10 @@ impl MultiLockGuard {
         try_join_all(self.guards.iter().map(LockGuard::confirm)).await.map(drop)
     }
 
-    /// The hold before this one, of a lock that its last holder did not release, if there is one: see
-    /// [`LockGuard::previous`].
+    /// The hold before this one, of a lock that its last holder did not release, if there is one:
+    /// see [`LockGuard::previous`].
     pub fn previous(&self) -> Option<PastHolder> {
+        // `true` sorts last, so a hold that may have left unfinished work behind wins.
         let all = self.guards.iter().filter_map(LockGuard::previous);
         all.max_by_key(|past| matches!(past.ended, EndReason::Expired | EndReason::Broken))
     }
@@ -248,8 +281,8 @@ impl MultiLockGuard {
         select_all(self.guards.iter().map(|guard| guard.wanted().boxed())).map(|(since, ..)| since)
     }
 
-    /// Writes objects with the token of one lock: see [`LockGuard::fence`]. After the loss of any lock it
-    /// claims no more objects. `None` if the lock is not among them.
+    /// Writes objects with the token of one lock: see [`LockGuard::fence`]. After the loss of any
+    /// lock it claims no more objects. `None` if the lock is not among them.
     pub fn fence(&self, name: &str, objects: &Objects) -> Option<Fence> {
         Some(Fence::new(objects.clone(), self.token(name)?, Some(self.watch())))
     }
@@ -267,15 +300,20 @@ impl MultiLockGuard {
             error = self.watch().ended() => return Err(error),
             output = work => output,
         };
-        // Work that never yielded may have outlived a lease.
-        self.guards.iter().try_for_each(LockGuard::check).map(|()| output)
+
+        // Work that never yielded may have outlived a lease without the `select!` noticing.
+        for guard in &self.guards {
+            guard.check()?;
+        }
+        Ok(output)
     }
 
     /// Releases all locks, with one write each. The guard is invalid at once.
     /// [`Released`](ReleaseOutcome::Released) means that the store confirmed every release.
     ///
     /// # Errors
-    /// The store refused a write, for example because credentials were withdrawn. That lease expires.
+    /// The store refused a write, for example because credentials were withdrawn. That lease
+    /// expires.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the release.
@@ -294,41 +332,55 @@ impl MultiLockGuard {
     /// As [`release`](Self::release).
     pub async fn release_with_reason(self, reason: impl Into<String>) -> Result<ReleaseOutcome> {
         let all = self.guards.len();
-        release_all(self.guards, all, ReleaseKind::explained(Explanation::released(reason.into())))
-            .await
+        let kind = ReleaseKind::explained(Explanation::released(reason.into()));
+        release_all(self.guards, all, kind).await
     }
 }
 
-/// Releases all guards at once, and waits until `needed` releases are confirmed.
+/// Releases all guards concurrently, and combines their outcomes for a lock that is held while
+/// `needed` of them are: all for a [`MultiLock`], a majority for a quorum.
 ///
-/// The whole had been lost before if too few guards can have had an entry. Otherwise too few confirmations
-/// leave the outcome unknown.
+/// It returns as soon as `needed` releases are confirmed, so that a slow store does not delay a
+/// quorum. The other releases continue in the background.
 pub(crate) async fn release_all(
     guards: Vec<LockGuard>,
     needed: usize,
-    exit: ReleaseKind,
+    kind: ReleaseKind,
 ) -> Result<ReleaseOutcome> {
-    let (mut released, mut not_lost) = (0, guards.len());
-    let (mut loss, mut failure) = (None, None);
-    // A dropped future stops no release.
-    let mut answers: FuturesUnordered<_> =
-        guards.into_iter().map(|guard| guard.release_as(exit.clone())).collect();
-    while let Some(answer) = answers.next().await {
-        match answer {
+    let mut released = 0;
+    let mut not_lost = guards.len();
+    let mut first_loss = None;
+    let mut first_error = None;
+
+    // `release_as` starts the write at once, and dropping its future does not stop it.
+    let mut outcomes: FuturesUnordered<_> =
+        guards.into_iter().map(|guard| guard.release_as(kind.clone())).collect();
+    while let Some(outcome) = outcomes.next().await {
+        match outcome {
             Ok(ReleaseOutcome::Released) => released += 1,
             Ok(ReleaseOutcome::Unconfirmed) => {}
             Ok(ReleaseOutcome::AlreadyLost(reason)) => {
                 not_lost -= 1;
-                loss.get_or_insert(reason);
+                first_loss.get_or_insert(reason);
             }
-            Err(error) => failure = failure.or(Some(error)),
+            Err(error) => {
+                first_error.get_or_insert(error);
+            }
         }
         if released >= needed {
             return Ok(ReleaseOutcome::Released);
         }
     }
-    match loss.filter(|_| not_lost < needed) {
-        Some(reason) => Ok(ReleaseOutcome::AlreadyLost(reason)),
-        None => failure.map_or(Ok(ReleaseOutcome::Unconfirmed), Err),
+
+    // The loss of a minority is not the loss of a quorum. We report one only if too few guards
+    // remain for the whole to have been held.
+    if let Some(reason) = first_loss
+        && not_lost < needed
+    {
+        return Ok(ReleaseOutcome::AlreadyLost(reason));
+    }
+    match first_error {
+        Some(error) => Err(error),
+        None => Ok(ReleaseOutcome::Unconfirmed),
     }
 }

@@ -1,6 +1,13 @@
-//! Methods that several primitives share, each written and described once.
+//! Methods that several primitives share, each written and documented once.
+//!
+//! They are macros and not a trait, so that users find them among the methods of each type, and
+//! need no import. The macros expect a field `options: LockOptions`. `dead_if` and
+//! `record_methods!` also expect a field `target: LockTarget`.
 
-/// Builder methods that set one field of `self.options` each.
+/// Defines builder methods that set one field of `self.options` each.
+///
+/// For example, `auto_renew(on: bool) { manual_renewal: !on }` defines the method `auto_renew`,
+/// which assigns `!on` to `self.options.manual_renewal`.
 macro_rules! setters {
     ($($(#[$doc:meta])+ $name:ident($argument:ident: $kind:ty) { $field:ident: $value:expr })+) => {$(
         $(#[$doc])+
@@ -12,22 +19,24 @@ macro_rules! setters {
     )+};
 }
 
-/// The [`setters`] with these names.
+/// Defines the builder methods with the given names, as in `common_setters!(ttl owner note)`.
 macro_rules! common_setters {
     (ttl) => { $crate::primitives::methods::setters! {
-        /// How long the lease lasts without renewal: 1 s to 24 h, rounded to milliseconds. Default: 30 s.
+        /// How long the lease lasts without renewal: 1 s to 24 h, rounded to milliseconds. Default:
+        /// 30 s.
         ///
-        /// A crashed holder blocks others for about this long. A shorter TTL costs more requests, and
-        /// survives only shorter outages.
+        /// A crashed holder blocks others for about this long. A shorter TTL costs more requests,
+        /// and survives only shorter outages.
         ttl(ttl: std::time::Duration) { ttl: Some(ttl) }
     } };
     (renew_every) => { $crate::primitives::methods::setters! {
-        /// How often the library renews the lease. Default: a third of the TTL. An interval that does not fit
-        /// the TTL is refused at the acquisition.
+        /// How often the library renews the lease. Default: a third of the TTL. An interval that
+        /// does not fit the TTL is refused at the acquisition.
         renew_every(interval: std::time::Duration) { renew_every: Some(interval) }
     } };
     (owner) => { $crate::primitives::methods::setters! {
-        /// A label for the record, at most 128 bytes. It shows others who holds the lease or waits for it.
+        /// A label for the record, at most 128 bytes. It shows others who holds the lease or waits
+        /// for it.
         owner(label: impl Into<String>) { owner: Some(label.into()) }
     } };
     (note) => { $crate::primitives::methods::setters! {
@@ -35,19 +44,21 @@ macro_rules! common_setters {
         note(text: impl Into<String>) { note: Some(text.into()) }
     } };
     (identity) => { $crate::primitives::methods::setters! {
-        /// Lets the next process with this name have the lock at once, without waiting for the lease: for programs
-        /// that restart, such as a replica of a Kubernetes `StatefulSet` with the name of its pod. At most 128 bytes.
+        /// Lets the next process with this name have the lock at once, without waiting for the
+        /// lease: for programs that restart, such as a replica of a Kubernetes `StatefulSet` with
+        /// the name of its pod. At most 128 bytes.
         ///
-        /// **Safe only if one process at a time has the name.** Otherwise a second one enters beside the first, which
-        /// notices that at its next renewal, up to a third of the TTL later. A late write of the earlier process is
-        /// also more likely: use [`LockGuard::fence`](crate::LockGuard::fence).
+        /// **Safe only if one process at a time has the name.** Otherwise a second one acquires it
+        /// beside the first, which notices that at its next renewal, up to a third of the TTL
+        /// later. A late write of the earlier process is also more likely: use
+        /// [`LockGuard::fence`](crate::LockGuard::fence).
         ///
         /// Such a lock cannot be in a queue or a session.
         identity(name: impl Into<String>) { identity: Some(name.into()) }
     } };
     (max_hold) => { $crate::primitives::methods::setters! {
-        /// The longest hold. The lease is lost then, even if it could be renewed: a hung job does not block
-        /// others forever.
+        /// The longest hold. The lease is lost then, even if it could be renewed: a hung job does
+        /// not block others forever.
         max_hold(limit: std::time::Duration) { max_hold: Some(limit) }
     } };
     (polling) => { $crate::primitives::methods::setters! {
@@ -55,22 +66,26 @@ macro_rules! common_setters {
         polling(polling: $crate::lease::options::PollPolicy) { polling: polling }
     } };
     (store_clock) => { $crate::primitives::methods::setters! {
-        /// Whether the store's clock may prove that a lease has expired. On by default. If it is off, a
-        /// waiter first has to observe the lease for as long as it lasts.
+        /// Whether the store's clock may prove that a lease has expired. On by default. If it is
+        /// off, a waiter first has to observe the lease for as long as it lasts.
         store_clock(on: bool) { no_store_clock: !on }
     } };
     (dead_if) => {
-        /// Asks `is_dead` about each holder of a busy lock, also in this process. `true` ends that lease at once.
-        /// **A wrong `true` makes two holders**: answer `false` after an error, and for an unknown holder.
+        /// Asks `is_dead` about each holder of a busy lock, also in this process. `true` ends that
+        /// lease at once. **A wrong `true` makes two holders**: answer `false` after an error, and
+        /// for an unknown holder.
         ///
-        /// A wait asks after 0.25 s, and then at pauses that double up to 30 s. A call that does not wait asks once.
-        /// The future must not block. It is dropped after 30 s, or at the end of the wait.
+        /// A wait asks after 0.25 s, and then at pauses that double up to 30 s. A call that does
+        /// not wait asks once. The future must not block. It is dropped after 30 s, or at the end
+        /// of the wait.
         ///
-        /// Name the job in [`owner`](Self::owner): a holder from a queue has no note. Judge the holder by its owner,
-        /// not by its token or id, because a later task of the same process and owner may have the lease by now.
+        /// Name the job in [`owner`](Self::owner): a holder from a queue has no note. Identify the
+        /// holder by its owner, not by its token or id, because a later task of the same process
+        /// and owner may have the lease by now.
         ///
-        /// A lease that may have passed to [another process](crate::StoreBuilder::host_handoff) only expires. So that
-        /// others can always ask about this lock's holders, the option turns off hand-offs, and the queue after a lost race.
+        /// A lease that may have passed to [another process](crate::StoreBuilder::host_handoff)
+        /// only expires. So that others can always ask about this lock's holders, the option turns
+        /// off hand-offs, and the queue after a lost race.
         #[must_use = "it returns the changed value"]
         pub fn dead_if<F: Future<Output = bool> + Send + 'static>(
             mut self,
@@ -78,7 +93,10 @@ macro_rules! common_setters {
         ) -> Self {
             let is_dead = std::sync::Arc::new(move |holder| futures::FutureExt::boxed(is_dead(holder)));
             self.target.dead_if = Some($crate::driver::dead_if::DeadIf(is_dead));
-            (self.options.no_local_handoff, self.options.no_queue) = (true, true);
+            // After a hand-off, the record may not show which process has the lock, and a holder
+            // from the queue has no note. Others could then not ask about our holders.
+            self.options.no_local_handoff = true;
+            self.options.no_queue = true;
             self
         }
     };
@@ -88,7 +106,8 @@ macro_rules! common_setters {
     };
 }
 
-/// `name` and `inspect` of a primitive whose `target` has one record, and the clock of its waiting methods.
+/// Defines `name` and `inspect` for a primitive with one record, and the `clock` that
+/// `waiting_methods!` needs.
 macro_rules! record_methods {
     () => {
         /// The name.
@@ -99,8 +118,8 @@ macro_rules! record_methods {
         /// Reads the record once: holders, waiters, past holders and payload.
         ///
         /// # Errors
-        /// The name is invalid, or the store does not answer. A damaged record is not an error, but the state
-        /// [`Unreadable`](crate::LockState::Unreadable).
+        /// The name is invalid, or the store does not answer. A corrupt record is not an error, but
+        /// the state [`Unreadable`](crate::LockState::Unreadable).
         ///
         /// # Cancel safety
         /// Cancel safe.

@@ -1,4 +1,8 @@
-//! How long a wait retries while the store fails.
+//! Decides how long a wait keeps retrying while the store fails.
+//!
+//! An *outage* is an unbroken series of transient errors. A wait with a deadline rides it out until
+//! that deadline. A wait without one would hang silently for as long as the store is down, so it
+//! gives up after [`MAX_OUTAGE`].
 
 use std::time::Duration;
 
@@ -6,24 +10,83 @@ use crate::machine::Wait;
 use crate::runtime::clock::BootTime;
 use crate::types::error::{Error, ErrorKind};
 
-/// Since when the store has not answered.
-#[derive(Default)]
-pub(crate) struct StoreOutage(Option<BootTime>);
+/// The length of an outage after which a wait without a deadline reports it.
+const MAX_OUTAGE: Duration = Duration::from_secs(30);
+
+/// The current outage of one wait, if there is one.
+#[derive(Debug, Default)]
+pub(crate) struct StoreOutage {
+    /// When the first error of the series was seen. Only waits without a deadline need it.
+    since: Option<BootTime>,
+}
+
+/// What a wait should do about an error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AfterFailure {
+    Retry,
+    GiveUp,
+}
 
 impl StoreOutage {
-    /// An unlimited wait reports an outage after this time.
-    const LONGEST: Duration = Duration::from_secs(30);
+    /// Takes note of a failed request, and decides whether `wait` should go on.
+    pub(crate) fn on_failure(&mut self, error: &Error, now: BootTime, wait: Wait) -> AfterFailure {
+        // Other errors, such as a denied permission, would only come again.
+        if error.kind() != ErrorKind::Unavailable {
+            return AfterFailure::GiveUp;
+        }
 
-    /// Notes a failure. Returns whether it is worth another attempt.
-    pub(crate) fn allows_retry(&mut self, error: &Error, now: BootTime, wait: Wait) -> bool {
-        error.kind() == ErrorKind::Unavailable
-            && match wait {
-                Wait::Forever => now.since(*self.0.get_or_insert(now)) < Self::LONGEST,
-                limited => !limited.is_over(now),
+        let is_over = match wait {
+            Wait::Forever => {
+                let since = *self.since.get_or_insert(now);
+                now.since(since) >= MAX_OUTAGE
             }
+            Wait::Try | Wait::Until(_) => wait.is_over(now),
+        };
+        if is_over { AfterFailure::GiveUp } else { AfterFailure::Retry }
     }
 
-    pub(crate) fn end(&mut self) {
-        self.0 = None;
+    /// Ends the outage, so that unrelated errors during a long wait do not add up to one.
+    pub(crate) fn reset(&mut self) {
+        self.since = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::AfterFailure::{GiveUp, Retry};
+    use super::*;
+
+    fn at(seconds: u64) -> BootTime {
+        BootTime::new(Duration::from_secs(seconds))
+    }
+
+    fn transient() -> Error {
+        Error::new(ErrorKind::Unavailable, "no answer")
+    }
+
+    #[test]
+    fn wait_without_a_deadline_gives_up_after_thirty_seconds_of_errors() {
+        let mut outage = StoreOutage::default();
+        assert_eq!(outage.on_failure(&transient(), at(100), Wait::Forever), Retry);
+        assert_eq!(outage.on_failure(&transient(), at(129), Wait::Forever), Retry);
+        assert_eq!(outage.on_failure(&transient(), at(130), Wait::Forever), GiveUp);
+
+        outage.reset();
+        assert_eq!(outage.on_failure(&transient(), at(131), Wait::Forever), Retry);
+    }
+
+    #[test]
+    fn wait_with_a_deadline_retries_until_then() {
+        let mut outage = StoreOutage::default();
+        let wait = Wait::Until(at(90));
+        assert_eq!(outage.on_failure(&transient(), at(0), wait), Retry);
+        assert_eq!(outage.on_failure(&transient(), at(89), wait), Retry);
+        assert_eq!(outage.on_failure(&transient(), at(90), wait), GiveUp);
+    }
+
+    #[test]
+    fn permanent_error_is_not_retried() {
+        let denied = Error::new(ErrorKind::PermissionDenied, "denied");
+        assert_eq!(StoreOutage::default().on_failure(&denied, at(0), Wait::Forever), GiveUp);
     }
 }

@@ -1,4 +1,7 @@
 //! [`RwLock`]: one writer, or several readers.
+//!
+//! A writer is an exclusive entry in the lock's record, and a reader is a shared one. The rules for
+//! who is admitted are in `protocol::admission`, so this file only chooses the mode.
 
 use std::fmt;
 use std::ops::Deref;
@@ -12,15 +15,15 @@ use crate::protocol::admission::Access;
 use crate::record::Mode;
 use crate::types::error::Result;
 
-/// A lock that one writer holds alone, or up to 128 readers together. Cheap to clone. Nothing is sent before
-/// the first acquisition.
+/// A lock that one writer holds alone, or up to 128 readers together. Cheap to clone. Nothing is
+/// sent before the first acquisition.
 ///
-/// Waiters queue in order of arrival. A reader that arrives after a waiting writer waits behind it, so
-/// neither starves. A writer's token exceeds all earlier tokens.
+/// Waiters queue in order of arrival. A reader that arrives after a waiting writer waits behind it,
+/// so neither starves. A writer's token exceeds all earlier tokens.
 ///
-/// Readers and writers are held under a [session](crate::Session) that the process shares, and renew
-/// together. Each acquisition and each release still writes the lock's record. A store that accepts one write
-/// a second per object admits about one reader a second.
+/// Readers and writers are held under a [session](crate::Session) that the process shares, and
+/// renew together. Each acquisition and each release still writes the lock's record. A store that
+/// accepts one write a second per object admits about one reader a second.
 ///
 /// A reader cannot become a writer: two of them would wait for each other. Release it, and call
 /// [`write`](Self::write). A writer can become a reader: see [`RwLockWriteGuard::downgrade`].
@@ -59,10 +62,13 @@ impl fmt::Debug for RwLock {
 /// A writer's guard: a [`LockGuard`] that can become a reader's.
 #[derive(Debug)]
 #[must_use = "the lock is released when the guard is dropped"]
-pub struct RwLockWriteGuard(LockGuard);
+pub struct RwLockWriteGuard {
+    guard: LockGuard,
+}
 
 impl RwLock {
     pub(crate) fn new(mut target: LockTarget) -> Self {
+        // Without the queue, readers that overlap would keep a writer out for ever.
         target.access.queue = true;
         Self { target, options: LockOptions::default() }
     }
@@ -76,7 +82,8 @@ impl RwLock {
         /// As [`Lock::acquire`](crate::Lock::acquire).
         ///
         /// # Cancel safety
-        /// Cancel safe, as [`Lock::acquire`](crate::Lock::acquire). The ticket in the queue is removed.
+        /// Cancel safe, as [`Lock::acquire`](crate::Lock::acquire). The ticket in the queue is
+        /// removed.
         read, try_read, read_timeout() -> LockGuard, by contend_to_read
     }
 
@@ -98,35 +105,48 @@ impl RwLock {
     }
 
     async fn contend_to_write(&self, wait: Wait) -> Result<RwLockWriteGuard> {
-        self.contend(Mode::Exclusive, wait).await.map(RwLockWriteGuard)
+        let guard = self.contend(Mode::Exclusive, wait).await?;
+        Ok(RwLockWriteGuard { guard })
     }
 
-    async fn contend(&self, mode: Mode, limit: Wait) -> Result<LockGuard> {
-        let want = Access { mode, ..self.target.access };
-        let target = LockTarget { access: want, ..self.target.clone() };
-        target.guard(&self.options, limit).await
+    async fn contend(&self, mode: Mode, wait: Wait) -> Result<LockGuard> {
+        let access = Access { mode, ..self.target.access };
+        let target = LockTarget { access, ..self.target.clone() };
+        target.guard(&self.options, wait).await
     }
 }
 
 impl RwLockWriteGuard {
-    /// Becomes a reader. No other writer comes in between, and waiting readers enter.
+    /// Becomes a reader. No other writer comes in between, and waiting readers are admitted.
     ///
     /// # Errors
-    /// [`Lost`](crate::ErrorKind::Lost): the lease is lost. Any other error: the store did not confirm the
-    /// change, and the lock is released.
+    /// [`Lost`](crate::ErrorKind::Lost): the lease is lost. Any other error: the store did not
+    /// confirm the change, and the lock is released.
     ///
     /// # Cancel safety
     /// Dropping the future releases the lock in the background.
     pub async fn downgrade(self) -> Result<LockGuard> {
         self.downgrade_in_place().await?;
-        Ok(self.0)
+        Ok(self.guard)
     }
 
-    // For the Python package, where a `with` block keeps the guard. From this call on, whatever its result, the
-    // guard only proves that no other writer holds the lock, which its type no longer shows.
-    #[doc(hidden)]
+    /// As [`downgrade`](Self::downgrade), for callers that cannot give up the guard, such as the
+    /// bindings of another language. Prefer `downgrade` where you can.
+    ///
+    /// # Warning
+    /// **Stop writing before you call this, and do not write again, whatever the result.** Readers
+    /// may be admitted as soon as the request is sent, even if the call then fails. The guard keeps
+    /// its type and stays held, but from then on it only proves that no other *writer* holds the
+    /// lock.
+    ///
+    /// # Errors
+    /// [`Lost`](crate::ErrorKind::Lost): the lease is lost. Any other error: the store did not
+    /// confirm the change, so the lock is still held, in either mode.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop the write, and does not release the lock.
     pub async fn downgrade_in_place(&self) -> Result<()> {
-        self.0.execute(LeaseOp::Downgrade).await
+        self.guard.execute(LeaseOp::Downgrade).await
     }
 
     /// Releases the lock: see [`LockGuard::release`].
@@ -137,12 +157,12 @@ impl RwLockWriteGuard {
     /// # Cancel safety
     /// As [`LockGuard::release`].
     pub async fn release(self) -> Result<ReleaseOutcome> {
-        self.0.release().await
+        self.guard.release().await
     }
 
     /// Turns this into an ordinary guard, still a writer's.
     pub fn into_guard(self) -> LockGuard {
-        self.0
+        self.guard
     }
 }
 
@@ -150,6 +170,6 @@ impl Deref for RwLockWriteGuard {
     type Target = LockGuard;
 
     fn deref(&self) -> &LockGuard {
-        &self.0
+        &self.guard
     }
 }

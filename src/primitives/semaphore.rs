@@ -1,4 +1,7 @@
 //! [`Semaphore`]: a limited number of permits.
+//!
+//! Each holder is a shared entry in the record with a number of permits, and the record stores
+//! their total, the *limit*. The rules for who is admitted are in `protocol::admission`.
 
 use std::fmt;
 
@@ -12,15 +15,15 @@ use crate::protocol::lock::resize;
 use crate::record::{Kind, MAX_PERMITS, Mode};
 use crate::types::error::{Error, ErrorKind, Result};
 
-/// A number of permits on a store. Up to 128 holders have one or several each. Cheap to clone. Nothing is
-/// sent before the first acquisition.
+/// A number of permits on a store. Up to 128 holders have one or several each. Cheap to clone.
+/// Nothing is sent before the first acquisition.
 ///
 /// The first acquisition records the number of permits. A handle with another number gets an error;
-/// [`resize`](Self::resize) changes the number. Waiters queue in order of arrival, so small requests do not
-/// overtake one for many permits.
+/// [`resize`](Self::resize) changes the number. Waiters queue in order of arrival, so small
+/// requests do not overtake one for many permits.
 ///
-/// Each guard has its own fencing token. Permits are held under a [session](crate::Session) that the process
-/// shares. If the process dies, its permits return when the session expires.
+/// Each guard has its own fencing token. Permits are held under a [session](crate::Session) that
+/// the process shares. If the process dies, its permits return when the session expires.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -53,8 +56,9 @@ impl fmt::Debug for Semaphore {
 
 impl Semaphore {
     pub(crate) fn new(target: LockTarget, limit: u32) -> Self {
-        let want = Access { mode: Mode::Shared, limit, queue: true, ..Access::EXCLUSIVE };
-        Self { target: LockTarget { access: want, ..target }, options: LockOptions::default() }
+        // Without the queue, small requests would keep one for many permits out for ever.
+        let access = Access { mode: Mode::Shared, limit, queue: true, ..Access::EXCLUSIVE };
+        Self { target: LockTarget { access, ..target }, options: LockOptions::default() }
     }
 
     /// The number of permits that this handle was opened with.
@@ -79,46 +83,56 @@ impl Semaphore {
         /// Acquires `permits` together: all of them or none, under one guard.
         ///
         /// # Errors
-        /// As [`Lock::acquire`](crate::Lock::acquire); also [`LimitMismatch`](ErrorKind::LimitMismatch) if
-        /// the semaphore on record has another number of permits, and
-        /// [`InvalidOptions`](ErrorKind::InvalidOptions) for zero permits, more than there are, or a limit
-        /// that is not 1 to 65,536.
+        /// As [`Lock::acquire`](crate::Lock::acquire); also
+        /// [`LimitMismatch`](ErrorKind::LimitMismatch) if the semaphore in the record has another
+        /// number of permits, and [`InvalidOptions`](ErrorKind::InvalidOptions) for zero permits,
+        /// more than there are, or a limit that is not 1 to 65,536.
         ///
         /// # Cancel safety
-        /// Cancel safe, as [`Lock::acquire`](crate::Lock::acquire). The ticket in the queue is removed.
+        /// Cancel safe, as [`Lock::acquire`](crate::Lock::acquire). The ticket in the queue is
+        /// removed.
         acquire_many, try_acquire_many, acquire_many_timeout(permits: u32) -> LockGuard, by contend
     }
 
-    /// Changes the number of permits on record, 1 to 65,536, and returns a handle with the new number.
+    /// Changes the number of permits in the record, 1 to 65,536, and returns a handle with the new
+    /// number.
     ///
-    /// It takes no permit away: if too many are in use, new holders wait. Waiters with the old number get
-    /// [`LimitMismatch`](ErrorKind::LimitMismatch).
+    /// It takes no permit away: if too many are in use, new holders wait. Waiters with the old
+    /// number get [`LimitMismatch`](ErrorKind::LimitMismatch).
     ///
     /// # Errors
-    /// As [`acquire`](Self::acquire). [`LimitMismatch`](ErrorKind::LimitMismatch) means that another process
-    /// has changed the number, and [`NotHeld`](ErrorKind::NotHeld) that there is no record yet.
+    /// As [`acquire`](Self::acquire). [`LimitMismatch`](ErrorKind::LimitMismatch) means that
+    /// another process has changed the number, and [`NotHeld`](ErrorKind::NotHeld) that there is no
+    /// record yet.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop a write that has begun.
     pub async fn resize(&self, limit: u32) -> Result<Self> {
         check_limit(limit)?;
-        let target = self.target.clone();
-        let before = self.limit();
-        let written = self.target.rewrite(Update::DEFAULT, move |found, now| match found {
-            None => {
-                let message = format!("the semaphore {:?} has no record yet", target.name);
-                Err(Error::new(ErrorKind::NotHeld, message))
+
+        let name = self.target.name.clone();
+        let old_limit = self.limit();
+        let updated = self.target.rewrite(Update::DEFAULT, move |current, now| {
+            let Some(current) = current else {
+                let message = format!("the semaphore {name:?} has no record yet");
+                return Err(Error::new(ErrorKind::NotHeld, message));
+            };
+            if current.kind != Kind::Semaphore {
+                return Err(wrong_kind(&name, Kind::Semaphore, current.kind));
             }
-            Some(found) if found.kind != Kind::Semaphore => {
-                Err(wrong_kind(&target.name, target.kind, found.kind))
+            // An earlier attempt of ours, or another process, has made the same change. This comes
+            // before the next check so that a retry succeeds.
+            if current.limit == limit {
+                return Ok(None);
             }
-            Some(found) if found.limit == limit => Ok(None),
-            Some(found) if found.limit != before => {
-                Err(limit_mismatch(&target.name, before, found.limit))
+            // Another process has chosen a different limit, which we must not silently undo.
+            if current.limit != old_limit {
+                return Err(limit_mismatch(&name, old_limit, current.limit));
             }
-            Some(found) => Ok(Some(resize(found, limit, now))),
+            Ok(Some(resize(current, limit, now)))
         });
-        written.await?;
+        updated.await?;
+
         let mut resized = self.clone();
         resized.target.access.limit = limit;
         Ok(resized)
@@ -130,20 +144,25 @@ impl Semaphore {
         self.contend(1, wait).await
     }
 
-    async fn contend(&self, permits: u32, limit: Wait) -> Result<LockGuard> {
-        let total = self.limit();
-        check_limit(total)?;
-        if !(1..=total).contains(&permits) {
+    async fn contend(&self, permits: u32, wait: Wait) -> Result<LockGuard> {
+        // The constructor cannot fail, so the limit is checked here.
+        let limit = self.limit();
+        check_limit(limit)?;
+
+        // A request for more than the limit could never be granted, and would block the queue.
+        if !(1..=limit).contains(&permits) {
             let message =
-                format!("cannot acquire {permits} permits: the number must be 1 to {total}");
+                format!("cannot acquire {permits} permits: the number must be 1 to {limit}");
             return Err(Error::new(ErrorKind::InvalidOptions, message));
         }
-        let want = Access { permits, ..self.target.access };
-        let target = LockTarget { access: want, ..self.target.clone() };
-        target.guard(&self.options, limit).await
+
+        let access = Access { permits, ..self.target.access };
+        let target = LockTarget { access, ..self.target.clone() };
+        target.guard(&self.options, wait).await
     }
 }
 
+/// Refuses a limit that the format of records does not allow.
 fn check_limit(limit: u32) -> Result<()> {
     if (1..=MAX_PERMITS).contains(&limit) {
         return Ok(());

@@ -1,7 +1,12 @@
 //! Sessions: one lease of a process for any number of locks and permits.
 //!
-//! **Invariants.** A lock under a session is held exactly as long as the session's lease, and by no other
-//! evidence. A session's name is used once: a session that has ended never comes back (hazard H25).
+//! A session is a lease on a record of its own, like a session in Chubby or a lease in etcd. A lock
+//! *under* it has the session's id in its entry and is not renewed itself. Contenders may remove
+//! that entry once the session has ended, so the lock's guard is never held for longer than the
+//! session.
+//!
+//! Each session has a new random name, and an ended one never comes back. Otherwise a late renewal
+//! could revive locks that others have already taken over (hazard H25).
 
 use std::fmt;
 use std::sync::Arc;
@@ -36,11 +41,11 @@ impl fmt::Debug for SessionBuilder {
     }
 }
 
-/// One lease of this process for any number of locks and permits. Ten thousand of them cost one write per
-/// renewal. Cheap to clone.
+/// One lease of this process for any number of locks and permits. Ten thousand of them cost one
+/// write per renewal. Cheap to clone.
 ///
-/// If the session's lease is lost, all its locks are lost. The session ends when it is [closed](Self::close),
-/// or when its last handle and its last guard are dropped.
+/// If the session's lease is lost, all its locks are lost. The session ends when it is
+/// [closed](Self::close), or when its last handle and its last guard are dropped.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -60,7 +65,7 @@ impl fmt::Debug for SessionBuilder {
 #[must_use = "the session ends with its last handle and its last guard"]
 pub struct Session {
     client: Arc<Client>,
-    open: Arc<SessionHandle>,
+    handle: Arc<SessionHandle>,
 }
 
 impl fmt::Debug for Session {
@@ -87,15 +92,15 @@ impl SessionBuilder {
     /// # Cancel safety
     /// Cancel safe. A write that has begun is completed in the background, and undone.
     pub async fn open(self) -> Result<Session> {
-        let open = open_session(&self.client, &self.options, Wait::Forever).await?;
-        Ok(Session { client: self.client, open })
+        let handle = open_session(&self.client, &self.options, Wait::Forever).await?;
+        Ok(Session { client: self.client, handle })
     }
 }
 
 impl Session {
     /// The session's id. It is in the record of each lock under the session.
     pub fn id(&self) -> HolderId {
-        self.open.id
+        self.handle.id
     }
 
     /// The lock called `name`, under this session. Its TTL is the session's.
@@ -113,52 +118,57 @@ impl Session {
         Semaphore::new(self.target(Kind::Semaphore, name), limit)
     }
 
+    /// What to acquire for a primitive under this session. It keeps the session open.
     fn target(&self, kind: Kind, name: impl Into<String>) -> LockTarget {
-        LockTarget { session: Some(Arc::clone(&self.open)), ..self.client.target(kind, name) }
+        LockTarget { session: Some(Arc::clone(&self.handle)), ..self.client.target(kind, name) }
     }
 
     /// Whether the lease is held now, by this process's clocks.
     ///
-    /// Once false, it stays false, unless a guard under this session [allows a pause](crate::LockGuard::allow_pause).
-    /// It is then true again after a late renewal.
+    /// Once false, it stays false, unless a guard under this session [allows a
+    /// pause](crate::LockGuard::allow_pause). It is then true again after a late renewal.
     pub fn is_held(&self) -> bool {
-        self.open.state.is_held()
+        self.handle.state.is_held()
     }
 
     /// The time for which the session certainly lasts without a renewal. Zero once it has ended.
     pub fn remaining(&self) -> Duration {
-        self.open.state.remaining()
+        self.handle.state.remaining()
     }
 
-    /// Completes with the reason when the lease is lost. Never completes if the session is closed first.
-    /// If a guard under it [allows a pause](crate::LockGuard::allow_pause), the lease is not yet lost at its deadline.
+    /// Completes with the reason when the lease is lost. Never completes if the session is closed
+    /// first. If a guard under it [allows a pause](crate::LockGuard::allow_pause), the lease is not
+    /// yet lost at its deadline.
     ///
     /// # Cancel safety
     /// Cancel safe.
     pub fn lost(&self) -> impl Future<Output = LossReason> + Send + 'static {
-        self.open.guard.lost()
+        self.handle.guard.lost()
     }
 
     /// Follows the lease: each renewal, the warning, and the end.
     pub fn watch(&self) -> LeaseWatch {
-        self.open.state.watch()
+        self.handle.state.watch()
     }
 
-    /// Releases everything under the session, with one write each, and ends the session. All guards are
-    /// invalid at once. A second call returns [`Unconfirmed`](ReleaseOutcome::Unconfirmed): the first has the
-    /// outcome.
+    /// Releases everything under the session, with one write each, and ends the session. All guards
+    /// are invalid at once. A second call returns [`Unconfirmed`](ReleaseOutcome::Unconfirmed): the
+    /// first has the outcome.
     ///
     /// # Errors
-    /// The store refused the write, for example because credentials were withdrawn. The lease expires.
+    /// The store refused the write, for example because credentials were withdrawn. The lease
+    /// expires.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop it.
     pub async fn close(self) -> Result<ReleaseOutcome> {
-        let Self { client, open } = self;
-        let own = Arc::clone(&client);
+        let Self { client, handle } = self;
+        let task_client = Arc::clone(&client);
         let work = async move {
-            own.release_all(|_, state| state.is_under(&open.state)).await;
-            open.guard.release_as(ReleaseKind::Release).await
+            // The locks come first. Once the session has ended they count as lost, and their
+            // entries would stay until a contender removes them as expired.
+            task_client.release_all(|_, state| state.is_under(&handle.state)).await;
+            handle.guard.release_as(ReleaseKind::Release).await
         };
         client.call(work).await
     }

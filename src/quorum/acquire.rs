@@ -1,160 +1,175 @@
-//! One acquisition: rounds, with pauses in between.
+//! One acquisition of a quorum lock: rounds, with delays in between.
+//!
+//! A *round* is one attempt to acquire a majority of the members. Contenders can split the members
+//! among them so that none has a majority. The loser of a round therefore releases what it got, and
+//! tries again after a random delay, like a candidate in Raft.
 
 use std::sync::Arc;
 
 use futures::future::{FutureExt, join_all, select_all};
 use tokio::sync::oneshot;
 
-use crate::inspect::LockInfo;
 use crate::lease::guard::LockGuard;
-use crate::lease::options::LeaseConfig;
 use crate::machine::Wait;
-use crate::primitives::outage::StoreOutage;
-use crate::quorum::lease::guard_of;
-use crate::quorum::round::{QuorumContext, Round, RoundFailure};
-use crate::quorum::{QuorumLock, no_majority};
+use crate::primitives::outage::{AfterFailure, StoreOutage};
+use crate::quorum::context::QuorumContext;
+use crate::quorum::lease::into_composite_guard;
+use crate::quorum::round::{Round, RoundOutcome};
+use crate::quorum::tally::RoundFailure;
+use crate::quorum::view::no_majority;
 use crate::runtime::backoff::{Backoff, POLLING, RETRYING};
 use crate::runtime::clock::{BootTime, timeout};
 use crate::types::error::{Error, ErrorKind, Result, ended_early};
 use crate::types::token::FencingToken;
 
-/// Rounds of a call that does not wait, if others are faster and no holder is visible.
-const ROUNDS: u32 = 4;
+/// How many races an acquisition that does not wait may lose while no winner is visible. The lock
+/// may well be free then, so a single split vote should not make it fail.
+const MAX_TRY_ROUNDS: u32 = 4;
 
-impl QuorumLock {
-    /// Contends for the lock on every member.
-    pub(super) async fn contend(&self, limit: Wait) -> Result<LockGuard> {
-        let Self { quorum, name, options } = self;
-        let terms = options.check()?;
-        self.check_name()?;
-        let context = QuorumContext {
-            name: name.clone(),
-            members: Arc::clone(&quorum.members),
-            // The composite limits the hold, not its members.
-            terms: LeaseConfig { max_hold: None, ..terms.clone() }.into(),
-            needed: quorum.majority(),
+/// Runs rounds until one is won or `wait` is over.
+pub(super) async fn acquire(context: QuorumContext, wait: Wait) -> Result<LockGuard> {
+    let context = Arc::new(context);
+    let acquisition = Acquisition::new(Arc::clone(&context), wait);
+
+    // The rounds sleep, so they need a task of the library. No shutdown waits for it: it writes
+    // nothing itself, and the shutdown of one store must not depend on the others.
+    let (mut reply, result) = oneshot::channel();
+    context.coordinator().detached_tasks.spawn_inline(async move {
+        let acquired = tokio::select! {
+            biased;
+            // The caller has gone. Dropping the acquisition undoes its round.
+            () = reply.closed() => return,
+            acquired = acquisition.run() => acquired,
         };
-        let rng = &quorum.members[0].store.rng;
-        let acquire = QuorumAcquire {
-            context: Arc::new(context),
-            terms,
-            limit,
-            polling: Backoff::new(POLLING, Arc::clone(rng)),
-            retrying: Backoff::new(RETRYING, Arc::clone(rng)),
-            last_holder: None,
-            outage: StoreOutage::default(),
-            overtaken: 0,
-        };
-        let (mut send, answer) = oneshot::channel();
-        // The task writes nothing itself. One store's shutdown must not wait for another store.
-        quorum.members[0].detached_tasks.spawn_inline(async move {
-            let attempt = tokio::select! {
-                biased;
-                () = send.closed() => return,
-                attempt = acquire.run() => attempt,
-            };
-            // A guard that nobody receives releases itself.
-            let _ = send.send(attempt);
-        });
-        answer.await.unwrap_or_else(|_| Err(ended_early()))
-    }
+        // A guard that nobody receives releases itself.
+        let _ = reply.send(acquired);
+    });
+    result.await.unwrap_or_else(|_| Err(ended_early()))
 }
 
-struct QuorumAcquire {
+/// The state that is carried from one round to the next.
+struct Acquisition {
     context: Arc<QuorumContext>,
-    /// For the composite, with its longest hold.
-    terms: LeaseConfig,
-    limit: Wait,
-    /// Between rounds that found a holder.
+    wait: Wait,
+    /// The delays after rounds that found a holder.
     polling: Backoff,
-    /// Between rounds that found none, or no majority.
+    /// The delays after lost races, and after rounds without a majority of answers.
     retrying: Backoff,
+    /// The token of the holder that we last found.
     last_holder: Option<FencingToken>,
     outage: StoreOutage,
-    /// Rounds in which others were faster.
-    overtaken: u32,
+    lost_races: u32,
 }
 
-impl QuorumAcquire {
+impl Acquisition {
+    fn new(context: Arc<QuorumContext>, wait: Wait) -> Self {
+        let rng = &context.coordinator().store.rng;
+        Self {
+            polling: Backoff::new(POLLING, Arc::clone(rng)),
+            retrying: Backoff::new(RETRYING, Arc::clone(rng)),
+            context,
+            wait,
+            last_holder: None,
+            outage: StoreOutage::default(),
+            lost_races: 0,
+        }
+    }
+
     async fn run(mut self) -> Result<LockGuard> {
         loop {
             let mut round = Round::begin(Arc::clone(&self.context));
-            if round.run(self.limit).await {
-                match guard_of(round, &self.terms) {
+            match round.run(self.wait).await {
+                RoundOutcome::Won => match into_composite_guard(round) {
                     Ok(guard) => return Ok(guard),
-                    Err(guards) => self.release(guards).await,
+                    // The first votes have ended while we waited for the last.
+                    Err(too_few) => self.abandon(too_few).await,
+                },
+                RoundOutcome::Lost => {
+                    // A minority of entries would block everyone, including our own next round.
+                    let (minority, failure) = round.into_failure();
+                    self.abandon(minority).await;
+
+                    let retry_at = self.on_round_lost(failure)?;
+                    self.sleep_until(self.wait.clamp_to_deadline(retry_at)).await;
                 }
-                continue;
-            }
-            let (guards, failure) = round.lost();
-            // Our entries would block the next round.
-            self.release(guards).await;
-            if let Some(info) = self.pause_after(failure).await? {
-                return Err(Error::busy(*info));
             }
         }
     }
 
-    /// Pauses before the next round. Returns the holder if the wait is over.
-    async fn pause_after(&mut self, failure: RoundFailure) -> Result<Option<Box<LockInfo>>> {
+    /// Returns when to begin the next round, or the error with which the acquisition ends.
+    fn on_round_lost(&mut self, failure: RoundFailure) -> Result<BootTime> {
         let now = self.context.clock().now().boot;
-        let is_over = self.limit.is_over(now);
-        if !matches!(failure, RoundFailure::Unreachable(..)) {
-            self.outage.end();
-        }
-        let resume = match failure {
-            RoundFailure::Taken(info, _) if is_over => return Ok(Some(info)),
-            RoundFailure::Taken(info, end) => {
+        let is_over = self.wait.is_over(now);
+
+        match failure {
+            RoundFailure::Busy { info, .. } | RoundFailure::Overtaken { info: Some(info) }
+                if is_over =>
+            {
+                Err(Error::busy(*info))
+            }
+            RoundFailure::Busy { info, free_at } => {
+                self.outage.reset();
                 self.retrying.reset();
+
+                // Polls slow down while one holder stays. The next one may be brief.
                 let holder = info.holders.first().map(|holder| holder.token);
                 if self.last_holder != holder {
                     self.last_holder = holder;
                     self.polling.reset();
                 }
-                // If the lease ends before the next poll, take over then.
-                let poll = now.plus(self.polling.next());
-                end.map_or(poll, |end| poll.min(end))
+
+                // If the leases end before the next poll, take over then.
+                let next_poll = now.plus(self.polling.next());
+                Ok(free_at.map_or(next_poll, |free_at| next_poll.min(free_at)))
             }
-            RoundFailure::Overtaken(Some(info)) if is_over => return Ok(Some(info)),
-            RoundFailure::Overtaken(_) => {
-                self.overtaken += 1;
-                let may_retry = self.limit == Wait::Try && self.overtaken < ROUNDS;
-                if is_over && !may_retry {
+            RoundFailure::Overtaken { .. } => {
+                self.outage.reset();
+                self.lost_races += 1;
+
+                // We have seen no holder, so we cannot say that the lock is busy.
+                let may_try_again = self.wait == Wait::Try && self.lost_races < MAX_TRY_ROUNDS;
+                if is_over && !may_try_again {
                     let name = &self.context.name;
                     let message =
                         format!("too much contention for {name:?}: no process won a majority");
                     return Err(Error::new(ErrorKind::Unavailable, message));
                 }
-                // A random pause lets one of the contenders win.
-                now.plus(self.retrying.next())
+
+                // The delay is random, so that one of the contenders comes first next time.
+                Ok(now.plus(self.retrying.next()))
             }
-            RoundFailure::Unreachable(answered, failures) => {
+            RoundFailure::Unreachable { answered, failures } => {
                 let error = no_majority(answered, self.context.members.len(), failures);
-                if !self.outage.allows_retry(&error, now, self.limit) {
-                    return Err(error);
+                match self.outage.on_failure(&error, now, self.wait) {
+                    AfterFailure::Retry => Ok(now.plus(self.retrying.next())),
+                    AfterFailure::GiveUp => Err(error),
                 }
-                now.plus(self.retrying.next())
             }
-        };
-        self.sleep_until(self.limit.clamp_to_deadline(resume)).await;
-        Ok(None)
+        }
     }
 
-    /// Releases the entries of a round, and waits for at most the usual time of a request.
-    async fn release(&self, guards: Vec<LockGuard>) {
-        let released = join_all(guards.into_iter().map(LockGuard::abandon));
-        // Dropping a release does not stop it.
-        let limit = self.context.terms.request_allowance();
-        let _ = timeout(&**self.context.clock(), limit, released).await;
+    /// Releases the entries of a round as unused. We wait only for the usual time of a request, so
+    /// that one slow store does not delay the next round. Late releases complete in the background.
+    async fn abandon(&self, guards: Vec<LockGuard>) {
+        let releases = join_all(guards.into_iter().map(LockGuard::abandon));
+        let allowance = self.context.member_config.request_allowance();
+        let _ = timeout(&**self.context.clock(), allowance, releases).await;
     }
 
-    /// Sleeps, but not beyond the next shutdown of a store.
-    async fn sleep_until(&self, resume: BootTime) {
-        let open = self.context.members.iter().map(|client| client.closing());
-        let open = open.filter(|closing| !*closing.borrow()).map(|mut closing| {
-            async move { drop(closing.wait_for(|closing| *closing).await) }.boxed()
-        });
-        let ends = [self.context.clock().sleep_until(resume)].into_iter().chain(open);
-        let _ = select_all(ends).await;
+    /// Sleeps, but wakes early if a store is shut down, so that the next round can find out whether
+    /// a majority is left.
+    async fn sleep_until(&self, deadline: BootTime) {
+        let mut wakeups = vec![self.context.clock().sleep_until(deadline)];
+        for client in self.context.members.iter() {
+            // A store that is shut down already would end every sleep at once.
+            let mut closing = client.closing();
+            if !*closing.borrow() {
+                let shutdown = async move {
+                    let _ = closing.wait_for(|closing| *closing).await;
+                };
+                wakeups.push(shutdown.boxed());
+            }
+        }
+        let _ = select_all(wakeups).await;
     }
 }

@@ -1,25 +1,18 @@
-//! A composite lease: one guard for the members of a quorum, held while enough of them are.
+//! A *composite lease*: one guard for the members of a quorum, held while a majority of them is.
 //!
-//! **Invariants.**
-//! - At least `needed` members are held while the composite lease is, each within its own validity. Its
-//!   [`LeaseState`] checks theirs before each answer, so this does not depend on the task here, which only
-//!   wakes watchers.
-//! - The end of a composite lease is final. A member that joins later does not revive it.
-//! - Only members write. The composite lease has no record and sends no request, so no shutdown waits for it.
-//!   A shutdown releases its members, each on its own store.
-//! - All members have the same TTL, and the same clocks.
+//! Each member has an ordinary lease, which its own store's driver renews. The composite lease has
+//! no record and sends no request. Its [`LeaseState`] checks those of the members whenever it is
+//! asked, so `is_held` is right even if the task here does not run. The task wakes watchers, passes
+//! the guard's commands on to the members, and does two more things.
 //!
-//! The TTL, the renewal and the owner are those of the members. The maximum hold belongs to the composite
-//! lease, and counts from its acquisition.
+//! **Repair.** About once per renewal interval, it tries to acquire the members that were slow,
+//! down or lost, by the rules for every contender. The majority may thus change over time. A member
+//! that joins never revives a lease that has fallen below a majority, since another holder may have
+//! had the lock in between.
 //!
-//! **Hazard.** After a loss, some members may still be held while the work ends. They are released when the
-//! guard is dropped, or after the validity of a lease at the latest. Until then they keep other processes
-//! out, so that the work has the same time to end as after the loss of a single lease.
-//!
-//! **Repair.** A member that was slow or down, or lost its entry, joins later, by the rules for every contender.
-//! So the majority may change, but at each moment there is one. Each stay has a new identity: another process may
-//! have observed the last one for long enough. A broken member stays out. Otherwise a break would have to reach a
-//! majority between two renewals.
+//! **Cleanup.** When the lease is lost, some members may still be held. They are kept until the
+//! guard is dropped, so that they go on hindering other processes while the work stops. But they
+//! renew themselves, so the task releases them after the validity of one lease at the latest.
 
 use std::sync::Arc;
 
@@ -31,36 +24,59 @@ use tokio::sync::{mpsc, oneshot};
 use crate::lease::guard::{
     GuardCommand, LeaseBackend, LeaseOp, LockGuard, ReleaseKind, ReleaseOutcome, lost,
 };
-use crate::lease::options::{LeaseConfig, until_renewal};
+use crate::lease::options::until_renewal;
 use crate::lease::state::{LeaseState, LossReason};
 use crate::primitives::lock_all::release_all;
 use crate::protocol::expiry::holder_validity;
-use crate::quorum::round::{MemberReport, Round};
+use crate::quorum::round::Round;
+use crate::quorum::vote::MemberReport;
 use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL};
 use crate::types::error::{Error, ErrorKind, Result};
 
-/// The guard of a round that was won. Returns the members if too many of them were lost meanwhile.
-pub(super) fn guard_of(mut round: Round, terms: &LeaseConfig) -> Result<LockGuard, Vec<LockGuard>> {
-    let context = Arc::clone(&round.context);
+/// Turns a round that was won into the user's guard, and starts its task.
+///
+/// # Errors
+/// Fewer than a majority of the members are still held. The error has their guards, to be released.
+pub(super) fn into_composite_guard(mut round: Round) -> Result<LockGuard, Vec<LockGuard>> {
+    let context = Arc::clone(round.context());
     let held = round.guards().filter(|member| member.is_held());
-    let states: Vec<_> = held.map(|member| Arc::clone(&member.state)).collect();
-    if states.len() < context.needed {
+    let members: Vec<_> = held.map(|member| Arc::clone(&member.state)).collect();
+    if members.len() < context.majority {
         return Err(round.take_guards());
     }
-    let (name, token, clock) = (context.name.clone(), states[0].token, Arc::clone(context.clock()));
-    debug_assert!(states.iter().all(|member| member.token == token), "one round, one token");
-    tracing::info!(lock = %name, %token, "acquired by a majority");
-    let state = LeaseState::new(name, round.id, token, clock.now(), &terms.clone().into(), clock);
-    let state = Arc::new(state.with_members(context.needed, states));
+
+    let token = members[0].token;
+    debug_assert!(members.iter().all(|member| member.token == token), "one round, one token");
+    tracing::info!(lock = %context.name, %token, "acquired by a majority");
+
+    let clock = Arc::clone(context.clock());
+    let state = LeaseState::new(
+        context.name.clone(),
+        round.id(),
+        token,
+        clock.now(),
+        &context.config,
+        clock,
+    );
+    let state = Arc::new(state.with_members(context.majority, members));
+
+    // No shutdown waits for this task. A shutdown releases the members, each on its own store.
     let (sender, commands) = mpsc::unbounded_channel();
     let task = CompositeTask { state: Arc::clone(&state), round, commands };
-    context.members[0].detached_tasks.spawn(task.run());
-    Ok(LockGuard { state, backend: Arc::new(sender) })
+    context.coordinator().detached_tasks.spawn(task.run());
+    Ok(LockGuard { state, backend: Arc::new(CompositeBackend { commands: sender }) })
 }
 
-impl LeaseBackend for mpsc::UnboundedSender<GuardCommand> {
+/// Forwards the commands of the user's guard to the [`CompositeTask`].
+#[derive(Debug)]
+struct CompositeBackend {
+    commands: mpsc::UnboundedSender<GuardCommand>,
+}
+
+impl LeaseBackend for CompositeBackend {
     fn submit(self: Arc<Self>, command: GuardCommand, _here: bool) {
-        drop(self.send(command));
+        // If the task has ended, this drops the reply channel, which is how the guard finds out.
+        let _ = self.commands.send(command);
     }
 }
 
@@ -74,96 +90,113 @@ struct CompositeTask {
 
 impl CompositeTask {
     async fn run(mut self) {
-        let mut commands = FuturesUnordered::new();
-        let mut release_at: Option<BootTime> = None;
-        let (clock, mut repair_at) = (Arc::clone(self.round.context.clock()), self.next_repair());
+        let clock = Arc::clone(self.round.context().clock());
+        let mut operations = FuturesUnordered::new();
+        let mut repair_at = self.next_repair();
+        let mut cleanup_at = None;
+
         loop {
+            // We subscribe before we refresh, so that a change of a member in between still wakes
+            // us.
             let watches = self.round.guards().map(LockGuard::watch);
-            let mut changes: FuturesUnordered<_> =
+            let mut member_changes: FuturesUnordered<_> =
                 watches.map(|mut watch| async move { watch.changed().await }).collect();
             self.state.refresh();
             let now = clock.now().boot;
-            let wake = if self.state.is_live() {
+
+            let wake_at = if self.state.is_live() {
                 if now >= repair_at {
                     self.round.join_missing(self.state.token);
                     repair_at = self.next_repair();
                 }
                 self.state.next_event().min(repair_at)
             } else {
+                // No more members may join. Those that we have stay until the deadline for cleanup,
+                // which is fixed when we first notice the end.
                 self.round.close();
-                let end =
-                    *release_at.get_or_insert(now.plus(holder_validity(self.state.config.ttl)));
-                // A broken member keeps others out until the work has ended (hazard H47).
-                let is_over = !self.round.guards().any(|member| member.state.is_in_use());
-                if now >= end || is_over || self.is_shut_down() {
-                    return self.release_rest().await;
+                let validity = holder_validity(self.state.config.ttl);
+                let deadline = *cleanup_at.get_or_insert(now.plus(validity));
+                if now >= deadline || !self.has_member_in_use() || self.is_shut_down() {
+                    return self.release_remaining().await;
                 }
-                end
+                deadline
             };
-            let wake = wake.min(now.plus(CLOCK_CHECK_INTERVAL));
+
+            // A timer may stand still while the host is suspended, so we sleep in short steps
+            // (hazard H7).
+            let wake_at = wake_at.min(now.plus(CLOCK_CHECK_INTERVAL));
             tokio::select! {
                 biased;
                 command = self.commands.recv() => match command {
-                    Some(GuardCommand::Op(order, done)) => commands.push(self.on_members(order, done)),
-                    Some(GuardCommand::Release(exit, done)) => {
-                        let result = self.release(exit).await;
-                        if let Err(error) = &result {
-                            tracing::warn!(lock = %self.state.name, %error, "the release failed");
-                        }
-                        if let Some(done) = done {
-                            let _ = done.send(result);
-                        }
-                        return;
+                    Some(GuardCommand::Op(operation, reply)) => {
+                        operations.push(self.start_on_members(operation, reply));
                     }
-                    None => return self.release_rest().await,
+                    Some(GuardCommand::Release(kind, reply)) => {
+                        return self.release_for_guard(kind, reply).await;
+                    }
+                    // A lost guard is dropped without a command.
+                    None => return self.release_remaining().await,
                 },
-                Some((number, report)) = self.round.received.recv() => self.note(number, report),
-                Some(_) = changes.next() => {}
-                Some(()) = commands.next() => {}
-                () = clock.sleep_until(wake) => {}
+                Some((index, report)) = self.round.next_report() => {
+                    self.on_late_report(index, report);
+                }
+                Some(_) = member_changes.next() => {}
+                Some(()) = operations.next() => {}
+                () = clock.sleep_until(wake_at) => {}
             }
         }
     }
 
-    /// One interval of renewals from now, with jitter.
+    /// One renewal interval from now, with jitter.
     fn next_repair(&self) -> BootTime {
-        let context = &self.round.context;
-        let every = context.terms.renew_every.unwrap_or(context.terms.ttl / 3);
-        context.clock().now().boot.plus(until_renewal(every, &*context.members[0].store.rng))
+        let context = self.round.context();
+        let config = &context.member_config;
+        let every = config.renew_every.unwrap_or(config.ttl / 3);
+        context.clock().now().boot.plus(until_renewal(every, &*context.coordinator().store.rng))
     }
 
-    fn note(&mut self, number: usize, mut report: MemberReport) {
-        if let MemberReport::Landed(guard) = &report {
-            // Another holder may have had this member since the deadline (hazard H43).
+    /// Handles the result of a slow vote or of a repair.
+    fn on_late_report(&mut self, index: usize, mut report: MemberReport) {
+        if let MemberReport::Acquired(guard) = &report {
+            // An overdue lease has passed its deadline, and may only continue if renewals prove
+            // that it kept a majority throughout. A new entry proves no such thing: another holder
+            // may have had this member in the meantime (hazard H43).
             if self.state.is_live() && !self.state.is_overdue() {
-                tracing::info!(lock = %self.state.name, member = number, "acquired one more member");
+                tracing::info!(lock = %self.state.name, member = index, "acquired one more member");
                 self.state.add_member(Arc::clone(&guard.state));
             } else {
+                // This drops the guard, which releases the member.
                 report = MemberReport::Failed(lost(&LossReason::Expired));
             }
         }
-        self.round.reports[number] = Some(report);
+        self.round.on_report(index, report);
     }
 
-    /// Starts a command on every member, and answers when enough of them are `done`. The others continue.
-    fn on_members(
+    /// Starts a renewal or confirmation on every member. The returned future replies as soon as a
+    /// majority has succeeded, while the other members continue in the background.
+    fn start_on_members(
         &self,
-        order: LeaseOp,
-        to: oneshot::Sender<Result<()>>,
+        operation: LeaseOp,
+        reply: oneshot::Sender<Result<()>>,
     ) -> BoxFuture<'static, ()> {
-        let (state, needed) = (Arc::clone(&self.state), self.round.context.needed);
-        let mut answers: FuturesUnordered<_> =
-            self.round.guards().map(|member| member.execute(order.clone())).collect();
-        let done = if order == LeaseOp::Confirm { "confirmed" } else { "renewed" };
-        let all = async move {
-            let (mut succeeded, mut failed) = (0, None);
+        let state = Arc::clone(&self.state);
+        let needed = self.round.context().majority;
+        let mut results: FuturesUnordered<_> =
+            self.round.guards().map(|member| member.execute(operation.clone())).collect();
+        let verb = if operation == LeaseOp::Confirm { "confirmed" } else { "renewed" };
+
+        let combined = async move {
+            let mut succeeded = 0;
+            let mut first_error = None;
             while succeeded < needed {
-                match answers.next().await {
+                match results.next().await {
                     Some(Ok(())) => succeeded += 1,
-                    Some(Err(error)) => failed = failed.or(Some(error)),
+                    Some(Err(error)) => first_error = first_error.or(Some(error)),
                     None => break,
                 }
             }
+
+            // The lease may have been lost meanwhile, which matters more than the count.
             state.refresh();
             if let Some(reason) = state.loss() {
                 return Err(lost(&reason));
@@ -171,35 +204,65 @@ impl CompositeTask {
             if succeeded >= needed {
                 return Ok(());
             }
-            let message = format!("{succeeded} members were {done}, of which {needed} are needed");
+
+            let message = format!("{succeeded} members were {verb}, of which {needed} are needed");
             let error = Error::new(ErrorKind::Unavailable, message);
-            Err(match failed {
+            Err(match first_error {
                 Some(cause) => error.caused_by(cause),
                 None => error,
             })
         };
-        // The caller may have stopped waiting.
-        all.map(|result| drop(to.send(result))).boxed()
+
+        let replying = async move {
+            // The caller may have stopped waiting.
+            let _ = reply.send(combined.await);
+        };
+        replying.boxed()
     }
 
-    /// Whether a shutdown of the members' stores has released the lease.
+    /// Whether a member's entry still keeps others out for us. A broken one does so until the work
+    /// has stopped, so releasing it early would let the next holder in too soon (hazard H47).
+    fn has_member_in_use(&self) -> bool {
+        self.round.guards().any(|member| member.state.is_in_use())
+    }
+
+    /// Whether the lease has ended because shutdowns released too many members, and not by a loss.
     fn is_shut_down(&self) -> bool {
         let live = self.round.guards().filter(|member| member.state.is_live()).count();
-        self.state.loss().is_none() && live < self.round.context.needed
+        self.state.loss().is_none() && live < self.round.context().majority
+    }
+
+    /// Executes the guard's release. `reply` is `None` if the guard was just dropped, and then only
+    /// the log shows a failure.
+    async fn release_for_guard(
+        &mut self,
+        kind: ReleaseKind,
+        reply: Option<oneshot::Sender<Result<ReleaseOutcome>>>,
+    ) {
+        let result = self.release_members(kind).await;
+        if let Err(error) = &result {
+            tracing::warn!(lock = %self.state.name, %error, "the release failed");
+        }
+        if let Some(reply) = reply {
+            let _ = reply.send(result);
+        }
     }
 
     /// Releases the remaining members after a loss or a shutdown.
-    async fn release_rest(mut self) {
-        let result = self.release(ReleaseKind::Release).await;
+    async fn release_remaining(mut self) {
+        let result = self.release_members(ReleaseKind::Release).await;
         tracing::debug!(lock = %self.state.name, ?result, "released the remaining members");
-        if let Ok(GuardCommand::Release(_, Some(done))) = self.commands.try_recv() {
-            let _ = done.send(result);
+
+        // The guard may have been released at the same time. Without a reply, it would report
+        // `Unconfirmed`.
+        if let Ok(GuardCommand::Release(_, Some(reply))) = self.commands.try_recv() {
+            let _ = reply.send(result);
         }
     }
 
     /// Releases every member. The composite lease has ended before.
-    async fn release(&mut self, exit: ReleaseKind) -> Result<ReleaseOutcome> {
-        release_all(self.round.take_guards(), self.round.context.needed, exit).await
+    async fn release_members(&mut self, kind: ReleaseKind) -> Result<ReleaseOutcome> {
+        release_all(self.round.take_guards(), self.round.context().majority, kind).await
     }
 }
 

@@ -1,19 +1,27 @@
 //! Locks over several independent stores, by majority.
 //!
-//! **Invariants.**
-//! - A lock is held by the owner of entries at a majority of the stores, each within its own validity. Any
-//!   two majorities share a store, and a store has one holder at a time.
-//! - All entries of one acquisition have the same token. Each store of its majority issued that token for the
-//!   first time. So tokens rise from one acquisition to the next, whichever majorities made them.
+//! A quorum lock has an ordinary record on each store, its *members*. It is held by whoever has
+//! live entries on a majority of them. Any two majorities share a member, and a member has one
+//! holder at a time, so there cannot be two holders.
 //!
-//! `docs/PROTOCOL.md` has the argument, and the effect of deleted records.
+//! All entries of one acquisition have the same token, which is agreed on like a ballot in Paxos.
+//! The contender first reads the members (the *pre-vote*), and proposes a token above all that they
+//! report. A member then *votes* by admitting the contender with exactly that token, unless it has
+//! issued one as large. The member that two majorities share therefore gives the later holder the
+//! larger token. `docs/PROTOCOL.md` has the full argument, and the effect of deleted records.
 //!
-//! `round` is one attempt, `acquire` repeats it, `lease` keeps a majority, and `view` is for
-//! readers. Nothing here writes: each member is a task of its own store's client.
+//! - [`vote`] deals with one member, and [`tally`] counts what the members report.
+//! - [`round`] is one attempt at a majority, and [`acquire`] repeats it until one is won.
+//! - [`lease`] then keeps the majority behind one guard.
+//! - [`view`] combines the members' records for readers.
+//!
+//! Nothing here writes a record. Each member's entry is an ordinary lease of its store's driver.
 
 mod acquire;
+mod context;
 mod lease;
 mod round;
+mod tally;
 mod view;
 mod vote;
 
@@ -27,21 +35,23 @@ use crate::driver::client::Client;
 use crate::driver::waiting_methods;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::LockOptions;
+use crate::machine::Wait;
 use crate::primitives::methods::{common_setters, setters};
+use crate::quorum::context::QuorumContext;
 pub use crate::quorum::view::{QuorumInfo, QuorumMember};
 use crate::record::{Kind, Payload, key};
 use crate::runtime::clock::Clock;
 use crate::store::Store;
 use crate::types::error::{Error, ErrorKind, Result};
 
-/// Locks over an odd number of independent stores. A majority decides, so the outage of one store neither
-/// frees a lock nor blocks it. Cheap to clone.
+/// Locks over an odd number of independent stores. A majority decides, so the outage of one store
+/// neither frees a lock nor blocks it. Cheap to clone.
 ///
 /// Unlike Redlock, which had the idea, it issues fencing tokens that always rise.
 ///
-/// **Use it only if you cannot bear the outage of one store.** An acquisition costs its requests on every
-/// store, and all processes must name the same stores. A [fence](LockGuard::fence) protects objects on one
-/// store only, and fails with it.
+/// **Use it only if you cannot bear the outage of one store.** An acquisition costs its requests on
+/// every store, and all processes must name the same stores. A [fence](LockGuard::fence) protects
+/// objects on one store only, and fails with it.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -76,13 +86,14 @@ impl fmt::Debug for Quorum {
 impl Quorum {
     /// A quorum of these stores: an odd number, with independent failures.
     ///
-    /// All users of a lock must name the same stores with the same prefixes, in any order. Prefixes of
-    /// different stores may differ. If you replace the [clock](crate::StoreBuilder::clock), use the same one
-    /// for all stores.
+    /// All users of a lock must name the same stores with the same prefixes, in any order. Prefixes
+    /// of different stores may differ. If you replace the [clock](crate::StoreBuilder::clock), use
+    /// the same one for all stores.
     ///
     /// # Errors
-    /// [`InvalidOptions`](ErrorKind::InvalidOptions): an even number, which tolerates no more failures than
-    /// one store less. Or a store is listed twice, as far as its URL and its endpoint show.
+    /// [`InvalidOptions`](ErrorKind::InvalidOptions): an even number, which tolerates no more
+    /// failures than one store less. Or a store is listed twice, as far as its URL and its endpoint
+    /// show.
     pub fn new(stores: impl IntoIterator<Item = Store>) -> Result<Self> {
         let members: Vec<_> = stores.into_iter().map(|store| store.client).collect();
         let count = members.len();
@@ -93,10 +104,17 @@ impl Quorum {
             );
             return Err(Error::new(ErrorKind::InvalidOptions, message));
         }
-        let mut places = BTreeSet::new();
-        for (number, member) in members.iter().enumerate() {
-            let shared = members[..number].iter().any(|other| Arc::ptr_eq(other, member));
-            if shared || member.store.identity.is_some_and(|it| !places.insert(it.address)) {
+
+        // A store that is listed twice would have two votes, and its outage would count twice.
+        // Stores in memory have no address, so clones of one are recognised by their client.
+        let mut addresses = BTreeSet::new();
+        for (index, member) in members.iter().enumerate() {
+            let is_same_client = members[..index].iter().any(|other| Arc::ptr_eq(other, member));
+            let is_same_address = match member.store.identity {
+                Some(identity) => !addresses.insert(identity.address),
+                None => false,
+            };
+            if is_same_client || is_same_address {
                 let message = format!("the store {:?} is listed twice in the quorum", member.url);
                 return Err(Error::new(ErrorKind::InvalidOptions, message));
             }
@@ -147,27 +165,30 @@ impl QuorumLock {
     common_setters!(ttl renew_every owner note max_hold store_clock);
 
     setters! {
-        /// A payload to set at every store. [`LockGuard::set_payload`] replaces it at a majority, and at the
-        /// other stores if possible.
+        /// A payload to set at every store. [`LockGuard::set_payload`] replaces it at a majority,
+        /// and at the other stores if possible.
         payload(payload: Payload) { payload: Some(payload) }
     }
 
     waiting_methods! {
-        /// Acquires the lock. Waits while another owner holds it. Returns as soon as a majority of the stores
-        /// is acquired. The others are acquired in the background, with at most one attempt per renewal.
+        /// Acquires the lock. Waits while another owner holds it. Returns as soon as a majority of
+        /// the stores is acquired. The others are acquired in the background, with at most one
+        /// attempt per renewal.
         ///
         /// Of several callers that do not wait, it is possible that none acquires the lock.
         ///
         /// # Errors
-        /// As [`Lock::acquire`](crate::Lock::acquire). Also [`Unavailable`](ErrorKind::Unavailable) if no
-        /// majority has answered for 30 s. A store that fails does no harm while a majority answers.
+        /// As [`Lock::acquire`](crate::Lock::acquire). Also [`Unavailable`](ErrorKind::Unavailable)
+        /// if no majority has answered for 30 s. A store that fails does no harm while a majority
+        /// answers.
         ///
         /// # Cancel safety
         /// Cancel safe. What was written is undone in the background.
         acquire, try_acquire, acquire_timeout() -> LockGuard, by contend
     }
 
-    /// Acquires the lock, runs `work`, and releases the lock. A loss of the lock drops the work at once.
+    /// Acquires the lock, runs `work`, and releases the lock. A loss of the lock drops the work at
+    /// once.
     ///
     /// # Errors
     /// As [`acquire`](Self::acquire); also as [`LockGuard::run`], until the release.
@@ -181,7 +202,8 @@ impl QuorumLock {
     /// Reads the record of each store once, and compares them.
     ///
     /// # Errors
-    /// The name is invalid, or no majority has answered. Other faults are in [`QuorumInfo::members`].
+    /// The name is invalid, or no majority has answered. Other faults are in
+    /// [`QuorumInfo::members`].
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -191,7 +213,17 @@ impl QuorumLock {
             let answer = member.inspect(Kind::Lock, &self.name).await;
             QuorumMember { url: member.url.clone(), answer }
         });
-        QuorumInfo::of(&self.name, join_all(reads).await, self.quorum.majority())
+        QuorumInfo::from_members(&self.name, join_all(reads).await, self.quorum.majority())
+    }
+
+    async fn contend(&self, wait: Wait) -> Result<LockGuard> {
+        let config = self.options.check()?;
+        self.check_name()?;
+
+        let members = Arc::clone(&self.quorum.members);
+        let context =
+            QuorumContext::new(self.name.clone(), members, self.quorum.majority(), config);
+        acquire::acquire(context, wait).await
     }
 
     fn clock(&self) -> &Arc<dyn Clock> {
@@ -202,19 +234,4 @@ impl QuorumLock {
     fn check_name(&self) -> Result<()> {
         key::key_of(Kind::Lock, &self.quorum.members[0].store.prefix, &self.name).map(drop)
     }
-}
-
-/// Only `answered` stores answered, and the others failed.
-fn no_majority(answered: usize, stores: usize, failures: Vec<Error>) -> Error {
-    let mut kinds = failures.iter().map(Error::kind);
-    let first = kinds.next().unwrap_or(ErrorKind::Unavailable);
-    // If all failures are alike, the caller can act on their kind.
-    let kind = if kinds.all(|kind| kind == first) { first } else { ErrorKind::Unavailable };
-    let causes: Vec<_> = failures.iter().map(|failure| format!("{failure:?}")).collect();
-    let message = format!(
-        "no majority of the quorum: {answered} of {stores} stores answered, {} failed, and {} are needed",
-        failures.len(),
-        stores / 2 + 1
-    );
-    Error::new(kind, message).caused_by(causes.join("; "))
 }

@@ -1,91 +1,143 @@
-//! A contender at one member of a quorum. It reports what it reads, and writes under a token that the quorum
-//! chooses.
+//! A contender at one member of a quorum.
 //!
-//! **Invariants.** A vote that has landed issued exactly the token after the proposed one. The member had not
-//! issued any token as large. A vote or a join that failed, or whose outcome is unknown, is undone in the
-//! background. One that has landed is a guard, and is released when that is dropped.
+//! It first reads the member's record (the *pre-vote*), and reports whether the lock is free there.
+//! Once a majority is free, the round *proposes* the largest token that it knows. The *vote* then
+//! acquires this member with exactly the next token, unless the member has issued that one already.
+//! After the round is won, a missing member can *join* with the same token.
+//!
+//! All three are ordinary acquisitions that do not wait. So the driver undoes one that fails or is
+//! cancelled, and one that succeeds is a guard, which releases the member when it is dropped.
 
 use std::sync::Arc;
 
 use tokio::sync::watch;
 
 use crate::driver::{AcquireOutcome, LockTarget};
+use crate::inspect::LockInfo;
+use crate::lease::guard::LockGuard;
 use crate::lease::options::LeaseConfig;
 use crate::machine::{Role, Wait};
-use crate::quorum::round::MemberReport;
+use crate::runtime::clock::BootTime;
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
 
-/// In the unit of tokens that start from a time.
-const SECOND: u64 = 1_000_000;
+/// By how much a member's token floor may exceed the proposal. New records start their tokens from
+/// the store's time in microseconds, so this is one second.
+const FLOOR_TOLERANCE: u64 = 1_000_000;
 
-/// A contender at one member.
+/// What a round last heard from one member. A *floor* is a token that none of the member's tokens
+/// exceeds.
+#[derive(Debug)]
+pub(super) enum MemberReport {
+    /// The pre-vote found the lock free. The member votes when there is a proposal.
+    Free {
+        floor: FencingToken,
+    },
+    /// The pre-vote found a holder, whose lease ends at `until` unless it is renewed.
+    Busy {
+        floor: FencingToken,
+        until: BootTime,
+        info: Box<LockInfo>,
+    },
+    /// The vote or join has succeeded.
+    Acquired(LockGuard),
+    /// The member answered the vote or join, but has another holder or too large a token.
+    Refused(Box<LockInfo>),
+    Failed(Error),
+}
+
+/// One attempt to acquire one member.
 #[derive(Debug)]
 pub(super) struct MemberVote {
-    pub(super) request: LockTarget,
-    pub(super) terms: Arc<LeaseConfig>,
-    /// New, and of the same acquisition as the ids at other members.
-    pub(super) id: HolderId,
-    /// Closed when the round has ended.
-    pub(super) round: watch::Receiver<()>,
+    target: LockTarget,
+    config: Arc<LeaseConfig>,
+    id: HolderId,
+    /// Never changes, but is closed when the round has ended.
+    round: watch::Receiver<()>,
 }
 
 impl MemberVote {
-    /// Reports the member's state. If it is free, waits for the proposal, and reports the vote for it.
+    pub(super) fn new(
+        target: LockTarget,
+        config: Arc<LeaseConfig>,
+        id: HolderId,
+        round: watch::Receiver<()>,
+    ) -> Self {
+        Self { target, config, id, round }
+    }
+
+    /// Reports the pre-vote. If the member is free, waits for the proposal, and then reports the
+    /// vote too.
     pub(super) async fn run(
         mut self,
         mut proposal: watch::Receiver<Option<FencingToken>>,
         report: impl Fn(MemberReport),
     ) {
-        let known = match self.call(Role::PreVote).await {
-            Ok(AcquireOutcome::Busy(known, None)) => known,
-            Ok(AcquireOutcome::Busy(known, Some(until))) => {
-                let (floor, info) = (known.token_floor(), known.info(&self.request.name));
-                return report(MemberReport::Taken { floor, until, info });
+        // A pre-vote never acquires, so it always ends as `Busy`. It has a time only if there is a
+        // holder.
+        let snapshot = match self.try_acquire(Role::PreVote).await {
+            Ok(AcquireOutcome::Busy(snapshot, None)) => snapshot,
+            Ok(AcquireOutcome::Busy(snapshot, Some(until))) => {
+                let info = snapshot.info(&self.target.name);
+                report(MemberReport::Busy { floor: snapshot.token_floor(), until, info });
+                return;
             }
-            other => return report(self.report_of(other)),
+            other => {
+                report(self.to_report(other));
+                return;
+            }
         };
-        report(MemberReport::Open(known.token_floor()));
+        let floor = snapshot.token_floor();
+        report(MemberReport::Free { floor });
+
+        // There is no proposal if the round ends first.
         let proposed = proposal.wait_for(Option::is_some).await.ok().and_then(|proposed| *proposed);
         let Some(proposed) = proposed else { return };
-        // The proposal does not include a late survey, and only the store's time limits the tokens of a deleted
-        // record. Stores' clocks differ, so a second does not matter, as for records deleted at once (hazard H9).
-        if known.token_floor().get().saturating_sub(proposed.get()) > SECOND {
-            return report(MemberReport::Refused(known.info(&self.request.name)));
+
+        // If our report came after the proposal, our floor is not part of it. The vote still checks
+        // the record's counter. But a deleted record has none, and only the floor, which is then
+        // the store's time, bounds the tokens that it had issued. A vote far below that could
+        // repeat one. We cannot demand the exact floor: for a new lock, the last store to answer
+        // usually has the latest time (hazard H9).
+        if floor.get().saturating_sub(proposed.get()) > FLOOR_TOLERANCE {
+            report(MemberReport::Refused(snapshot.info(&self.target.name)));
+            return;
         }
-        let vote = self.call(Role::Vote(proposed)).await;
-        report(self.report_of(vote));
+
+        let outcome = self.try_acquire(Role::Vote(proposed)).await;
+        report(self.to_report(outcome));
     }
 
-    /// Enters the member for an acquisition that a majority has made, with its token.
+    /// Acquires the member for a lease that a majority has granted already, with that lease's
+    /// token.
     pub(super) async fn join(mut self, token: FencingToken) -> MemberReport {
-        let joined = self.call(Role::Join(token)).await;
-        self.report_of(joined)
+        let outcome = self.try_acquire(Role::Join(token)).await;
+        self.to_report(outcome)
     }
 
-    async fn call(&mut self, role: Role) -> Result<AcquireOutcome> {
-        let call = async {
-            self.request
-                .start_acquire(self.id, Arc::clone(&self.terms), role, Wait::Try)?
-                .reply()
-                .await
+    /// Makes one attempt in this role. The end of the round cancels it, and is checked first, so
+    /// that no write begins for a round that nobody waits for (hazards H2, H16).
+    async fn try_acquire(&mut self, role: Role) -> Result<AcquireOutcome> {
+        let attempt = async {
+            let config = Arc::clone(&self.config);
+            self.target.start_acquire(self.id, config, role, Wait::Try)?.reply().await
         };
         tokio::select! {
             biased;
             _ = self.round.changed() => Err(Error::new(ErrorKind::Internal, "the round has ended")),
-            outcome = call => outcome,
+            outcome = attempt => outcome,
         }
     }
 
-    fn report_of(&self, outcome: Result<AcquireOutcome>) -> MemberReport {
+    fn to_report(&self, outcome: Result<AcquireOutcome>) -> MemberReport {
+        let name = &self.target.name;
         match outcome {
-            Ok(AcquireOutcome::Busy(known, _)) => {
-                MemberReport::Refused(known.info(&self.request.name))
-            }
-            Ok(other) => other
-                .into_guard(&self.request.name)
-                .map_or_else(MemberReport::Failed, MemberReport::Landed),
+            Ok(AcquireOutcome::Busy(snapshot, _)) => MemberReport::Refused(snapshot.info(name)),
+            Ok(other) => match other.into_guard(name) {
+                Ok(guard) => MemberReport::Acquired(guard),
+                Err(error) => MemberReport::Failed(error),
+            },
             Err(error) => MemberReport::Failed(error),
         }
     }

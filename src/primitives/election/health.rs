@@ -1,4 +1,9 @@
 //! The health of a candidate, for liveness probes.
+//!
+//! The dangerous candidate is one whose lease is lost while its work goes on, for example because
+//! the work blocks its thread. We cannot see the work, but it borrows the `Leadership`. So a term
+//! counts as *active* until its `Leadership` is dropped, and an active term with a lost lease is
+//! unhealthy.
 
 use std::fmt;
 use std::sync::{Arc, Weak};
@@ -24,8 +29,8 @@ pub enum CandidateHealth {
         /// Its term.
         term: FencingToken,
     },
-    /// It no longer leads, but still has its [`Leadership`](crate::Leadership): its work may not have
-    /// stopped.
+    /// It no longer leads, but still has its [`Leadership`](crate::Leadership): its work may not
+    /// have stopped.
     Lost {
         /// The former term.
         term: FencingToken,
@@ -54,9 +59,12 @@ impl fmt::Display for CandidateHealth {
     }
 }
 
-/// The leaderships of one election that still exist.
+/// The active terms of one election handle and its clones, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct ActiveTerms(Mutex<Vec<Weak<ActiveTerm>>>);
+pub(super) struct ActiveTerms {
+    /// Each `Leadership` owns its term, so a reference here is dead once that is dropped.
+    terms: Mutex<Vec<Weak<ActiveTerm>>>,
+}
 
 /// The term of a [`Leadership`](crate::Leadership), active until it is dropped.
 #[derive(Debug)]
@@ -66,21 +74,25 @@ pub(super) struct ActiveTerm {
 }
 
 impl ActiveTerms {
+    /// Registers the term of `guard`. It is active until the result is dropped.
     pub(super) fn add(&self, guard: &LockGuard) -> Arc<ActiveTerm> {
         let active = Arc::new(ActiveTerm { term: guard.token(), watch: guard.watch() });
-        let mut terms = self.0.lock();
+        let mut terms = self.terms.lock();
+        // Without this, the list would grow with every term of a long-lived candidate.
         terms.retain(|term| term.strong_count() > 0);
         terms.push(Arc::downgrade(&active));
         active
     }
 
-    /// The health of the first unhealthy term, or else of the last one.
+    /// The health of the first unhealthy term, or else of the last one. A new, healthy term must
+    /// not hide an earlier one whose work has not stopped.
     pub(super) fn health(&self) -> CandidateHealth {
         let mut health = CandidateHealth::Following;
-        let terms = self.0.lock();
+        let terms = self.terms.lock();
         for active in terms.iter().filter_map(Weak::upgrade) {
-            if health.is_healthy() {
-                health = active.health();
+            health = active.health();
+            if !health.is_healthy() {
+                break;
             }
         }
         health

@@ -1,4 +1,8 @@
 //! Leader election: the holder of a lock leads.
+//!
+//! To *campaign* is to acquire the lock, to *resign* is to release it, and the *term* is its
+//! fencing token. Unlike in Raft, candidates do not vote or talk to each other: the store's
+//! compare-and-swap decides.
 
 use std::fmt;
 use std::ops::Deref;
@@ -22,17 +26,17 @@ pub use crate::primitives::election::health::CandidateHealth;
 use crate::primitives::election::health::{ActiveTerm, ActiveTerms};
 pub use crate::primitives::election::observe::Leader;
 
-/// An election on a store, by name: of all its candidates, at most one leads. Cheap to clone. Nothing is sent
-/// before the first campaign.
+/// An election on a store, by name: of all its candidates, at most one leads. Cheap to clone.
+/// Nothing is sent before the first campaign.
 ///
-/// An election *is* the [lock](crate::Lock) with its name. The holder leads, and its fencing token is the *term*.
-/// `inspect`, `list`, `break_lease` and the command show a lock.
+/// An election *is* the [lock](crate::Lock) with its name. The holder leads, and its fencing token
+/// is the *term*. `inspect`, `list`, `break_lease` and the command show a lock.
 ///
-/// A paused leader can act late, after its successor was elected. Pass the [term](Leadership::term) along, or
-/// write through its [`fence`](LockGuard::fence): then late writes are refused.
+/// A paused leader can act late, after its successor was elected. Pass the [term](Leadership::term)
+/// along, or write through its [`fence`](LockGuard::fence): then late writes are refused.
 ///
-/// Only a candidate that was elected is notified of a loss, by its [`Leadership`]. client-go also calls
-/// `OnStoppedLeading` for candidates that never led.
+/// Only a candidate that was elected is notified of a loss, by its [`Leadership`]. client-go also
+/// calls `OnStoppedLeading` for candidates that never led.
 ///
 /// ```
 /// use std::time::Duration;
@@ -66,7 +70,8 @@ impl fmt::Debug for Election {
 
 impl Election {
     pub(crate) fn new(target: LockTarget) -> Self {
-        // The payload of a former leader does not describe the next one.
+        // An acquisition without a payload keeps the one in the record. Observers would then see
+        // the former leader's address under the new leader's name, so we always write one.
         let payload = Payload::from_json_str("null").expect("null is a small JSON value");
         let options = LockOptions { payload: Some(payload), ..LockOptions::default() };
         Self { target, options, terms: Arc::default() }
@@ -75,8 +80,9 @@ impl Election {
     common_setters!(ttl renew_every owner note identity dead_if);
 
     setters! {
-        /// Data of this candidate for others to read while it leads, such as its address: up to 16 KiB. A new
-        /// leader replaces it. To change it while leading, call [`set_payload`](LockGuard::set_payload).
+        /// Data of this candidate for others to read while it leads, such as its address: up to 16
+        /// KiB. A new leader replaces it. To change it while leading, call
+        /// [`set_payload`](LockGuard::set_payload).
         payload(payload: Payload) { payload: Some(payload) }
     }
 
@@ -87,23 +93,25 @@ impl Election {
         /// As [`Lock::acquire`](crate::Lock::acquire).
         ///
         /// # Cancel safety
-        /// Cancel safe. A candidate that is elected after the future was dropped resigns in the background.
+        /// Cancel safe. A candidate that is elected after the future was dropped resigns in the
+        /// background.
         campaign, try_campaign, campaign_timeout() -> Leadership, by contend
     }
 
-    /// Campaigns, and runs `work` as the leader. A loss of the leadership drops the work at once. Then this
-    /// candidate campaigns again, and starts the work anew in its next term. When the work is done, it
-    /// resigns and returns the output.
+    /// Campaigns, and runs `work` as the leader. A loss of the leadership drops the work at once.
+    /// Then this candidate campaigns again, and starts the work anew in its next term. When the
+    /// work is done, it resigns and returns the output.
     ///
-    /// Work is only dropped where it awaits. Work that blocks its thread runs on, and its late output is
-    /// discarded; [`health`](Self::health) shows this.
+    /// Work is only dropped where it awaits. Work that blocks its thread runs on, and its late
+    /// output is discarded; [`health`](Self::health) shows this.
     ///
-    /// In a spawned task, write `async move |leadership| …` with clones. The future is not `Send` otherwise.
+    /// In a spawned task, write `async move |leadership| …` with clones. The future is not `Send`
+    /// otherwise.
     ///
     /// # Errors
-    /// As [`campaign`](Self::campaign), for each campaign. [`Unavailable`](ErrorKind::Unavailable) means that
-    /// the store has not answered for 30 s: call again to keep campaigning. [`ShutDown`](ErrorKind::ShutDown)
-    /// also ends the work of a leader.
+    /// As [`campaign`](Self::campaign), for each campaign. [`Unavailable`](ErrorKind::Unavailable)
+    /// means that the store has not answered for 30 s: call again to keep campaigning.
+    /// [`ShutDown`](ErrorKind::ShutDown) also ends the work of a leader.
     ///
     /// # Cancel safety
     /// Dropping the future drops the work and resigns in the background.
@@ -112,55 +120,61 @@ impl Election {
             let leadership = self.campaign().await?;
             match leadership.run(work(&leadership)).await {
                 Ok(output) => {
-                    // The output counts more than a failed resignation, which the log shows.
-                    drop(leadership.resign().await);
+                    // The work is done, so its output matters more than a failed resignation. The
+                    // lease then expires by itself.
+                    let _ = leadership.resign().await;
                     return Ok(output);
                 }
+                // Dropping the leadership ends this term, and we campaign again.
                 Err(error) if error.kind() == ErrorKind::Lost => {}
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// Reads once who leads; `None` if nobody does. See [`observe`](Self::observe) for crashed leaders.
+    /// Reads once who leads; `None` if nobody does. See [`observe`](Self::observe) for crashed
+    /// leaders.
     ///
     /// # Errors
-    /// The name is invalid, the store does not answer, or the record is damaged.
+    /// The name is invalid, the store does not answer, or the record is corrupt.
     ///
     /// # Cancel safety
     /// Cancel safe.
     pub async fn leader(&self) -> Result<Option<Leader>> {
         let target = self.target.clone();
-        let read = async move { Leader::of(&target, &target.record()?.read_once().await?).await };
+        let read = async move {
+            let snapshot = target.record()?.read_once().await?;
+            observe::current_leader(&target, &snapshot).await
+        };
         self.target.client.call(read).await
     }
 
-    /// Streams the present leader, and then each change of term or payload. `None` means that nobody leads.
+    /// Streams the current leader, and then each change of term or payload. `None` means that
+    /// nobody leads.
     ///
-    /// It polls with conditional reads, up to 100 ms apart after a change and later up to 3 s, and can miss a
-    /// shorter term. It does not poll while two items wait for the reader. Dropping the stream ends it. With
-    /// [`TaskRuntime::Current`](crate::TaskRuntime::Current), call it within that runtime.
+    /// It polls with conditional reads, up to 100 ms apart after a change and later up to 3 s, and
+    /// can miss a shorter term. It does not poll while two items wait for the reader. Dropping the
+    /// stream ends it. With [`TaskRuntime::Current`](crate::TaskRuntime::Current), call it within
+    /// that runtime.
     ///
-    /// **A crashed leader** stays visible until it has a successor, or until its lease has expired by the
-    /// store's clock. On your own [`ObjectStore`](crate::Store::from_object_store), only a successor replaces
-    /// it.
+    /// **A crashed leader** stays visible until it has a successor, or until its lease has expired
+    /// by the store's clock. On your own [`ObjectStore`](crate::Store::from_object_store), only a
+    /// successor replaces it.
     ///
     /// # Errors
-    /// Errors are items of the stream, each reported once: the leader is unknown then. A store that does not
-    /// answer is reported after 30 s. The stream continues, and ends only after an invalid name or a shutdown
-    /// of the store.
+    /// Errors are items of the stream, each reported once: the leader is unknown then. A store that
+    /// does not answer is reported after 30 s. The stream continues, and ends only after an invalid
+    /// name or a shutdown of the store.
     pub fn observe(&self) -> impl Stream<Item = Result<Option<Leader>>> + Send + Unpin + use<> {
         // A larger buffer would deliver outdated leaders.
-        self.target
-            .client
-            .stream(1, |receiver| observe::send_changes(self.target.clone(), receiver))
+        self.target.client.stream(1, |sender| observe::send_changes(self.target.clone(), sender))
     }
 
     /// The health of this candidate, for a liveness probe. It sends no request.
     ///
-    /// A candidate is unhealthy while it has a [`Leadership`] whose lease is at risk or lost. Ask a clone of
-    /// the election that campaigned. A candidate that never led, or has dropped its lost leadership, is
-    /// healthy: a restart would not help it.
+    /// A candidate is unhealthy while it has a [`Leadership`] whose lease is at risk or lost. Ask a
+    /// clone of the election that campaigned. A candidate that never led, or has dropped its lost
+    /// leadership, is healthy: a restart would not help it.
     pub fn health(&self) -> CandidateHealth {
         self.terms.health()
     }
@@ -179,11 +193,12 @@ impl Election {
 /// [`is_leader`](Self::is_leader) turns false, [`lost`](LockGuard::lost) completes, and
 /// [`run`](LockGuard::run) drops its work.
 ///
-/// Dropping it resigns in the background. [`Store::shutdown`](crate::Store::shutdown) also resigns, and waits
-/// for it.
+/// Dropping it resigns in the background. [`Store::shutdown`](crate::Store::shutdown) also resigns,
+/// and waits for it.
 #[must_use = "dropping it resigns"]
 pub struct Leadership {
     guard: LockGuard,
+    /// Keeps the term in [`Election::health`] for as long as this value exists.
     _active: Arc<ActiveTerm>,
 }
 
@@ -194,16 +209,16 @@ impl fmt::Debug for Leadership {
 }
 
 impl Leadership {
-    /// The term: the lock's fencing token, larger than each earlier leader's. A receiver that keeps the
-    /// largest term and refuses smaller ones obeys no former leader.
+    /// The term: the lock's fencing token, larger than each earlier leader's. A receiver that keeps
+    /// the largest term and refuses smaller ones obeys no former leader.
     pub fn term(&self) -> FencingToken {
         self.guard.token()
     }
 
     /// Whether this is the leader now, by this process's clocks.
     ///
-    /// Once false, it stays false, except with [`allow_pause`](LockGuard::allow_pause). It is then true again if the
-    /// store confirms that nobody else was elected in between.
+    /// Once false, it stays false, except with [`allow_pause`](LockGuard::allow_pause). It is then
+    /// true again if the store confirms that nobody else was elected in between.
     pub fn is_leader(&self) -> bool {
         self.guard.is_held()
     }
@@ -211,7 +226,8 @@ impl Leadership {
     /// Resigns, with one write. The next candidate that polls is elected.
     ///
     /// # Errors
-    /// The store refused the write, for example because credentials were withdrawn. The leadership expires.
+    /// The store refused the write, for example because credentials were withdrawn. The leadership
+    /// expires.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the resignation.

@@ -1,4 +1,4 @@
-//! The leader as the record shows it.
+//! Finds out who leads by reading the election's record, without taking part.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -9,7 +9,7 @@ use crate::driver::LockTarget;
 use crate::inspect::{LockInfo, LockState};
 use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
 use crate::machine::{Snapshot, Wait};
-use crate::primitives::outage::StoreOutage;
+use crate::primitives::outage::{AfterFailure, StoreOutage};
 use crate::record::Payload;
 use crate::runtime::backoff::{Backoff, POLLING};
 use crate::types::error::{Error, Result};
@@ -32,53 +32,76 @@ pub struct Leader {
     pub since: SystemTime,
 }
 
-impl Leader {
-    /// The leader that the election's record shows.
-    pub(super) async fn of(target: &LockTarget, known: &Snapshot) -> Result<Option<Self>> {
-        let store = &target.client.store;
-        let Some(record) = known.readable(&target.name)? else { return Ok(None) };
-        let now = store.time_without_request(known.store_time, DEFAULT_REQUEST_TIMEOUT).await;
-        let info = LockInfo::judged(&target.name, record, known.last_modified, now, store);
-        // A released entry can stay for its shortest hold.
-        let holder = info.holders.into_iter().find(|holder| holder.released_at.is_none());
-        Ok(holder.filter(|_| info.state == LockState::Held).map(|holder| Self {
-            term: holder.token,
-            id: holder.id,
-            owner: holder.owner,
-            payload: info.payload,
-            since: holder.acquired_at,
-        }))
+/// The leader that `snapshot` shows, unless the store's clock proves that its lease has expired.
+pub(super) async fn current_leader(
+    target: &LockTarget,
+    snapshot: &Snapshot,
+) -> Result<Option<Leader>> {
+    let store = &target.client.store;
+    let Some(record) = snapshot.readable(&target.name)? else { return Ok(None) };
+
+    // The entry of a crashed leader stays in the record until it has a successor.
+    let store_time = store.time_without_request(snapshot.store_time, DEFAULT_REQUEST_TIMEOUT).await;
+    let info = LockInfo::judged(&target.name, record, snapshot.last_modified, store_time, store);
+    if info.state != LockState::Held {
+        return Ok(None);
     }
+
+    // A released entry can linger for the rest of a minimum hold. It blocks candidates, but nobody
+    // leads.
+    let holder = info.holders.into_iter().find(|holder| holder.released_at.is_none());
+    Ok(holder.map(|holder| Leader {
+        term: holder.token,
+        id: holder.id,
+        owner: holder.owner,
+        payload: info.payload,
+        since: holder.acquired_at,
+    }))
 }
 
-/// Sends each change of leader, and each new kind of error.
-pub(super) async fn send_changes(
-    target: LockTarget,
-    receiver: mpsc::Sender<Result<Option<Leader>>>,
-) {
+/// Polls the record, and sends each change of leader and each new kind of error. It never returns
+/// by itself, except for an invalid name: the client drops it when the stream is dropped.
+pub(super) async fn send_changes(target: LockTarget, sender: mpsc::Sender<Result<Option<Leader>>>) {
     let record = match target.record() {
         Ok(record) => record,
-        Err(error) => return drop(receiver.try_send(Err(error))),
+        Err(error) => {
+            let _ = sender.try_send(Err(error));
+            return;
+        }
     };
+
     let clock = &target.client.store.clock;
-    let mut pauses = Backoff::new(POLLING, Arc::clone(&target.client.store.rng));
-    let (mut outage, mut known, mut last_sent) =
-        (StoreOutage::default(), Snapshot::default(), None);
+    let mut backoff = Backoff::new(POLLING, Arc::clone(&target.client.store.rng));
+    let mut outage = StoreOutage::default();
+    let mut snapshot = Snapshot::default();
+    let mut last_sent = None;
+
     loop {
-        let leader = match record.poll(&mut known, DEFAULT_REQUEST_TIMEOUT).await {
-            Ok(()) => Leader::of(&target, &known).await,
+        let leader = match record.poll(&mut snapshot, DEFAULT_REQUEST_TIMEOUT).await {
+            Ok(()) => current_leader(&target, &snapshot).await,
             Err(error) => Err(error),
         };
-        let seen = Some(leader.as_ref().cloned().map_err(Error::kind));
-        let is_passing = |error| outage.allows_retry(error, clock.now().boot, Wait::Forever);
-        if !leader.as_ref().is_err_and(is_passing) {
-            outage.end();
+
+        // We keep a short outage to ourselves, since an error tells the reader that the leader is
+        // unknown.
+        let should_report = match &leader {
+            Ok(_) => true,
+            Err(error) => {
+                outage.on_failure(error, clock.now().boot, Wait::Forever) == AfterFailure::GiveUp
+            }
+        };
+        if should_report {
+            outage.reset();
+
+            // Errors are compared by their kind, so that a lasting one is reported only once.
+            let seen = Some(leader.as_ref().cloned().map_err(Error::kind));
             if seen != last_sent {
                 last_sent = seen;
-                let _ = receiver.send(leader).await;
-                pauses.reset();
+                let _ = sender.send(leader).await;
+                // Changes come in groups: a resignation is usually followed by an election.
+                backoff.reset();
             }
         }
-        clock.sleep_until(clock.now().boot.plus(pauses.next())).await;
+        clock.sleep_until(clock.now().boot.plus(backoff.next())).await;
     }
 }

@@ -1,42 +1,53 @@
 //! [`Shards`]: numbered parts of some work, spread over the live workers of a group.
+//!
+//! A *group* is one record of the kind `semaphore`. Each *worker* opens a session, and holds a
+//! permit under it. That entry makes it a *member*. The record's payload is the *assignment*, which
+//! gives each shard to at most one member. There is no coordinator: any member may write the next
+//! assignment, by the rules in `protocol::shards`.
+//!
+//! A shard only leaves a member if that member gives it up after its guard has ended, or if the
+//! member's session has ended. To move a shard, its worker therefore first *revokes* it, which asks
+//! the user to finish and drop the guard.
+//!
+//! - [`handles`] has what users hold: the worker and its shards. They send [`commands`].
+//! - [`worker`] is the task behind them, which does all reading and writing.
+//! - [`group`] is what that task knows of the record, and [`local`] the guards that it has issued.
+//! - [`liveness`] notices the deaths of other members, at the times that [`schedule`] computes.
 
+mod commands;
+mod group;
+mod handles;
 mod liveness;
+mod local;
+mod schedule;
 mod worker;
-mod writer;
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::ops::Deref;
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use futures::future::try_join_all;
-use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::driver::client::Client;
-use crate::driver::sessions::SessionHandle;
-use crate::lease::guard::{LeaseOp, LockGuard, ReleaseOutcome};
 use crate::lease::options::LockOptions;
-use crate::lease::state::LeaseWatch;
 use crate::primitives::methods::common_setters;
+pub use crate::primitives::shards::handles::{Shard, ShardWorker};
 use crate::primitives::shards::worker::WorkerTask;
-use crate::primitives::shards::writer::WorkerCommand;
 use crate::protocol::shards::{Assignment, MAX_SHARDS};
-use crate::record::{Kind, Payload};
+use crate::record::{HolderEntry, Kind, Payload};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::{HolderId, Owner};
 
-/// The largest number of simultaneous requests of one worker for the sessions of the others.
-const AT_ONCE: usize = 16;
-
-/// A group of workers that share numbered parts of some work, such as the partitions of a table. Cheap to clone.
-/// Nothing is sent before the first [`join`](Self::join).
+/// A group of workers that share numbered parts of some work, such as the partitions of a table.
+/// Cheap to clone. Nothing is sent before the first [`join`](Self::join).
 ///
-/// Every live worker has its fair share, to within one shard. When a worker joins, the others finish some shards
-/// and give them up. When one dies, the others get its shards as soon as its lease has ended. There is no coordinator.
+/// Every live worker has its fair share, to within one shard. When a worker joins, the others
+/// finish some shards and give them up. When one dies, the others get its shards as soon as its
+/// lease has ended. There is no coordinator.
 ///
-/// A worker costs one write and one read in a third of the TTL, whatever the number of shards. A group has up to 128
-/// workers and 4,096 shards.
+/// A worker costs one write and one read in a third of the TTL, whatever the number of shards. A
+/// group has up to 128 workers and 4,096 shards.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -106,9 +117,9 @@ impl Shards {
     /// Joins the group as another worker.
     ///
     /// # Errors
-    /// As [`Lock::acquire`](crate::Lock::acquire). [`InvalidOptions`](ErrorKind::InvalidOptions) also means that the
-    /// number of shards is not 1 to 4,096, and [`LimitMismatch`](ErrorKind::LimitMismatch) that the group has another
-    /// number.
+    /// As [`Lock::acquire`](crate::Lock::acquire). [`InvalidOptions`](ErrorKind::InvalidOptions)
+    /// also means that the number of shards is not 1 to 4,096, and
+    /// [`LimitMismatch`](ErrorKind::LimitMismatch) that the group has another number.
     ///
     /// # Cancel safety
     /// Cancel safe: the worker leaves in the background.
@@ -117,189 +128,51 @@ impl Shards {
             let message = format!("a group has 1 to {MAX_SHARDS} shards, not {}", self.count);
             return Err(Error::new(ErrorKind::InvalidOptions, message));
         }
-        WorkerTask::start(self).await
+        WorkerTask::start(&self.client, &self.name, self.count, &self.options).await
     }
 
-    /// The live workers, the first to join first. Reads the record of the group, and one for each worker.
+    /// The live workers, the first to join first. Reads the record of the group, and one for each
+    /// worker.
     ///
     /// # Errors
-    /// The name is invalid, the store does not answer, or a record is damaged.
+    /// The name is invalid, the store does not answer, or a record is corrupt.
     ///
     /// # Cancel safety
     /// Cancel safe.
     pub async fn members(&self) -> Result<Vec<Member>> {
-        let (client, name) = (Arc::clone(&self.client), self.name.clone());
+        let client = Arc::clone(&self.client);
+        let name = self.name.clone();
         let work = async move {
-            let group = client.record(Kind::Semaphore, &name)?.read_once().await?;
-            let Some(record) = group.readable(&name)? else { return Ok(Vec::new()) };
-            let assignment = Assignment::on_record(record).unwrap_or_default();
-            let members = record.holders.iter().filter_map(|lease| Some((lease, lease.session?)));
-            let members = members.map(|(lease, session)| {
-                let (client, name) = (&client, session.to_string());
-                let shards = assignment.shards_of(lease.id).into_keys().collect();
-                async move {
-                    let session = client.session_record(session)?.read_once().await?;
-                    let open = session.readable(&name)?.filter(|record| !record.holders.is_empty());
-                    Ok::<_, Error>(open.map(|record| Member {
-                        id: lease.id,
-                        owner: lease.owner.known.clone(),
-                        since: lease.acquired_at.into(),
-                        payload: record.payload.clone(),
-                        shards,
-                    }))
-                }
-            });
-            Ok(try_join_all(members).await?.into_iter().flatten().collect())
+            let snapshot = client.record(Kind::Semaphore, &name)?.read_once().await?;
+            let Some(group) = snapshot.readable(&name)? else { return Ok(Vec::new()) };
+            let assignment = Assignment::on_record(group).unwrap_or_default();
+
+            let reads = group.holders.iter().map(|entry| read_member(&client, entry, &assignment));
+            Ok(try_join_all(reads).await?.into_iter().flatten().collect())
         };
         self.client.call(work).await
     }
 }
 
-/// A worker of a group. Dropping it leaves the group in the background, once all its shards are dropped.
-#[must_use = "the worker leaves the group when it is dropped"]
-pub struct ShardWorker {
-    shards: mpsc::UnboundedReceiver<Shard>,
-    commands: mpsc::UnboundedSender<WorkerCommand>,
-    session: Arc<SessionHandle>,
-    changed: watch::Receiver<()>,
-}
-
-impl fmt::Debug for ShardWorker {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ShardWorker")
-            .field("session", &self.session.id)
-            .field("member", &self.is_member())
-            .finish_non_exhaustive()
-    }
-}
-
-impl ShardWorker {
-    /// The next shard for this worker. `None` after the worker has left, or has lost its lease.
-    ///
-    /// # Cancel safety
-    /// Cancel safe.
-    pub async fn next(&mut self) -> Option<Shard> {
-        self.shards.recv().await
+/// Describes the worker behind `entry`, with the payload from its session. Returns `None` if that
+/// session has ended, since a dead worker's entry stays until another one removes it.
+async fn read_member(
+    client: &Arc<Client>,
+    entry: &HolderEntry,
+    assignment: &Assignment,
+) -> Result<Option<Member>> {
+    let Some(session_id) = entry.session else { return Ok(None) };
+    let snapshot = client.session_record(session_id)?.read_once().await?;
+    let Some(session) = snapshot.readable(&session_id.to_string())? else { return Ok(None) };
+    if session.holders.is_empty() {
+        return Ok(None);
     }
 
-    /// A new shard, if one is there without a wait.
-    pub fn try_next(&mut self) -> Option<Shard> {
-        self.shards.try_recv().ok()
-    }
-
-    /// Completes when a shard is new or revoked after this call, or when the worker has left.
-    ///
-    /// # Cancel safety
-    /// Cancel safe.
-    pub fn changed(&self) -> impl Future<Output = ()> + Send + 'static {
-        let mut changed = self.changed.clone();
-        changed.mark_unchanged();
-        async move {
-            let _ = changed.changed().await;
-        }
-    }
-
-    /// Follows the lease of the worker, under which it has all its shards.
-    pub fn watch(&self) -> LeaseWatch {
-        self.session.state.watch()
-    }
-
-    /// Whether the worker is a member now, by the clocks of this process.
-    pub fn is_member(&self) -> bool {
-        self.session.state.is_held()
-    }
-
-    /// Tells the others something about this worker, such as its address or load: up to 16 KiB. They find it in
-    /// [`members`](Shards::members).
-    ///
-    /// # Errors
-    /// [`Lost`](ErrorKind::Lost) if the worker has lost its lease, or the store does not answer.
-    ///
-    /// # Cancel safety
-    /// Dropping the future does not stop the write.
-    pub fn set_payload(&self, payload: Payload) -> impl Future<Output = Result<()>> + use<> {
-        self.session.guard.execute(LeaseOp::Renew(Some(Box::new(payload))))
-    }
-
-    /// Revokes all shards, waits until their guards are dropped, and leaves the group.
-    ///
-    /// # Errors
-    /// The store did not confirm it. The worker's lease expires.
-    ///
-    /// # Cancel safety
-    /// Dropping the future does not stop it.
-    pub async fn leave(mut self) -> Result<()> {
-        let (done, left) = oneshot::channel();
-        let _ = self.commands.send(WorkerCommand::Leave { done: Some(done) });
-        // Shards that nobody has taken need no work.
-        while self.shards.recv().await.is_some() {}
-        left.await.unwrap_or(Ok(()))
-    }
-}
-
-impl Drop for ShardWorker {
-    fn drop(&mut self) {
-        let _ = self.commands.send(WorkerCommand::Leave { done: None });
-    }
-}
-
-/// A shard that this worker has, as the guard of a lock. Dropping or releasing it gives the shard up: then it may go
-/// to any worker, also to this one again.
-#[must_use = "the shard is given up when the guard is dropped"]
-pub struct Shard {
-    guard: LockGuard,
-    number: u32,
-    revoked: watch::Receiver<bool>,
-}
-
-impl fmt::Debug for Shard {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Shard")
-            .field("number", &self.number)
-            .field("guard", &self.guard)
-            .finish_non_exhaustive()
-    }
-}
-
-impl Shard {
-    /// The number of the shard, from 0.
-    pub fn number(&self) -> u32 {
-        self.number
-    }
-
-    /// Whether another worker should get the shard. Finish what you have begun, and drop the guard.
-    pub fn is_revoked(&self) -> bool {
-        *self.revoked.borrow()
-    }
-
-    /// Completes when another worker should get the shard, or when the lease is lost.
-    ///
-    /// # Cancel safety
-    /// Cancel safe.
-    pub fn revoked(&self) -> impl Future<Output = ()> + Send + 'static {
-        let mut revoked = self.revoked.clone();
-        async move {
-            // An error means that the worker has ended.
-            let _ = revoked.wait_for(|revoked| *revoked).await;
-        }
-    }
-
-    /// Gives the shard up, and waits until that is on record.
-    ///
-    /// # Errors
-    /// As [`LockGuard::release`].
-    ///
-    /// # Cancel safety
-    /// Dropping the future does not stop it.
-    pub async fn release(self) -> Result<ReleaseOutcome> {
-        self.guard.release().await
-    }
-}
-
-impl Deref for Shard {
-    type Target = LockGuard;
-
-    fn deref(&self) -> &LockGuard {
-        &self.guard
-    }
+    Ok(Some(Member {
+        id: entry.id,
+        owner: entry.owner.known.clone(),
+        since: entry.acquired_at.into(),
+        payload: session.payload.clone(),
+        shards: assignment.shards_of(entry.id).into_keys().collect(),
+    }))
 }

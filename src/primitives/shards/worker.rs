@@ -1,4 +1,17 @@
 //! The task of one worker: it takes part in the assignment, and removes dead members.
+//!
+//! The worker is a *member* of its group through an entry in the group's record, which is held
+//! under the worker's session. The guards of its *shards* are under that session too, so they need
+//! no renewals, and all end with it. A member is *silent* if it has missed a renewal.
+//!
+//! The task lives through four steps, in [`WorkerTask::run`]:
+//!
+//! 1. It writes or reads its first assignment, and reports that to `join`.
+//! 2. It serves: it waits for commands and timers, and after each of them updates the assignment if
+//!    there is a reason to. Members read the record rarely, so one that has changed something for
+//!    others *nudges* them, by a write to their sessions that they see with their next renewal.
+//! 3. If an operator has broken the worker, it waits until the guards of its shards have ended.
+//! 4. It removes its entry, and gives its shards to the others in the same write.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,446 +24,523 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::driver::LockTarget;
 use crate::driver::client::Client;
 use crate::driver::sessions::{SessionHandle, open_session};
-use crate::lease::guard::{GuardCommand, LockGuard, ReleaseOutcome, lost};
-use crate::lease::options::{LeaseConfig, until_renewal};
+use crate::lease::guard::{LockGuard, ReleaseOutcome, lost};
+use crate::lease::options::{LeaseConfig, LockOptions, until_renewal};
 use crate::lease::state::{LeaseState, LossReason};
 use crate::machine::{Update, Wait};
 use crate::primitives::semaphore::Semaphore;
-use crate::primitives::shards::liveness::{Findings, MemberWatcher};
-use crate::primitives::shards::writer::{ShardWriter, WorkerCommand};
-use crate::primitives::shards::{AT_ONCE, Shard, ShardWorker, Shards};
+use crate::primitives::shards::commands::{ConfirmRequest, GuardId, ShardBackend, WorkerCommand};
+use crate::primitives::shards::group::{GroupView, Rebalance, require_member};
+use crate::primitives::shards::handles::ShardWorker;
+use crate::primitives::shards::liveness::{Findings, MAX_CONCURRENT_REQUESTS, MemberWatcher};
+use crate::primitives::shards::local::LocalShards;
 use crate::protocol::expiry::session;
-use crate::protocol::lock::{OwnEntry, confirm};
-use crate::protocol::shards::{Assignment, MAX_SHARDS, MemberChanges, assign};
+use crate::protocol::shards::MAX_SHARDS;
 use crate::record::{EndReason, Kind, MAX_PERMITS, Record};
 use crate::runtime::clock::{BootTime, timeout};
-use crate::types::error::{Error, ErrorKind, Result};
+use crate::types::error::Result;
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
 
-struct HeldShard {
-    state: Arc<LeaseState>,
-    revoked: watch::Sender<bool>,
-}
+type Commands = mpsc::UnboundedReceiver<WorkerCommand>;
 
-/// The task of one worker. Only it writes the assignment for this worker.
+/// The task of one worker. Nothing else writes the assignment on this worker's behalf.
 pub(super) struct WorkerTask {
     client: Arc<Client>,
-    watcher: MemberWatcher,
+    /// The number of shards of the group.
     count: u32,
     config: Arc<LeaseConfig>,
-    /// The entry in the group's record.
+    /// The guard of our entry in the group's record.
     membership: LockGuard,
     session: Arc<SessionHandle>,
-    /// The group's record, and when this worker saw or made its last change.
-    group: Option<Record>,
-    changed: BootTime,
-    assignment: Assignment,
+    stage: Stage,
+    group: GroupView,
+    watcher: MemberWatcher,
+    /// When to read the group's record, if nothing else makes us do so.
     next_read: BootTime,
-    /// When another member last asked this one to read the record.
-    notified: Option<SystemTime>,
-    held: BTreeMap<u32, HeldShard>,
-    /// Shards whose guards have ended, and who waits for that to be on record.
-    finished: BTreeMap<u32, Option<oneshot::Sender<Result<ReleaseOutcome>>>>,
+    /// The time in the last nudge that we have acted on.
+    last_nudge: Option<SystemTime>,
+    /// For the guards of new shards. It is weak, so that the channel closes with the user's last
+    /// handle.
     commands: mpsc::WeakUnboundedSender<WorkerCommand>,
-    shards: mpsc::UnboundedSender<Shard>,
-    changes: watch::Sender<()>,
+    shards: LocalShards,
+}
+
+enum Stage {
+    Working,
+    /// The worker takes no more shards. `reply` is told when it has left.
+    Leaving {
+        reply: Option<oneshot::Sender<Result<()>>>,
+    },
+}
+
+impl Stage {
+    fn is_leaving(&self) -> bool {
+        matches!(self, Self::Leaving { .. })
+    }
+
+    /// Begins to leave. An earlier `reply` is kept, because `ShardWorker::leave` is followed by the
+    /// drop of the handle, which asks again without one.
+    fn leave(&mut self, reply: Option<oneshot::Sender<Result<()>>>) {
+        if !matches!(self, Self::Leaving { reply: Some(_) }) {
+            *self = Self::Leaving { reply };
+        }
+    }
 }
 
 impl WorkerTask {
-    /// Joins the group, and waits for the first assignment.
-    pub(super) async fn start(group: &Shards) -> Result<ShardWorker> {
-        let Shards { client, name, count, options } = group.clone();
+    /// Joins the group `name`, starts the task, and waits for the first assignment.
+    pub(super) async fn start(
+        client: &Arc<Client>,
+        name: &str,
+        count: u32,
+        options: &LockOptions,
+    ) -> Result<ShardWorker> {
         let config = options.check()?.into();
-        let session = open_session(&client, &options, Wait::Forever).await?;
+
+        // The worker has a session of its own, since others end it when they find the worker dead.
+        // The semaphore only serves as a list of members: it has more permits than entries fit.
+        let session = open_session(client, options, Wait::Forever).await?;
         let mut target = client.target(Kind::Semaphore, name);
         target.session = Some(Arc::clone(&session));
-        let permits = Semaphore::new(target, MAX_PERMITS);
-        let membership = permits.owner(options.owner.unwrap_or_default()).acquire().await?;
+        let owner = options.owner.clone().unwrap_or_default();
+        let membership = Semaphore::new(target, MAX_PERMITS).owner(owner).acquire().await?;
+
+        // The user may allow the session to pause. The entry must then outlast the pause too, or
+        // the driver would remove it as that of a lost guard (hazard H36).
         membership.state.pause_with_session();
-        let (commands, received) = mpsc::unbounded_channel();
-        let (sender, shards) = mpsc::unbounded_channel();
+
+        let (command_sender, commands) = mpsc::unbounded_channel();
+        let (deliveries, shards) = mpsc::unbounded_channel();
         let (changes, changed) = watch::channel(());
         let now = client.store.clock.now().boot;
         let task = Self {
-            watcher: MemberWatcher::default(),
+            client: Arc::clone(client),
             count,
             config,
             membership,
             session: Arc::clone(&session),
-            group: None,
-            changed: now,
-            assignment: Assignment::new(count),
+            stage: Stage::Working,
+            group: GroupView::new(None, count, now),
+            watcher: MemberWatcher::default(),
             next_read: now,
-            notified: None,
-            held: BTreeMap::new(),
-            finished: BTreeMap::new(),
-            commands: commands.downgrade(),
-            shards: sender,
-            changes,
-            client,
+            last_nudge: None,
+            commands: command_sender.downgrade(),
+            shards: LocalShards::new(deliveries, changes),
         };
-        let (joined, first) = oneshot::channel();
-        group.client.spawn(task.run(received, joined));
-        let worker = ShardWorker { shards, commands, session, changed };
-        first.await.unwrap_or_else(|_| Err(lost(&LossReason::DriverStopped)))?;
+        let (joined, first_update) = oneshot::channel();
+        client.spawn(task.run(commands, joined));
+
+        // The handle exists before we wait, so that cancelling this future makes the worker leave.
+        let worker = ShardWorker::new(shards, command_sender, session, changed);
+        first_update.await.unwrap_or_else(|_| Err(lost(&LossReason::DriverStopped)))?;
         Ok(worker)
     }
 
-    async fn run(
-        mut self,
-        mut commands: mpsc::UnboundedReceiver<WorkerCommand>,
-        joined: oneshot::Sender<Result<()>>,
-    ) {
-        let clock = Arc::clone(&self.client.store.clock);
+    /// The whole life of the worker. `joined` is told the result of the first update.
+    async fn run(mut self, mut commands: Commands, joined: oneshot::Sender<Result<()>>) {
+        // A break names our entry, but the shards' guards only follow the session. So the break has
+        // to end the session.
         self.session.state.end_if_broken(self.member());
-        let first = async {
-            self.membership.check()?;
-            self.update(false).await
+
+        // That only covers breaks from now on. An earlier one has ended the membership.
+        let first_update = match self.membership.check() {
+            Ok(()) => self.update().await,
+            Err(error) => Err(error),
+        };
+        let has_joined = first_update.is_ok();
+        let caller_waits = joined.send(first_update).is_ok();
+
+        if has_joined && caller_waits {
+            // We only get our share once the others have revoked their surplus.
+            let members = self.group.members();
+            self.nudge_members(|id| !self.group.assignment().surplus(id, &members).is_empty());
+
+            self.serve(&mut commands).await;
+            self.shards.disconnect();
+            self.await_guards_after_break(&mut commands).await;
         }
-        .await;
-        let failed = first.is_err();
-        if joined.send(first).is_err() || failed {
-            return self.end(None).await;
-        }
-        // The others may have to give up shards for this worker.
-        let members = self.members();
-        self.notify(|id| !self.assignment.surplus(id, &members).is_empty());
-        let mut closing = self.client.closing();
-        let mut renewals = self.session.state.watch();
-        let (mut leaving, mut batch, mut unconfirmed) = (None, Vec::new(), Vec::new());
-        while renewals.status().phase.is_live() {
-            let check = self.watcher.next_check().unwrap_or(self.next_read);
-            tokio::select! {
-                biased;
-                _ = closing.wait_for(|closing| *closing) => break,
-                // Guards often end together, and need one write then.
-                received = commands.recv_many(&mut batch, MAX_SHARDS as usize) => {
-                    if received == 0 {
-                        break;
-                    }
-                }
-                _ = renewals.changed() => {}
-                () = clock.sleep_until(self.next_read.min(check)) => {}
-            }
-            for command in batch.drain(..) {
-                match command {
-                    WorkerCommand::OfGuard(shard, guard, GuardCommand::Release(_, done)) => {
-                        if self.has(shard, guard) {
-                            self.held.remove(&shard);
-                            self.finished.insert(shard, done);
-                        } else if let Some(done) = done {
-                            let reason = LossReason::TakenOver { by: None };
-                            let _ = done.send(Ok(ReleaseOutcome::AlreadyLost(reason)));
-                        }
-                    }
-                    WorkerCommand::OfGuard(shard, guard, GuardCommand::Op(_, done)) => {
-                        unconfirmed.push((shard, guard, done));
-                    }
-                    WorkerCommand::Leave { done } => {
-                        leaving = Some(leaving.flatten().or(done));
-                        self.next_read = clock.now().boot;
-                        self.shards = mpsc::unbounded_channel().0;
-                        for shard in self.held.values() {
-                            shard.revoked.send_replace(true);
-                        }
-                    }
-                }
-            }
-            if !unconfirmed.is_empty() {
-                self.confirm(std::mem::take(&mut unconfirmed)).await;
-            }
-            if leaving.is_some() && self.held.is_empty() {
-                break;
-            }
-            if let Err(error) = self.update(leaving.is_some()).await {
-                tracing::debug!(group = %self.membership.name(), %error, "the shards were not updated");
-                // Not at once.
-                self.next_read = clock.now().boot.plus(self.interval());
-            }
-        }
-        let mut left = leaving.flatten();
-        // After a break, the others get the shards once their guards have ended (hazard H47).
-        self.shards = mpsc::unbounded_channel().0;
-        self.changes = watch::Sender::default();
-        self.held.values_mut().for_each(|shard| shard.revoked = watch::Sender::default());
-        while self.session.state.is_broken() && !self.held.is_empty() {
-            let rest = self.session.state.write_deadline().since(clock.now().boot);
-            match timeout(&*clock, rest, commands.recv()).await {
-                Ok(Some(WorkerCommand::OfGuard(_, guard, GuardCommand::Release(..)))) => {
-                    self.held.retain(|_, shard| shard.state.id != guard)
-                }
-                Ok(Some(WorkerCommand::Leave { done })) => left = left.or(done),
-                Ok(Some(WorkerCommand::OfGuard(..))) => {}
-                Ok(None) | Err(_) => break,
-            }
-        }
-        self.end(left).await;
+        self.depart().await;
     }
 
+    /// Handles commands and keeps the assignment up to date. Returns when the session has ended,
+    /// the store is shut down, or the worker wants to leave and all its guards have ended.
+    async fn serve(&mut self, commands: &mut Commands) {
+        let clock = Arc::clone(&self.client.store.clock);
+        let mut closing = self.client.closing();
+        let mut renewals = self.session.state.watch();
+        let mut batch = Vec::new();
+
+        while renewals.status().phase.is_live() {
+            let next_check = self.watcher.next_check().unwrap_or(self.next_read);
+            tokio::select! {
+                biased;
+                _ = closing.wait_for(|closing| *closing) => return,
+                // Guards often end together. Taking all their commands lets one write serve them.
+                received = commands.recv_many(&mut batch, MAX_SHARDS as usize) => {
+                    if received == 0 {
+                        // The handle and all guards are gone.
+                        return;
+                    }
+                }
+                // A renewal may have brought a nudge, or ended the session.
+                _ = renewals.changed() => {}
+                () = clock.sleep_until(self.next_read.min(next_check)) => {}
+            }
+
+            let mut confirmations = Vec::new();
+            for command in batch.drain(..) {
+                match command {
+                    WorkerCommand::Release { guard, reply } => {
+                        self.shards.on_guard_ended(guard, reply)
+                    }
+                    WorkerCommand::Confirm(request) => confirmations.push(request),
+                    WorkerCommand::Leave { reply } => {
+                        // The record should say soon that we leave, or others would keep assigning
+                        // shards to us.
+                        self.stage.leave(reply);
+                        self.next_read = clock.now().boot;
+                        self.shards.revoke_all();
+                    }
+                }
+            }
+            if !confirmations.is_empty() {
+                self.confirm_guards(confirmations).await;
+            }
+            if self.stage.is_leaving() && !self.shards.holds_any() {
+                return;
+            }
+
+            if let Err(error) = self.update().await {
+                tracing::debug!(group = %self.membership.name(), %error, "the shards were not updated");
+                // `next_read` may be in the past, and we would then retry in a tight loop.
+                self.next_read = clock.now().boot.plus(self.jittered_interval());
+            }
+        }
+    }
+
+    /// After a break, waits until the user has ended the guards of all shards.
+    ///
+    /// Our entry is what keeps others from these shards, and it must stay while work on them may
+    /// still be running (hazard H47). We stop waiting at the lease's deadline, after which the
+    /// entry expires anyway.
+    async fn await_guards_after_break(&mut self, commands: &mut Commands) {
+        let clock = Arc::clone(&self.client.store.clock);
+        while self.session.state.is_broken() && self.shards.holds_any() {
+            let time_left = self.session.state.write_deadline().since(clock.now().boot);
+            let Ok(Some(command)) = timeout(&*clock, time_left, commands.recv()).await else {
+                return;
+            };
+
+            // Guards need no reply: they know of the loss, and report that.
+            match command {
+                WorkerCommand::Release { guard, .. } => self.shards.forget_guard(guard.id),
+                WorkerCommand::Confirm(_) => {}
+                WorkerCommand::Leave { reply } => self.stage.leave(reply),
+            }
+        }
+    }
+
+    /// Leaves the group. If possible, one write removes our entry and gives our shards to the
+    /// others.
+    async fn depart(mut self) {
+        self.stage.leave(None);
+
+        // End the membership's guard first, or it would take our removal of its entry for a loss.
+        // We also acknowledge a break here. Releasing the guard below would otherwise remove the
+        // broken entry, even while shards are still in use (hazard H47).
+        let _ = self.membership.state.begin_release();
+        self.membership.state.acknowledge_break();
+
+        // A lost holder must not write, except that a broken one releases. And while a shard has a
+        // guard, giving it to another member could let both work on it.
+        let may_write = self.session.state.is_held() || self.session.state.is_broken();
+        let result = if may_write && !self.shards.holds_any() {
+            let removed = BTreeMap::from([(self.member(), EndReason::Released)]);
+            self.rebalance(removed, Vec::new()).await
+        } else {
+            match self.session.state.loss() {
+                Some(reason) => Err(lost(&reason)),
+                None => Ok(()),
+            }
+        };
+
+        // A successful write has completed these releases already, so any that remain were not
+        // written.
+        self.shards.complete_releases(ReleaseOutcome::Unconfirmed);
+        let _ = self.membership.release().await;
+        if let Stage::Leaving { reply: Some(reply) } = self.stage {
+            let _ = reply.send(result);
+        }
+    }
+
+    /// Our id among the members.
     fn member(&self) -> HolderId {
         self.membership.id()
     }
 
-    /// Whether this guard has the shard.
-    fn has(&self, shard: u32, guard: HolderId) -> bool {
-        self.held.get(&shard).is_some_and(|held| held.state.id == guard)
+    fn now(&self) -> BootTime {
+        self.client.store.clock.now().boot
     }
 
-    /// The time between two renewals, with jitter.
-    fn interval(&self) -> Duration {
+    /// The time between two renewals. Its jitter keeps the members from acting in step.
+    fn jittered_interval(&self) -> Duration {
         let every = self.config.renew_every.unwrap_or(self.config.ttl / 3);
         until_renewal(every, &*self.client.store.rng)
     }
 
-    /// Takes part in the assignment, and hands out new shards, if something is due or has changed.
-    async fn update(&mut self, leaving: bool) -> Result<()> {
-        let interval = self.interval();
+    /// Checks the sessions that are due. Then, if there is a reason to, updates the assignment and
+    /// the guards of our shards.
+    async fn update(&mut self) -> Result<()> {
+        let interval = self.jittered_interval();
         let Findings { dead, silent } =
             self.watcher.check_due(&self.client, self.membership.name(), interval).await;
-        let news = self.session.state.wanted_since();
-        let is_notified = news.is_some() && std::mem::replace(&mut self.notified, news) != news;
-        let is_due = self.client.store.clock.now().boot >= self.next_read;
-        let is_unreported = |member| !self.assignment.silent.contains(member);
-        let has_news = !dead.is_empty() || silent.iter().any(is_unreported);
-        if !is_due && !is_notified && !has_news && self.finished.is_empty() {
+
+        // We are woken far more often than the record changes, for example by each renewal. Reading
+        // it every time would multiply the cost of a worker.
+        let is_nudged = self.take_nudge();
+        let is_read_due = self.now() >= self.next_read;
+        let has_findings = !dead.is_empty() || silent.iter().any(|id| !self.group.is_silent(*id));
+        if !(is_read_due || is_nudged || has_findings || self.shards.has_finished()) {
             return Ok(());
         }
-        let ended = dead.into_iter().map(|member| (member, EndReason::Expired)).collect();
-        self.rebalance(leaving, ended, silent).await?;
-        self.hand_out(leaving);
-        self.next_read = self.client.store.clock.now().boot.plus(self.until_read());
+
+        let removed = dead.into_iter().map(|member| (member, EndReason::Expired)).collect();
+        self.rebalance(removed, silent).await?;
+        self.follow_assignment();
+        self.next_read = self.now().plus(self.read_delay());
         Ok(())
     }
 
-    /// The time until the next read of the group's record. A worker that soon gets shards reads often.
-    fn until_read(&self) -> Duration {
-        let expects_shards = !self.assignment.silent.is_empty()
-            || self.assignment.lacks_shards(self.member(), &self.members());
-        let now = self.client.store.clock.now().boot;
-        if expects_shards && now.since(self.changed) < self.config.ttl * 5 / 4 {
-            return self.interval() / 8;
+    /// Consumes the nudge in our session, and returns whether it is new. A nudge stays in the
+    /// session's record, so only a different time means a new one.
+    fn take_nudge(&mut self) -> bool {
+        let nudge = self.session.state.wanted_since();
+        if nudge.is_none() || nudge == self.last_nudge {
+            return false;
         }
-        // The watched session is read once in two intervals. Together, that is at most one read in each.
-        self.interval() * 9 / 4
+        self.last_nudge = nudge;
+        true
     }
 
-    fn members(&self) -> Vec<HolderId> {
-        let holders = self.group.as_ref().map(|record| &record.holders);
-        holders.into_iter().flatten().map(|lease| lease.id).collect()
+    /// The time until the next read of the group's record.
+    fn read_delay(&self) -> Duration {
+        // Nobody works on a shard between its assignment to us and our next read, so we read often
+        // while we expect one. A silent member expires within about a TTL. If the record has not
+        // changed for longer, someone is just slow to give up a shard, and that may last for ever.
+        let expects_shards = self.group.has_silent_members()
+            || self.group.assignment().lacks_shards(self.member(), &self.group.members());
+        let unchanged_for = self.now().since(self.group.seen_at());
+        if expects_shards && unchanged_for < self.config.ttl * 5 / 4 {
+            return self.jittered_interval() / 8;
+        }
+
+        // The watched session is read once in two intervals. Together, that is at most one read in
+        // each interval.
+        self.jittered_interval() * 9 / 4
     }
 
-    /// Reads the group's record if it has changed. The worker ends if it has no entry there.
-    async fn read(&mut self) -> Result<()> {
-        let edit = Update {
+    /// Reads the group's record, and ends our session if we are no longer a member.
+    async fn read_group(&mut self) -> Result<()> {
+        // We have written the record, so a 404 that does not look like the store's must not end the
+        // worker (hazard H30).
+        let read = Update {
             expect_present: true,
             request_timeout: self.config.request_timeout,
             ..Update::DEFAULT
         };
-        let known = self.client.record(Kind::Semaphore, self.membership.name())?.read(edit).await?;
-        let found = known.readable(self.membership.name())?;
-        if let Err(reason) = with_member(found, self.membership.id()) {
-            // This also ends the shards, and the task.
+        let name = self.membership.name();
+        let snapshot = self.client.record(Kind::Semaphore, name)?.read(read).await?;
+        let current = snapshot.readable(name)?;
+
+        // Others may have our shards by now. Ending the session ends all their guards, and this
+        // task.
+        if let Err(reason) = require_member(current, self.member()) {
             self.session.state.end(reason);
         }
-        if found.map(|record| record.nonce) != self.group.as_ref().map(|record| record.nonce) {
-            self.note(found.cloned());
+        if !self.group.has_version_of(current) {
+            self.on_new_version(current.cloned());
         }
         Ok(())
     }
 
-    /// Notes a new version of the group's record.
-    fn note(&mut self, group: Option<Record>) {
-        let assigned = group.as_ref().and_then(Assignment::on_record);
-        self.assignment = assigned.unwrap_or_else(|| Assignment::new(self.count));
-        self.group = group;
-        self.changed = self.client.store.clock.now().boot;
-        self.next_read = self.changed;
-        if let Some(group) = &self.group {
-            let own = self.membership.id();
-            self.watcher.handle_group(group, own, &self.assignment.silent, self.changed);
+    /// Adopts a version of the group's record that we have just read or written.
+    fn on_new_version(&mut self, record: Option<Record>) {
+        let now = self.now();
+        self.group = GroupView::new(record, self.count, now);
+
+        // A read for a confirmation also comes here. The next update must then act on what it
+        // found.
+        self.next_read = now;
+
+        if let Some(record) = self.group.record() {
+            self.watcher.on_group_changed(
+                record,
+                self.membership.id(),
+                &self.group.assignment().silent,
+                now,
+            );
         }
     }
 
-    /// Reads the record, and writes another assignment if one is needed. It removes the members that have `ended`,
-    /// and names those that are `silent`.
+    /// Reads the group's record, and writes another assignment if one is needed. That write gives
+    /// up our finished shards, takes out the `removed` members, and reports the `silent` ones.
     async fn rebalance(
         &mut self,
-        leaves: bool,
-        ended: BTreeMap<HolderId, EndReason>,
+        removed: BTreeMap<HolderId, EndReason>,
         silent: Vec<HolderId>,
     ) -> Result<()> {
-        self.read().await?;
-        let (name, count, member) = (self.membership.name().to_owned(), self.count, self.member());
-        let target = self.client.target(Kind::Semaphore, name.clone());
-        let finished = self.finished.keys().copied().collect();
-        let removes_dead = ended.values().any(|how| *how == EndReason::Expired);
-        let decide = move |found: Option<&Record>, now| {
-            let own = MemberChanges { member, finished: &finished, leaves, silent: &silent };
-            let record = match found {
-                Some(record) if ended.contains_key(&member) => record,
-                _ => with_member(found, member).map_err(|reason| lost(&reason))?,
-            };
-            let present = Assignment::on_record(record).unwrap_or_else(|| Assignment::new(count));
-            if present.count != count {
-                let stored = present.count;
-                let message = format!("the group {name:?} has {stored} shards, not {count}");
-                return Err(Error::new(ErrorKind::LimitMismatch { stored }, message));
-            }
-            let holders = record.holders.iter().map(|lease| lease.id);
-            let members: Vec<_> = holders.filter(|id| !ended.contains_key(id)).collect();
-            let next = present.rebalanced(&members, own, record.token.next());
-            if next.is_none() && members.len() == record.holders.len() {
-                return Ok(None);
-            }
-            assign(record, &next.unwrap_or(present), &ended, now).map(Some)
+        self.read_group().await?;
+
+        let removes_dead = removed.values().any(|reason| *reason == EndReason::Expired);
+        let change = Rebalance {
+            name: self.membership.name().to_owned(),
+            count: self.count,
+            member: self.member(),
+            finished: self.shards.finished(),
+            leaves: self.stage.is_leaving(),
+            removed,
+            silent,
         };
-        // Most polls show nothing to change, and need no other request.
-        let store = &self.client.store;
-        if decide(self.group.as_ref(), store.clock.now().wall)?.is_some() {
-            let was_calm = self.assignment.silent.is_empty();
-            let total = self.config.ttl / 3;
-            let edit = Update {
-                needs_fresh_read: false,
-                expect_present: true,
-                total_timeout: total,
-                ..Update::DEFAULT
-            };
-            match target.rewrite(edit, decide).await? {
-                Some(written) => self.note(Some(written)),
-                None => self.read().await?,
-            }
-            // While nobody is silent, the others read rarely, and would learn late of the shards that they get.
-            if was_calm && (removes_dead || !self.assignment.silent.is_empty()) {
-                self.notify(|id| !self.assignment.silent.contains(&id));
+
+        // Most reads show nothing to change, and need no other request.
+        if change.apply(self.group.record(), self.client.store.clock.now().wall)?.is_some() {
+            let had_silent_members = self.group.has_silent_members();
+            self.write_group(change).await?;
+
+            // While nobody is silent, the others read rarely. They would learn late of a dead
+            // member's shards, or that they should watch a silent one. Silent members are left out,
+            // because a write to their sessions would delay their expiry (hazard H39).
+            if !had_silent_members && (removes_dead || self.group.has_silent_members()) {
+                self.nudge_members(|id| !self.group.is_silent(id));
             }
         }
-        self.settle(ReleaseOutcome::Released);
+
+        self.shards.complete_releases(ReleaseOutcome::Released);
         Ok(())
     }
 
-    /// Lets some of the other members read the group's record after their next renewal, and not only in their turn. This
-    /// costs a read and a write for each of them.
-    fn notify(&self, whom: impl Fn(HolderId) -> bool) {
-        let Some(record) = self.group.as_ref() else { return };
-        let others =
-            record.holders.iter().filter(|lease| lease.id != self.member() && whom(lease.id));
-        let sessions: Vec<_> = others.filter_map(|lease| lease.session).collect();
-        let client = Arc::clone(&self.client);
-        self.client.spawn(stream::iter(sessions).for_each_concurrent(AT_ONCE, move |session| {
-            notify(client.target(Kind::Session, session.to_string()))
-        }));
-    }
-
-    /// Answers those who wait until their shards are given up.
-    fn settle(&mut self, outcome: ReleaseOutcome) {
-        for done in std::mem::take(&mut self.finished).into_values().flatten() {
-            let _ = done.send(Ok(outcome.clone()));
+    /// Applies `change` to the record that we have just read, and again after each conflict.
+    async fn write_group(&mut self, change: Rebalance) -> Result<()> {
+        // The task handles no commands meanwhile, so it retries for only a third of the TTL.
+        let update = Update {
+            needs_fresh_read: false,
+            expect_present: true,
+            total_timeout: self.config.ttl / 3,
+            ..Update::DEFAULT
+        };
+        let target = self.client.target(Kind::Semaphore, self.membership.name());
+        match target.rewrite(update, move |current, now| change.apply(current, now)).await? {
+            Some(written) => self.on_new_version(Some(written)),
+            // A conflict showed that nothing is left to change, so our view is out of date.
+            None => self.read_group().await?,
         }
+        Ok(())
     }
 
-    /// Hands out new shards, and revokes those that other members should get.
-    fn hand_out(&mut self, leaving: bool) {
-        let own = self.assignment.shards_of(self.member());
-        self.held.retain(|number, shard| {
-            let is_own = own.contains_key(number);
-            if !is_own {
-                // An operator has removed this worker, or the record was deleted.
-                shard.state.end(LossReason::TakenOver { by: None });
-                shard.revoked.send_replace(true);
-                self.changes.send_replace(());
-            }
-            is_own
-        });
-        if leaving {
+    /// Nudges the chosen other members in the background, so that they read the group's record
+    /// after their next renewal. This costs a read and a write for each of them.
+    fn nudge_members(&self, is_chosen: impl Fn(HolderId) -> bool) {
+        let Some(record) = self.group.record() else { return };
+        let chosen =
+            record.holders.iter().filter(|entry| entry.id != self.member() && is_chosen(entry.id));
+        let sessions: Vec<_> = chosen.filter_map(|entry| entry.session).collect();
+
+        let client = Arc::clone(&self.client);
+        let nudges = stream::iter(sessions)
+            .for_each_concurrent(MAX_CONCURRENT_REQUESTS, move |id| {
+                nudge(client.target(Kind::Session, id.to_string()))
+            });
+        self.client.spawn(nudges);
+    }
+
+    /// Makes the user's guards match the assignment: ends those of shards that we no longer have,
+    /// delivers new shards, and revokes those beyond our share.
+    fn follow_assignment(&mut self) {
+        let assigned = self.group.assignment().shards_of(self.member());
+        self.shards.lose_unassigned(&assigned);
+
+        // All guards are revoked already, and a new one would only delay the departure.
+        if self.stage.is_leaving() {
             return;
         }
-        for (number, token) in own {
-            if !self.held.contains_key(&number)
-                && let Some((held, shard)) = self.shard(number, token)
+
+        for (number, token) in assigned {
+            if !self.shards.holds(number)
+                && let Some(guard) = self.new_guard(number, token)
             {
-                self.held.insert(number, held);
-                // If the worker was dropped, so is the shard, which gives it up.
-                let _ = self.shards.send(shard);
-                self.changes.send_replace(());
+                self.shards.deliver(number, guard);
             }
         }
-        for number in self.assignment.surplus(self.member(), &self.members()) {
-            let held = self.held.get(&number);
-            if held.is_some_and(|shard| !shard.revoked.send_replace(true)) {
-                self.changes.send_replace(());
-            }
+        for number in self.group.assignment().surplus(self.member(), &self.group.members()) {
+            self.shards.revoke(number);
         }
     }
 
-    fn shard(&self, number: u32, token: FencingToken) -> Option<(HeldShard, Shard)> {
-        let (commands, store) = (self.commands.upgrade()?, &self.client.store);
-        let (id, clock) = (HolderId::from_random(store.rng.bits()), Arc::clone(&store.clock));
-        let name = format!("{}/{number}", self.membership.name());
-        let state = LeaseState::new(name, id, token, clock.now(), &self.config, clock);
+    /// Makes the guard for a shard that is assigned to us. Returns `None` if the user has dropped
+    /// all handles, or the store is shutting down.
+    fn new_guard(&self, shard: u32, token: FencingToken) -> Option<LockGuard> {
+        let commands = self.commands.upgrade()?;
+        let store = &self.client.store;
+        let id = HolderId::from_random(store.rng.bits());
+
+        // The shard stays ours for as long as the session does, even over a pause.
+        let name = format!("{}/{shard}", self.membership.name());
+        let state = LeaseState::new(
+            name,
+            id,
+            token,
+            store.clock.now(),
+            &self.config,
+            Arc::clone(&store.clock),
+        );
         let state = Arc::new(state.under_session(Arc::clone(&self.session.state), None));
         state.pause_with_session();
-        let writer = Arc::new(ShardWriter { shard: number, guard: id, commands });
-        let (revoked, receiver) = watch::channel(false);
-        let guard = self.client.guard(Kind::Semaphore, Arc::clone(&state), writer);
-        // A shutdown that has begun misses this guard, and releases the worker's entry.
+
+        let backend = Arc::new(ShardBackend::new(GuardId { shard, id }, commands));
+        let guard = self.client.guard(Kind::Semaphore, state, backend);
+
+        // A shutdown that began before the guard was registered has missed it. It would release our
+        // entry while the guard still claims to be held. So we check only now.
         self.client.ensure_open().ok()?;
-        Some((HeldShard { state, revoked }, Shard { guard, number, revoked: receiver }))
+        Some(guard)
     }
 
-    /// Answers whether these guards still have their shards, with one read of the group's record for all of them.
-    async fn confirm(&mut self, guards: Vec<(u32, HolderId, oneshot::Sender<Result<()>>)>) {
-        let confirmed = self.confirm_worker().await;
-        for (shard, guard, done) in guards {
-            let is_own = self.assignment.shards_of(self.member()).contains_key(&shard);
-            let _ = done.send(match &confirmed {
-                Ok(()) if is_own && self.has(shard, guard) => Ok(()),
+    /// Tells each guard whether it still has its shard, with one confirmation of the worker for all
+    /// of them.
+    async fn confirm_guards(&mut self, requests: Vec<ConfirmRequest>) {
+        let worker_confirmed = self.confirm_worker().await;
+        let assigned = self.group.assignment().shards_of(self.member());
+
+        for ConfirmRequest { guard, reply } in requests {
+            // The shard may also have left us and come back, with a new guard.
+            let has_shard = assigned.contains_key(&guard.shard) && self.shards.is_current(guard);
+            let _ = reply.send(match &worker_confirmed {
+                Ok(()) if has_shard => Ok(()),
                 Ok(()) => Err(lost(&LossReason::TakenOver { by: None })),
                 Err(error) => Err(error.clone()),
             });
         }
     }
 
-    /// Proves that this worker is on record, and its session open.
+    /// Proves that we are in the group's record, and that our session is open.
+    ///
+    /// The session is read last. An ended session never returns, so if it is open then, it was also
+    /// open at the read of the record.
     async fn confirm_worker(&mut self) -> Result<()> {
-        self.read().await?;
-        with_member(self.group.as_ref(), self.member()).map_err(|reason| lost(&reason))?;
+        self.read_group().await?;
+        require_member(self.group.record(), self.member()).map_err(|reason| lost(&reason))?;
         self.session.guard.confirm().await
     }
-
-    /// Leaves the group, and gives its shards to the others.
-    async fn end(mut self, left: Option<oneshot::Sender<Result<()>>>) {
-        let ended = BTreeMap::from([(self.member(), EndReason::Released)]);
-        // The write below removes the member, which is no loss. Only that write may remove a broken one.
-        let _ = self.membership.state.begin_release();
-        self.membership.state.acknowledge_break();
-        let may_write = self.session.state.is_held() || self.session.state.is_broken();
-        let departed = if may_write && self.held.is_empty() {
-            self.rebalance(true, ended, Vec::new()).await
-        } else {
-            self.session.state.loss().map_or(Ok(()), |reason| Err(lost(&reason)))
-        };
-        self.settle(ReleaseOutcome::Unconfirmed);
-        let _ = self.membership.release().await;
-        if let Some(left) = left {
-            let _ = left.send(departed);
-        }
-    }
 }
 
-/// The group's record, or why it has no entry of `member` any more.
-fn with_member(found: Option<&Record>, member: HolderId) -> Result<&Record, LossReason> {
-    let record = found.ok_or(LossReason::RecordDeleted)?;
-    confirm(record, OwnEntry::from_record(record, member))?;
-    Ok(record)
-}
-
-/// Tells the owner of a session to read the group's record. Nothing depends on it: every member also reads by itself.
-async fn notify(session: LockTarget) {
-    let written = session.rewrite(Update::DEFAULT, |found, now| {
-        Ok(found.and_then(|found| session::nudge(found, now)))
+/// Tells the owner of a session to read the group's record. A failure only costs time, because
+/// every member also reads by itself.
+async fn nudge(target: LockTarget) {
+    let written = target.rewrite(Update::DEFAULT, |current, now| {
+        Ok(current.and_then(|record| session::nudge(record, now)))
     });
     if let Err(error) = written.await {
-        tracing::debug!(session = %session.name, %error, "a member was not notified");
+        tracing::debug!(session = %target.name, %error, "a member was not notified");
     }
 }

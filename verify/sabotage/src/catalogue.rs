@@ -76,8 +76,8 @@ pub(crate) const ALL: &[Sabotage] = &[
         "detached::resumed_lease_counts_from_before_its_write",
         &[edit(
             "src/primitives/detached.rs",
-            "resume(terms, lease, decided)",
-            "resume(terms, lease, client.store.clock.now())",
+            "resume(config, entry, sent)",
+            "resume(config, entry, client.store.clock.now())",
         )],
     ),
     library(
@@ -85,9 +85,9 @@ pub(crate) const ALL: &[Sabotage] = &[
         "the release of a detached lease ends the lease of any current holder",
         &[edit(
             "src/primitives/detached.rs",
-            "match release(found, OwnEntry::on_record(found, holder), None, now) {",
-            "let holder = found.holders.first().map_or(holder, |lease| lease.id);
-            match release(found, OwnEntry::on_record(found, holder), None, now) {",
+            "match lock::release(",
+            "let holder = current.holders.first().map_or(holder, |entry| entry.id);
+            match lock::release(",
         )],
     ),
     library(
@@ -287,7 +287,7 @@ pub(crate) const ALL: &[Sabotage] = &[
     library(
         "refused-arrival-believed",
         "a member believes that its refused arrival counts",
-        &[edit("src/primitives/latch.rs", "Err(error) => error,", "Err(error) if error.kind() == ErrorKind::Unavailable => return self.info(&record.known()), Err(error) => error,")],
+        &[edit("src/primitives/latch.rs", "Err(error) => error,", "Err(error) if error.kind() == ErrorKind::Unavailable => return self.info(&record.snapshot()), Err(error) => error,")],
     ),
     library(
         "arrivals-carried-over",
@@ -299,11 +299,9 @@ pub(crate) const ALL: &[Sabotage] = &[
         "a holder reads an object for an update without writing its token first",
         &[edit(
             "src/fencing/fence.rs",
-            "                Claim::Write(stamp) => stamp,",
-            "                Claim::Write(_) if found.is_some() => {
-                    return Ok(self.claimed(path, found.unwrap()));
-                }
-                Claim::Write(stamp) => stamp,",
+            "Claim::Write(metadata) => metadata,",
+            "Claim::Write(_) if current.is_some() => return Ok(self.claimed(path, current.unwrap())),
+            Claim::Write(metadata) => metadata,",
         )],
     ),
     library(
@@ -370,9 +368,9 @@ pub(crate) const ALL: &[Sabotage] = &[
         "break-without-session",
         "a break of a lease under a session does not tell the session",
         &[edit(
-            "src/primitives/break_lease.rs",
-            "session::add_breaks(record, marks)",
-            "session::add_breaks(record, &marks[..0])",
+            "src/primitives/break_lease/breaker.rs",
+            "session::add_breaks(open, breaks)",
+            "session::add_breaks(open, &breaks[..0])",
         )],
     ),
     library(
@@ -603,8 +601,8 @@ pub(crate) const ALL: &[Sabotage] = &[
         "a contender proposes a token to the members without reading them",
         &[edit(
             "src/quorum/round.rs",
-            "let reported = self.reports.iter().flatten().filter_map(MemberReport::floor);",
-            "let reported = self.reports.iter().flatten().filter_map(MemberReport::floor).take(0);",
+            "self.tally.floors()",
+            "self.tally.floors().take(0)",
         )],
     ),
     library(
@@ -646,9 +644,8 @@ pub(crate) const ALL: &[Sabotage] = &[
         "a contender without a majority keeps its votes",
         &[edit(
             "src/quorum/acquire.rs",
-            "            // Our entries would block the next round.
-            self.release(guards).await;",
-            "            std::mem::forget(guards);",
+            "self.abandon(minority).await;",
+            "std::mem::forget(minority);",
         )],
     ),
     library(

@@ -1,0 +1,430 @@
+//! Carries out a break: reads the lock's record, decides, and writes by compare-and-swap.
+//!
+//! A *pending break* is a line in a record that tells one holder to stop. The holders that a break
+//! is aimed at are its *targets*. A holder with a lease of its own finds the pending break at its
+//! next renewal, and its entry keeps others out until it has stopped (hazard H47).
+//!
+//! A holder under a session renews only the session's record, and would never see a pending break
+//! in the lock's. So we add the pending break to the session *first*, and to the lock afterwards.
+//! From the second write on, contenders let the entry expire by time. In the other order, a renewal
+//! of the session could still extend the holder's deadline past that expiry (hazard H48).
+
+use std::collections::BTreeMap;
+
+use futures::future::try_join_all;
+
+use crate::driver::sessions::unreadable_session;
+use crate::driver::update::RecordAccess;
+use crate::driver::{fetch_store_time, initial_token};
+use crate::inspect::HolderInfo;
+use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
+use crate::machine::{MAX_CONFLICTS, Snapshot, too_many_conflicts, unreadable};
+use crate::primitives::break_lease::request::{Break, BreakOutcome, Scope, operator_name};
+use crate::protocol::expiry::{Expiry, Sessions, check_expiry, session};
+use crate::protocol::lock::{EntryLost, break_lease, why_entry_is_lost};
+use crate::record::{HolderEntry, Kind, PendingBreak, Record, RecordError, SalvagedFields, key};
+use crate::storage::{RecordStore, check_counter};
+use crate::types::error::{Error, ErrorKind, Result};
+use crate::types::holder::HolderId;
+use crate::types::token::FencingToken;
+
+/// Whether the store's clock may prove that a lease has expired.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StoreClock {
+    Trusted,
+    Ignored,
+}
+
+/// One break in progress. `R` sends the requests: the driver, or a `LeaseStore`.
+pub(crate) struct Breaker<'a, R> {
+    store: &'a RecordStore,
+    /// The lock's record.
+    handle: R,
+    name: &'a str,
+    request: Break,
+    store_clock: StoreClock,
+}
+
+/// What the attempts of one break have found so far. It survives a conflict.
+#[derive(Default)]
+struct Progress {
+    targets: Vec<HolderInfo>,
+    /// Whether we have replaced a corrupt record, or are about to.
+    repaired: bool,
+}
+
+/// What a break does to a session, unless that has ended or expired.
+#[derive(Clone, Copy)]
+enum SessionChange<'a> {
+    /// Tell its owner of these breaks. Its other locks stay held.
+    AddBreaks(&'a [PendingBreak]),
+    End,
+}
+
+/// The state in which a break has left a session.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SessionFate {
+    /// Its owner may still be working, and will find the pending breaks.
+    Open,
+    Ended,
+    /// Its record was corrupt, and we have replaced it with an ended one.
+    Repaired,
+}
+
+impl<'a, R: RecordAccess> Breaker<'a, R> {
+    pub(crate) fn new(
+        store: &'a RecordStore,
+        handle: R,
+        name: &'a str,
+        request: Break,
+        store_clock: StoreClock,
+    ) -> Self {
+        Self { store, handle, name, request, store_clock }
+    }
+
+    /// Breaks the lock, and decides again after each conflict. A corrupt record is replaced by one
+    /// of this `kind`.
+    pub(crate) async fn execute(&self, kind: Kind) -> Result<BreakOutcome> {
+        let Break { by, reason, scope, .. } = &self.request;
+        let by = operator_name(by.as_deref(), reason.as_deref())?;
+
+        // A store that ignores conditions would let our write replace a holder that came after our
+        // read.
+        self.store.ensure_basic_check().await?;
+
+        let mut progress = Progress::default();
+        for _ in 0..MAX_CONFLICTS {
+            // `token` is the counter before the break, which may go on to admit a waiter.
+            let snapshot = self.handle.load().await?;
+            let (token, next) = match (snapshot.record.as_deref(), snapshot.corruption.as_deref()) {
+                (None, None) => return Err(not_held(self.name, "it has no record")),
+                (Some(current), _) if *scope == Scope::OnlyCorrupt => {
+                    let token = current.token;
+                    return Ok(BreakOutcome {
+                        token,
+                        holder: None,
+                        pending: None,
+                        repaired: false,
+                    });
+                }
+                (Some(current), _) => {
+                    let next = self.break_holders(&snapshot, current, &by, &mut progress).await?;
+                    (current.token, next)
+                }
+                (None, Some((error, salvaged))) => {
+                    let next = self.replace_corrupt(kind, &snapshot, error, salvaged).await?;
+                    progress.repaired = true;
+                    (next.token, next)
+                }
+            };
+
+            if self.handle.save(&snapshot, &next).await? {
+                tracing::warn!(lock = %self.name, by, reason = ?reason, "broke a lease");
+                let Progress { targets, repaired } = progress;
+                let remaining = targets.iter().filter_map(|target| next.entry(target.id));
+                let pending = remaining.map(|entry| entry.ttl).max();
+                return Ok(BreakOutcome {
+                    token,
+                    holder: targets.into_iter().next(),
+                    pending,
+                    repaired,
+                });
+            }
+        }
+        Err(too_many_conflicts(self.name))
+    }
+
+    /// Chooses the targets in a valid record, writes to their sessions, and returns the lock's next
+    /// record.
+    async fn break_holders(
+        &self,
+        snapshot: &Snapshot,
+        current: &Record,
+        by: &str,
+        progress: &mut Progress,
+    ) -> Result<Record> {
+        let Break { scope, now: is_immediate, reason, .. } = &self.request;
+
+        // An earlier attempt may have taken effect although it looked like a conflict, and its
+        // target may have stopped and been succeeded since. Choosing again would break the
+        // successor.
+        let has_taken_effect = progress.targets.iter().any(|target| {
+            matches!(why_entry_is_lost(current, target.id), EntryLost::Broken { .. })
+        });
+        if !has_taken_effect {
+            check_has_target(self.name, current, *scope)?;
+            progress.targets = snapshot.info(self.name).holders;
+            if let Scope::Token(token) = *scope {
+                progress.targets.retain(|holder| is_held_with(current, holder.id, token));
+            }
+        }
+        if *is_immediate && matches!(scope, Scope::Token(_)) {
+            check_not_handed_off(self.name, current, &progress.targets)?;
+        }
+
+        let breaks: Vec<_> = progress
+            .targets
+            .iter()
+            .map(|target| PendingBreak {
+                id: target.id,
+                by: Some(by.to_owned()),
+                reason: reason.clone(),
+            })
+            .collect();
+        let sessions = self.change_sessions(current, &breaks).await?;
+        progress.repaired |= sessions.values().any(|fate| *fate == SessionFate::Repaired);
+
+        // An entry stays so that its holder can notice the break and stop. That is pointless if the
+        // lease has expired, if the holder does not renew, or if its session is over.
+        let remove_all = *is_immediate || self.has_expired(snapshot.clone()).await;
+        let remove_at_once = |entry: &HolderEntry| {
+            let fate = entry.session.and_then(|session| sessions.get(&session));
+            let is_session_over = matches!(fate, Some(SessionFate::Ended | SessionFate::Repaired));
+            remove_all || !entry.is_renewed() || is_session_over
+        };
+        Ok(break_lease(current, &breaks, remove_at_once, self.store.clock.now().wall))
+    }
+
+    /// Ends the sessions that a corrupt record still shows, and returns a free record to replace
+    /// it.
+    async fn replace_corrupt(
+        &self,
+        kind: Kind,
+        snapshot: &Snapshot,
+        error: &RecordError,
+        salvaged: &SalvagedFields,
+    ) -> Result<Record> {
+        let may_replace = match self.request.scope {
+            // We cannot check that the expected holder has the lock.
+            Scope::Token(_) => false,
+            // What we cannot parse may be the valid, held lock of a newer version of the library.
+            Scope::OnlyCorrupt => !error.may_be_newer,
+            Scope::Force => true,
+        };
+        if !may_replace {
+            return Err(unreadable(self.name, error.clone()));
+        }
+
+        // Fencing needs tokens to keep rising, so the counter restarts from the largest bound that
+        // we have: what this process has seen, what can be parsed, and the store's time (hazard
+        // H9).
+        let issued = snapshot.token_floor().max(salvaged.token.unwrap_or(FencingToken::ZERO));
+        let by_time =
+            initial_token(self.store, snapshot.store_time, DEFAULT_REQUEST_TIMEOUT).await?;
+        let counter = by_time.max(issued);
+        // If no token is left after it, we fail now, before we have ended any session.
+        check_counter(&key::key_of(kind, &self.store.prefix, self.name)?, counter)?;
+
+        // Holders under a session do not read the lock's record, and would not notice that it was
+        // replaced. We cannot name their entries in a pending break, so we end their whole
+        // sessions.
+        let endings =
+            salvaged.sessions.iter().map(|id| self.change_session(*id, SessionChange::End));
+        try_join_all(endings).await?;
+
+        Ok(Record::free(kind, 1, counter))
+    }
+
+    /// Whether the store's clock proves that all holders in `snapshot` have expired, so that a
+    /// newcomer could take over.
+    async fn has_expired(&self, mut snapshot: Snapshot) -> bool {
+        if self.store_clock == StoreClock::Ignored {
+            return false;
+        }
+        let store = self.store;
+        fetch_store_time(store, &mut snapshot, DEFAULT_REQUEST_TIMEOUT).await;
+
+        let no_sessions = Sessions::new();
+        let evidence =
+            snapshot.evidence(store.clock.now(), Some(store.time_margin()), &no_sessions);
+        let mut entries = snapshot.record.iter().flat_map(|record| &record.holders);
+        // An entry without a TTL of its own lives by its session, so the age of this record says
+        // nothing about it.
+        entries.all(|entry| {
+            entry.own_ttl().is_some()
+                && matches!(check_expiry(entry, &evidence), Expiry::Expired(_))
+        })
+    }
+
+    /// Adds each of `breaks` to the session of its holder, and returns the fate of every session
+    /// visited.
+    async fn change_sessions(
+        &self,
+        current: &Record,
+        breaks: &[PendingBreak],
+    ) -> Result<BTreeMap<HolderId, SessionFate>> {
+        let mut sessions: BTreeMap<HolderId, Vec<PendingBreak>> = BTreeMap::new();
+
+        // A waiter whose session is corrupt can block the queue. So a forced break visits the
+        // sessions of waiters too, with nothing to add.
+        if !matches!(self.request.scope, Scope::Token(_)) {
+            sessions.extend(current.waiters.iter().map(|ticket| (ticket.session, Vec::new())));
+        }
+        for pending in breaks {
+            if let Some(session) = current.entry(pending.id).and_then(|entry| entry.session) {
+                sessions.entry(session).or_default().push(pending.clone());
+            }
+        }
+
+        let changes = sessions
+            .iter()
+            .map(|(id, breaks)| self.change_session(*id, SessionChange::AddBreaks(breaks)));
+        let fates = try_join_all(changes).await?;
+        Ok(sessions.into_keys().zip(fates).collect())
+    }
+
+    /// Applies `change` to the session `id`. An expired session is ended instead, and a corrupt one
+    /// is replaced if the break is forced.
+    async fn change_session(&self, id: HolderId, change: SessionChange<'_>) -> Result<SessionFate> {
+        let name = id.to_string();
+        let key = key::key_of(Kind::Session, &self.store.prefix, &name)?;
+        let handle = self.handle.session_record(id)?;
+
+        for _ in 0..MAX_CONFLICTS {
+            let snapshot = handle.load().await?;
+            let now = self.store.clock.now();
+
+            let (fate, next) = match (snapshot.record.as_deref(), snapshot.corruption.as_deref()) {
+                (Some(open), _) if !open.holders.is_empty() => match change {
+                    // Nobody would read a pending break in an expired session. Ending it lets us
+                    // free the lock at once.
+                    SessionChange::AddBreaks(breaks)
+                        if !self.has_expired(snapshot.clone()).await =>
+                    {
+                        (SessionFate::Open, session::add_breaks(open, breaks))
+                    }
+                    _ => (SessionFate::Ended, Some(session::end(open, now.wall))),
+                },
+                // A session without a holder or without a record has ended, and never returns.
+                (_, None) => (SessionFate::Ended, None),
+                // Replacing the session would end all its locks, which is more than a token asks
+                // for.
+                (_, Some((error, _))) if matches!(self.request.scope, Scope::Token(_)) => {
+                    return Err(unreadable_session(self.name, &key, error.clone()));
+                }
+                // If the owner lives, its next renewal finds no entry of its own, and it loses the
+                // session (hazard H10).
+                (_, Some(_)) => {
+                    let ended = Record::free(Kind::Session, 1, FencingToken::ZERO.next());
+                    (SessionFate::Repaired, Some(ended))
+                }
+            };
+
+            let Some(next) = next else { return Ok(fate) };
+            if handle.save(&snapshot, &next).await? {
+                return Ok(fate);
+            }
+        }
+        Err(too_many_conflicts(&name))
+    }
+}
+
+/// Refuses a record in which `scope` selects no holder.
+fn check_has_target(name: &str, record: &Record, scope: Scope) -> Result<()> {
+    // The run that the operator wanted to stop has just succeeded. A break never touches a result,
+    // or the work would run again (hazard H55).
+    if let Some(done) = &record.done {
+        let why = format!("its run with token {} has finished", done.token);
+        return Err(not_held(name, &why).with_hint(
+            "nothing was changed; `forget` erases the result, so that the work runs again",
+        ));
+    }
+
+    let Some(first) = record.holders.first() else {
+        let why = match record.kind {
+            Kind::Latch => format!("it is {}, which nobody holds", record.kind.described()),
+            _ => "nobody holds it".to_owned(),
+        };
+        return Err(not_held(name, &why));
+    };
+
+    // After a hand-off, the holder has a reserved token that its entry does not show. The operator
+    // may have got that token from the holder's log, so we accept it too.
+    let Scope::Token(expected) = scope else { return Ok(()) };
+    let has_token =
+        |entry: &HolderEntry| entry.token == expected || record.may_have_issued(entry, expected);
+    if record.holders.iter().any(has_token) {
+        return Ok(());
+    }
+
+    let tokens: Vec<_> = record.holders.iter().map(|entry| entry.token.to_string()).collect();
+    let message = format!(
+        "{name:?} is held with token {}, not {expected}: check the holder before you break the lease",
+        tokens.join(", ")
+    );
+    Err(Error::new(ErrorKind::TokenMismatch { found: first.token }, message))
+}
+
+/// Whether `token` is that of the entry `id`, or is reserved for its hand-offs.
+fn is_held_with(record: &Record, id: HolderId, token: FencingToken) -> bool {
+    record.entry(id).is_some_and(|entry| record.may_have_issued(entry, token))
+}
+
+/// Refuses to free a lease at once on the strength of a token, if it may have been handed off. The
+/// operator only knows that the holder of that token has ended. A later holder of the same entry
+/// would work beside the next one.
+fn check_not_handed_off(name: &str, record: &Record, targets: &[HolderInfo]) -> Result<()> {
+    let mut entries = targets.iter().filter_map(|target| record.entry(target.id));
+    let Some(entry) = entries.find(|entry| record.may_have_handed_off(entry)) else {
+        return Ok(());
+    };
+
+    let message = format!(
+        "{name:?} cannot be freed at once by a token: its lease may have been handed off, so its holder may have \
+         any token from {} to {}",
+        entry.token, record.token
+    );
+    let hint = format!(
+        "break it without `now`, which waits until the holder has stopped; or by force, if you know that all \
+         work of {} has ended",
+        entry.owner.known
+    );
+    Err(Error::new(ErrorKind::TokenMismatch { found: entry.token }, message).with_hint(hint))
+}
+
+fn not_held(name: &str, why: &str) -> Error {
+    Error::new(ErrorKind::NotHeld, format!("{name:?} cannot be broken: {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::runtime::clock::WallTime;
+    use crate::types::holder::Owner;
+
+    fn token(value: u64) -> FencingToken {
+        FencingToken::new(value).unwrap()
+    }
+
+    /// A lock whose holder has the token 7, and has reserved the tokens up to `counter`.
+    fn held(counter: u64) -> Record {
+        let id = HolderId::from_random(1);
+        let ttl = Duration::from_secs(30);
+        let entry =
+            HolderEntry::acquired(id, token(7), ttl, WallTime::from_micros(0), Owner::default());
+        let mut record = Record::free(Kind::Lock, 1, token(counter));
+        record.holders.push(entry);
+        record
+    }
+
+    #[test]
+    fn free_lock_cannot_be_broken_even_by_force() {
+        let free = Record::free(Kind::Lock, 1, token(7));
+        let error = check_has_target("x", &free, Scope::Force).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::NotHeld);
+    }
+
+    #[test]
+    fn token_of_an_earlier_holder_is_refused() {
+        let error = check_has_target("x", &held(7), Scope::Token(token(6))).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::TokenMismatch { found: token(7) });
+    }
+
+    #[test]
+    fn token_that_is_reserved_for_a_hand_off_is_accepted() {
+        assert!(check_has_target("x", &held(10), Scope::Token(token(9))).is_ok());
+        assert!(check_has_target("x", &held(10), Scope::Token(token(11))).is_err());
+    }
+}

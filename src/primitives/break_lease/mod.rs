@@ -1,0 +1,31 @@
+//! Breaks: an operator ends the lease of another process.
+//!
+//! Simply removing the holder's entry would admit the next holder while the broken one still works.
+//! So a break normally only adds a *pending break* to the record. The holder finds it at its next
+//! renewal and stops, and the entry stays until the holder releases it or it expires (hazard H47).
+//!
+//! [`request`] has the public types, and [`breaker`] carries a break out.
+
+mod breaker;
+mod request;
+
+use crate::driver::LockTarget;
+pub(crate) use crate::primitives::break_lease::breaker::{Breaker, StoreClock};
+pub(super) use crate::primitives::break_lease::request::operator_name;
+pub use crate::primitives::break_lease::request::{Break, BreakOutcome};
+use crate::types::error::Result;
+
+/// Breaks the lock `target` in a task of the library, so that a cancelled caller cannot leave the
+/// break half done.
+pub(super) async fn run(
+    target: &LockTarget,
+    request: Break,
+    store_clock: StoreClock,
+) -> Result<BreakOutcome> {
+    let handle = target.record()?;
+    let LockTarget { client, kind, name, .. } = target.clone();
+    let work = async move {
+        Breaker::new(&client.store, handle, &name, request, store_clock).execute(kind).await
+    };
+    target.client.call(work).await
+}

@@ -1,0 +1,115 @@
+//! What an operator asks for in a break, and what the break reports back.
+
+use std::time::Duration;
+
+use crate::inspect::HolderInfo;
+use crate::record::MAX_TEXT;
+use crate::types::error::{Error, ErrorKind, Result};
+use crate::types::holder::Owner;
+use crate::types::token::FencingToken;
+
+/// A request that a holder stop: see [`Lock::break_lease`](crate::Lock::break_lease).
+///
+/// The holder learns of it at its next renewal. The lock stays busy until the holder releases or
+/// drops its guard, or its time is over: about one TTL after the break at most.
+///
+/// The lock is free at once, and **its holder may work on**, in these cases:
+/// - The break is for [`now`](Self::now).
+/// - The lease has no automatic renewal, and was never renewed.
+/// - The break replaces a corrupt record.
+#[derive(Clone, Debug)]
+#[must_use = "`break_lease` carries out the request"]
+pub struct Break {
+    pub(super) scope: Scope,
+    pub(super) reason: Option<String>,
+    pub(super) by: Option<String>,
+    /// Whether to remove the entries without waiting for their holders to stop.
+    pub(super) now: bool,
+}
+
+/// What a break may end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// The holder with this token. Corrupt records are errors, because they cannot show who holds
+    /// the lock.
+    Token(FencingToken),
+    /// Every holder, and corrupt records too.
+    Force,
+    /// Only a corrupt record.
+    OnlyCorrupt,
+}
+
+/// The result of a [`Break`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct BreakOutcome {
+    /// The record's token counter. A break does not change it.
+    pub token: FencingToken,
+    /// The former holder.
+    pub holder: Option<HolderInfo>,
+    /// The longest TTL of the holders that have yet to stop. `None` if all have left the record.
+    pub pending: Option<Duration>,
+    /// Whether a corrupt record was replaced: the lock's own, or that of a session of a holder or
+    /// waiter.
+    pub repaired: bool,
+}
+
+impl Break {
+    /// Breaks only the lease of the holder with this token. A holder that acquired the lock at the
+    /// store later is safe.
+    ///
+    /// Holders that pass one lease on by a [hand-off](crate::Lock::local_handoff) share one entry,
+    /// and the record does not show which of them has it. The token of any of them breaks that
+    /// lease, and so stops its current holder. For the same reason, the break is refused for such a
+    /// lease if it is for [`now`](Self::now).
+    pub fn expecting(token: FencingToken) -> Self {
+        Self { scope: Scope::Token(token), ..Self::force() }
+    }
+
+    /// Breaks every holder. Also replaces a corrupt record: the lock's own, or that of a session of
+    /// a holder or waiter.
+    pub fn force() -> Self {
+        Self { scope: Scope::Force, reason: None, by: None, now: false }
+    }
+
+    /// Replaces a corrupt record, or another program's lock file. Make sure that its writer has
+    /// stopped. A valid record stays, and is not [`repaired`](BreakOutcome::repaired). One that may
+    /// be a newer version's is an error.
+    pub fn unreadable() -> Self {
+        Self { scope: Scope::OnlyCorrupt, ..Self::force() }
+    }
+
+    /// Frees the lock at once, for a holder that is dead. A living one works beside the next holder
+    /// until its next renewal: only fencing tokens stop it.
+    pub fn now(self) -> Self {
+        Self { now: true, ..self }
+    }
+
+    /// The reason, for the history. At most 1,024 bytes.
+    pub fn reason(mut self, reason: impl Into<String>) -> Self {
+        self.reason = Some(reason.into());
+        self
+    }
+
+    /// The operator, for the history. At most 1,024 bytes. Default: this process and its host.
+    pub fn by(mut self, by: impl Into<String>) -> Self {
+        self.by = Some(by.into());
+        self
+    }
+}
+
+/// The name of an operator for the history: `by`, or else this process and its host.
+///
+/// # Errors
+/// The name or the operator's reason is too long for a record.
+pub(crate) fn operator_name(by: Option<&str>, reason: Option<&str>) -> Result<String> {
+    if by.into_iter().chain(reason).any(|text| text.len() > MAX_TEXT) {
+        let message = format!("the reason or name has more than {MAX_TEXT} bytes");
+        return Err(Error::new(ErrorKind::InvalidOptions, message));
+    }
+
+    Ok(match by {
+        Some(name) => name.to_owned(),
+        None => Owner::of_this_process(String::new(), None).to_string(),
+    })
+}

@@ -1,0 +1,433 @@
+//! Work that runs once: the first caller runs it, and all others get its result.
+//!
+//! A key is a lock, and a *run* is one hold of it. A run that succeeds replaces its entry with the
+//! result, in the same write that releases the lock. From then on, callers get that result instead
+//! of the lock. A run that fails just releases the lock, so that the next caller runs the work.
+
+mod bytes;
+mod nesting;
+mod run;
+
+use std::fmt;
+use std::time::Duration;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::driver::{AcquireOutcome, LockTarget};
+pub use crate::inspect::Completed;
+use crate::inspect::LockInfo;
+use crate::lease::guard::LockGuard;
+use crate::lease::options::{LockOptions, check_retention};
+use crate::machine::Wait;
+use crate::primitives::break_lease::{self, Break, BreakOutcome, StoreClock};
+use crate::primitives::expire::expire;
+use crate::primitives::forget::{self, Forget};
+use crate::primitives::methods::{common_setters, setters};
+pub use crate::primitives::once::bytes::Bytes;
+use crate::primitives::once::run::RunSettings;
+pub use crate::primitives::once::run::{Recording, Run};
+use crate::record::Kind;
+use crate::record::escape::sha256_hex;
+use crate::types::error::{Error, ErrorKind, Result};
+use crate::types::holder::HolderId;
+
+/// Work that runs once under a key. Cheap to clone. Nothing is sent before the first run.
+///
+/// The first caller runs the work under a lease, and then records that it is done, with its result.
+/// All other callers wait for that and get the same result. If the work fails, the next caller runs
+/// it again.
+///
+/// **A crash can repeat the work.** If the process dies, or is paused beyond its lease, between the
+/// work and the record, nobody knows that the work happened, and the next caller runs it again. No
+/// lock can close this gap. For a payment, close it at the provider: send the *key* as the
+/// idempotency key, so that the provider recognises the second attempt. The fencing token is of no
+/// use there, because every attempt gets a new one.
+///
+/// ```
+/// use leaselock::once::Outcome;
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> leaselock::Result<()> {
+/// # let store = leaselock::open("memory:///").await?;
+/// # async fn charge(idempotency_key: &str, _: u32) -> std::io::Result<String> { Ok(idempotency_key.to_owned()) }
+/// let cents = 999;
+/// let once = store.once("payments/42/2026-11").fingerprint(format!("{cents} cents"));
+/// match once.run(async |_guard| charge(once.key(), cents).await).await? {
+///     Outcome::Ran(receipt) => println!("paid: {receipt}"),
+///     Outcome::AlreadyDone(receipt) => println!("paid before: {receipt}"),
+///     Outcome::Unstored { value, error } => println!("paid: {value}, but {error}"),
+///     Outcome::Failed(error) => println!("not paid, the next call tries again: {error}"),
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone)]
+pub struct Once {
+    target: LockTarget,
+    retention: Option<Duration>,
+    /// The digest of the caller's fingerprint.
+    fingerprint: Option<String>,
+    options: LockOptions,
+}
+
+impl fmt::Debug for Once {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Once")
+            .field("key", &self.target.name)
+            .field("store", &self.target.client.url)
+            .finish_non_exhaustive()
+    }
+}
+
+/// The result of [`Once::run`].
+#[derive(Debug)]
+#[must_use = "the work may have failed"]
+pub enum Outcome<T, E> {
+    /// The work ran here. This is its result, now in the record.
+    Ran(T),
+    /// The work ran before. This is the result in the record.
+    AlreadyDone(T),
+    /// The work ran here and will not run again, but its result could not be stored. Only this
+    /// caller has it. Later callers get the error [`ResultMissing`](ErrorKind::ResultMissing).
+    Unstored {
+        /// What the work returned.
+        value: T,
+        /// Why it could not be stored.
+        error: Error,
+    },
+    /// The work ran here and failed, so the next caller runs it again.
+    Failed(E),
+}
+
+/// The result of [`Once::start`].
+#[derive(Debug)]
+#[must_use = "the work may be yours to run"]
+pub enum Start {
+    /// Run the work here.
+    Run(Run),
+    /// The work ran before.
+    Done(Box<Completed>),
+}
+
+impl Once {
+    pub(crate) fn new(target: LockTarget) -> Self {
+        Self { target, retention: None, fingerprint: None, options: LockOptions::default() }
+    }
+
+    /// The key.
+    pub fn key(&self) -> &str {
+        &self.target.name
+    }
+
+    common_setters!(ttl owner note max_hold dead_if);
+
+    setters! {
+        /// The shortest time from the start of a failed run to the next run, up to 24 h.
+        min_hold(time: Duration) { min_hold: Some(time) }
+    }
+
+    /// How long a result that this handle records stays valid, before the work may run again: 1 s
+    /// to 100 years, rounded to milliseconds. Default: forever. All callers use the retention in
+    /// the record.
+    ///
+    /// The store's clock decides, with a margin of 3 s if its times are coarse. The wall clock must
+    /// agree. If the store's time is unknown, results stay forever. An expired result is not
+    /// deleted: it stays in the record until the next run replaces it, or you
+    /// [`forget`](Self::forget) it.
+    #[must_use]
+    pub fn retention(mut self, time: Duration) -> Self {
+        self.retention = Some(time);
+        self
+    }
+
+    /// Ties the key to one request, as Stripe does with its idempotency keys.
+    ///
+    /// `request` is any text or bytes that describe what was asked for, such as the customer and
+    /// the amount. Its SHA-256 digest is recorded with the result. A later caller with the same key
+    /// and another fingerprint gets [`FingerprintMismatch`](ErrorKind::FingerprintMismatch) instead
+    /// of a receipt for something else.
+    ///
+    /// Nothing is compared if only one of the two callers has a fingerprint. A run that fails
+    /// records none, so the key can then be used for a corrected request.
+    #[must_use = "it returns the changed value"]
+    pub fn fingerprint(mut self, request: impl AsRef<[u8]>) -> Self {
+        self.fingerprint = Some(sha256_hex(request.as_ref()));
+        self
+    }
+
+    /// Runs `work` unless it has run. Waits while another process runs it. A loss of the lease
+    /// drops the work at once.
+    ///
+    /// Work that returns `Ok` is done, whether or not its result can be stored. A result is stored
+    /// if it has at most 64 KiB as compact JSON, and if reading that JSON gives an equal value,
+    /// which is why `T` needs `PartialEq`. Otherwise the outcome is
+    /// [`Unstored`](Outcome::Unstored). Serde's attributes choose how richer types are encoded; see
+    /// [`Bytes`] for binary data.
+    ///
+    /// The call costs one read if the work has run, and one read and two writes otherwise.
+    ///
+    /// # Errors
+    /// If the work has not run in this call: as [`start`](Self::start), and also
+    /// - [`ResultMissing`](ErrorKind::ResultMissing): the work was done before, but its result was
+    ///   not stored.
+    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the work was done before, and its result
+    ///   does not fit `T`.
+    ///
+    /// Once the work has begun:
+    /// - [`Lost`](ErrorKind::Lost): the lease was lost. Either the work was dropped, or it has
+    ///   returned and its success is not in the record, because another run came first or the store
+    ///   is out of reach.
+    /// - [`Unconfirmed`](ErrorKind::Unconfirmed): the result may be in the record. Call again to
+    ///   find out.
+    /// - [`ShutDown`](ErrorKind::ShutDown): the lease was released, and the work may have been
+    ///   dropped midway.
+    /// - Any other error says that the work was done. Its result is not in the record, and the
+    ///   lease expires.
+    ///
+    /// # Cancel safety
+    /// Dropping the future drops the work and releases the lease in the background. If the result
+    /// was being recorded, it may be in the record.
+    pub async fn run<T: Serialize + DeserializeOwned + PartialEq, E>(
+        &self,
+        work: impl AsyncFnOnce(&LockGuard) -> Result<T, E>,
+    ) -> Result<Outcome<T, E>> {
+        self.run_and_record(self.start().await?, work).await
+    }
+
+    /// As [`run`](Self::run), without waiting for another run.
+    ///
+    /// # Errors
+    /// [`Busy`](ErrorKind::Busy) if another run is in progress. Otherwise as [`run`](Self::run),
+    /// but after four failures of the store.
+    ///
+    /// # Cancel safety
+    /// As [`run`](Self::run).
+    pub async fn try_run<T: Serialize + DeserializeOwned + PartialEq, E>(
+        &self,
+        work: impl AsyncFnOnce(&LockGuard) -> Result<T, E>,
+    ) -> Result<Outcome<T, E>> {
+        self.run_and_record(self.try_start().await?, work).await
+    }
+
+    /// As [`run`](Self::run), waiting for at most `limit` for another run. `limit` does not limit
+    /// the work.
+    ///
+    /// # Errors
+    /// [`Busy`](ErrorKind::Busy) if another run is still in progress at the limit. Otherwise as
+    /// [`run`](Self::run), but a store that does not answer is retried until the limit.
+    ///
+    /// # Cancel safety
+    /// As [`run`](Self::run).
+    pub async fn run_timeout<T: Serialize + DeserializeOwned + PartialEq, E>(
+        &self,
+        limit: impl Into<Option<Duration>>,
+        work: impl AsyncFnOnce(&LockGuard) -> Result<T, E>,
+    ) -> Result<Outcome<T, E>> {
+        self.run_and_record(self.start_timeout(limit).await?, work).await
+    }
+
+    /// Starts a run for work that is not a closure, unless the work has run. Waits while another
+    /// process runs it.
+    ///
+    /// # Errors
+    /// - [`FingerprintMismatch`](ErrorKind::FingerprintMismatch): the work was done for another
+    ///   request.
+    /// - [`Deadlock`](ErrorKind::Deadlock): the call comes from the work of a [`run`](Self::run) of
+    ///   this key. A task that the work has spawned is not recognised, and waits.
+    /// - Others as [`Lock::acquire`](crate::Lock::acquire); also for a retention out of bounds.
+    ///
+    /// # Cancel safety
+    /// As [`Lock::acquire`](crate::Lock::acquire).
+    pub async fn start(&self) -> Result<Start> {
+        self.contend(Wait::Forever).await
+    }
+
+    /// As [`start`](Self::start), without waiting.
+    ///
+    /// # Errors
+    /// [`Busy`](ErrorKind::Busy) if another run is in progress. Otherwise as
+    /// [`start`](Self::start), but after four failures of the store.
+    ///
+    /// # Cancel safety
+    /// As [`start`](Self::start).
+    pub async fn try_start(&self) -> Result<Start> {
+        self.contend(Wait::Try).await
+    }
+
+    /// As [`start`](Self::start), waiting for at most `limit`. A limit of zero does not wait;
+    /// `None` waits forever.
+    ///
+    /// # Errors
+    /// [`Busy`](ErrorKind::Busy) if another run is still in progress at the limit. Otherwise as
+    /// [`start`](Self::start), but a store that does not answer is retried until the limit.
+    ///
+    /// # Cancel safety
+    /// As [`start`](Self::start).
+    pub async fn start_timeout(&self, limit: impl Into<Option<Duration>>) -> Result<Start> {
+        self.contend(Wait::from_timeout(limit.into(), &*self.target.client.store.clock)).await
+    }
+
+    /// Reads the record once. The state is [`Held`](crate::LockState::Held) during a run,
+    /// [`Done`](crate::LockState::Done) with a result, and [`Free`](crate::LockState::Free) after a
+    /// failure or at the end of the retention.
+    ///
+    /// # Errors
+    /// As [`Lock::inspect`](crate::Lock::inspect).
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn inspect(&self) -> Result<LockInfo> {
+        self.target.client.inspect(Kind::Once, self.key()).await
+    }
+
+    /// Stops a run that hangs, as [`Lock::break_lease`](crate::Lock::break_lease) stops a holder.
+    /// Once the run has stopped, the next caller runs the work.
+    ///
+    /// A break never erases a success, so it is safe if the run finishes just as you decide to stop
+    /// it. If the run was first, this call fails. If the break was first and the work returns
+    /// before the run has stopped, its result is still recorded. The exception is [`Break::now`],
+    /// which lets another run begin at once. To run finished work again, use
+    /// [`forget`](Self::forget).
+    ///
+    /// # Errors
+    /// - [`NotHeld`](ErrorKind::NotHeld): nothing is running, for example because the run has
+    ///   finished.
+    /// - [`TokenMismatch`](ErrorKind::TokenMismatch): another run is in progress.
+    /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord): as for
+    ///   [`Lock::break_lease`](crate::Lock::break_lease).
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop a break that has begun.
+    pub async fn break_lease(&self, order: Break) -> Result<BreakOutcome> {
+        break_lease::run(&self.target, order, StoreClock::Trusted).await
+    }
+
+    /// Erases the result, so that **the next caller runs the work again**, and returns what was
+    /// erased.
+    ///
+    /// The history gets a line `forgotten` with the operator and the reason. The token counter
+    /// stays. A run that is in progress is never touched: [`break_lease`](Self::break_lease) stops
+    /// one.
+    ///
+    /// # Errors
+    /// - [`NotHeld`](ErrorKind::NotHeld): there is no result, for example because the work is still
+    ///   running.
+    /// - [`TokenMismatch`](ErrorKind::TokenMismatch): the result is another run's.
+    /// - [`UnreadableRecord`](ErrorKind::UnreadableRecord): the record is corrupt. A forced break
+    ///   replaces it.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop a write that has begun.
+    pub async fn forget(&self, order: Forget) -> Result<Completed> {
+        forget::run(&self.target, order).await
+    }
+
+    /// Ends a run whose process is known to be dead, so that the next caller need not wait for its
+    /// TTL: see [`Lock::expire`](crate::Lock::expire). It never erases a result.
+    ///
+    /// # Warning
+    /// Nothing checks that the run is dead. **You vouch that its process and all work that it has
+    /// started have stopped, and that it had not begun to finish or release the run.** Otherwise
+    /// the work runs twice, possibly at the same time. If in doubt, use
+    /// [`break_lease`](Self::break_lease), which waits for the run.
+    ///
+    /// # Errors
+    /// As [`Lock::expire`](crate::Lock::expire). The lease then expires by itself.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop the write.
+    pub async fn expire(&self, holders: &[HolderId]) -> Result<()> {
+        expire(&self.target, holders).await
+    }
+
+    /// Acquires the key, unless it has a result.
+    async fn contend(&self, wait: Wait) -> Result<Start> {
+        // An invalid retention must fail now, and not after the work has run.
+        let retention = self.retention.map(check_retention).transpose()?;
+
+        if nesting::is_inside_run(&self.target) {
+            let message = format!(
+                "the work of {:?} calls that key again, and would wait for itself",
+                self.key()
+            );
+            return Err(Error::new(ErrorKind::Deadlock, message)
+                .with_hint("give the inner work a key of its own"));
+        }
+
+        match self.target.acquire(&self.options, wait).await? {
+            AcquireOutcome::Acquired(guard) => {
+                let Self { target, fingerprint, options, .. } = self.clone();
+                let settings = RunSettings { target, options, retention, fingerprint };
+                Ok(Start::Run(Run::new(guard, settings)))
+            }
+            AcquireOutcome::Done(done) => {
+                let done = Completed::from(*done);
+                self.check_fingerprint(&done)?;
+                Ok(Start::Done(Box::new(done)))
+            }
+            AcquireOutcome::Busy(snapshot, _) => Err(Error::busy(*snapshot.info(self.key()))),
+        }
+    }
+
+    /// Refuses a result that was recorded for another request under the same key. The caller would
+    /// otherwise believe that its own request had been carried out.
+    fn check_fingerprint(&self, done: &Completed) -> Result<()> {
+        match (&self.fingerprint, &done.fingerprint) {
+            (Some(own), Some(recorded)) if own != recorded => {
+                let message =
+                    format!("the key {:?} was already used for another request", self.key());
+                let hint = "repeat the first request exactly, or give this one a key of its own";
+                Err(Error::new(ErrorKind::FingerprintMismatch, message).with_hint(hint))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the earlier result, or else runs `work` and records how it has ended.
+    async fn run_and_record<T: Serialize + DeserializeOwned + PartialEq, E>(
+        &self,
+        start: Start,
+        work: impl AsyncFnOnce(&LockGuard) -> Result<T, E>,
+    ) -> Result<Outcome<T, E>> {
+        let run = match start {
+            Start::Run(run) => run,
+            Start::Done(done) => return self.decode_result(&done).map(Outcome::AlreadyDone),
+        };
+
+        // `LockGuard::run` discards the output of work that has outlived its lease. We keep it in
+        // `returned`, because its success can often still be recorded.
+        let mut returned = None;
+        let working = async { returned = Some(work(run.guard()).await) };
+        let lease_outcome = run.guard().run(nesting::inside_run(&self.target, working)).await;
+
+        match (returned, lease_outcome) {
+            (Some(Ok(value)), _) => match run.finish(&value).await {
+                Ok(()) => Ok(Outcome::Ran(value)),
+                Err(error) if error.kind() == ErrorKind::ResultMissing => {
+                    Ok(Outcome::Unstored { value, error })
+                }
+                Err(error) => Err(error),
+            },
+            (Some(Err(failure)), Ok(())) => {
+                // The caller needs the work's own error more than that of the release.
+                if let Err(error) = run.release_as_failed(None).await {
+                    tracing::warn!(key = self.key(), %error, "the lease of a failed run has to expire");
+                }
+                Ok(Outcome::Failed(failure))
+            }
+            // The work was dropped, or it failed after the lease had ended.
+            (_, Err(ended)) => Err(ended),
+            (None, Ok(())) => {
+                unreachable!("`LockGuard::run` succeeds only after its work has returned")
+            }
+        }
+    }
+
+    fn decode_result<T: DeserializeOwned>(&self, done: &Completed) -> Result<T> {
+        done.require_result(self.key())?.deserialize().map_err(|error| {
+            let message = "the work was done before, but its result has another type";
+            Error::new(ErrorKind::InvalidOptions, message).caused_by(error)
+        })
+    }
+}

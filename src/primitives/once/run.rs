@@ -1,0 +1,250 @@
+//! [`Run`]: the lease under which work runs, and the recording of its success.
+//!
+//! Normally one write replaces the run's entry with the result. If the lease was lost first, that
+//! write is impossible, but the work has happened and the next caller would repeat it. We then
+//! *record late*: we acquire the key again like any other caller, and finish that new run at once
+//! with the result that we have.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::driver::{AcquireOutcome, LockTarget};
+use crate::inspect::Completed;
+use crate::lease::guard::{LockGuard, ReleaseKind, ReleaseOutcome};
+use crate::lease::options::LockOptions;
+use crate::machine::Wait;
+use crate::primitives::expire::expire;
+use crate::protocol::once::Completion;
+use crate::record::{Explanation, Payload, StoredResult, cut_to_fit};
+use crate::types::error::{Error, ErrorKind, Result};
+use crate::types::holder::HolderId;
+
+/// What a [`Once`](crate::Once) was configured with. A run keeps a copy, to record its result.
+#[derive(Clone)]
+pub(super) struct RunSettings {
+    pub(super) target: LockTarget,
+    pub(super) options: LockOptions,
+    /// Checked and rounded.
+    pub(super) retention: Option<Duration>,
+    /// The digest of the caller's fingerprint.
+    pub(super) fingerprint: Option<String>,
+}
+
+/// A run whose work is not a closure. End it with [`finish`](Self::finish) or [`fail`](Self::fail).
+///
+/// Dropping it releases the lease in the background, without a result: the next caller runs the
+/// work.
+#[must_use = "the lease is released when the run is dropped"]
+pub struct Run {
+    guard: LockGuard,
+    settings: Box<RunSettings>,
+}
+
+impl fmt::Debug for Run {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Run").field("guard", &self.guard).finish_non_exhaustive()
+    }
+}
+
+/// The result of [`Run::record`].
+#[derive(Debug)]
+#[must_use = "the success may not be on record"]
+pub struct Recording {
+    /// As from [`Run::finish`]. The success is in the record after `Ok`, and after
+    /// [`ResultMissing`](ErrorKind::ResultMissing).
+    pub outcome: Result<()>,
+    /// Set if the run had lost its lease, whether or not its success is in the record now.
+    pub loss: Option<Error>,
+}
+
+impl Run {
+    pub(super) fn new(guard: LockGuard, settings: RunSettings) -> Self {
+        Self { guard, settings: Box::new(settings) }
+    }
+
+    /// The guard of the run's lease, with its token.
+    pub fn guard(&self) -> &LockGuard {
+        &self.guard
+    }
+
+    /// Records the result and releases the lease, with one write. The guard is invalid at once. The
+    /// library retries for as long as the lease would have lasted.
+    ///
+    /// If the lease was lost, the work is done all the same, and the next caller would repeat it.
+    /// So the library then takes the key again and records the success under a new token, unless
+    /// another run came first.
+    ///
+    /// # Errors
+    /// - [`ResultMissing`](ErrorKind::ResultMissing): **the success is in the record**, but without
+    ///   the result, which breaks the rules of [`Once::run`](crate::Once::run).
+    /// - Others as [`Once::run`](crate::Once::run) once the work has begun.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop the write.
+    pub async fn finish<T: Serialize + DeserializeOwned + PartialEq>(
+        self,
+        result: &T,
+    ) -> Result<()> {
+        self.record(Ok(result)).await.outcome
+    }
+
+    /// As [`finish`](Self::finish), for programs that encode results themselves or report a lost
+    /// lease.
+    ///
+    /// `result` is the value, or else the reason why there is none to store, for example because
+    /// your encoder has failed. Later callers are told that reason, which is cut after 1,024 bytes.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop the write.
+    pub async fn record<T: Serialize + DeserializeOwned + PartialEq>(
+        self,
+        result: Result<&T, String>,
+    ) -> Recording {
+        let completion = self.completion(result);
+        let Self { guard, settings } = self;
+        let missing = match &completion.result {
+            StoredResult::Missing(why) => Some(result_missing(&settings.target.name, why)),
+            StoredResult::Value(_) => None,
+        };
+
+        // `finish` consumes the guard and the completion, and only its outcome tells us whether we
+        // need to record late. So we keep the ids and a copy.
+        let own_ids = guard.watch().holders();
+        let mut outcome = guard.finish(completion.clone()).await;
+        let loss = match &outcome {
+            Err(error) if error.kind() == ErrorKind::Lost => Some(error.clone()),
+            _ => None,
+        };
+
+        if let Some(loss) = &loss {
+            // In a task of the library, so that it continues if the caller drops this future.
+            let client = Arc::clone(&settings.target.client);
+            outcome = match client.call(record_late(*settings, own_ids, completion)).await {
+                Ok(()) => Ok(()),
+                // `Lost` would claim that the success is not in the record, and it may be.
+                Err(error) if error.kind() == ErrorKind::Unconfirmed => Err(error),
+                // The caller needs to know why its own run failed, not why the substitute did.
+                Err(_) => Err(loss.clone()),
+            };
+        }
+
+        // `ResultMissing` promises that the success is recorded, so it must not replace an error.
+        if outcome.is_ok()
+            && let Some(missing) = missing
+        {
+            tracing::warn!(error = %missing, "a result was not stored");
+            outcome = Err(missing);
+        }
+        Recording { outcome, loss }
+    }
+
+    /// As [`finish`](Self::finish), but never records late. This is for the simulation, whose
+    /// checker has to be told of every acquisition, and would not know of the second one.
+    #[cfg(feature = "__internals")]
+    pub async fn finish_under_lease(self, result: &String) -> Result<()> {
+        let completion = self.completion(Ok(result));
+        self.guard.finish(completion).await
+    }
+
+    /// Ends the run as failed, so that the next caller runs the work. The history says `failed`
+    /// with this reason, such as `exit 3`, which is cut after 1,024 bytes. Everyone who can read
+    /// the store can read it.
+    ///
+    /// # Errors
+    /// As [`abandon`](Self::abandon).
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop the release.
+    pub async fn fail(self, reason: impl Into<String>) -> Result<ReleaseOutcome> {
+        self.release_as_failed(Some(reason.into())).await
+    }
+
+    /// Releases the lease without a result or a failure, for work that has not begun. The next
+    /// caller runs it.
+    ///
+    /// # Errors
+    /// The store refused the write, for example because credentials were withdrawn. The lease
+    /// expires.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop the release.
+    pub async fn abandon(self) -> Result<ReleaseOutcome> {
+        self.guard.release().await
+    }
+
+    /// Releases the lease with `failed` in the history.
+    pub(super) async fn release_as_failed(&self, reason: Option<String>) -> Result<ReleaseOutcome> {
+        self.guard.release_as(ReleaseKind::explained(Explanation::failed(reason))).await
+    }
+
+    /// What to record for a success. A result that cannot be stored is replaced by the reason:
+    /// failing instead would make the next caller repeat work that has been done.
+    fn completion<T: Serialize + DeserializeOwned + PartialEq>(
+        &self,
+        result: Result<&T, String>,
+    ) -> Completion {
+        let stored = result
+            .and_then(|value| Payload::result_of(value).map_err(|error| format!("{error:#}")));
+        let result = match stored {
+            Ok(value) => StoredResult::Value(value),
+            Err(why) => StoredResult::Missing(cut_to_fit(why)),
+        };
+        Completion {
+            result,
+            fingerprint: self.settings.fingerprint.clone(),
+            retention: self.settings.retention,
+        }
+    }
+}
+
+/// Records the success of a run that has lost its lease. `own_ids` identifies the entry that it may
+/// have left in the record.
+///
+/// Nothing here relies on the lost lease. The new run is an ordinary one, so it begins only if no
+/// other run is in progress or has finished.
+async fn record_late(
+    settings: RunSettings,
+    own_ids: Vec<HolderId>,
+    completion: Completion,
+) -> Result<()> {
+    let RunSettings { mut target, mut options, .. } = settings;
+
+    // Our own old entry would make the key look busy until it expires. We can vouch that its work
+    // is over.
+    expire(&target, &own_ids).await?;
+
+    // These options are for the work, and there is none. A short `max_hold` could end the new run
+    // too, and `dead_if` could push aside a run that came first.
+    options.max_hold = None;
+    target.dead_if = None;
+
+    match target.acquire(&options, Wait::Try).await? {
+        AcquireOutcome::Acquired(guard) => guard.finish(completion).await,
+        AcquireOutcome::Busy(..) | AcquireOutcome::Done(_) => {
+            Err(Error::new(ErrorKind::Lost, "another run came first"))
+        }
+    }
+}
+
+impl Completed {
+    /// The result of the work with this key.
+    ///
+    /// # Errors
+    /// [`ResultMissing`](ErrorKind::ResultMissing): the work is done, but its result could not be
+    /// stored.
+    pub fn require_result(&self, key: &str) -> Result<&Payload> {
+        let why = self.result_missing.as_deref().unwrap_or_default();
+        self.result.as_ref().ok_or_else(|| result_missing(key, why))
+    }
+}
+
+fn result_missing(key: &str, why: &str) -> Error {
+    let message = format!(
+        "the work of {key:?} is done and will not run again, but its result was not stored: {why}"
+    );
+    Error::new(ErrorKind::ResultMissing, message)
+}

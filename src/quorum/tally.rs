@@ -1,0 +1,233 @@
+//! The last report of each member in a round, and what they add up to.
+//!
+//! A member is *pending* until its first report. It is then free, busy or failed. A free one goes
+//! on to be acquired, or to refuse or fail, once the round has proposed a token.
+
+use crate::inspect::LockInfo;
+use crate::lease::guard::LockGuard;
+use crate::quorum::view::most_common_holder;
+use crate::quorum::vote::MemberReport;
+use crate::runtime::clock::BootTime;
+use crate::types::error::{Error, ErrorKind};
+use crate::types::token::FencingToken;
+
+/// The reports of one round. It owns the guards of the acquired members.
+#[derive(Debug)]
+pub(super) struct Tally {
+    /// By the member's index. `None` while it is pending.
+    reports: Vec<Option<MemberReport>>,
+    majority: usize,
+}
+
+/// How far a round has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    PreVote,
+    /// A token has been proposed.
+    Vote,
+}
+
+/// Why a round was lost.
+#[derive(Debug)]
+pub(super) enum RoundFailure {
+    /// Another owner holds the lock. Without renewals, a majority is free at `free_at`, if the
+    /// reports show such a time.
+    Busy { info: Box<LockInfo>, free_at: Option<BootTime> },
+    /// A majority answered, but we lost a race for it. `info` shows the winner, if one is visible.
+    Overtaken { info: Option<Box<LockInfo>> },
+    /// Fewer than a majority answered.
+    Unreachable { answered: usize, failures: Vec<Error> },
+}
+
+impl Tally {
+    pub(super) fn new(members: usize, majority: usize) -> Self {
+        Self { reports: (0..members).map(|_| None).collect(), majority }
+    }
+
+    /// Replaces the report of a member. If the old one had a guard, that is dropped.
+    pub(super) fn insert(&mut self, index: usize, report: MemberReport) {
+        self.reports[index] = Some(report);
+    }
+
+    /// Makes a member pending again, for another attempt.
+    pub(super) fn reset(&mut self, index: usize) {
+        self.reports[index] = None;
+    }
+
+    pub(super) fn is_pending(&self, index: usize) -> bool {
+        self.reports[index].is_none()
+    }
+
+    /// Whether we neither hold the member nor are trying to acquire it.
+    pub(super) fn is_missing(&self, index: usize) -> bool {
+        match &self.reports[index] {
+            None | Some(MemberReport::Free { .. }) => false,
+            // A broken member counts as in use, and so is not acquired again. Otherwise a break
+            // would have to reach a majority between two repairs.
+            Some(MemberReport::Acquired(guard)) => !guard.state.is_in_use(),
+            Some(
+                MemberReport::Busy { .. } | MemberReport::Refused(_) | MemberReport::Failed(_),
+            ) => true,
+        }
+    }
+
+    pub(super) fn is_won(&self) -> bool {
+        self.guards().count() >= self.majority
+    }
+
+    /// Whether we would have a majority if all free and pending members voted for us.
+    pub(super) fn can_be_won(&self) -> bool {
+        let pending = self.reports.iter().filter(|report| report.is_none()).count();
+        self.guards().count() + self.count_free() + pending >= self.majority
+    }
+
+    pub(super) fn is_majority_free(&self) -> bool {
+        self.count_free() >= self.majority
+    }
+
+    /// Whether a majority has reported something other than an error.
+    pub(super) fn has_majority_answered(&self) -> bool {
+        self.reports.iter().flatten().count() - self.count_failed() >= self.majority
+    }
+
+    /// For each member whose pre-vote has answered, a token that none of its tokens exceeds.
+    pub(super) fn floors(&self) -> impl Iterator<Item = FencingToken> {
+        self.reports.iter().filter_map(|report| match report {
+            Some(MemberReport::Free { floor } | MemberReport::Busy { floor, .. }) => Some(*floor),
+            _ => None,
+        })
+    }
+
+    /// The guards of the members that were acquired. Some may have been lost since.
+    pub(super) fn guards(&self) -> impl Iterator<Item = &LockGuard> {
+        self.reports.iter().filter_map(|report| match report {
+            Some(MemberReport::Acquired(guard)) => Some(guard),
+            _ => None,
+        })
+    }
+
+    /// Empties the tally, and returns its guards.
+    pub(super) fn take_guards(&mut self) -> Vec<LockGuard> {
+        let guards = self.reports.drain(..).filter_map(|report| match report {
+            Some(MemberReport::Acquired(guard)) => Some(guard),
+            _ => None,
+        });
+        guards.collect()
+    }
+
+    /// Empties the tally of a round that was lost in this `phase`. Returns the guards to release,
+    /// and the reason.
+    pub(super) fn take_failure(&mut self, phase: Phase) -> (Vec<LockGuard>, RoundFailure) {
+        // If errors alone have ruled out a majority, we did not wait for the pending members.
+        // Counting those as timed out would hide that all real errors are alike, such as denied.
+        let is_decided_by_errors = self.count_failed() > self.reports.len() - self.majority;
+
+        let mut guards = Vec::new();
+        let mut free = 0;
+        let mut records = Vec::new();
+        let mut lease_ends = Vec::new();
+        let mut failures = Vec::new();
+        for report in std::mem::take(&mut self.reports) {
+            match report {
+                None if is_decided_by_errors => {}
+                None => failures.push(no_answer()),
+                // It has answered the pre-vote, but not the vote.
+                Some(MemberReport::Free { .. }) if phase == Phase::Vote => {
+                    failures.push(no_answer())
+                }
+                Some(MemberReport::Free { .. }) => free += 1,
+                Some(MemberReport::Busy { until, info, .. }) => {
+                    lease_ends.push(until);
+                    records.push(*info);
+                }
+                Some(MemberReport::Acquired(guard)) => guards.push(guard),
+                Some(MemberReport::Refused(info)) => records.push(*info),
+                Some(MemberReport::Failed(error)) => failures.push(error),
+            }
+        }
+
+        let answered = guards.len() + free + records.len();
+        if answered < self.majority {
+            return (guards, RoundFailure::Unreachable { answered, failures });
+        }
+
+        // A member that refused because of its token may have no holder to show.
+        records.retain(|info| !info.holders.is_empty());
+        let info = most_common_holder(&records).cloned().map(Box::new);
+
+        let failure = match (phase, info) {
+            (Phase::PreVote, Some(info)) => {
+                // We lack `majority - free` members, and have them when that many leases have
+                // ended.
+                lease_ends.sort_unstable();
+                let free_at = lease_ends.get(self.majority.saturating_sub(free + 1)).copied();
+                RoundFailure::Busy { info, free_at }
+            }
+            (_, info) => RoundFailure::Overtaken { info },
+        };
+        (guards, failure)
+    }
+
+    fn count_free(&self) -> usize {
+        self.reports
+            .iter()
+            .filter(|report| matches!(report, Some(MemberReport::Free { .. })))
+            .count()
+    }
+
+    fn count_failed(&self) -> usize {
+        self.reports.iter().filter(|report| matches!(report, Some(MemberReport::Failed(_)))).count()
+    }
+}
+
+fn no_answer() -> Error {
+    Error::new(ErrorKind::Unavailable, "it has not answered in time")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn free(floor: u64) -> MemberReport {
+        MemberReport::Free { floor: FencingToken::new(floor).unwrap() }
+    }
+
+    fn denied() -> MemberReport {
+        MemberReport::Failed(Error::new(ErrorKind::PermissionDenied, "denied"))
+    }
+
+    #[test]
+    fn one_failed_member_of_three_does_not_prevent_a_proposal() {
+        let mut tally = Tally::new(3, 2);
+        tally.insert(0, denied());
+        tally.insert(1, free(7));
+        assert!(tally.can_be_won() && !tally.is_majority_free());
+
+        tally.insert(2, free(9));
+        assert!(tally.is_majority_free());
+        assert_eq!(tally.floors().max(), FencingToken::new(9));
+    }
+
+    #[test]
+    fn pending_member_is_not_blamed_if_errors_have_decided() {
+        let mut tally = Tally::new(3, 2);
+        tally.insert(0, denied());
+        tally.insert(1, denied());
+        assert!(!tally.can_be_won());
+
+        let (_, failure) = tally.take_failure(Phase::PreVote);
+        assert!(
+            matches!(failure, RoundFailure::Unreachable { answered: 0, failures } if failures.len() == 2)
+        );
+    }
+
+    #[test]
+    fn free_members_that_never_vote_count_as_unreachable() {
+        let mut tally = Tally::new(3, 2);
+        tally.insert(0, free(7));
+        tally.insert(1, free(7));
+
+        let (_, failure) = tally.take_failure(Phase::Vote);
+        assert!(matches!(failure, RoundFailure::Unreachable { answered: 0, .. }));
+    }
+}
