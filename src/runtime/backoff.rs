@@ -1,62 +1,94 @@
-//! How long to wait before trying again.
+//! How long to wait before trying again: capped exponential backoff with full jitter.
+//!
+//! The algorithm is "Full Jitter" from Marc Brooker, [Exponential Backoff And Jitter][source] (AWS
+//! Architecture Blog, 2015). After `n` earlier delays, the next one is
+//!
+//! ```text
+//! uniform(0, min(cap, first × 2^n))
+//! ```
+//!
+//! The growing bound relieves a store that is overloaded (hazard H13). The jitter separates
+//! processes that failed at the same moment, such as the losers of one compare-and-swap. With equal
+//! delays they would collide again.
+//!
+//! # Why not a crate
+//!
+//! `backoff` is unmaintained (RUSTSEC-2025-0012). `backon` (1.7) has another algorithm: its jitter
+//! *adds* up to 100 % to each delay. It also draws from a generator of its own, inside an iterator
+//! that cannot be cloned. We need every draw to come from the injected [`Randomness`], so that a
+//! simulation can be repeated. And the state machine of a record must be plain data that the model
+//! checker can clone, so it only keeps a count and calls [`BackoffRange::pause`].
+//!
+//! [source]: https://aws.amazon.com/blogs/architecture/exponential-backoff-and-jitter/
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::runtime::rng::Randomness;
 
-/// Bounds of a backoff.
+/// The parameters of a backoff.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BackoffRange {
-    pub(crate) first: Duration,
-    pub(crate) cap: Duration,
+    /// The upper bound of the first delay.
+    first: Duration,
+    /// The upper bound of all delays.
+    cap: Duration,
 }
 
-/// Between polls of a held lock.
+/// Between the polls of a latch, of a quorum, and of an election that is being observed.
 pub(crate) const POLLING: BackoffRange =
     BackoffRange { first: Duration::from_millis(100), cap: Duration::from_secs(3) };
-/// Between attempts of a request that failed.
+
+/// Between the attempts of a request that has failed.
 pub(crate) const RETRYING: BackoffRange =
     BackoffRange { first: Duration::from_millis(50), cap: Duration::from_secs(2) };
-/// Between attempts to take a ticket while others write the same record. Short, because a process that
-/// acquires and releases the lock all the time must not keep waiters out of the queue for long.
+
+/// Between attempts to take a ticket while others write the same record. These delays are short, or
+/// a process that acquires and releases the lock all the time would keep waiters out of the queue.
 pub(crate) const QUEUEING: BackoffRange =
     BackoffRange { first: Duration::from_millis(2), cap: Duration::from_millis(50) };
 
 impl BackoffRange {
-    /// The same with a first bound of at least `time`, up to the cap.
-    pub(crate) fn at_least(self, time: Duration) -> Self {
-        Self { first: time.clamp(self.first, self.cap), ..self }
+    /// Raises the bound of the first delay to `first`, but not above the cap.
+    ///
+    /// Callers pass the store's round-trip time. Delays much shorter than that would not separate
+    /// the attempts of two processes.
+    pub(crate) fn at_least(self, first: Duration) -> Self {
+        Self { first: first.clamp(self.first, self.cap), ..self }
     }
 
-    /// The pause after this number of earlier ones.
-    pub(crate) fn pause(self, earlier: u32, rng: &dyn Randomness) -> Duration {
-        rng.up_to(self.first.saturating_mul(2_u32.saturating_pow(earlier)).min(self.cap))
+    /// Draws the delay that follows `earlier_delays` others, with exactly one draw from `rng`.
+    pub(crate) fn pause(self, earlier_delays: u32, rng: &dyn Randomness) -> Duration {
+        // The arithmetic saturates because a long outage can take any number of attempts.
+        let factor = 2_u32.saturating_pow(earlier_delays);
+        let bound = self.first.saturating_mul(factor).min(self.cap);
+        rng.up_to(bound)
     }
 }
 
-/// Endless exponential backoff with full jitter (Brooker 2015): each delay is uniform between zero and a
-/// bound that doubles from the first to the cap.
+/// An endless sequence of delays, for a retry loop. The loop decides when to give up.
 #[derive(Debug)]
 pub(crate) struct Backoff {
     range: BackoffRange,
-    pauses: u32,
+    earlier_delays: u32,
     rng: Arc<dyn Randomness>,
 }
 
 impl Backoff {
     pub(crate) fn new(range: BackoffRange, rng: Arc<dyn Randomness>) -> Self {
-        Self { range, pauses: 0, rng }
+        Self { range, earlier_delays: 0, rng }
     }
 
+    /// Draws the next delay.
     pub(crate) fn next(&mut self) -> Duration {
-        self.pauses = self.pauses.saturating_add(1);
-        self.range.pause(self.pauses - 1, &*self.rng)
+        let delay = self.range.pause(self.earlier_delays, &*self.rng);
+        self.earlier_delays = self.earlier_delays.saturating_add(1);
+        delay
     }
 
-    /// Starts again with the first bound.
+    /// Starts again with the bound of the first delay.
     pub(crate) fn reset(&mut self) {
-        self.pauses = 0;
+        self.earlier_delays = 0;
     }
 }
 
@@ -72,6 +104,21 @@ mod tests {
         assert_eq!(bounds, [100, 200, 400, 800, 1600, 3000, 3000]);
         backoff.reset();
         assert_eq!(backoff.next().as_millis(), 100);
+    }
+
+    #[test]
+    fn any_delay_can_be_zero_and_none_exceeds_the_cap() {
+        assert_eq!(RETRYING.pause(u32::MAX, &Always(0)), Duration::ZERO);
+        assert_eq!(RETRYING.pause(u32::MAX, &Always(u128::MAX)), RETRYING.cap);
+    }
+
+    #[test]
+    fn first_bound_can_be_raised_up_to_the_cap() {
+        let first_bound = |millis| RETRYING.at_least(Duration::from_millis(millis)).first;
+
+        assert_eq!(first_bound(1), RETRYING.first);
+        assert_eq!(first_bound(300), Duration::from_millis(300));
+        assert_eq!(first_bound(60_000), RETRYING.cap);
     }
 
     #[test]

@@ -1,4 +1,12 @@
-//! The only place that reads clocks and sleeps.
+//! The clocks by which leases are measured.
+//!
+//! The library reads two clocks together, because each can be wrong in its own way. The monotonic
+//! clock ([`BootTime`]) is never set, but may stand still while a virtual machine is frozen. The
+//! wall clock ([`WallTime`]) catches up after such a freeze, but may be set back. A holder measures
+//! its lease by whichever has moved further: see [`ClockReading::since`].
+//!
+//! The library reads the time and sleeps only through a [`Clock`]. That is [`SystemClock`], unless
+//! a test or a simulation [replaces it](crate::StoreBuilder::clock).
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
@@ -10,25 +18,29 @@ pub use crate::types::time::{BootTime, ClockReading, WallTime};
 
 /// The clocks of one process, injected so that tests and simulations can move them.
 pub trait Clock: Send + Sync + fmt::Debug + 'static {
-    /// Both clocks now. Must not block and must not allocate.
+    /// Reads both clocks. This must not block or allocate, because every call of
+    /// [`is_held`](crate::LockGuard::is_held) calls it.
     fn now(&self) -> ClockReading;
 
-    /// Completes when the monotonic clock shows at least `until`. May be late, never early.
+    /// Completes when the monotonic clock shows at least `until`. It may be late, but never early.
     fn sleep_until(&self, until: BootTime) -> BoxFuture<'static, ()>;
 }
 
-/// The machine's own clocks: one that counts through suspend, and the wall clock.
+/// The host's own clocks: one that counts through suspend, and the wall clock.
 ///
-/// [`std::time::Instant`] is no replacement: on Linux it stops while the machine is suspended, and a lease
-/// would seem to last forever (hazard H7).
+/// [`std::time::Instant`] is no replacement: on Linux it stops while the host is suspended, and a
+/// lease would seem to last forever (hazard H7).
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemClock;
 
-/// How often sleeps and the followers of a lease check the clocks: timers stop during suspend, and none fires when the
-/// wall clock jumps.
+/// The longest time for which anything sleeps without looking at the clocks again.
+///
+/// The timers of the runtime stop while the host is suspended, and none of them fires when the wall
+/// clock jumps. One long sleep could therefore end long after a lease has (hazard H7).
 pub(crate) const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl SystemClock {
+    /// Reads the monotonic clock that counts suspend.
     fn boot() -> BootTime {
         #[cfg(any(target_os = "linux", target_os = "android"))]
         let id = rustix::time::ClockId::Boottime;
@@ -53,29 +65,34 @@ impl Clock for SystemClock {
                 if left.is_zero() {
                     return;
                 }
-                // A caller may wait for a lease on any executor.
+
+                // We sleep in slices, because tokio's timer does not count a suspend of the host.
+                // The caller may be on any executor, and tokio's `sleep` would panic outside tokio.
                 with_timers(|| tokio::time::sleep(left.min(CLOCK_CHECK_INTERVAL))).await;
             }
         })
     }
 }
 
-/// The limit passed before the work was done.
+/// The work was not done within this timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("no answer within {} ms", .0.as_millis())]
 pub(crate) struct TimedOut(pub(crate) Duration);
 
-/// Runs `work` for at most `limit` by `clock`, then drops it.
+/// Runs `work`, and drops it if it is not done after `duration` by `clock`.
 pub(crate) async fn timeout<T>(
     clock: &dyn Clock,
-    limit: Duration,
+    duration: Duration,
     work: impl Future<Output = T>,
 ) -> Result<T, TimedOut> {
-    let sleep = clock.sleep_until(clock.now().boot.plus(limit));
+    let sleep = clock.sleep_until(clock.now().boot.plus(duration));
+
+    // If both are ready, the work wins, so that a result which has arrived is not thrown away. A
+    // fixed order also keeps a simulation repeatable, since tokio would choose at random.
     tokio::select! {
         biased;
         output = work => Ok(output),
-        () = sleep => Err(TimedOut(limit)),
+        () = sleep => Err(TimedOut(duration)),
     }
 }
 

@@ -1,4 +1,9 @@
-//! What a program around the library may inject: clocks, randomness, tasks.
+//! What the library needs from its surroundings: clocks, random numbers, and a place for its tasks.
+//!
+//! No other module reads a clock or draws a random number by itself. Each store is given a
+//! [`Clock`](clock::Clock) and a source of [`Randomness`](rng::Randomness), and starts its tasks
+//! through [`Tasks`](tasks::Tasks). A test can therefore freeze or skew time, and the simulation
+//! can repeat a whole run from one seed.
 
 pub(crate) mod backoff;
 pub mod clock;

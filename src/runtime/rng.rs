@@ -1,26 +1,40 @@
 //! The only source of random numbers.
+//!
+//! The library needs them for ids and nonces, which must never repeat, and for the jitter of
+//! delays. A store draws them all from one [`Randomness`]. That is [`SystemRandomness`] in
+//! production, and [`SeededRandomness`] in a simulation that has to be repeatable.
 
 use std::fmt;
 use std::time::Duration;
 
 use crate::runtime::mutex::Mutex;
 
-/// Injected, so that a simulation can be repeated.
+/// A source of random numbers. It is injected, so that a simulation can be repeated.
+#[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
 pub trait Randomness: Send + Sync + fmt::Debug + 'static {
-    /// 128 fresh random bits.
+    /// Draws 128 fresh random bits.
     fn bits(&self) -> u128;
 
-    /// A uniform duration between zero and `limit`.
-    fn up_to(&self, limit: Duration) -> Duration {
-        let nanos = u64::try_from(limit.as_nanos()).unwrap_or(u64::MAX);
-        // The product of two 64-bit numbers, scaled down: uniform up to a bias of 2^-64.
-        let scaled = (u128::from(self.bits() as u64) * (u128::from(nanos) + 1)) >> 64;
-        Duration::from_nanos(scaled as u64)
+    /// Draws a uniform duration from zero to `max`, both included, with one call of
+    /// [`bits`](Self::bits).
+    fn up_to(&self, max: Duration) -> Duration {
+        let max_nanos = u64::try_from(max.as_nanos()).unwrap_or(u64::MAX);
+
+        // We read 64 random bits as a fraction in [0, 1), and multiply it by the number of possible
+        // results. The product fits into 128 bits, and its upper half is the whole part. The bias
+        // is at most 2^-64 for each result.
+        let fraction = u128::from(self.bits() as u64);
+        let possible_results = u128::from(max_nanos) + 1;
+        let nanos = (fraction * possible_results) >> 64;
+        Duration::from_nanos(nanos as u64)
     }
 }
 
-/// The operating system's randomness, read for every number: a forked process or a cloned virtual machine
-/// must not repeat its parent's nonces (hazard H22).
+/// The operating system's randomness.
+///
+/// We ask the system for every number. The state of a generator in our own memory would be copied
+/// by a fork, or by the cloning of a virtual machine, and both copies would then draw the same ids
+/// and nonces (hazard H22).
 #[derive(Debug)]
 pub(crate) struct SystemRandomness;
 
@@ -36,31 +50,37 @@ impl Randomness for SystemRandomness {
 
 /// A repeatable sequence: SplitMix64 (Steele, Lea and Flood 2014). For simulations only.
 #[derive(Debug)]
-pub(crate) struct SeededRandomness(Mutex<u64>);
+pub(crate) struct SeededRandomness {
+    state: Mutex<u64>,
+}
 
 impl SeededRandomness {
     pub(crate) fn new(seed: u64) -> Self {
-        Self(Mutex::new(seed))
-    }
-
-    fn next(state: &mut u64) -> u64 {
-        *state = state.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut mixed = *state;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        mixed ^ (mixed >> 31)
+        Self { state: Mutex::new(seed) }
     }
 }
 
 impl Randomness for SeededRandomness {
     fn bits(&self) -> u128 {
-        let mut state = self.0.lock();
-        let high = u128::from(Self::next(&mut state));
-        (high << 64) | u128::from(Self::next(&mut state))
+        let mut state = self.state.lock();
+        let high = u128::from(split_mix_64(&mut state));
+        let low = u128::from(split_mix_64(&mut state));
+        (high << 64) | low
     }
 }
 
-/// Always the same bits: 0 gives the shortest pause, and `u128::MAX` the longest.
+/// Advances `state` by one step of SplitMix64, and returns the next 64 bits. The constants are
+/// those of the published algorithm.
+fn split_mix_64(state: &mut u64) -> u64 {
+    *state = state.wrapping_add(0x9E37_79B9_7F4A_7C15);
+
+    let mut mixed = *state;
+    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
+    mixed ^ (mixed >> 31)
+}
+
+/// Always the same bits: 0 gives the shortest delay, and `u128::MAX` the longest.
 #[cfg(test)]
 #[derive(Debug)]
 pub(crate) struct Always(pub(crate) u128);
@@ -68,7 +88,8 @@ pub(crate) struct Always(pub(crate) u128);
 #[cfg(test)]
 impl Randomness for Always {
     fn bits(&self) -> u128 {
-        self.0
+        let Self(bits) = self;
+        *bits
     }
 }
 
@@ -85,6 +106,11 @@ mod tests {
         assert_eq!(draw(1), draw(1));
         assert_ne!(draw(1), draw(2));
         assert_ne!(draw(1).0, draw(1).1);
+    }
+
+    #[test]
+    fn system_randomness_does_not_repeat() {
+        assert_ne!(SystemRandomness.bits(), SystemRandomness.bits());
     }
 
     #[test]

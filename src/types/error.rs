@@ -1,4 +1,9 @@
 //! The error type of the library.
+//!
+//! There is one [`Error`] for all operations. Its [`ErrorKind`] is for programs, and there is a
+//! kind of its own only where a caller would react differently. Its message, its causes and its
+//! hint are for people. An error can be cloned, because one failed request may be the answer to
+//! several callers.
 
 use std::any::Any;
 use std::error::Error as StdError;
@@ -26,31 +31,35 @@ pub enum ErrorKind {
     StoreAbsent,
     /// The store refused the credentials, or they do not permit the request.
     PermissionDenied,
-    /// The store did not respond, or responded with errors until the timeout. A later attempt may succeed.
+    /// The store did not respond, or responded with errors until the timeout. A later attempt may
+    /// succeed.
     Unavailable,
     /// The store does not honour conditional writes, so a lock on it could have several holders.
     UnfitStore,
-    /// The lock's record is damaged, too large, or from a newer version. The lock counts as held, and the
-    /// record stays unchanged. A [`Break`](crate::Break::unreadable) can replace it.
+    /// The lock's record is corrupt, too large, or from a newer version. The lock counts as held,
+    /// and the record stays unchanged. A [`Break`](crate::Break::unreadable) can replace it.
     UnreadableRecord,
-    /// The name belongs to another primitive, for example if a lock was opened as a semaphore. Nothing was
-    /// changed.
+    /// The name belongs to another primitive, for example if a lock was opened as a semaphore.
+    /// Nothing was changed.
     WrongKind,
-    /// A semaphore has another limit than the caller expects, or a latch or barrier waits for another number
-    /// of members. Nothing was changed.
+    /// A semaphore has another limit than the caller expects, or a latch or barrier waits for
+    /// another number of members. Nothing was changed.
     LimitMismatch {
-        /// The number on record.
+        /// The number in the record.
         stored: u32,
     },
     /// A symbolic link leads out of the directory of a `file://` store.
     OutsideRoot,
     /// The call gave up waiting: another owner holds the lock, another process runs the work of a
-    /// [`Once`](crate::Once), or members of a [`Latch`](crate::Latch) are missing. Only calls that do not wait, or
-    /// wait for a limited time, fail in this way. [`Error::holder`] says who was in the way.
+    /// [`Once`](crate::Once), or members of a [`Latch`](crate::Latch) are missing. Only calls that
+    /// do not wait, or wait for a limited time, fail in this way. [`Error::holder`] says who was in
+    /// the way.
     Busy,
-    /// The work of a [`Once`](crate::Once) has called the same key again, and would wait for itself forever.
+    /// The work of a [`Once`](crate::Once) has called the same key again, and would wait for itself
+    /// forever.
     Deadlock,
-    /// The work of a [`Once`](crate::Once) **is done** and will not run again, but its result could not be stored.
+    /// The work of a [`Once`](crate::Once) **is done** and will not run again, but its result could
+    /// not be stored.
     ResultMissing,
     /// The work of a [`Once`](crate::Once) was done for a request with another
     /// [fingerprint](crate::Once::fingerprint), so its result is not the answer to this one.
@@ -62,13 +71,13 @@ pub enum ErrorKind {
         /// The token of that holder.
         by_token: FencingToken,
     },
-    /// A writer without a fence has changed or deleted the object. For an optimistic update: other writers
-    /// were faster each time.
+    /// A writer without a fence has changed or deleted the object. For an optimistic update: other
+    /// writers were faster each time.
     Conflict,
     /// The object to create exists already.
     AlreadyExists,
-    /// The outcome of a write is unknown: the store did not respond, or later writes have removed its traces.
-    /// The write may have landed. Without a later write, it may still land.
+    /// The outcome of a write is unknown: the store did not respond, or later writes have removed
+    /// its traces. The write may have been applied. Without a later write, it may still be applied.
     Unconfirmed,
     /// The holder has another fencing token than the break expected.
     TokenMismatch {
@@ -92,12 +101,32 @@ pub struct Error {
     message: String,
     hint: Option<String>,
     source: Option<Arc<dyn StdError + Send + Sync>>,
-    /// What the call saw, such as the record of a busy lock. Its types belong to higher layers, which also
-    /// define the public methods that return them.
+    /// What the failed operation saw, such as the record of a busy lock. The type is erased because
+    /// it belongs to a higher layer, which also defines the public method that returns it.
     detail: Option<Arc<dyn Any + Send + Sync>>,
 }
 
 impl Error {
+    /// Creates an error of this kind, without a cause or a hint.
+    ///
+    /// Use it when your own code reports failures in the library's terms, such as a supervisor that
+    /// wraps a guard, or a test double. Like the library's messages, `message` should begin in
+    /// lower case and end without a full stop.
+    ///
+    /// The error has no details, whatever its kind: [`loss_reason`](Self::loss_reason),
+    /// [`holder`](Self::holder) and [`lock_info`](Self::lock_info) return `None`.
+    ///
+    /// ```
+    /// use leaselock::{Error, ErrorKind};
+    ///
+    /// let error = Error::new(ErrorKind::Unavailable, "the store is down for maintenance");
+    /// assert_eq!(error.kind(), ErrorKind::Unavailable);
+    /// assert_eq!(error.to_string(), "the store is down for maintenance");
+    /// ```
+    pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
+        Self { kind, message: message.into(), hint: None, source: None, detail: None }
+    }
+
     /// The kind, which tells the caller how to react.
     pub fn kind(&self) -> ErrorKind {
         self.kind
@@ -105,78 +134,56 @@ impl Error {
 
     /// The remedy, if the library knows the cause: a full disk, a wrong clock, a missing option.
     pub fn hint(&self) -> Option<&str> {
+        // The layer that knows the remedy is often a low one, whose error has been wrapped since.
         chain(self).find_map(|error| error.downcast_ref::<Self>()?.hint.as_deref())
     }
 
     /// The first cause of type `E`, such as the error of your store's client.
     pub fn find<E: StdError + 'static>(&self) -> Option<&E> {
-        let summarised = chain(self).filter_map(|error| error.downcast_ref::<Summary>());
-        let hidden = summarised.flat_map(|summary| chain(&*summary.whole));
+        // A summary hides its original error from `source`, so we have to look behind it ourselves.
+        let summaries = chain(self).filter_map(|error| error.downcast_ref::<Summary>());
+        let hidden = summaries.flat_map(|summary| chain(&*summary.whole));
+
         chain(self).chain(hidden).find_map(|error| error.downcast_ref())
     }
 
-    // For the model checker.
-    #[doc(hidden)]
-    pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into(), hint: None, source: None, detail: None }
-    }
-
+    /// Attaches a value for [`detail`](Self::detail). An error has at most one.
     pub(crate) fn with_detail(self, detail: impl Any + Send + Sync) -> Self {
         Self { detail: Some(Arc::new(detail)), ..self }
     }
 
+    /// The attached value, if it is a `T`. Values that are attached to a cause do not count.
     pub(crate) fn detail<T: Any>(&self) -> Option<&T> {
         self.detail.as_deref()?.downcast_ref()
     }
 
+    /// Attaches the remedy for [`hint`](Self::hint).
     pub(crate) fn with_hint(self, hint: impl Into<String>) -> Self {
         Self { hint: Some(hint.into()), ..self }
     }
 
+    /// Sets the cause, which [`source`](StdError::source) returns.
     pub(crate) fn caused_by(self, source: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
-        Self { source: Some(source.into().into()), ..self }
+        Self { source: Some(Arc::from(source.into())), ..self }
     }
 }
 
+// `unwrap`, and a `main` that returns an error, show this form to people. So it is a sentence, and
+// not a list of fields.
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}: {self:#}", self.kind)?;
-        self.hint().map_or(Ok(()), |hint| write!(f, " (hint: {hint})"))
+        if let Some(hint) = self.hint() {
+            write!(f, " (hint: {hint})")?;
+        }
+        Ok(())
     }
 }
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&if f.alternate() { with_causes(self) } else { self.message.clone() })
+        if f.alternate() { f.write_str(&with_causes(self)) } else { f.write_str(&self.message) }
     }
-}
-
-/// A short text in place of a long cause, which only [`Error::find`] shows.
-#[derive(Debug, thiserror::Error)]
-#[error("{text}")]
-pub(crate) struct Summary {
-    pub(crate) text: String,
-    pub(crate) whole: Box<dyn StdError + Send + Sync>,
-}
-
-/// An error and everything behind it.
-pub(crate) fn chain<'a>(
-    error: &'a (dyn StdError + 'static),
-) -> impl Iterator<Item = &'a (dyn StdError + 'static)> {
-    std::iter::successors(Some(error), |&error| error.source())
-}
-
-/// The message of an error and its causes.
-pub(crate) fn with_causes(error: &dyn StdError) -> String {
-    let mut text = error.to_string();
-    for error in error.source().into_iter().flat_map(chain) {
-        // Many errors repeat the message of their cause.
-        let said = error.to_string();
-        if !text.contains(&said) {
-            text = format!("{text}: {said}");
-        }
-    }
-    text
 }
 
 impl StdError for Error {
@@ -185,10 +192,46 @@ impl StdError for Error {
     }
 }
 
+/// A cause that shows a short text in place of a long error.
+///
+/// The original is deliberately not its `source`, or every printed chain of causes would include
+/// it. Only [`Error::find`] reaches it.
+#[derive(Debug, thiserror::Error)]
+#[error("{text}")]
+pub(crate) struct Summary {
+    pub(crate) text: String,
+    /// The original error.
+    pub(crate) whole: Box<dyn StdError + Send + Sync>,
+}
+
+/// Iterates over an error, its cause, the cause of that, and so on.
+pub(crate) fn chain<'a>(
+    error: &'a (dyn StdError + 'static),
+) -> impl Iterator<Item = &'a (dyn StdError + 'static)> {
+    std::iter::successors(Some(error), |&error| error.source())
+}
+
+/// The messages of an error and of its causes, joined by colons.
+pub(crate) fn with_causes(error: &dyn StdError) -> String {
+    let mut text = error.to_string();
+    for cause in error.source().into_iter().flat_map(chain) {
+        // Many errors include the message of their cause in their own, and we say it only once.
+        let message = cause.to_string();
+        if !text.contains(&message) {
+            text = format!("{text}: {message}");
+        }
+    }
+    text
+}
+
+/// The error for a caller whose reply channel was closed without a reply. The task behind it has
+/// panicked, or its runtime has shut down.
 pub(crate) fn ended_early() -> Error {
     Error::new(ErrorKind::Internal, "a task of the library has ended early")
 }
 
+/// The error for an operation that [`Store::shutdown`](crate::Store::shutdown) has ended or
+/// refused.
 pub(crate) fn shut_down() -> Error {
     Error::new(ErrorKind::ShutDown, "the store handle was shut down")
 }
@@ -196,6 +239,24 @@ pub(crate) fn shut_down() -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn hint_of_a_cause_is_found() {
+        let cause = Error::new(ErrorKind::Unavailable, "no space").with_hint("free some space");
+        let error = Error::new(ErrorKind::Unavailable, "the write failed").caused_by(cause);
+
+        assert_eq!(error.hint(), Some("free some space"));
+    }
+
+    #[test]
+    fn summarised_cause_is_not_printed_but_can_be_found() {
+        let whole = Box::new(std::io::Error::other("a very long response"));
+        let summary = Summary { text: "HTTP 500".to_owned(), whole };
+        let error = Error::new(ErrorKind::Unavailable, "the write failed").caused_by(summary);
+
+        assert_eq!(format!("{error:#}"), "the write failed: HTTP 500");
+        assert!(error.find::<std::io::Error>().is_some());
+    }
 
     #[test]
     fn repeated_causes_are_shown_once() {

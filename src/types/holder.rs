@@ -1,4 +1,10 @@
-//! The identity of holders.
+//! The values by which a record says who holds a lock, and who wrote it.
+//!
+//! - A [`HolderId`] names one acquisition. It alone decides whether an entry is ours.
+//! - An [`Owner`] describes the holder to people.
+//! - An [`Identity`] is an optional name that outlives a process, so that a restarted process can
+//!   recognise the entry of its predecessor.
+//! - A [`Nonce`] names one write.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,28 +15,38 @@ use uuid::Uuid;
 
 use crate::types::error::{Error, ErrorKind};
 
-/// The identity of one acquisition. Each call that acquires gets a new one, so a restarted process cannot
-/// release its successor's lock.
+/// The id of one acquisition: a random UUID.
+///
+/// Every acquisition gets a new one, even within one process. So a holder that has lost its lease
+/// can never mistake its successor's entry for its own, and release it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct HolderId(Uuid);
 
 impl HolderId {
-    /// An identity from these random bits.
+    /// An id from these random bits. Six of them are replaced to make it a UUID of version 4.
     pub const fn from_random(bits: u128) -> Self {
         Self(uuid::Builder::from_random_bytes(bits.to_be_bytes()).into_uuid())
     }
 
-    /// Another identity of the same acquisition, for its entry at another store, or for a new entry after the
-    /// old one was removed. Both have the same first half.
+    /// Makes another id for the same acquisition, from these random bits.
+    ///
+    /// An acquisition needs one for each store of a quorum, and whenever its entry may have been
+    /// removed, because an id that has left a record must never return to it. The new id keeps the
+    /// first half of this one, which shows that both belong together.
     pub(crate) fn next_incarnation(self, bits: u128) -> Self {
-        let (ours, _) = self.0.as_u64_pair();
-        let (_, new) = Self::from_random(bits).0.as_u64_pair();
-        Self(Uuid::from_u64_pair(ours, new))
+        let Self(random) = Self::from_random(bits);
+        let (_, second_half) = random.as_u64_pair();
+        Self(Uuid::from_u64_pair(self.first_half(), second_half))
     }
 
-    /// Whether both belong to one acquisition.
+    /// Whether both ids are [incarnations](Self::next_incarnation) of one acquisition.
     pub(crate) fn is_of_same_acquisition(self, other: Self) -> bool {
-        self.0.as_u64_pair().0 == other.0.as_u64_pair().0
+        self.first_half() == other.first_half()
+    }
+
+    fn first_half(self) -> u64 {
+        let (first_half, _) = self.0.as_u64_pair();
+        first_half
     }
 }
 
@@ -44,18 +60,22 @@ impl FromStr for HolderId {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let fault = || format!("{text:?} is not a holder id (a UUID)");
-        Uuid::parse_str(text).map(Self).map_err(|_| Error::new(ErrorKind::InvalidOptions, fault()))
+        Uuid::parse_str(text).map(Self).map_err(|_| {
+            Error::new(ErrorKind::InvalidOptions, format!("{text:?} is not a holder id (a UUID)"))
+        })
     }
 }
 
 /// 128 random bits that make every write's body unique.
 ///
-/// On S3, equal bodies have equal ETags. A conditional update would then miss a record that was changed and
-/// changed back (hazard H3). A writer that got no response recognises its own write by the nonce (H1).
+/// On S3, equal bodies have equal ETags. A conditional update would then miss a record that was
+/// changed and changed back (hazard H3). A writer that got no response also recognises its own
+/// write by the nonce (hazard H1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
 pub struct Nonce(u128);
 
+#[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
 impl Nonce {
     /// A nonce from these random bits.
     pub const fn from_random(bits: u128) -> Self {
@@ -70,8 +90,8 @@ impl fmt::Display for Nonce {
 }
 
 impl Serialize for Nonce {
-    fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_str(self)
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
     }
 }
 
@@ -79,8 +99,12 @@ impl FromStr for Nonce {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
-        let hex = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        if hex { u128::from_str_radix(text, 16).map(Self).map_err(drop) } else { Err(()) }
+        // `from_str_radix` alone would also accept fewer digits, and a leading plus sign.
+        let is_well_formed = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+        if !is_well_formed {
+            return Err(());
+        }
+        u128::from_str_radix(text, 16).map(Self).map_err(|_| ())
     }
 }
 
@@ -91,7 +115,8 @@ pub struct Owner {
     pub label: String,
     /// The holder's host. At most 255 bytes.
     pub host: String,
-    /// The process id on that host.
+    /// The process id on that host. It is missing if the lease may have been
+    /// [handed off](crate::StoreBuilder::host_handoff) to another process there.
     pub pid: Option<u32>,
     /// Free text. At most 1,024 bytes.
     pub note: Option<String>,
@@ -104,11 +129,13 @@ impl Owner {
     pub const MAX_HOST: usize = 255;
     /// The longest note in bytes.
     pub const MAX_NOTE: usize = 1024;
-    /// Ends a label or host that a ticket object had no room for.
+    /// The last character of a label or host that was shortened to fit into the name of a ticket
+    /// object.
     pub(crate) const CUT: char = '…';
 
-    /// This process on this host.
+    /// Describes this process on this host.
     pub(crate) fn of_this_process(label: String, note: Option<String>) -> Self {
+        // We look up the host once, but the pid every time, because a forked child has another.
         static HOST: OnceLock<String> = OnceLock::new();
         let host = HOST
             .get_or_init(|| rustix::system::uname().nodename().to_string_lossy().into_owned())
@@ -124,28 +151,34 @@ impl fmt::Display for Owner {
         } else {
             write!(f, "{} on {}", self.label, self.host)?;
         }
-        match self.pid {
-            Some(pid) => write!(f, " (pid {pid})"),
-            None => Ok(()),
+        if let Some(pid) = self.pid {
+            write!(f, " (pid {pid})")?;
         }
+        Ok(())
     }
 }
 
 /// A name under which a program runs one process at a time, and the process that has it now.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
 pub struct Identity {
     /// The name, at most 128 bytes.
     pub name: String,
-    /// A random number of the process.
+    /// A random id that the process has drawn once. Unlike a pid, it differs after every restart.
     pub process: HolderId,
 }
 
+#[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
 impl Identity {
     /// The longest name in bytes.
     pub const MAX_NAME: usize = 128;
 
-    /// Whether `other` is an earlier process of the same name.
+    /// Whether `other` is an earlier process of the same name, whose lease we may take over at
+    /// once.
+    ///
+    /// The user promises that only one process has the name at a time, so another process with our
+    /// name must be dead. An entry of our own process belongs to another task, which is alive.
     pub fn replaces(&self, other: &Self) -> bool {
         self.name == other.name && self.process != other.process
     }
@@ -156,7 +189,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn alias_belongs_to_the_same_acquisition() {
+    fn ids_and_nonces_survive_a_round_trip() {
+        let id = HolderId::from_random(0x1234_5678);
+        assert_eq!(id.to_string().parse().ok(), Some(id));
+
+        let nonce = Nonce::from_random(7);
+        assert_eq!(nonce.to_string().parse(), Ok(nonce));
+        assert_eq!(nonce.to_string().len(), 32);
+    }
+
+    #[test]
+    fn identity_replaces_only_another_process_of_the_same_name() {
+        let identity = |name: &str, process| Identity {
+            name: name.to_owned(),
+            process: HolderId::from_random(process),
+        };
+
+        assert!(identity("db-0", 2).replaces(&identity("db-0", 1)));
+        assert!(!identity("db-0", 2).replaces(&identity("db-0", 2)));
+        assert!(!identity("db-0", 2).replaces(&identity("db-1", 1)));
+    }
+
+    #[test]
+    fn next_incarnation_belongs_to_the_same_acquisition() {
         let id = HolderId::from_random(u128::MAX / 3);
         let another = id.next_incarnation(u128::MAX / 7);
         assert_ne!(id, another);

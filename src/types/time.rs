@@ -1,19 +1,26 @@
-//! Readings of clocks as plain values. Only [`crate::runtime::clock`] reads clocks.
+//! Timestamps as plain values. Only [`crate::runtime::clock`] reads the clocks.
+//!
+//! The monotonic clock and the wall clock have a type each, so that they cannot be mixed up. The
+//! protocol's specification calls them *B* and *W*.
+//!
+//! All arithmetic saturates. A timestamp may come from a record that a host with a very wrong clock
+//! has written, and callers use `Duration::MAX` for "forever". Neither may cause a panic.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use chrono::{DateTime, SecondsFormat};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// A reading of *B*, a monotonic clock that also counts while the machine is suspended (`CLOCK_BOOTTIME` on
-/// Linux). Each machine has its own origin, so readings of two machines cannot be compared.
+/// A timestamp of the monotonic clock that also counts while the host is suspended
+/// (`CLOCK_BOOTTIME` on Linux). Each host has its own origin, so timestamps of two hosts cannot be
+/// compared.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
 pub struct BootTime(Duration);
 
 impl BootTime {
-    /// The reading at `since_origin` after the clock's origin.
+    /// The timestamp at `since_origin` after the clock's origin.
     pub const fn new(since_origin: Duration) -> Self {
         Self(since_origin)
     }
@@ -23,24 +30,24 @@ impl BootTime {
         self.0
     }
 
-    /// This reading, later by `by`. Saturates.
+    /// This timestamp, later by `by`. Saturates.
     #[must_use]
     pub const fn plus(self, by: Duration) -> Self {
         Self(self.0.saturating_add(by))
     }
 
-    /// The time from `earlier` to this reading. Zero if `earlier` is later.
+    /// The time from `earlier` to this timestamp. Zero if `earlier` is later.
     pub const fn since(self, earlier: Self) -> Duration {
         self.0.saturating_sub(earlier.0)
     }
 }
 
-/// A reading of *W*, a wall clock, in microseconds since 1970-01-01T00:00:00Z. Its text is RFC 3339.
+/// A timestamp of a wall clock, in microseconds since 1970-01-01T00:00:00Z. Its text is RFC 3339.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct WallTime(i64);
 
 impl WallTime {
-    /// The reading `micros` microseconds after the Unix epoch.
+    /// The timestamp `micros` microseconds after the Unix epoch.
     pub const fn from_micros(micros: i64) -> Self {
         Self(micros)
     }
@@ -50,42 +57,56 @@ impl WallTime {
         self.0
     }
 
-    /// This reading, later by `by`. Saturates.
+    /// This timestamp, later by `by`. Saturates.
     #[must_use]
     pub fn plus(self, by: Duration) -> Self {
         Self(self.0.saturating_add(micros(by)))
     }
 
-    /// This reading, earlier by `by`. Saturates.
+    /// This timestamp, earlier by `by`. Saturates.
     #[must_use]
     pub fn minus(self, by: Duration) -> Self {
         Self(self.0.saturating_sub(micros(by)))
     }
 
-    /// The time from `earlier` to this reading. Zero if `earlier` is later.
+    /// The time from `earlier` to this timestamp. Zero if `earlier` is later.
     pub fn since(self, earlier: Self) -> Duration {
-        Duration::from_micros(u64::try_from(self.0.saturating_sub(earlier.0)).unwrap_or(0))
+        let difference = self.micros().saturating_sub(earlier.micros());
+        Duration::from_micros(u64::try_from(difference).unwrap_or(0))
+    }
+
+    /// The nearest time that RFC 3339 can express, whose years have four digits.
+    fn clamp_to_rfc3339(self) -> Self {
+        self.clamp(START_OF_YEAR_0, END_OF_YEAR_9999)
     }
 }
 
+/// A duration in whole microseconds. Saturates.
 pub(crate) fn micros(duration: Duration) -> i64 {
     i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)
 }
 
-/// The years 0 to 9999, which RFC 3339 can express. Other times are clamped, or a wrong clock would damage records.
-const YEARS: (i64, i64) = (-62_167_219_200_000_000, 253_402_300_799_999_999);
+const START_OF_YEAR_0: WallTime = WallTime(-62_167_219_200_000_000);
+const END_OF_YEAR_9999: WallTime = WallTime(253_402_300_799_999_999);
 
 impl Serialize for WallTime {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        let time = DateTime::from_timestamp_micros(self.0.clamp(YEARS.0, YEARS.1));
-        to.serialize_str(&time.unwrap_or_default().to_rfc3339_opts(SecondsFormat::Micros, true))
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        // Without the clamp, a host with a very wrong clock would write a time that nobody can
+        // parse. The record would then be corrupt, and its lock would count as held.
+        let micros = self.clamp_to_rfc3339().micros();
+        let time = DateTime::from_timestamp_micros(micros).unwrap_or_default();
+        serializer.serialize_str(&time.to_rfc3339_opts(SecondsFormat::Micros, true))
     }
 }
 
 impl<'de> Deserialize<'de> for WallTime {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let time = DateTime::parse_from_rfc3339(&String::deserialize(from)?);
-        Ok(Self(time.map_err(de::Error::custom)?.timestamp_micros().clamp(YEARS.0, YEARS.1)))
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        let time = DateTime::parse_from_rfc3339(&text).map_err(de::Error::custom)?;
+
+        // An offset can put a valid text outside the range, as in `9999-12-31T23:59:59-23:59`. We
+        // clamp here too, so that the value does not change when the record is written back.
+        Ok(Self(time.timestamp_micros()).clamp_to_rfc3339())
     }
 }
 
@@ -100,17 +121,18 @@ impl From<SystemTime> for WallTime {
 
 impl From<WallTime> for SystemTime {
     fn from(wall: WallTime) -> Self {
-        let distance = Duration::from_micros(wall.0.unsigned_abs());
-        let shifted = if wall.0 >= 0 {
+        let distance = Duration::from_micros(wall.micros().unsigned_abs());
+        let shifted = if wall.micros() >= 0 {
             UNIX_EPOCH.checked_add(distance)
         } else {
             UNIX_EPOCH.checked_sub(distance)
         };
+        // The range of `SystemTime` depends on the platform.
         shifted.unwrap_or(UNIX_EPOCH)
     }
 }
 
-/// Readings of both clocks at one moment.
+/// The timestamps of both clocks at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ClockReading {
     /// The monotonic clock.
@@ -122,8 +144,10 @@ pub struct ClockReading {
 impl ClockReading {
     /// The time from `earlier` to this moment, by the clock that moved further.
     ///
-    /// The wall clock detects that a machine was frozen together with its monotonic clock (hazard H7). The
-    /// monotonic clock detects that the wall clock was set back (hazard H8).
+    /// Either clock alone can show too little, which would let a holder trust its lease for too
+    /// long. The monotonic clock may stand still while a virtual machine is frozen (hazard H7), and
+    /// the wall clock may be set back (hazard H8). A clock that shows too much only ends a lease
+    /// early.
     pub fn since(self, earlier: Self) -> Duration {
         self.boot.since(earlier.boot).max(self.wall.since(earlier.wall))
     }
@@ -133,7 +157,7 @@ impl ClockReading {
 mod tests {
     use super::*;
 
-    fn moment(boot: u64, wall: i64) -> ClockReading {
+    fn clocks(boot: u64, wall: i64) -> ClockReading {
         ClockReading {
             boot: BootTime::new(Duration::from_secs(boot)),
             wall: WallTime::from_micros(wall * 1_000_000),
@@ -142,9 +166,9 @@ mod tests {
 
     #[test]
     fn elapsed_is_the_larger_of_both_clocks() {
-        assert_eq!(moment(15, 105).since(moment(10, 100)), Duration::from_secs(5));
-        assert_eq!(moment(11, 160).since(moment(10, 100)), Duration::from_secs(60));
-        assert_eq!(moment(20, 40).since(moment(10, 100)), Duration::from_secs(10));
+        assert_eq!(clocks(15, 105).since(clocks(10, 100)), Duration::from_secs(5));
+        assert_eq!(clocks(11, 160).since(clocks(10, 100)), Duration::from_secs(60));
+        assert_eq!(clocks(20, 40).since(clocks(10, 100)), Duration::from_secs(10));
     }
 
     #[test]
@@ -153,6 +177,23 @@ mod tests {
             let wall = WallTime::from_micros(micros);
             assert_eq!(WallTime::from(SystemTime::from(wall)), wall);
         }
+    }
+
+    #[test]
+    fn times_of_very_wrong_clocks_can_be_read() {
+        let written = |micros| serde_json::json!(WallTime::from_micros(micros));
+
+        assert_eq!(written(253_402_300_800_000_000), "9999-12-31T23:59:59.999999Z");
+        assert_eq!(written(i64::MAX), "9999-12-31T23:59:59.999999Z");
+        assert_eq!(written(-62_167_219_200_000_001), "0000-01-01T00:00:00.000000Z");
+        assert_eq!(written(i64::MIN), "0000-01-01T00:00:00.000000Z");
+    }
+
+    #[test]
+    fn offset_cannot_take_a_time_beyond_the_year_9999() {
+        let read: WallTime = serde_json::from_str(r#""9999-12-31T23:59:59-23:59""#).unwrap();
+
+        assert_eq!(read, END_OF_YEAR_9999);
     }
 
     #[test]

@@ -1,4 +1,9 @@
 //! Fencing tokens.
+//!
+//! A token has two upper bounds. [`FencingToken::MAX`] is the bound of the type, and
+//! [`FencingToken::LAST`] the lower one of a valid record. Arithmetic saturates at the former, so a
+//! counter that has run out never wraps around. It yields a token that no record may contain, and
+//! the write is refused.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,12 +15,13 @@ use crate::types::error::{Error, ErrorKind};
 
 /// A number that rises with every acquisition of a lock.
 ///
-/// The tokens of one lock rise strictly, across releases, crashes, takeovers and breaks. They also rise after
-/// a person has deleted the record, because a new record starts at the store's time in microseconds.
+/// The tokens of one lock rise strictly, across releases, crashes, takeovers and breaks. They also
+/// rise after a person has deleted the record, because a new record starts at the store's time in
+/// microseconds.
 ///
-/// Pass the token along with every write that the lock protects. The receiver must refuse a token that is
-/// smaller than the largest one so far. Only that refusal stops a process that paused between the check of
-/// its guard and its write.
+/// Pass the token along with every write that the lock protects. The receiver must refuse a token
+/// that is smaller than the largest one so far. Only that refusal stops a process that paused
+/// between the check of its guard and its write.
 ///
 /// The value fits into 53 bits, so JSON and JavaScript keep it exactly.
 ///
@@ -24,11 +30,12 @@ use crate::types::error::{Error, ErrorKind};
 pub struct FencingToken(u64);
 
 impl FencingToken {
-    /// The largest value: 2^53 − 1, the last integer that every JSON reader keeps. No lock issues it.
+    /// The largest value: 2^53 − 1, the last integer that every JSON reader keeps. No lock issues
+    /// it.
     pub const MAX: Self = Self((1 << 53) - 1);
 
-    /// The largest token that a lock issues: 2^52, which is the year 2112 in microseconds. No clock shows a
-    /// later time, so a record with a larger token counts as damaged.
+    /// The largest token that a lock issues: 2^52, which is the year 2112 in microseconds. No clock
+    /// shows a later time, so a record with a larger token counts as corrupt.
     pub const LAST: Self = Self(1 << 52);
 
     /// Smaller than every issued token.
@@ -44,22 +51,23 @@ impl FencingToken {
         self.0
     }
 
-    /// The next larger token, at most [`FencingToken::MAX`]. A token after [`FencingToken::LAST`] is never
-    /// written, and so never issued.
+    /// The next larger token, at most [`FencingToken::MAX`]. A token after [`FencingToken::LAST`]
+    /// is never written, and so never issued.
     pub(crate) const fn next(self) -> Self {
         self.plus(1)
     }
 
-    /// The token larger by `many`, at most [`FencingToken::MAX`].
-    pub(crate) const fn plus(self, many: u64) -> Self {
-        let sum = self.0.saturating_add(many);
+    /// The token larger by `count`, at most [`FencingToken::MAX`].
+    pub(crate) const fn plus(self, count: u64) -> Self {
+        let sum = self.0.saturating_add(count);
         if sum < Self::MAX.0 { Self(sum) } else { Self::MAX }
     }
 }
 
+// A derived implementation would accept numbers above `MAX`.
 impl<'de> Deserialize<'de> for FencingToken {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let value = u64::deserialize(from)?;
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let value = u64::deserialize(deserializer)?;
         Self::new(value).ok_or_else(|| D::Error::custom("a token is below 2^53"))
     }
 }
@@ -81,8 +89,9 @@ impl FromStr for FencingToken {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         text.parse().ok().and_then(Self::new).ok_or_else(|| {
-            let fault = "is not a fencing token (a whole number from 0 to 2^53 - 1)";
-            Error::new(ErrorKind::InvalidOptions, format!("{text:?} {fault}"))
+            let message =
+                format!("{text:?} is not a fencing token (a whole number from 0 to 2^53 - 1)");
+            Error::new(ErrorKind::InvalidOptions, message)
         })
     }
 }
@@ -90,6 +99,12 @@ impl FromStr for FencingToken {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn token_survives_a_round_trip() {
+        let token = FencingToken::new(1_795_227_959_644_000).unwrap();
+        assert_eq!(token.to_string().parse().ok(), Some(token));
+    }
 
     #[test]
     fn tokens_that_json_readers_round_are_refused() {

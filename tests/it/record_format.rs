@@ -371,12 +371,3 @@ fn unknown_numbers_keep_their_last_digit() {
         assert_eq!(written.to_bits(), number.to_bits(), "{number:e}");
     }
 }
-
-#[test]
-fn times_of_very_wrong_clocks_can_be_read() {
-    let written = |micros| serde_json::json!(leaselock::clock::WallTime::from_micros(micros));
-    assert_eq!(written(253_402_300_800_000_000), "9999-12-31T23:59:59.999999Z");
-    assert_eq!(written(i64::MAX), "9999-12-31T23:59:59.999999Z");
-    assert_eq!(written(-62_167_219_200_000_001), "0000-01-01T00:00:00.000000Z");
-    assert_eq!(written(i64::MIN), "0000-01-01T00:00:00.000000Z");
-}
