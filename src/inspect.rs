@@ -1,4 +1,14 @@
 //! What readers see of a lock, or of work that runs once.
+//!
+//! [`LockInfo`] is the public view of a record. `inspect` and `list` return it, the command prints
+//! it as JSON, and the error for a busy lock carries it. It is a type of its own so that the format
+//! of records can grow without changing the API. Its field names are part of the `--json` output.
+//!
+//! The view only informs. It may be out of date as soon as it is returned, and no acquisition is
+//! decided by it.
+//!
+//! A reader sees a record only once, so it cannot time a lease as a waiter does. It can only tell
+//! the age of a lease by comparing the store's current time with the record's Last-Modified time.
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
@@ -7,7 +17,7 @@ use serde::Serialize;
 
 use crate::protocol::expiry::{StoreTime, is_result_expired};
 use crate::record::{
-    self, Kind, Mode, PastHolder, Payload, Record, StoredResult, ms, rfc3339_or_null,
+    self, HolderEntry, Kind, Mode, PastHolder, Payload, Record, StoredResult, ms, rfc3339_or_null,
     to_pretty_json,
 };
 use crate::runtime::clock::WallTime;
@@ -93,7 +103,7 @@ impl fmt::Display for LockState {
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct HolderInfo {
-    /// The identity of the acquisition.
+    /// The id of the acquisition.
     pub id: HolderId,
     /// The fencing token.
     pub token: FencingToken,
@@ -101,8 +111,8 @@ pub struct HolderInfo {
     pub mode: Mode,
     /// The number of permits of a semaphore; otherwise 1.
     pub permits: u32,
-    /// The session of the lease, if there is one. The session renews the lease; the times below are those of
-    /// the acquisition.
+    /// The session of the lease, if there is one. The session renews the lease; the times below are
+    /// those of the acquisition.
     pub session: Option<HolderId>,
     /// The length of the lease after each renewal.
     #[serde(rename = "ttl_ms", serialize_with = "ms")]
@@ -121,7 +131,8 @@ pub struct HolderInfo {
     /// The time of the release, if the entry only stays for the rest of its minimum hold.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub released_at: Option<SystemTime>,
-    /// Whether the lease is renewed automatically, or was renewed by hand. Otherwise a break ends it at once.
+    /// Whether the lease is renewed automatically, or was renewed by hand. Otherwise a break ends
+    /// it at once.
     pub renewing: bool,
     /// Whether an operator has broken the lease. The entry stays until its release or its end.
     pub broken: bool,
@@ -139,7 +150,7 @@ pub struct HolderInfo {
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct WaiterInfo {
-    /// The identity of the future acquisition.
+    /// The id of the future acquisition.
     pub id: HolderId,
     /// The session that keeps the ticket valid.
     pub session: HolderId,
@@ -163,7 +174,8 @@ pub struct Completed {
     /// Why the result could not be stored, if it is missing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub result_missing: Option<String>,
-    /// The SHA-256 digest of the run's [fingerprint](crate::Once::fingerprint) in hexadecimal, if it had one.
+    /// The SHA-256 digest of the run's [fingerprint](crate::Once::fingerprint) in hexadecimal, if
+    /// it had one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fingerprint: Option<String>,
     /// The time of the result, by the runner's wall clock.
@@ -179,79 +191,137 @@ pub struct Completed {
 }
 
 impl LockInfo {
+    /// Describes a lock that has no record.
     pub(crate) fn absent(name: &str) -> Self {
         Self { name: name.to_owned(), ..Self::default() }
     }
 
-    /// As [`of_record`](Self::of_record), but the store's clock decides whether leases and results have expired.
-    pub(crate) fn judged(
+    /// Describes a record without checking for expiry, so every holder counts as alive.
+    ///
+    /// `last_modified` and `store_time` are only used to estimate the time that each lease has
+    /// left.
+    pub(crate) fn from_record(
         name: &str,
         record: &Record,
         last_modified: Option<WallTime>,
-        now: Option<StoreTimeBounds>,
+        store_time: Option<StoreTimeBounds>,
+    ) -> Self {
+        let state = if !record.holders.is_empty() {
+            LockState::Held
+        } else if record.done.is_some() {
+            LockState::Done
+        } else {
+            LockState::Free
+        };
+
+        let holders = record.holders.iter().map(|entry| {
+            let remaining = estimate_remaining(entry, last_modified, store_time);
+            HolderInfo::from_entry(record, entry, remaining)
+        });
+        // Every record has a limit, but for the other kinds it says nothing.
+        let limit = if record.kind == Kind::Semaphore { Some(record.limit) } else { None };
+
+        Self {
+            name: name.to_owned(),
+            kind: Some(record.kind),
+            state,
+            token: Some(record.token),
+            holders: holders.collect(),
+            limit,
+            waiters: record.waiters.iter().map(WaiterInfo::from_ticket).collect(),
+            payload: record.payload.clone(),
+            done: record.done.clone().map(Completed::from),
+            history: record
+                .history
+                .iter()
+                .map(|hold| PastHolder::from_history_entry(hold))
+                .collect(),
+            last_modified: last_modified.map(SystemTime::from),
+            problem: None,
+        }
+    }
+
+    /// As [`from_record`](Self::from_record), but also checks by the store's clock whether the
+    /// leases or the result have expired. Nothing counts as expired unless both times are known.
+    pub(crate) fn with_expiry_checked(
+        name: &str,
+        record: &Record,
+        last_modified: Option<WallTime>,
+        store_time: Option<StoreTimeBounds>,
         store: &RecordStore,
     ) -> Self {
-        let (mut info, own) =
-            (Self::of_record(name, record, last_modified, now), store.clock.now());
-        let time =
-            now.zip(last_modified).map(|(StoreTimeBounds { at_least, at, .. }, last_modified)| {
-                let wall = own.wall.minus(own.boot.since(at));
-                StoreTime { at_least, at, wall, last_modified, margin: store.time_margin() }
-            });
-        // A lease under a session does not age with this record.
-        let ended = |lease: &record::HolderEntry| {
-            lease.own_ttl().and(time).is_some_and(|time| time.end_of(lease) == Some(time.at))
-        };
-        if info.state == LockState::Held && record.holders.iter().all(ended) {
+        let mut info = Self::from_record(name, record, last_modified, store_time);
+        let evidence = expiry_evidence(last_modified, store_time, store);
+
+        // A single live holder keeps the lock held. We check the state first because `all` is also
+        // true for a record without holders.
+        if info.state == LockState::Held
+            && let Some(evidence) = evidence
+            && record.holders.iter().all(|entry| has_expired(entry, evidence))
+        {
             info.state = LockState::Expired;
         }
-        if record.done.as_ref().is_some_and(|done| is_result_expired(done, time)) {
+
+        // A result stays in the record after its retention, but the next caller runs the work
+        // again.
+        if record.done.as_ref().is_some_and(|done| is_result_expired(done, evidence)) {
             info.state = LockState::Free;
         }
         info
     }
 
-    pub(crate) fn of_record(
-        name: &str,
-        record: &Record,
-        last_modified: Option<WallTime>,
-        now: Option<StoreTimeBounds>,
-    ) -> Self {
-        let age =
-            |lease: &record::HolderEntry| Some(now?.at_least.since(lease.stamp(last_modified?)));
-        let state = match (record.holders.is_empty(), &record.done) {
-            (false, _) => LockState::Held,
-            (true, Some(_)) => LockState::Done,
-            (true, None) => LockState::Free,
-        };
-        Self {
-            kind: Some(record.kind),
-            state,
-            token: Some(record.token),
-            holders: record.holders.iter().map(|lease| holder(record, lease, age(lease))).collect(),
-            limit: (record.kind == Kind::Semaphore).then_some(record.limit),
-            waiters: record.waiters.iter().map(waiter).collect(),
-            payload: record.payload.clone(),
-            done: record.done.clone().map(Into::into),
-            history: record
-                .history
-                .iter()
-                .map(|tenure| PastHolder::from_history_entry(tenure))
-                .collect(),
-            last_modified: last_modified.map(Into::into),
-            ..Self::absent(name)
-        }
-    }
-
-    /// The fields as indented JSON. Times are in RFC 3339, and durations are in milliseconds. `limit` is only
-    /// there for a semaphore, and `done` only with a result.
+    /// The fields as indented JSON. Times are in RFC 3339, and durations are in milliseconds.
+    /// `limit` is only there for a semaphore, and `done` only with a result.
     pub fn to_json(&self) -> String {
         to_pretty_json(self)
     }
 }
 
+/// Collects what the protocol needs to check for expiry by the store's clock. `None` if the store
+/// has not told us both its time and when the record was written.
+fn expiry_evidence(
+    last_modified: Option<WallTime>,
+    store_time: Option<StoreTimeBounds>,
+    store: &RecordStore,
+) -> Option<StoreTime> {
+    let now = store.clock.now();
+    let StoreTimeBounds { at_least, at, .. } = store_time?;
+    let last_modified = last_modified?;
+
+    // Our wall clock has to agree with the store's, in case that is wrong (hazard H44). The two are
+    // compared for the moment `at`, when we learned the store's time, so we calculate back to it.
+    let wall = now.wall.minus(now.boot.since(at));
+    Some(StoreTime { at_least, at, wall, last_modified, margin: store.time_margin() })
+}
+
+/// Whether the lease of `entry` had already expired when we learned the store's time.
+fn has_expired(entry: &HolderEntry, evidence: StoreTime) -> bool {
+    // An entry that only its session keeps alive is never rewritten, so its age says nothing.
+    if entry.own_ttl().is_none() {
+        return false;
+    }
+
+    // `end_of` adds the time that was left to `at`, so the two are equal if none was left.
+    evidence.end_of(entry) == Some(evidence.at)
+}
+
+/// Estimates the time until the TTL of `entry` has passed, by the store's clock. `None` if a time
+/// is unknown, or if the entry lasts as long as a session, whose record we have not read.
+fn estimate_remaining(
+    entry: &HolderEntry,
+    last_modified: Option<WallTime>,
+    store_time: Option<StoreTimeBounds>,
+) -> Option<Duration> {
+    // Others may have rewritten the record since the last renewal, for example to add a ticket. The
+    // entry then remembers the earlier Last-Modified time, and that one counts (hazard H45).
+    let renewed = entry.stamp(last_modified?);
+    let age = store_time?.at_least.since(renewed);
+    Some(entry.own_ttl()?.saturating_sub(age))
+}
+
+// This is here because `Error` belongs to a lower layer, which does not know `LockInfo`.
 impl Error {
-    /// The error of a call that has stopped waiting for this lock.
+    /// The error of an acquisition that has stopped waiting. Its message says who was in the way.
     pub(crate) fn busy(info: LockInfo) -> Self {
         let name = &info.name;
         let message = match info.holders.as_slice() {
@@ -270,15 +340,17 @@ impl Error {
         Self::new(ErrorKind::Busy, message).with_detail(info)
     }
 
-    /// Who holds the lock, if this error is [`Busy`](ErrorKind::Busy). Of several holders, this is the one that
-    /// came first.
+    /// Who holds the lock, if this error is [`Busy`](ErrorKind::Busy). Of several holders, this is
+    /// the one that came first.
     ///
-    /// A lock can be busy without a holder, for example while earlier waiters are about to enter.
+    /// A lock can be busy without a holder, for example while earlier waiters are about to acquire
+    /// it.
     pub fn holder(&self) -> Option<&HolderInfo> {
         self.lock_info()?.holders.first()
     }
 
-    /// The record of the lock as the call last saw it, if this error is [`Busy`](ErrorKind::Busy).
+    /// The record of the lock as the acquisition last saw it, if this error is
+    /// [`Busy`](ErrorKind::Busy).
     pub fn lock_info(&self) -> Option<&LockInfo> {
         self.detail()
     }
@@ -302,35 +374,40 @@ impl From<record::OnceResult> for Completed {
     }
 }
 
-fn holder(record: &Record, lease: &record::HolderEntry, age: Option<Duration>) -> HolderInfo {
-    HolderInfo {
-        id: lease.id,
-        token: lease.token,
-        mode: lease.mode,
-        permits: lease.permits,
-        session: lease.session,
-        ttl: lease.ttl,
-        renewals: lease.renewals,
-        acquired_at: lease.acquired_at.into(),
-        renewed_at: lease.renewed_at.into(),
-        expires_at: lease.expires_at.into(),
-        released_at: lease.released_at.map(Into::into),
-        owner: lease.owner.known.clone(),
-        identity: lease.identity.as_ref().map(|identity| identity.name.clone()),
-        renewing: lease.is_renewed(),
-        broken: record.break_of(lease.id).is_some(),
-        remaining: lease.own_ttl().zip(age).map(|(ttl, age)| ttl.saturating_sub(age)),
+impl HolderInfo {
+    /// Describes `entry`, which is one of the holders of `record`.
+    fn from_entry(record: &Record, entry: &HolderEntry, remaining: Option<Duration>) -> Self {
+        Self {
+            id: entry.id,
+            token: entry.token,
+            mode: entry.mode,
+            permits: entry.permits,
+            session: entry.session,
+            ttl: entry.ttl,
+            renewals: entry.renewals,
+            acquired_at: entry.acquired_at.into(),
+            renewed_at: entry.renewed_at.into(),
+            expires_at: entry.expires_at.into(),
+            released_at: entry.released_at.map(Into::into),
+            renewing: entry.is_renewed(),
+            broken: record.break_of(entry.id).is_some(),
+            remaining,
+            identity: entry.identity.as_ref().map(|identity| identity.name.clone()),
+            owner: entry.owner.known.clone(),
+        }
     }
 }
 
-fn waiter(ticket: &record::Ticket) -> WaiterInfo {
-    WaiterInfo {
-        id: ticket.id,
-        session: ticket.session,
-        mode: ticket.mode,
-        permits: ticket.permits,
-        since: ticket.since.into(),
-        owner: ticket.owner.known.clone(),
+impl WaiterInfo {
+    fn from_ticket(ticket: &record::Ticket) -> Self {
+        Self {
+            id: ticket.id,
+            session: ticket.session,
+            mode: ticket.mode,
+            permits: ticket.permits,
+            since: ticket.since.into(),
+            owner: ticket.owner.known.clone(),
+        }
     }
 }
 
@@ -339,16 +416,54 @@ mod tests {
     use super::*;
     use crate::runtime::clock::BootTime;
 
+    /// A lock with one holder, whose TTL is 30 s.
+    fn held_json() -> Vec<u8> {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/golden/held.json");
+        std::fs::read(path).expect("is a record")
+    }
+
+    fn held_record() -> Record {
+        Record::decode_of(Kind::Lock, &held_json()).expect("is a lock")
+    }
+
+    /// Describes the record as a reader sees it `age` after the last renewal.
+    fn read_after(record: &Record, age: Duration) -> LockInfo {
+        let written = record.holders[0].renewed_at;
+        let now = written.plus(age);
+        let store_time = StoreTimeBounds { at_least: now, at_most: now, at: BootTime::default() };
+        LockInfo::from_record("a", record, Some(written), Some(store_time))
+    }
+
+    #[test]
+    fn remaining_time_is_estimated_by_the_clock_of_the_store() {
+        let info = read_after(&held_record(), Duration::from_secs(10));
+
+        assert_eq!(info.holders[0].remaining, Some(Duration::from_secs(20)));
+    }
+
+    #[test]
+    fn entry_under_a_session_has_no_remaining_time() {
+        let mut record = held_record();
+        record.holders[0].session = Some(HolderId::from_random(1));
+
+        assert_eq!(read_after(&record, Duration::from_secs(10)).holders[0].remaining, None);
+    }
+
+    #[test]
+    fn busy_error_names_the_holder() {
+        let error = Error::busy(read_after(&held_record(), Duration::ZERO));
+
+        let owner = &error.holder().expect("has a holder").owner;
+        assert_eq!(error.to_string(), format!("\"a\" is held by {owner}"));
+    }
+
     #[test]
     fn json_has_rfc3339_times_and_milliseconds() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/golden/held.json");
-        let body = std::fs::read(path).expect("is a record");
-        let record = Record::decode_of(Kind::Lock, &body).expect("is a lock");
-        let stored: serde_json::Value = serde_json::from_slice(&body).expect("is JSON");
-        let now = record.holders[0].renewed_at;
-        let read = StoreTimeBounds { at_least: now, at_most: now, at: BootTime::default() };
-        let info = LockInfo::of_record("a", &record, Some(now), Some(read)).to_json();
-        let mut info: serde_json::Value = serde_json::from_str(&info).expect("is JSON");
+        let stored: serde_json::Value = serde_json::from_slice(&held_json()).expect("is JSON");
+        let json = read_after(&held_record(), Duration::ZERO).to_json();
+        let mut info: serde_json::Value = serde_json::from_str(&json).expect("is JSON");
+
+        // Apart from these fields, a holder looks exactly as it does in the record.
         let holder = info["holders"][0].as_object_mut().expect("is there");
         assert_eq!(holder.remove("remaining_ms"), Some(30_000.into()));
         assert_eq!(holder.remove("released_at"), Some(serde_json::Value::Null));
@@ -357,6 +472,7 @@ mod tests {
         assert_eq!(holder.remove("renewing"), Some(true.into()));
         assert_eq!(holder.remove("broken"), Some(false.into()));
         assert_eq!(info["holders"], stored["holders"]);
+
         assert_eq!(info["last_modified"], stored["holders"][0]["renewed_at"]);
         assert_eq!(info.get("limit").or(info.get("done")), None);
     }

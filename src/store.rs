@@ -1,5 +1,13 @@
-//! [`Store`] and [`StoreBuilder`]: the entry to everything else in the library.
+//! [`Store`] and [`StoreBuilder`]: where every use of the library begins.
+//!
+//! A `Store` is a handle of a [`Client`], which all its clones share. The client has the connection
+//! to the object store, the state of each record in use, and the tasks that renew leases.
+//!
+//! Most methods here, such as [`Store::lock`], only make a builder for one primitive. They send no
+//! request and cannot fail. A name is checked when the primitive is first used.
 
+use std::env;
+use std::ffi::OsStr;
 use std::fmt;
 use std::sync::Arc;
 use std::thread;
@@ -34,12 +42,12 @@ use crate::types::error::{Error, ErrorKind, Result};
 
 /// Opens the store at `url`.
 ///
-/// The URL is `s3://bucket/prefix`, `gs://bucket/prefix`, `az://container/prefix`, `file:///directory`, or
-/// `memory:///` for tests. Other forms that `object_store` accepts also work. Its options can follow as
-/// `?key=value`.
+/// The URL is `s3://bucket/prefix`, `gs://bucket/prefix`, `az://container/prefix`,
+/// `file:///directory`, or `memory:///` for tests. Other forms that `object_store` accepts also
+/// work. Its options can follow as `?key=value`.
 ///
-/// Credentials come from the usual environment variables, from `AWS_PROFILE` and `~/.aws`, or from the
-/// machine's role. Opening a cloud store sends no request: the first use of a lock does.
+/// Credentials come from the usual environment variables, from `AWS_PROFILE` and `~/.aws`, or from
+/// the host's role. Opening a cloud store sends no request: the first use of a lock does.
 ///
 /// # Errors
 /// The URL or an option is invalid, or the directory cannot be used.
@@ -52,6 +60,9 @@ pub async fn open(url: impl AsRef<str>) -> Result<Store> {
 
 /// How long the file system may take to open a store.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The environment variable that sets the default of [`StoreBuilder::host_handoff`].
+const HOST_HANDOFF_VARIABLE: &str = "LEASELOCK_HOST_HANDOFF";
 
 /// A store for locks: a prefix in a bucket, or a directory. Cheap to clone.
 #[derive(Clone)]
@@ -70,9 +81,10 @@ impl fmt::Debug for Store {
 pub struct StoreBuilder {
     location: StoreLocation,
     options: OpenOptions,
-    has_own_clock: bool,
+    /// Whether the user has replaced the system's clocks.
+    has_custom_clock: bool,
     runtime: TaskRuntime,
-    /// `None` leaves it to the environment.
+    /// `None` leaves the choice to the environment variable.
     host_handoff: Option<bool>,
 }
 
@@ -84,13 +96,15 @@ impl fmt::Debug for StoreBuilder {
     }
 }
 
+/// Where the records are kept.
 enum StoreLocation {
     Url(String),
+    /// A store that the user has set up.
     Objects(Arc<dyn ObjectStore>),
 }
 
 impl StoreLocation {
-    /// The location for logs. The options of a URL may contain keys.
+    /// The location in a form that is safe to log. The options of a URL may contain credentials.
     fn without_secrets(&self) -> String {
         match self {
             Self::Url(url) => open::redacted(url),
@@ -107,14 +121,14 @@ impl Store {
 
     /// Configures a store on your own [`ObjectStore`].
     ///
-    /// Configure few and short retries in it: the library retries by itself. If its connections need a
-    /// runtime, do not block that runtime for longer than a lease.
+    /// Configure few and short retries in it: the library retries by itself. If its connections
+    /// need a runtime, do not block that runtime for longer than a lease.
     pub fn from_object_store(objects: Arc<dyn ObjectStore>) -> StoreBuilder {
         StoreBuilder::new(StoreLocation::Objects(objects))
     }
 
-    /// The lock called `name`, such as `payments/42`: segments separated by `/`, at most 512 bytes. The first
-    /// use of the lock checks the name.
+    /// The lock called `name`, such as `payments/42`: segments separated by `/`, at most 512 bytes.
+    /// The first use of the lock checks the name.
     pub fn lock(&self, name: impl Into<String>) -> Lock {
         Lock::new(self.client.target(Kind::Lock, name))
     }
@@ -123,17 +137,18 @@ impl Store {
     /// [`lock`](Self::lock). Their order does not matter, and duplicates count once.
     pub fn lock_all<N: Into<String>>(&self, names: impl IntoIterator<Item = N>) -> MultiLock {
         let names = names.into_iter().map(Into::into).collect();
+        // The target is a template, into which each acquisition puts one of the names.
         MultiLock::new(self.client.target(Kind::Lock, ""), names)
     }
 
-    /// Objects on the same store, for [`LockGuard::fence`](crate::LockGuard::fence) and optimistic updates.
-    /// Their paths start where the names of locks start: at the [`prefix`](Self::prefix).
+    /// Objects on the same store, for [`LockGuard::fence`](crate::LockGuard::fence) and optimistic
+    /// updates. Their paths start where the names of locks start: at the [`prefix`](Self::prefix).
     pub fn objects(&self) -> Objects {
         Objects::new(Some(Arc::clone(&self.client)), Arc::clone(&self.client.store))
     }
 
-    /// Objects on another store, of any kind. Keep and reuse the result: the library checks the store once
-    /// for each result.
+    /// Objects on another store, of any kind. Keep and reuse the result: the library checks the
+    /// store once for each result.
     pub fn objects_on(&self, objects: Arc<dyn ObjectStore>) -> Objects {
         let store = open::with_object_store(&self.client.store, objects);
         Objects::new(Some(Arc::clone(&self.client)), Arc::new(store))
@@ -149,7 +164,8 @@ impl Store {
         Semaphore::new(self.client.target(Kind::Semaphore, name), limit)
     }
 
-    /// The group called `name`, whose live workers share `count` numbered parts of some work, 1 to 4,096.
+    /// The group called `name`, whose live workers share `count` numbered parts of some work, 1 to
+    /// 4,096.
     pub fn shards(&self, name: impl Into<String>, count: u32) -> Shards {
         Shards::new(Arc::clone(&self.client), name.into(), count)
     }
@@ -159,36 +175,36 @@ impl Store {
         SessionBuilder::new(Arc::clone(&self.client))
     }
 
-    /// Work that runs once under `key`. The key is like the name of a lock, but independent of the lock with
-    /// that name. The first use checks the key.
+    /// Work that runs once under `key`. The key is like the name of a lock, but independent of the
+    /// lock with that name. The first use checks the key.
     pub fn once(&self, key: impl Into<String>) -> Once {
         Once::new(self.client.target(Kind::Once, key))
     }
 
-    /// The latch called `name`. It opens when `needed` different members have arrived: 1 to 1,024. The first
-    /// use checks both arguments, and fails if the name belongs to a lock.
+    /// The latch called `name`. It opens when `needed` different members have arrived: 1 to 1,024.
+    /// The first use checks both arguments, and fails if the name belongs to a lock.
     pub fn latch(&self, name: impl Into<String>, needed: u32) -> Latch {
         Latch::new(Arc::clone(&self.client), name.into(), needed)
     }
 
-    /// The barrier called `name`, where `parties` members wait for each other: 1 to 1,024. The first use
-    /// checks both arguments.
+    /// The barrier called `name`, where `parties` members wait for each other: 1 to 1,024. The
+    /// first use checks both arguments.
     pub fn barrier(&self, name: impl Into<String>, parties: u32) -> Barrier {
         Barrier::new(self.latch(name, parties))
     }
 
-    /// The election called `name`. It is the lock with that name, and the lock's holder leads. The first use
-    /// checks the name.
+    /// The election called `name`. It is the lock with that name, and the lock's holder leads. The
+    /// first use checks the name.
     pub fn election(&self, name: impl Into<String>) -> Election {
         Election::new(self.client.target(Kind::Lock, name))
     }
 
-    /// The prefix of all records' keys: the path of the URL, then the builder's prefix. It is empty for a
-    /// directory. You may keep other objects below it.
+    /// The prefix of all records' keys: the path of the URL, then the builder's prefix. It is empty
+    /// for a directory. You may keep other objects below it.
     ///
-    /// All users of a lock must have the same prefix. The lock `a/x` of `s3://lake` and the lock `x` of `s3://lake/a`
-    /// share a record but not their sessions, so each refuses the record as unreadable while the other holds it
-    /// under a session or waits in its queue.
+    /// All users of a lock must have the same prefix. The lock `a/x` of `s3://lake` and the lock
+    /// `x` of `s3://lake/a` share a record but not their sessions, so each refuses the record as
+    /// unreadable while the other holds it under a session or waits in its queue.
     pub fn prefix(&self) -> &Path {
         &self.client.store.prefix
     }
@@ -198,23 +214,25 @@ impl Store {
         &self.client.url
     }
 
-    /// Whether writes wait for the [check of the store](StoreBuilder::check_preconditions) now. It sends no
-    /// request.
+    /// Whether writes wait for the [check of the store](StoreBuilder::check_preconditions) now. It
+    /// sends no request.
     pub fn is_being_checked(&self) -> bool {
         self.client.store.is_being_checked()
     }
 
-    /// Checks whether this store can hold locks. It takes some seconds and up to 700 writes to scratch
-    /// objects, which it removes.
+    /// Checks whether this store can hold locks. It takes some seconds and up to 700 writes to
+    /// scratch objects, which it removes.
     ///
-    /// The checks cover conditional writes, races between writers, reads after writes, the store's clock, and
-    /// the permissions to read, write, list and delete. A store that fails rarely can pass.
+    /// The checks cover conditional writes, races between writers, reads after writes, the store's
+    /// clock, and the permissions to read, write, list and delete. A store that fails rarely can
+    /// pass.
     ///
-    /// A pass leaves the note of [`StoreBuilder::check_preconditions`], and a failure withdraws it.
+    /// A pass is saved in the check cache of [`StoreBuilder::check_preconditions`], and a failure
+    /// removes an earlier pass from it.
     ///
     /// # Errors
-    /// [`ShutDown`](crate::ErrorKind::ShutDown): the store handle was shut down. Faults of the store are
-    /// findings.
+    /// [`ShutDown`](crate::ErrorKind::ShutDown): the store handle was shut down. Faults of the
+    /// store are findings.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop a running diagnosis.
@@ -226,19 +244,20 @@ impl Store {
 
     /// Checks whether locks exclude each other between two hosts, mounts, endpoints or regions.
     ///
-    /// Call it in one process at each end, with the same `name`, within `limit`. The two processes find each
-    /// other through the store, and race for two seconds. [`diagnose`](Self::diagnose) cannot show such
-    /// faults.
+    /// Call it in one process at each end, with the same `name`, within `limit`. The two processes
+    /// find each other through the store, and race for two seconds. [`diagnose`](Self::diagnose)
+    /// cannot show such faults.
     ///
     /// # Errors
-    /// [`ShutDown`](crate::ErrorKind::ShutDown): the store handle was shut down. Faults of the store are
-    /// findings.
+    /// [`ShutDown`](crate::ErrorKind::ShutDown): the store handle was shut down. Faults of the
+    /// store are findings.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop a running diagnosis.
     pub async fn diagnose_together(&self, name: &str, limit: Duration) -> Result<Diagnosis> {
         self.client.ensure_open()?;
-        let (store, name) = (Arc::clone(&self.client.store), name.to_owned());
+        let store = Arc::clone(&self.client.store);
+        let name = name.to_owned();
         self.client.call(async move { Ok(store.diagnose_together(&name, limit).await) }).await
     }
 
@@ -247,9 +266,9 @@ impl Store {
     /// With [`TaskRuntime::Current`], call it within that runtime.
     ///
     /// # Errors
-    /// Errors are items of the stream. A record that cannot be read does not end the listing. Any other error
-    /// is the last item: the store refused to list, sent nothing for 20 seconds, or the handle was shut down.
-    /// A listing without an error is complete.
+    /// Errors are items of the stream. A record that cannot be read does not end the listing. Any
+    /// other error is the last item: the store refused to list, sent nothing for 20 seconds, or the
+    /// handle was shut down. A listing without an error is complete.
     pub fn list(
         &self,
         prefix: &str,
@@ -265,13 +284,14 @@ impl Store {
         self.client.list(Kind::Once, prefix)
     }
 
-    /// Lists the names of all locks that start with `prefix`, in the store's order. It reads no records, and
-    /// runs a little ahead of its reader.
+    /// Lists the names of all locks that start with `prefix`, in the store's order. It reads no
+    /// records, and runs a little ahead of its reader.
     ///
     /// With [`TaskRuntime::Current`], call it within that runtime.
     ///
     /// # Errors
-    /// An error is the last item, as in [`list`](Self::list). A listing without an error is complete.
+    /// An error is the last item, as in [`list`](Self::list). A listing without an error is
+    /// complete.
     pub fn list_names(
         &self,
         prefix: &str,
@@ -279,10 +299,12 @@ impl Store {
         self.client.names(prefix)
     }
 
-    /// Releases every lock that is held through this store, and waits for the writes of dropped futures.
+    /// Releases every lock that is held through this store, and waits for the writes of dropped
+    /// futures.
     ///
-    /// From then on, all acquisitions fail with [`ShutDown`](crate::ErrorKind::ShutDown), including those
-    /// that wait now. Work in [`run`](crate::LockGuard::run), `with` or `lead` is dropped where it awaits.
+    /// From then on, all acquisitions fail with [`ShutDown`](crate::ErrorKind::ShutDown), including
+    /// those that wait now. Work in [`run`](crate::LockGuard::run), `with` or `lead` is dropped
+    /// where it awaits.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the shutdown.
@@ -291,39 +313,19 @@ impl Store {
     }
 }
 
-/// Opens the store on a thread of its own, with a timeout. Opening reads directories and files with
-/// credentials, and their file system may hang.
-async fn open_with_timeout(url: String, options: OpenOptions) -> Result<(RecordStore, String)> {
-    let clock = Arc::clone(&options.clock);
-    let (send, opened) = oneshot::channel();
-    let open = move || drop(send.send(open::url(&url, options)));
-    thread::Builder::new().name("leaselock-open".to_owned()).spawn(open).map_err(|error| {
-        Error::new(ErrorKind::Internal, "a thread could not be started").caused_by(error)
-    })?;
-    match timeout(&*clock, OPEN_TIMEOUT, opened).await {
-        Ok(Ok(opened)) => opened,
-        Ok(Err(_)) => Err(Error::new(ErrorKind::Internal, "opening the store panicked")),
-        Err(timed_out) => {
-            let message =
-                "the file system with the store's directory or credentials does not respond";
-            Err(Error::new(ErrorKind::Unavailable, message).caused_by(timed_out))
-        }
-    }
-}
-
 impl StoreBuilder {
     fn new(location: StoreLocation) -> Self {
         Self {
             location,
             options: OpenOptions::default(),
-            has_own_clock: false,
+            has_custom_clock: false,
             runtime: TaskRuntime::default(),
             host_handoff: None,
         }
     }
 
-    /// Sets an option of the store by its name in `object_store`, such as `aws_endpoint`. It overrides the
-    /// environment. Options in the URL override it.
+    /// Sets an option of the store by its name in `object_store`, such as `aws_endpoint`. It
+    /// overrides the environment. Options in the URL override it.
     pub fn option(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.options.store_options.insert(key.into(), value.into());
         self
@@ -331,10 +333,13 @@ impl StoreBuilder {
 
     /// Sets several [options](Self::option).
     pub fn options<K: Into<String>, V: Into<String>>(
-        self,
+        mut self,
         options: impl IntoIterator<Item = (K, V)>,
     ) -> Self {
-        options.into_iter().fold(self, |builder, (key, value)| builder.option(key, value))
+        for (key, value) in options {
+            self = self.option(key, value);
+        }
+        self
     }
 
     /// Adds a prefix for all keys, below the one in the URL.
@@ -345,19 +350,20 @@ impl StoreBuilder {
 
     /// Whether to check that the store honours conditional writes. On by default.
     ///
-    /// The check is that of [`Store::diagnose`]: some seconds, and up to 750 requests before the first write. A
-    /// note under `.leaselock/` then spares all processes the check for 30 days. Local directories and memory
-    /// need no check.
+    /// The check is that of [`Store::diagnose`]: some seconds, and up to 750 requests before the
+    /// first write. The check cache, an object under `.leaselock/`, then spares all processes the
+    /// check for 30 days. Local directories and memory need no check.
     ///
-    /// A [store of your own](Store::from_object_store) has no note, because its endpoint is unknown. Each
-    /// handle checks it: turn that off once `diagnose` has passed.
+    /// A [store of your own](Store::from_object_store) has no check cache, because its endpoint is
+    /// unknown. Each handle checks it: turn that off once `diagnose` has passed.
     pub fn check_preconditions(mut self, on: bool) -> Self {
         self.options.check = on;
         self
     }
 
-    /// Gets the credentials of an `s3://` store from this provider, which must renew them at least 5 minutes
-    /// before they expire. Region and endpoint still come from the environment. Other stores ignore it.
+    /// Gets the credentials of an `s3://` store from this provider, which must renew them at least
+    /// 5 minutes before they expire. Region and endpoint still come from the environment. Other
+    /// stores ignore it.
     #[cfg(feature = "aws-base")]
     pub fn aws_credentials(mut self, provider: object_store::aws::AwsCredentialProvider) -> Self {
         self.options.credentials.aws = Some(provider);
@@ -383,12 +389,13 @@ impl StoreBuilder {
 
     /// Replaces the clocks, for tests and simulations.
     pub fn clock(mut self, clock: Arc<dyn Clock>) -> Self {
-        (self.options.clock, self.has_own_clock) = (clock, true);
+        self.options.clock = clock;
+        self.has_custom_clock = true;
         self
     }
 
-    /// Makes all randomness repeatable, for simulations only: in production, nonces and ids must never
-    /// repeat.
+    /// Makes all randomness repeatable, for simulations only: in production, nonces and ids must
+    /// never repeat.
     pub fn seed(mut self, seed: u64) -> Self {
         self.options.rng = Arc::new(SeededRandomness::new(seed));
         self
@@ -400,20 +407,23 @@ impl StoreBuilder {
         self
     }
 
-    /// Whether processes of this machine hand a lock to each other without a request. Off by default, unless the
-    /// variable `LEASELOCK_HOST_HANDOFF` is `true`. This method overrides the variable.
+    /// Whether processes of this host hand a lock to each other without a request. Off by default,
+    /// unless the variable `LEASELOCK_HOST_HANDOFF` is `true`. This method overrides the variable.
     ///
-    /// You do not need it for short waits: on Linux, a release wakes the waiters of the same machine anyway. Turn it on
-    /// if several processes take one lock hundreds of times a second, so that the requests are the bottleneck.
+    /// You do not need it for short waits: on Linux, a release wakes the waiters of the same host
+    /// anyway. Turn it on if several processes take one lock hundreds of times a second, so that
+    /// the requests are the bottleneck.
     ///
-    /// The price is that the record no longer says which process holds the lock. Once a lease may be handed off,
+    /// The price is that the record no longer says which process holds the lock. Once a lease may
+    /// be handed off,
     /// - its [owner](crate::HolderInfo::owner) has no `pid`,
     /// - [`dead_if`](Lock::dead_if) does not ask about it, so it only expires, and
     /// - a [`Break`](crate::Break) that expects a token cannot free it [`now`](crate::Break::now).
     ///
-    /// Only processes on Linux take part that have all turned it on. They must run as the same user, with the same
-    /// settings of the store and options of the lock, and share `XDG_RUNTIME_DIR` or else the temporary directory. It is
-    /// never used with [`TaskRuntime::Current`], or with a [clock](Self::clock) of your own.
+    /// Only processes on Linux take part that have all turned it on. They must run as the same
+    /// user, with the same settings of the store and options of the lock, and share
+    /// `XDG_RUNTIME_DIR` or else the temporary directory. It is never used with
+    /// [`TaskRuntime::Current`], or with a [clock](Self::clock) of your own.
     pub fn host_handoff(mut self, on: bool) -> Self {
         self.host_handoff = Some(on);
         self
@@ -422,42 +432,94 @@ impl StoreBuilder {
     /// Opens the store. Opening a cloud store sends no request: the first use of a lock does.
     ///
     /// # Errors
-    /// - [`Unavailable`](crate::ErrorKind::Unavailable): the file system did not respond within 10 s.
+    /// - [`Unavailable`](crate::ErrorKind::Unavailable): the file system did not respond within
+    ///   10 s.
     /// - Others: the URL or an option is invalid, or the directory cannot be used.
     ///
     /// # Cancel safety
     /// Cancel safe.
     pub async fn open(self) -> Result<Store> {
         let tasks = self.runtime.start()?;
-        let wants_handoff = match self.host_handoff {
+        let wants_host_handoff = match self.host_handoff {
             Some(on) => on,
-            None => host_handoff_from_environment()?,
+            None => parse_host_handoff(&env::var_os(HOST_HANDOFF_VARIABLE).unwrap_or_default())?,
         };
+
         let (store, url) = match self.location {
             StoreLocation::Url(url) => open_with_timeout(url, self.options).await?,
             StoreLocation::Objects(objects) => open::object_store(objects, self.options)?,
         };
 
-        // No other process has this clock, or a store in memory.
-        let is_common = !self.has_own_clock && store.identity.is_some();
-        // The program's runtime may have no I/O driver for a bell. It may also be blocked or end, and a lease that was
-        // left to another process would then miss its release.
-        let has_bell = is_common && self.runtime == TaskRuntime::Dedicated;
-        let client = Client::new(store, url, tasks, has_bell, has_bell && wants_handoff);
+        // Processes of one host can wake each other through pipes, and hand leases to each other.
+        // For that they must know that they use the same store, and a store in memory or of the
+        // user's own has no identity to compare. They must also have the same clocks, because a
+        // lease is handed off together with the timestamp from which it is valid.
+        let is_shared_with_host = store.identity.is_some() && !self.has_custom_clock;
+        // The program's own runtime may have no I/O driver for the pipes. It may also be blocked or
+        // shut down, and nobody would then release a lease that we offered but no process took.
+        let has_wakeups = is_shared_with_host && self.runtime == TaskRuntime::Dedicated;
+        let has_host_handoff = has_wakeups && wants_host_handoff;
+
+        let client = Client::new(store, url, tasks, has_wakeups, has_host_handoff);
         Ok(Store { client: Arc::new(client) })
     }
 }
 
-fn host_handoff_from_environment() -> Result<bool> {
-    const VARIABLE: &str = "LEASELOCK_HOST_HANDOFF";
-    let value = std::env::var_os(VARIABLE).unwrap_or_default();
+/// Opens the store at `url`, and returns it together with a form of the URL that is safe to print.
+///
+/// Opening reads directories and files with credentials, whose file system may hang (hazard H32). A
+/// blocked system call cannot be cancelled, so we make the calls on a thread of their own, which we
+/// leave behind after the timeout. On the caller's thread they would block its executor for good.
+async fn open_with_timeout(url: String, options: OpenOptions) -> Result<(RecordStore, String)> {
+    let clock = Arc::clone(&options.clock);
+
+    let (reply_to, reply) = oneshot::channel();
+    let open_and_reply = move || {
+        // The caller may have stopped waiting.
+        let _ = reply_to.send(open::url(&url, options));
+    };
+    let thread = thread::Builder::new().name("leaselock-open".to_owned());
+    thread.spawn(open_and_reply).map_err(|error| {
+        Error::new(ErrorKind::Internal, "a thread could not be started").caused_by(error)
+    })?;
+
+    match timeout(&*clock, OPEN_TIMEOUT, reply).await {
+        Ok(Ok(opened)) => opened,
+        Ok(Err(_closed)) => Err(Error::new(ErrorKind::Internal, "opening the store panicked")),
+        Err(timed_out) => {
+            let message =
+                "the file system with the store's directory or credentials does not respond";
+            Err(Error::new(ErrorKind::Unavailable, message).caused_by(timed_out))
+        }
+    }
+}
+
+/// Parses the value of [`HOST_HANDOFF_VARIABLE`], which is empty if the variable is not set.
+///
+/// An unknown word is an error, so that a typing mistake does not silently leave the hand-off off.
+fn parse_host_handoff(value: &OsStr) -> Result<bool> {
     match value.to_string_lossy().trim().to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Ok(true),
         "false" | "no" | "off" | "0" | "" => Ok(false),
         _ => {
-            let message =
-                format!("the variable {VARIABLE} is {value:?}, but must be true or false");
+            let message = format!(
+                "the variable {HOST_HANDOFF_VARIABLE} is {value:?}, but must be true or false"
+            );
             Err(Error::new(ErrorKind::InvalidOptions, message))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_handoff_is_off_unless_the_variable_says_otherwise() {
+        let parse = |value: &str| parse_host_handoff(OsStr::new(value));
+
+        assert!(!parse("").unwrap());
+        assert!(parse(" True ").unwrap());
+        assert_eq!(parse("ture").unwrap_err().kind(), ErrorKind::InvalidOptions);
     }
 }
