@@ -181,7 +181,9 @@ impl Snapshot {
     /// The record for users.
     pub(crate) fn info(&self, name: &str) -> Box<LockInfo> {
         Box::new(match &self.record {
-            Some(record) => LockInfo::of_record(name, record, self.last_modified, self.store_time),
+            Some(record) => {
+                LockInfo::from_record(name, record, self.last_modified, self.store_time)
+            }
             None => LockInfo::absent(name),
         })
     }

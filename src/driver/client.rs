@@ -12,12 +12,12 @@ use crate::driver::timer::Timer;
 use crate::driver::{Attached, RecordHandle, Slot, SlotState};
 use crate::lease::guard::{GuardCommand, LeaseBackend, LockGuard, ReleaseKind, ReleaseOutcome};
 use crate::lease::options::{LeaseConfig, LockOptions};
-use crate::lease::state::LeaseState;
+use crate::lease::state::{BeginRelease, LeaseState};
 use crate::machine::{RecordMachine, StoreProfile};
 use crate::record::{Kind, key};
 use crate::runtime::clock::timeout;
 use crate::runtime::mutex::Mutex;
-use crate::runtime::tasks::Tasks;
+use crate::runtime::tasks::{Spawn, Tasks};
 use crate::storage::RecordStore;
 use crate::types::error::{Result, ended_early, shut_down};
 use crate::types::holder::HolderId;
@@ -285,12 +285,15 @@ impl Client {
         for (kind, state, writer) in guards {
             let state = state.upgrade().filter(|state| chosen(kind, state));
             let Some((state, writer)) = state.zip(writer.upgrade()) else { continue };
-            if state.begin_release() == Ok(true) {
+            if state.begin_release() == BeginRelease::Started {
                 let (done, answer) = oneshot::channel();
-                writer.submit(GuardCommand::Release(ReleaseKind::Release, Some(done)), false);
+                writer.submit(
+                    GuardCommand::Release(ReleaseKind::Release, Some(done)),
+                    Spawn::Background,
+                );
                 answers.push(answer);
             } else if state.acknowledge_break() {
-                writer.submit(GuardCommand::Release(ReleaseKind::Release, None), false);
+                writer.submit(GuardCommand::Release(ReleaseKind::Release, None), Spawn::Background);
             }
         }
         let outcomes = join_all(answers).await;

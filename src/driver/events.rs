@@ -11,6 +11,7 @@ use crate::lease::guard::{GuardCommand, LeaseBackend, LeaseOp, LockGuard, Releas
 use crate::lease::state::LeaseState;
 use crate::machine::{Event, Grant, OpId, Reply};
 use crate::record::{Kind, key};
+use crate::runtime::tasks::Spawn;
 use crate::types::error::{Result, shut_down};
 
 /// The receiver of a [`Reply`].
@@ -210,8 +211,8 @@ impl Locked<'_> {
 }
 
 impl LeaseBackend for RecordWriter {
-    fn submit(self: Arc<Self>, command: GuardCommand, here: bool) {
-        self.record.drive(here, |locked| {
+    fn submit(self: Arc<Self>, command: GuardCommand, spawn: Spawn) {
+        self.record.drive(spawn == Spawn::Inline, |locked| {
             let is_broken =
                 || locked.process.attached.guard(self.guard).is_some_and(|it| it.is_broken());
             let (number, caller) = match command {

@@ -108,7 +108,7 @@ pub(crate) async fn read(store: Arc<RecordStore>, listed: Listed) -> Result<Lock
     }
     let Some(record) = read.record else { return Ok(LockInfo::absent(&name)) };
     let now = store.time_without_request(read.now, DEFAULT_REQUEST_TIMEOUT).await;
-    Ok(LockInfo::judged(&name, &record, read.last_modified, now, &store))
+    Ok(LockInfo::with_expiry_checked(&name, &record, read.last_modified, now, &store))
 }
 
 /// Reads and sends all locks, and then `None` as the end.

@@ -1,4 +1,16 @@
-//! The guard of an acquired lock.
+//! [`LockGuard`]: what a program has in its hands while it holds a lock.
+//!
+//! A guard joins two things. Its *state* knows from the clocks whether the lease is held, so
+//! questions such as [`is_held`](LockGuard::is_held) need no request. Its *backend* executes the
+//! commands that do need one, such as a renewal or the release, in a task of the library.
+//!
+//! A lease is *live* until it is released or lost, and both ends are final. A live lease is
+//! normally also *held*. The exception is a lease that allows a pause: after its deadline it is
+//! *overdue*, which means live but not held, until a renewal succeeds.
+//!
+//! A holder that has lost its lease sends no release, and leaves its entry to expire. The one
+//! exception is a lease that an operator has *broken*. Its entry stays in the record to keep others
+//! out until the work has stopped, so the guard still releases it (hazard H47).
 
 use std::fmt;
 use std::future::poll_fn;
@@ -9,33 +21,40 @@ use std::time::{Duration, SystemTime};
 
 use tokio::sync::oneshot;
 
-use crate::lease::state::{LeasePhase, LeaseState, LeaseWatch, LossReason};
+pub use crate::lease::backend::ReleaseOutcome;
+pub(crate) use crate::lease::backend::{GuardCommand, LeaseBackend};
+#[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
+pub use crate::lease::backend::{LeaseOp, ReleaseKind};
+use crate::lease::state::{BeginRelease, LeaseState, LeaseWatch, LossReason, not_held_error};
+pub(crate) use crate::lease::state::{lost, lost_or_ended};
 use crate::protocol::once::Completion;
 use crate::record::{Explanation, PastHolder, Payload};
+use crate::runtime::tasks::Spawn;
 use crate::types::error::{Error, ErrorKind, Result, shut_down};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
 
 /// A lock that is held while [`is_held`](Self::is_held) returns true.
 ///
-/// The library renews the lease in the background. If that fails, the guard reports the loss *before* another
-/// process can take over: [`is_held`](Self::is_held) returns false, [`lost`](Self::lost) completes, and
-/// [`run`](Self::run) drops its work.
+/// The library renews the lease in the background. If that fails, the guard reports the loss
+/// *before* another process can take over: [`is_held`](Self::is_held) returns false,
+/// [`lost`](Self::lost) completes, and [`run`](Self::run) drops its work.
 ///
 /// **A guard cannot** stop a process that was paused between a check and its next write.
 /// [`fence`](Self::fence) makes an object store refuse such late writes. Send other receivers the
 /// [`token`](Self::token), and let them refuse smaller ones.
 ///
-/// **A deleted or replaced record** lets a second holder in, and the guard learns of it only from its next request
-/// to that record. For a plain lock, that is the next renewal. Fair locks, readers, writers, permits and every holder
-/// that came from a queue renew a [session](LeaseWatch::is_under_session) instead. They stay held until the release,
-/// unless you call [`confirm`](Self::confirm) or await [`wanted`](Self::wanted).
+/// **A deleted or replaced record** lets a second holder in, and the guard learns of it only from
+/// its next request to that record. For a plain lock, that is the next renewal. Fair locks,
+/// readers, writers, permits and every holder that came from a queue renew a
+/// [session](LeaseWatch::is_under_session) instead. They stay held until the release, unless you
+/// call [`confirm`](Self::confirm) or await [`wanted`](Self::wanted).
 ///
-/// Tasks share a guard in an `Arc`. The last clone releases the lock, and `Arc::into_inner` returns the guard for
-/// [`release`](Self::release). Renewals need no task of yours.
+/// Tasks share a guard in an `Arc`. The last clone releases the lock, and `Arc::into_inner` returns
+/// the guard for [`release`](Self::release). Renewals need no task of yours.
 ///
-/// Dropping the guard releases the lock in the background, in and outside a runtime. A process that exits at
-/// once may leave the lock to expire. To be sure, call [`release`](Self::release), or
+/// Dropping the guard releases the lock in the background, in and outside a runtime. A process that
+/// exits at once may leave the lock to expire. To be sure, call [`release`](Self::release), or
 /// [`Store::shutdown`](crate::Store::shutdown) before the exit.
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct LockGuard {
@@ -53,76 +72,6 @@ impl fmt::Debug for LockGuard {
     }
 }
 
-/// How a release ended.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ReleaseOutcome {
-    /// The lock is free, or will be at the end of its minimum hold.
-    Released,
-    /// The lease had been lost before.
-    AlreadyLost(LossReason),
-    /// The store did not confirm the release in time. The lock becomes free when the lease expires.
-    Unconfirmed,
-}
-
-/// What a guard asks for while it holds the lock.
-#[derive(Clone, Debug, PartialEq)]
-#[doc(hidden)]
-pub enum LeaseOp {
-    /// A renewal, with a new payload or without.
-    Renew(Option<Box<Payload>>),
-    /// The proof that the entry is on record.
-    Confirm,
-    /// The change from a writer to a reader.
-    Downgrade,
-    /// The end of automatic renewals. The answer comes when no write is under way.
-    StopRenewals,
-}
-
-/// The last order of a guard.
-#[derive(Clone, Debug, Default, PartialEq)]
-#[doc(hidden)]
-pub enum ReleaseKind {
-    #[default]
-    Release,
-    /// A release that tells the history why it happened.
-    Explained(Box<Explanation>),
-    /// A release of a guard that no work has used.
-    Abandon,
-    /// The result of the work replaces the holder.
-    Finish(Box<Completion>),
-}
-
-impl ReleaseKind {
-    pub(crate) fn explained(explanation: Explanation) -> Self {
-        Self::Explained(Box::new(explanation))
-    }
-
-    pub(crate) fn records_result(&self) -> bool {
-        matches!(self, Self::Finish(_))
-    }
-}
-
-/// An order of a guard, with the receiver of its result.
-pub(crate) enum GuardCommand {
-    Op(LeaseOp, oneshot::Sender<Result<()>>),
-    Release(ReleaseKind, Option<oneshot::Sender<Result<ReleaseOutcome>>>),
-}
-
-/// What writes for a guard: the machine of its record, a quorum, or a worker with shards.
-pub(crate) trait LeaseBackend: fmt::Debug + Send + Sync {
-    /// Executes a command. With `here`, the work runs on this thread up to its first wait. The caller needs no
-    /// runtime (hazard H15). A writer that has ended drops the command.
-    fn submit(self: Arc<Self>, command: GuardCommand, here: bool);
-
-    /// Learns that the guard was lost, which the guard itself reports only when it is dropped.
-    fn handle_loss(&self) {}
-
-    /// Whether only this guard uses the lease, so that another process can resume it.
-    fn can_detach(&self) -> bool {
-        false
-    }
-}
-
 impl LockGuard {
     /// The lock's name.
     pub fn name(&self) -> &str {
@@ -134,13 +83,14 @@ impl LockGuard {
         self.state.token
     }
 
-    /// The identity of this acquisition.
+    /// The id of this acquisition.
     pub fn id(&self) -> HolderId {
         self.state.id
     }
 
-    /// Whether the lock is held now, by the clocks of this process and without a request. After the first
-    /// false, it stays false, except with [`allow_pause`](Self::allow_pause). Does not allocate.
+    /// Whether the lock is held now, by the clocks of this process and without a request. After the
+    /// first false, it stays false, except with [`allow_pause`](Self::allow_pause). Does not
+    /// allocate.
     pub fn is_held(&self) -> bool {
         self.state.is_held()
     }
@@ -158,16 +108,17 @@ impl LockGuard {
         self.state.remaining()
     }
 
-    /// Proves with one conditional read that the lock is on record for this guard. So everything that has
-    /// landed before this call landed while the lock was held, whatever the clocks say. Storage engines call
-    /// this before they acknowledge a write. Under a session, it reads the session's record as well.
+    /// Proves with one conditional read that the lock is in the record for this guard. So every
+    /// write that was applied before this call was applied while the lock was held, whatever the
+    /// clocks say. Storage engines call this before they acknowledge a write. Under a session, it
+    /// reads the session's record as well.
     ///
-    /// The proof needs reads that show the last write. All stores that can hold a lock have them, but a cache in
-    /// front of one may not.
+    /// The proof needs reads that show the last write. All stores that can hold a lock have them,
+    /// but a cache in front of one may not.
     ///
     /// # Errors
-    /// [`Lost`](crate::ErrorKind::Lost) if the lock is not on record for this guard. After any other error, it is
-    /// unknown.
+    /// [`Lost`](crate::ErrorKind::Lost) if the lock is not in the record for this guard. After any
+    /// other error, it is unknown whether the lock is held.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -175,40 +126,48 @@ impl LockGuard {
         self.execute(LeaseOp::Confirm).await
     }
 
-    /// The hold before this one, and how it [ended](PastHolder::ended). After `expired` or `broken`, the last
-    /// holder may have left work behind.
+    /// The hold before this one, and how it [ended](PastHolder::ended). After `expired` or
+    /// `broken`, the last holder may have left work behind.
     ///
-    /// `None` for the first holder, and for a lock that was handed on within this machine, where the last
-    /// holder released it.
+    /// `None` for the first holder, and for a lock that was handed off within this host, where the
+    /// last holder released it.
     pub fn previous(&self) -> Option<PastHolder> {
-        self.state.previous().map(|tenure| PastHolder::from_history_entry(&tenure))
+        self.state.previous().map(|hold| PastHolder::from_history_entry(&hold))
     }
 
-    /// Since when another process has waited for the lock, by its wall clock. `None` if none is known to wait.
+    /// Since when another process has waited for the lock, by its wall clock. `None` if none is
+    /// known to wait.
     ///
-    /// The last renewal showed it, so this is up to a renewal interval old. Waiters announce themselves when
-    /// they queue, or after half of their TTL.
+    /// The last renewal showed it, so this is up to a renewal interval old. A waiter becomes
+    /// visible when it joins the queue, or after it has waited for half of its TTL.
     pub fn wanted_since(&self) -> Option<SystemTime> {
         self.state.wanted_since()
     }
 
-    /// Completes when another process waits for the lock, with the time of [`wanted_since`](Self::wanted_since).
-    /// Never completes after the end of the lease. Under a session, this costs a read at each renewal, until
-    /// it completes.
+    /// Completes when another process waits for the lock, with the time of
+    /// [`wanted_since`](Self::wanted_since). Never completes after the end of the lease. Under a
+    /// session, this costs a read at each renewal, until it completes.
     ///
     /// # Cancel safety
     /// Cancel safe.
     pub fn wanted(&self) -> impl Future<Output = SystemTime> + Send + 'static {
-        let (mut watch, writer) = (self.watch(), Arc::downgrade(&self.backend));
+        let mut watch = self.watch();
+        // The future may outlive the guard. It must not keep the backend alive, which cleans up
+        // after a lost guard when it is dropped.
+        let backend = Arc::downgrade(&self.backend);
+
         async move {
             loop {
-                // The renewals of a session do not read the lock's record.
-                let is_unread = watch.wanted_since().is_none() && watch.is_under_session();
-                if let Some(writer) = writer.upgrade().filter(|_| is_unread) {
-                    let (done, answer) = oneshot::channel();
-                    writer.submit(GuardCommand::Op(LeaseOp::Confirm, done), false);
-                    let _ = answer.await;
+                // Waiters show up in the lock's record, which the renewals of a session never read.
+                // So we have the record read after each renewal. We only need that side effect of
+                // the confirmation, and try again next time if it fails.
+                let needs_read = watch.wanted_since().is_none() && watch.is_under_session();
+                if needs_read && let Some(backend) = backend.upgrade() {
+                    let (reply_to, reply) = oneshot::channel();
+                    backend.submit(GuardCommand::Op(LeaseOp::Confirm, reply_to), Spawn::Background);
+                    let _ = reply.await;
                 }
+
                 if let Some(since) = watch.wanted_since() {
                     return since;
                 }
@@ -225,8 +184,8 @@ impl LockGuard {
         self.watch().lost()
     }
 
-    /// Completes when the lease is lost or at risk: half of its TTL has passed without an acknowledged
-    /// renewal. The library continues to renew, but new work should wait.
+    /// Completes when the lease is lost or at risk: half of its TTL has passed without an
+    /// acknowledged renewal. The library continues to renew, but new work should wait.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -236,35 +195,41 @@ impl LockGuard {
 
     /// Follows the lease: every renewal, the warning, the end.
     pub fn watch(&self) -> LeaseWatch {
-        self.state.watch()
+        LeaseWatch::new(&self.state)
     }
 
-    /// Lets the lease continue with its token after a sleep or an outage, if no other holder came in between.
+    /// Lets the lease continue with its token after a sleep or an outage, if no other holder came
+    /// in between.
     ///
-    /// **[`lost`](Self::lost) then no longer completes at the deadline**, nor does that of its session or sibling shards.
-    /// Use [`run`](Self::run), which suspends its work, or await [`recover`](Self::recover) before each step.
+    /// **[`lost`](Self::lost) then no longer completes at the deadline**, nor does that of its
+    /// session or sibling shards. Use [`run`](Self::run), which suspends its work, or await
+    /// [`recover`](Self::recover) before each step.
     ///
-    /// After the deadline, [`is_held`](Self::is_held) is false, and the library asks the store for up to `limit`.
-    /// That time begins when the process runs again. A minute lets a network come back. The longest limit counts.
+    /// After the deadline, [`is_held`](Self::is_held) is false, and the library asks the store for
+    /// up to `limit`. That time begins when the process runs again. A minute lets a network come
+    /// back. The longest limit counts.
     ///
-    /// Other guards under the same session are still lost at the deadline, unless they allow a pause too. Their locks
-    /// are freed as soon as the session is held again, even if you keep those guards.
+    /// Other guards under the same session are still lost at the deadline, unless they allow a
+    /// pause too. Their locks are freed as soon as the session is held again, even if you keep
+    /// those guards.
     pub fn allow_pause(&self, limit: Duration) {
         self.state.allow_late_renewals(limit);
     }
 
-    /// Returns at once while the lock is held. After a [pause](Self::allow_pause), waits for the store's answer.
-    /// Without automatic renewals, call [`renew`](Self::renew) instead.
+    /// Returns at once while the lock is held. After a [pause](Self::allow_pause), waits for the
+    /// store's answer. Without automatic renewals, call [`renew`](Self::renew) instead.
     ///
     /// # Errors
-    /// As [`run`](Self::run). `Lost` also means that another holder came in between, or the store did not
-    /// answer in time.
+    /// As [`run`](Self::run). `Lost` also means that another holder came in between, or the store
+    /// did not answer in time.
     ///
     /// # Cancel safety
     /// Cancel safe.
     pub async fn recover(&self) -> Result<()> {
         let mut watch = self.watch();
         while !self.is_held() {
+            // Only an overdue lease can become held again. For one that has ended, we would wait
+            // forever.
             if !self.state.is_live() {
                 return self.check();
             }
@@ -278,12 +243,12 @@ impl LockGuard {
         self.state.heartbeat();
     }
 
-    /// Renews the lease now, with one write. Use it without automatic renewal, if the program's threads
-    /// freeze between calls.
+    /// Renews the lease now, with one write. Use it without automatic renewal, if the program's
+    /// threads freeze between calls.
     ///
     /// # Errors
-    /// [`Lost`](crate::ErrorKind::Lost) when the lease is lost. After any other error, the lease lasts until
-    /// its deadline, and another renewal may succeed.
+    /// [`Lost`](crate::ErrorKind::Lost) when the lease is lost. After any other error, the lease
+    /// lasts until its deadline, and another renewal may succeed.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the write, which completes in the background.
@@ -302,19 +267,28 @@ impl LockGuard {
         self.execute(LeaseOp::Renew(Some(Box::new(payload)))).await
     }
 
-    /// Begins an order at once. It succeeds only if the lease has outlasted it.
-    pub(crate) fn execute(
-        &self,
-        order: LeaseOp,
-    ) -> impl Future<Output = Result<()>> + Send + use<> {
-        let (state, (done, answer)) = (Arc::clone(&self.state), oneshot::channel());
-        Arc::clone(&self.backend).submit(GuardCommand::Op(order, done), true);
+    /// Submits an operation at once, even if the returned future is never polled. The future
+    /// succeeds only if the lease has not been lost by the time of the reply.
+    pub(crate) fn execute(&self, op: LeaseOp) -> impl Future<Output = Result<()>> + Send + use<> {
+        let state = Arc::clone(&self.state);
+        let (reply_to, reply) = oneshot::channel();
+        Arc::clone(&self.backend).submit(GuardCommand::Op(op, reply_to), Spawn::Inline);
+
         async move {
-            let answer = answer.await;
+            let reply = reply.await;
+
+            // The deadline may have passed while we waited. The caller would take a success as
+            // proof that it holds the lock, so a loss overrides whatever the backend says
+            // (hazard H11).
             state.refresh();
-            match (state.loss(), answer) {
-                (None, Ok(answer)) => answer,
-                (loss, _) => Err(lost_or_ended(loss)),
+            if let Some(reason) = state.loss() {
+                return Err(lost(&reason));
+            }
+
+            match reply {
+                Ok(result) => result,
+                // The backend has dropped the command, because it no longer has the lease.
+                Err(_) => Err(lost_or_ended(None)),
             }
         }
     }
@@ -323,25 +297,33 @@ impl LockGuard {
     ///
     /// # Errors
     /// - [`Lost`](ErrorKind::Lost): the lease was lost before the work was done.
-    /// - [`ShutDown`](ErrorKind::ShutDown): a shutdown or the end of its session released the lock before that.
+    /// - [`ShutDown`](ErrorKind::ShutDown): a shutdown or the end of its session released the lock
+    ///   before that.
     ///
     /// # Cancel safety
     /// Dropping the future drops the work; the guard stays.
     pub async fn run<T>(&self, work: impl Future<Output = T>) -> Result<T> {
         let mut work = pin!(work);
         loop {
-            // The work makes no progress during a pause.
-            let until_pause =
-                poll_fn(|context| match self.state.is_overdue() || self.state.loss().is_some() {
-                    true => Poll::Ready(None),
-                    false => work.as_mut().poll(context).map(Some),
-                });
+            // This yields the work's output, or `None` as soon as the work has to pause. We do not
+            // poll the work while the lease is overdue, because another process may hold the lock.
+            // A lease that was lost a moment ago is no longer overdue, so we check for that too.
+            let work_until_pause = poll_fn(|context| {
+                if self.state.is_overdue() || self.state.loss().is_some() {
+                    return Poll::Ready(None);
+                }
+                work.as_mut().poll(context).map(Some)
+            });
+
+            // The end of the lease comes first, so that the work gets no further step after it.
             let output = tokio::select! {
                 biased;
                 error = self.watch().ended() => return Err(error),
-                output = until_pause => output,
+                output = work_until_pause => output,
             };
-            // Work that never yielded may have outlived the lease.
+
+            // After a pause, this waits until the lease is held again. We also need it if the work
+            // is done, because work that never yields may have run past the deadline.
             self.recover().await?;
             if let Some(output) = output {
                 return Ok(output);
@@ -349,17 +331,22 @@ impl LockGuard {
         }
     }
 
-    /// Runs `work`, drops it when the lease is lost, and releases the lock.
+    /// Runs `work` as [`run`](Self::run) does, and then releases the lock.
     pub(crate) async fn run_and_release<T>(self, work: impl AsyncFnOnce(&Self) -> T) -> Result<T> {
         let output = self.run(work(&self)).await?;
+
         match self.release().await? {
+            // The release may be the first request to find that the lease was taken away, in which
+            // case the work may have overlapped with another holder.
             ReleaseOutcome::AlreadyLost(reason) => Err(lost(&reason)),
+            // An unconfirmed release only delays the next holder. The work was done under the lock.
             ReleaseOutcome::Released | ReleaseOutcome::Unconfirmed => Ok(output),
         }
     }
 
-    /// Releases the lock, with one write. The guard is invalid at once. The outcome is the store's answer,
-    /// after retries until the end of the lease. After a [break](crate::Break), this lets the next holder in.
+    /// Releases the lock, with one write. The guard is invalid at once. The outcome is the store's
+    /// answer, after retries until the end of the lease. After a [break](crate::Break), this lets
+    /// the next holder in.
     ///
     /// # Errors
     /// The store refused, for example because credentials were withdrawn. The lease expires.
@@ -370,9 +357,9 @@ impl LockGuard {
         self.release_as(ReleaseKind::Release).await
     }
 
-    /// As [`release`](Self::release), and notes in the lock's [history](crate::LockInfo::history) why the hold
-    /// ended, for example that the job was stopped because it took too long. A reason of more than 1,024 bytes is
-    /// cut.
+    /// As [`release`](Self::release), and notes in the lock's [history](crate::LockInfo::history)
+    /// why the hold ended, for example that the job was stopped because it took too long. A reason
+    /// of more than 1,024 bytes is cut.
     ///
     /// # Errors
     /// As [`release`](Self::release).
@@ -383,17 +370,26 @@ impl LockGuard {
         self.release_as(ReleaseKind::explained(Explanation::released(reason.into()))).await
     }
 
-    /// Releases a lock that no work has used. The next holder learns how the hold before this one ended.
+    /// Releases a lock that no work has used. The next holder learns how the hold before this one
+    /// ended.
     pub(crate) fn abandon(self) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
         self.release_as(ReleaseKind::Abandon)
     }
 
-    /// Ends the lease by recording the result of the work.
-    pub(crate) async fn finish(self, finish: Completion) -> Result<()> {
-        if !self.state.is_live() && self.state.loss().is_none() {
+    /// Ends the lease of work that runs once, with the write that stores its result.
+    ///
+    /// # Errors
+    /// The result was not stored, or it is unknown whether it was.
+    pub(crate) async fn finish(self, completion: Completion) -> Result<()> {
+        // We own the guard, so if the lease is released, a shutdown or the closing of its session
+        // did that. That release gives up the entry without a result, and the caller must learn
+        // that the result is not stored.
+        let was_released = !self.state.is_live() && self.state.loss().is_none();
+        if was_released {
             return Err(shut_down());
         }
-        match self.release_as(ReleaseKind::Finish(Box::new(finish))).await? {
+
+        match self.release_as(ReleaseKind::Finish(Box::new(completion))).await? {
             ReleaseOutcome::Released => Ok(()),
             ReleaseOutcome::AlreadyLost(reason) => Err(lost(&reason)),
             ReleaseOutcome::Unconfirmed => {
@@ -403,22 +399,41 @@ impl LockGuard {
         }
     }
 
-    /// Ends the lease for this guard, and begins its last write at once. A broken entry needs one too.
+    /// Ends the lease for this guard and submits its release at once, even if the returned future
+    /// is never polled. The future only reports the outcome.
     pub(crate) fn release_as(
         &self,
-        exit: ReleaseKind,
+        kind: ReleaseKind,
     ) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
-        let (begun, (done, answer)) = (self.state.begin_release(), oneshot::channel());
-        let records_result = exit.records_result();
-        if begun.is_ok() || self.state.acknowledge_break() {
-            Arc::clone(&self.backend).submit(GuardCommand::Release(exit, Some(done)), true);
+        // The guard must be invalid before the write is sent, because the next holder may acquire
+        // the lock before the store's response reaches us.
+        let loss = match self.state.begin_release() {
+            BeginRelease::Started | BeginRelease::AlreadyReleased => None,
+            BeginRelease::Lost(reason) => Some(reason),
+        };
+
+        // A lost lease is not released, unless it was broken: waiters then wait for this release.
+        let needs_release = match loss {
+            None => true,
+            Some(_) => self.state.acknowledge_break(),
+        };
+        let records_result = kind.records_result();
+        let (reply_to, reply) = oneshot::channel();
+        if needs_release {
+            let command = GuardCommand::Release(kind, Some(reply_to));
+            Arc::clone(&self.backend).submit(command, Spawn::Inline);
         }
+
         async move {
-            match (begun, answer.await) {
-                (Ok(_), answer) => answer.unwrap_or(Ok(ReleaseOutcome::Unconfirmed)),
-                // A broken run may have recorded its result all the same (hazard H55).
-                (Err(_), Ok(outcome)) if records_result => outcome,
-                (Err(reason), _) => Ok(ReleaseOutcome::AlreadyLost(reason)),
+            // There is no reply if we submitted nothing, or if the backend dropped the command.
+            let reply = reply.await.ok();
+            match (loss, reply) {
+                (None, Some(outcome)) => outcome,
+                (None, None) => Ok(ReleaseOutcome::Unconfirmed),
+                // A broken run can still store its result, since its entry has kept other runs out.
+                // If we reported the loss instead, the work might be run again (hazard H55).
+                (Some(_), Some(outcome)) if records_result => outcome,
+                (Some(reason), _) => Ok(ReleaseOutcome::AlreadyLost(reason)),
             }
         }
     }
@@ -426,40 +441,127 @@ impl LockGuard {
 
 impl Drop for LockGuard {
     fn drop(&mut self) {
-        let is_first = self.state.is_live() && self.state.begin_release() == Ok(true);
-        if is_first || self.state.acknowledge_break() {
-            Arc::clone(&self.backend)
-                .submit(GuardCommand::Release(ReleaseKind::Release, None), false);
+        // We release unless `release`, `detach` or a shutdown has ended the lease, or it was lost.
+        // The first check only saves reading the clocks in those cases.
+        let has_started_release =
+            self.state.is_live() && self.state.begin_release() == BeginRelease::Started;
+
+        // Dropping a broken guard says that its work has stopped. Without a release, waiters would
+        // have to wait until its entry expires (hazard H47).
+        if has_started_release || self.state.acknowledge_break() {
+            let command = GuardCommand::Release(ReleaseKind::Release, None);
+            Arc::clone(&self.backend).submit(command, Spawn::Background);
         }
     }
 }
 
-/// The error for work whose lease is not held. Only a shutdown or a session releases a guard that is in use.
-pub(crate) fn not_held_error(phase: LeasePhase) -> Error {
-    match phase {
-        LeasePhase::Lost(reason) => lost(&reason),
-        LeasePhase::Released => Error::new(
-            ErrorKind::ShutDown,
-            "the lock was released by a shutdown, or with its session",
-        ),
-        LeasePhase::Held | LeasePhase::AtRisk => lost(&LossReason::Expired),
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+    use crate::lease::state::testing::{ManualClock, at, id, seconds};
+    use crate::runtime::mutex::Mutex;
+
+    /// A backend that keeps its commands for the test to look at.
+    #[derive(Default)]
+    struct Inbox {
+        commands: Mutex<Vec<GuardCommand>>,
     }
-}
 
-/// The error of a request under a lease that is not held.
-pub(crate) fn lost_or_ended(loss: Option<LossReason>) -> Error {
-    let ended = "the lease is not held: it was released, or its deadline has passed";
-    loss.map_or_else(|| Error::new(ErrorKind::Lost, ended), |reason| lost(&reason))
-}
+    impl fmt::Debug for Inbox {
+        fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("Inbox")
+        }
+    }
 
-pub(crate) fn lost(reason: &LossReason) -> Error {
-    Error::new(ErrorKind::Lost, format!("the lease is lost: {reason}")).with_detail(reason.clone())
-}
+    impl LeaseBackend for Inbox {
+        fn submit(self: Arc<Self>, command: GuardCommand, _: Spawn) {
+            self.commands.lock().push(command);
+        }
+    }
 
-impl Error {
-    /// Why the lease was lost, if this error is [`Lost`](ErrorKind::Lost). A lease that was released has no such
-    /// reason.
-    pub fn loss_reason(&self) -> Option<&LossReason> {
-        self.detail()
+    impl Inbox {
+        fn releases(&self) -> usize {
+            let commands = self.commands.lock();
+            commands.iter().filter(|command| matches!(command, GuardCommand::Release(..))).count()
+        }
+    }
+
+    /// A guard that was acquired at 100 s, and whose deadline is at 127 s.
+    fn acquire() -> (LockGuard, Arc<ManualClock>, Arc<Inbox>) {
+        let clock = ManualClock::new(at(100));
+        let inbox = Arc::new(Inbox::default());
+        let state = Arc::new(clock.lease(id(1), at(100)));
+        (LockGuard { state, backend: inbox.clone() }, clock, inbox)
+    }
+
+    #[test]
+    fn guard_is_invalid_before_the_release_is_acknowledged_and_releases_once() {
+        let (guard, _, inbox) = acquire();
+
+        let _outcome = guard.release_as(ReleaseKind::Release);
+        assert!(!guard.is_held());
+
+        drop(guard);
+        assert_eq!(inbox.releases(), 1);
+    }
+
+    #[test]
+    fn expired_guard_sends_no_release() {
+        let (guard, clock, inbox) = acquire();
+        clock.set(at(127));
+
+        let outcome = guard.release().now_or_never().unwrap().unwrap();
+
+        assert_eq!(outcome, ReleaseOutcome::AlreadyLost(LossReason::Expired));
+        assert_eq!(inbox.releases(), 0);
+    }
+
+    #[test]
+    fn broken_guard_releases_when_it_is_dropped() {
+        let (guard, _, inbox) = acquire();
+        guard.state.end(LossReason::Broken { by: None, reason: None });
+        assert_eq!(inbox.releases(), 0);
+
+        drop(guard);
+
+        assert_eq!(inbox.releases(), 1);
+    }
+
+    #[test]
+    fn success_after_the_deadline_is_reported_as_a_loss() {
+        let (guard, clock, inbox) = acquire();
+        let confirmed = guard.execute(LeaseOp::Confirm);
+        let Some(GuardCommand::Op(_, reply_to)) = inbox.commands.lock().pop() else {
+            panic!("the operation was not submitted");
+        };
+
+        clock.set(at(127));
+        reply_to.send(Ok(())).unwrap();
+
+        assert_eq!(confirmed.now_or_never().unwrap().unwrap_err().kind(), ErrorKind::Lost);
+    }
+
+    #[test]
+    fn work_that_never_yields_and_outlives_the_lease_fails() {
+        let (guard, clock, _) = acquire();
+
+        let result = guard.run(async { clock.set(at(127)) }).now_or_never().unwrap();
+
+        assert_eq!(result.unwrap_err().loss_reason(), Some(&LossReason::Expired));
+    }
+
+    #[test]
+    fn work_waits_while_the_lease_is_overdue() {
+        let (guard, clock, _) = acquire();
+        guard.allow_pause(seconds(60));
+        clock.set(at(130));
+
+        let mut run = pin!(guard.run(async { 7 }));
+        assert!(run.as_mut().now_or_never().is_none());
+
+        guard.state.extend(at(130));
+        assert_eq!(run.now_or_never().unwrap().unwrap(), 7);
     }
 }

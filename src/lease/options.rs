@@ -1,371 +1,431 @@
-//! The options of an acquisition: plain data, checked before the first request.
+//! The options of an acquisition.
+//!
+//! The builders of locks collect what the user asks for in [`LockOptions`], without checking it.
+//! Before the first request, [`LockOptions::check`] refuses what cannot work, fills in the
+//! defaults, and returns the [`LeaseConfig`] that the rest of the library uses.
+//!
+//! Most times follow from the TTL. With the default of 30 s, measured from the last renewal:
+//!
+//! ```text
+//!   0 s          10 s ± 1 s      15 s                  27 s           30.65 s
+//!   ├────────────────┼────────────┼─────────────────────┼────────────────┼───►
+//!   renewal sent     next one     at risk               holder stops     others may take over
+//! ```
 
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use crate::lease::bounds::{MILLISECOND, check_duration, check_length, invalid_options};
+pub use crate::lease::poll_policy::PollPolicy;
 use crate::protocol::expiry::holder_validity;
 use crate::record::{MAX_RETENTION, MAX_TTL, MIN_RETENTION, MIN_TTL, Payload};
 use crate::runtime::rng::{Randomness, SystemRandomness};
 use crate::storage::USUAL_REQUEST;
-use crate::types::error::{Error, ErrorKind, Result};
+use crate::types::error::Result;
 use crate::types::holder::{HolderId, Identity, Owner};
 
 pub(crate) const DEFAULT_TTL: Duration = Duration::from_secs(30);
+
 /// The timeout of a request on which no lease depends.
 pub(crate) const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// Google Cloud Storage and R2 accept about one write per second and object. Renewals stay well below that,
-/// if the TTL allows.
-const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
-const MILLISECOND: Duration = Duration::from_millis(1);
 
-/// The options of a user, before the check.
+/// Google Cloud Storage and R2 accept about one write per second and object. By default, renewals
+/// stay well below that rate if the TTL allows it.
+const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The options as the user has given them. `None` and `false` ask for the default.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[doc(hidden)]
+#[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
 pub struct LockOptions {
+    /// How long the lease lasts without a renewal: 1 s to 24 h, and 30 s by default.
     pub ttl: Option<Duration>,
+    /// The interval of automatic renewals. By default it is about a third of the TTL.
     pub renew_every: Option<Duration>,
+    /// The time after the acquisition at which the lease is lost in spite of renewals: from 1 ms.
     pub max_hold: Option<Duration>,
+    /// The time for which the lock stays taken even if it is released earlier: up to 24 h, and at
+    /// most `max_hold`.
     pub min_hold: Option<Duration>,
+    /// The time without a heartbeat of the work after which the lease is lost: from 1 ms.
     pub heartbeat_every: Option<Duration>,
+    /// The label of the holder, for people who read the record: up to 128 bytes.
     pub owner: Option<String>,
+    /// Free text for people who read the record: up to 1,024 bytes.
     pub note: Option<String>,
+    /// A name that only one process has at a time, so that a restarted process can take over from
+    /// its predecessor at once: 1 to 128 bytes.
     pub identity: Option<String>,
+    /// The payload that the acquisition writes into the record.
     pub payload: Option<Payload>,
+    /// Turns automatic renewals off.
     pub manual_renewal: bool,
+    /// Forbids using the store's clock to conclude that another holder's lease has expired.
     pub no_store_clock: bool,
+    /// Forbids passing the lease on to a local waiter without a release.
     pub no_local_handoff: bool,
+    /// Forbids joining the lock's queue after losing a race for it.
     pub no_queue: bool,
+    /// How often to poll while the lock is busy.
     pub polling: PollPolicy,
 }
 
-/// The checked options, with defaults.
+/// Options that have passed [`LockOptions::check`], with all defaults filled in.
 #[derive(Clone, Debug, PartialEq)]
-#[doc(hidden)]
+#[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
 pub struct LeaseConfig {
+    /// How long the lease lasts without a renewal, in whole milliseconds.
     pub ttl: Duration,
-    /// The interval of automatic renewals, before jitter.
+    /// The interval of automatic renewals, before jitter. `None` if the user renews by hand.
     pub renew_every: Option<Duration>,
-    /// The time without an acknowledged renewal after which a lease is at risk.
+    /// The time without an acknowledged renewal after which the lease is at risk.
     pub at_risk_after: Duration,
-    /// A sixth of the TTL.
+    /// The timeout of one request. It is a sixth of the TTL, so that a renewal which hangs leaves
+    /// time for another attempt.
     pub request_timeout: Duration,
+    /// As [`LockOptions::max_hold`].
     pub max_hold: Option<Duration>,
+    /// As [`LockOptions::min_hold`], but never zero.
     pub min_hold: Option<Duration>,
+    /// As [`LockOptions::heartbeat_every`].
     pub heartbeat_every: Option<Duration>,
+    /// The user's label and note, with the host and the id of this process.
     pub owner: Owner,
+    /// The name from [`LockOptions::identity`], with the random id of this process.
     pub identity: Option<Identity>,
+    /// As [`LockOptions::payload`].
     pub payload: Option<Payload>,
+    /// Whether the store's clock may show that another holder's lease has expired.
     pub store_clock: bool,
+    /// How often to poll while the lock is busy.
     pub polling: PollPolicy,
-    /// Whether a lease can pass between calls. A payload, a limit or a minimum hold belongs to one holder alone.
+    /// Whether the lease may pass from one local acquisition to the next without a release.
     pub local_handoff: bool,
-    /// Whether a call takes a ticket after a lost race, and then holds under its session.
+    /// Whether an acquisition that loses a race joins the lock's queue. It then holds the lock
+    /// under a session.
     pub queue_on_contention: bool,
 }
 
-impl LeaseConfig {
-    /// The time to the next automatic renewal.
-    pub(crate) fn until_renewal(&self, rng: &dyn Randomness) -> Option<Duration> {
-        self.renew_every.map(|every| until_renewal(every, rng))
+impl LockOptions {
+    /// The TTL that the user has given, as it would be in the record.
+    pub(crate) fn rounded_ttl(&self) -> Option<Duration> {
+        self.ttl.map(round_to_milliseconds)
     }
 
-    /// The longest usual time of one request.
+    /// Checks the options, and fills in the defaults.
+    ///
+    /// # Errors
+    /// [`InvalidOptions`](crate::ErrorKind::InvalidOptions). If two options contradict each other,
+    /// the message has both values.
+    #[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
+    pub fn check(&self) -> Result<LeaseConfig> {
+        let ttl = self.rounded_ttl().unwrap_or(DEFAULT_TTL);
+        check_duration("the TTL", ttl, MIN_TTL..=MAX_TTL)?;
+
+        let renew_every = self.renew_every.unwrap_or_else(|| default_renewal_interval(ttl));
+        check_renewal_interval(renew_every, ttl)?;
+
+        self.check_hold_limits()?;
+        self.check_texts()?;
+
+        let label = self.owner.clone().unwrap_or_default();
+        Ok(LeaseConfig {
+            ttl,
+            renew_every: if self.manual_renewal { None } else { Some(renew_every) },
+            // With a long interval, half of the TTL passes before a renewal is even due. The lease
+            // must not be at risk in every interval.
+            at_risk_after: (ttl / 2).max(with_most_jitter(renew_every)),
+            request_timeout: ttl / 6,
+            max_hold: self.max_hold,
+            min_hold: self.min_hold.filter(|min| !min.is_zero()),
+            heartbeat_every: self.heartbeat_every,
+            owner: Owner::of_this_process(label, self.note.clone()),
+            identity: self.identity.clone().map(identity_of_this_process),
+            payload: self.payload.clone(),
+            store_clock: !self.no_store_clock,
+            polling: self.polling.check()?,
+            local_handoff: self.allows_local_handoff(),
+            queue_on_contention: self.allows_queueing(),
+        })
+    }
+
+    /// Checks the maximum hold, the minimum hold and the heartbeat interval.
+    fn check_hold_limits(&self) -> Result<()> {
+        if let Some(max) = self.max_hold {
+            check_duration("the maximum hold", max, MILLISECOND..=Duration::MAX)?;
+        }
+
+        if let (Some(min), Some(max)) = (self.min_hold, self.max_hold)
+            && min > max
+        {
+            let message = format!("the minimum hold {min:?} exceeds the maximum, {max:?}");
+            return Err(invalid_options(message));
+        }
+
+        // After an early release, the rest of the minimum hold becomes the TTL of the entry. So it
+        // cannot be longer than a TTL.
+        if let Some(min) = self.min_hold {
+            check_duration("the minimum hold", min, Duration::ZERO..=MAX_TTL)?;
+        }
+
+        if let Some(interval) = self.heartbeat_every {
+            check_duration("the heartbeat interval", interval, MILLISECOND..=Duration::MAX)?;
+        }
+        Ok(())
+    }
+
+    /// Checks the texts that go into the record, whose format limits their length.
+    fn check_texts(&self) -> Result<()> {
+        check_length("the owner's label", self.owner.as_deref(), Owner::MAX_LABEL)?;
+        check_length("the note", self.note.as_deref(), Owner::MAX_NOTE)?;
+        check_length("the identity", self.identity.as_deref(), Identity::MAX_NAME)?;
+
+        // Processes with the same identity take the lock from each other at once. An empty one,
+        // such as from a variable that is not set, would make unrelated processes do so.
+        if self.identity.as_deref() == Some("") {
+            return Err(invalid_options("the identity is empty"));
+        }
+        Ok(())
+    }
+
+    /// Whether a lease with these options may be handed off.
+    ///
+    /// In a hand-off, the next holder inherits the entry and its renewals without any write. So
+    /// nothing about the lease may belong to one particular holder.
+    fn allows_local_handoff(&self) -> bool {
+        let has_hold_limit =
+            self.min_hold.is_some() || self.max_hold.is_some() || self.heartbeat_every.is_some();
+        !self.no_local_handoff && !self.needs_own_entry() && !has_hold_limit
+    }
+
+    /// Whether an acquisition with these options may join the queue of a lock that is not fair.
+    ///
+    /// A holder from the queue gets an entry that another process makes from its ticket, and a
+    /// ticket has no room for a note. That entry is kept alive by a shared session, which would
+    /// ignore the user's renewal interval.
+    fn allows_queueing(&self) -> bool {
+        !self.no_queue
+            && !self.needs_own_entry()
+            && self.renew_every.is_none()
+            && self.note.is_none()
+    }
+
+    /// Whether the acquisition has to write its entry itself, because that write carries its
+    /// payload or identity, or because nothing may renew the lease automatically.
+    fn needs_own_entry(&self) -> bool {
+        self.manual_renewal || self.payload.is_some() || self.identity.is_some()
+    }
+}
+
+impl LeaseConfig {
+    /// Draws the delay until the next automatic renewal. `None` if the user renews by hand.
+    pub(crate) fn until_renewal(&self, rng: &dyn Randomness) -> Option<Duration> {
+        let interval = self.renew_every?;
+        Some(until_renewal(interval, rng))
+    }
+
+    /// The time that we plan for one request under this lease: see [`request_allowance`].
     pub(crate) fn request_allowance(&self) -> Duration {
         request_allowance(self.ttl)
     }
 }
 
-/// The interval with a jitter of a tenth, so that the renewals of many locks spread.
-pub(crate) fn until_renewal(every: Duration, rng: &dyn Randomness) -> Duration {
-    every / 10 * 9 + rng.up_to(every / 5)
+/// Draws a delay between 0.9 and 1.1 times `interval`. Without this jitter, locks that were
+/// acquired together would be renewed together forever.
+pub(crate) fn until_renewal(interval: Duration, rng: &dyn Randomness) -> Duration {
+    interval / 10 * 9 + rng.up_to(interval / 5)
 }
 
-/// The longest usual time of one request under a lease of `ttl`.
+/// The longest delay that [`until_renewal`] can draw.
+fn with_most_jitter(interval: Duration) -> Duration {
+    interval.saturating_add(interval / 10)
+}
+
+/// The time that we plan for one request to a healthy store, under a lease of `ttl`. That is 5 s,
+/// unless the request times out earlier, after a sixth of the TTL.
 pub(crate) fn request_allowance(ttl: Duration) -> Duration {
     USUAL_REQUEST.min(ttl / 6)
 }
 
-impl LockOptions {
-    /// The TTL that was given, as it would be on record.
-    pub(crate) fn rounded_ttl(&self) -> Option<Duration> {
-        self.ttl.map(round_to_milliseconds)
-    }
-
-    /// Checks the options, and adds defaults.
-    ///
-    /// # Errors
-    /// [`InvalidOptions`](ErrorKind::InvalidOptions). If two options contradict each other, the message has
-    /// both values.
-    pub fn check(&self) -> Result<LeaseConfig> {
-        let ttl = self.rounded_ttl().unwrap_or(DEFAULT_TTL);
-        within("the TTL", ttl, MIN_TTL, MAX_TTL)?;
-        let request_allowance = request_allowance(ttl);
-        let renew_every = self.renew_every.unwrap_or_else(|| default_renewal(ttl));
-        let with_jitter = renew_every.saturating_add(renew_every / 10);
-        let worst = with_jitter.saturating_add(request_allowance);
-        if renew_every.is_zero() || worst >= holder_validity(ttl) {
-            return invalid(format!(
-                "renewing every {renew_every:?} is too rare for a TTL of {ttl:?}: with jitter and a \
-                 slow request, a renewal could take {worst:?}, but a holder trusts its lease for \
-                 {:?} only; use a TTL of at least three times the interval",
-                holder_validity(ttl),
-            ));
-        }
-        if let Some(max) = self.max_hold {
-            within("the maximum hold", max, MILLISECOND, Duration::MAX)?;
-            if let Some(min) = self.min_hold.filter(|min| *min > max) {
-                return invalid(format!("the minimum hold {min:?} exceeds the maximum, {max:?}"));
-            }
-        }
-        if let Some(min) = self.min_hold {
-            within("the minimum hold", min, Duration::ZERO, MAX_TTL)?;
-        }
-        if let Some(progress) = self.heartbeat_every {
-            within("the heartbeat interval", progress, MILLISECOND, Duration::MAX)?;
-        }
-        at_most("the owner's label", self.owner.as_deref().unwrap_or_default(), Owner::MAX_LABEL)?;
-        at_most("the note", self.note.as_deref().unwrap_or_default(), Owner::MAX_NOTE)?;
-        at_most("the identity", self.identity.as_deref().unwrap_or_default(), Identity::MAX_NAME)?;
-        if self.identity.as_deref() == Some("") {
-            return invalid("the identity is empty".to_owned());
-        }
-        let is_personal = self.manual_renewal || self.payload.is_some() || self.identity.is_some();
-        let is_limited = self.min_hold.or(self.max_hold).or(self.heartbeat_every).is_some();
-        Ok(LeaseConfig {
-            local_handoff: !(self.no_local_handoff || is_personal || is_limited),
-            queue_on_contention: !(self.no_queue
-                || is_personal
-                || self.renew_every.is_some()
-                || self.note.is_some()),
-            ttl,
-            renew_every: (!self.manual_renewal).then_some(renew_every),
-            at_risk_after: (ttl / 2).max(with_jitter),
-            request_timeout: ttl / 6,
-            max_hold: self.max_hold,
-            min_hold: self.min_hold.filter(|min| !min.is_zero()),
-            heartbeat_every: self.heartbeat_every,
-            owner: Owner::of_this_process(
-                self.owner.clone().unwrap_or_default(),
-                self.note.clone(),
-            ),
-            identity: self.identity.clone().map(identity_of_this_process),
-            payload: self.payload.clone(),
-            store_clock: !self.no_store_clock,
-            polling: self.polling.check()?,
-        })
-    }
+/// A third of the TTL, so that there is time for a second renewal if one fails.
+///
+/// For TTLs below 6 s, that would be more often than some stores accept writes. We then renew every
+/// 2 s, but at least every two fifths of the TTL. Even with jitter, that is before the lease is at
+/// risk at half of the TTL.
+fn default_renewal_interval(ttl: Duration) -> Duration {
+    let shortest = MIN_RENEWAL_INTERVAL.min(ttl / 5 * 2);
+    (ttl / 3).max(shortest)
 }
 
+/// Refuses an interval with which a holder could lose its lease although nothing fails: the renewal
+/// might be acknowledged only after the deadline. It also refuses zero, which would renew without
+/// pause.
+fn check_renewal_interval(interval: Duration, ttl: Duration) -> Result<()> {
+    let slowest = with_most_jitter(interval).saturating_add(request_allowance(ttl));
+    let validity = holder_validity(ttl);
+
+    if interval.is_zero() || slowest >= validity {
+        return Err(invalid_options(format!(
+            "renewing every {interval:?} is too rare for a TTL of {ttl:?}: with jitter and a slow \
+             request, a renewal could take {slowest:?}, but a holder trusts its lease for \
+             {validity:?} only; use a TTL of at least three times the interval",
+        )));
+    }
+    Ok(())
+}
+
+/// Combines `name` with a random id that is drawn once for this process.
+///
+/// A contender takes over at once from an entry with the same name and *another* id, because that
+/// process must have died. So all acquisitions of a process need the same id, or they would take
+/// the lock from each other. A child that is forked later inherits the id, so it and its parent do
+/// not replace each other either.
 fn identity_of_this_process(name: String) -> Identity {
     static PROCESS: OnceLock<HolderId> = OnceLock::new();
-    // A forked child has the number of its parent, so neither replaces the other.
     let process = *PROCESS.get_or_init(|| HolderId::from_random(SystemRandomness.bits()));
     Identity { name, process }
 }
 
-/// Checks the retention of a result, and returns it as it would be on record.
+/// Checks how long the result of work that runs once is to be kept, and returns that time as it
+/// would be in the record.
 ///
 /// # Errors
-/// [`InvalidOptions`](ErrorKind::InvalidOptions), with the bound in the message.
-pub(crate) fn check_retention(time: Duration) -> Result<Duration> {
-    let time = round_to_milliseconds(time);
-    within("the retention", time, MIN_RETENTION, MAX_RETENTION)?;
-    Ok(time)
+/// [`InvalidOptions`](crate::ErrorKind::InvalidOptions), with the bound in the message.
+pub(crate) fn check_retention(retention: Duration) -> Result<Duration> {
+    let retention = round_to_milliseconds(retention);
+    check_duration("the retention", retention, MIN_RETENTION..=MAX_RETENTION)?;
+    Ok(retention)
 }
 
-/// The nearest whole number of milliseconds. Records store no finer times, and a holder has to count with exactly
-/// the time that others read there.
-fn round_to_milliseconds(time: Duration) -> Duration {
-    let time = time.saturating_add(MILLISECOND / 2);
-    Duration::new(time.as_secs(), time.subsec_millis() * 1_000_000)
-}
-
-/// A third of the TTL, so that two renewals may fail. Short TTLs renew every 2 s, but at least every two
-/// fifths of the TTL: with jitter, that is still before the warning at half of the TTL.
-fn default_renewal(ttl: Duration) -> Duration {
-    (ttl / 3).max(MIN_RENEWAL_INTERVAL.min(ttl / 5 * 2))
-}
-
-fn within(what: &str, value: Duration, least: Duration, most: Duration) -> Result<()> {
-    if (least..=most).contains(&value) {
-        return Ok(());
-    }
-    let bound =
-        if value < least { format!("at least {least:?}") } else { format!("at most {most:?}") };
-    invalid(format!("{what} is {value:?}, but must be {bound}"))
-}
-
-fn at_most(what: &str, text: &str, limit: usize) -> Result<()> {
-    if text.len() <= limit {
-        return Ok(());
-    }
-    invalid(format!("{what} has {} bytes, but may have at most {limit}", text.len()))
-}
-
-fn invalid<T>(message: String) -> Result<T> {
-    Err(Error::new(ErrorKind::InvalidOptions, message))
-}
-
-/// How often a waiter polls a lock. Each poll is one conditional read.
-///
-/// The first polls come when the holder is likely to be done, by the lock's history. After that, or without a
-/// history, the pauses double from the shortest to the longest. Jitter shortens each pause by up to a
-/// quarter. When another process gets the lock, both start again.
-///
-/// The number of polls is limited. Half of the polls of the first minute may come at any time, the other half
-/// after pauses that grow with the wait. Later polls are spread evenly.
-///
-/// ```
-/// # use std::time::Duration;
-/// # use leaselock::PollPolicy;
-/// # fn wait(store: leaselock::Store) {
-/// // Several hundred reads per second, for locks that are held for milliseconds.
-/// let hot = store.lock("ledger/7").polling(PollPolicy::fast());
-/// // Four reads per minute, for a lock that is held for hours.
-/// let cold = store.lock("yearly").polling(PollPolicy::new().longest(Duration::from_secs(15)));
-/// # }
-/// ```
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PollPolicy {
-    pub(crate) shortest: Duration,
-    pub(crate) longest: Duration,
-    pub(crate) first_minute: Option<u32>,
-}
-
-impl PollPolicy {
-    /// The default: pauses from 5 ms to 5 s, and at most 30 reads in the first minute.
-    #[must_use]
-    pub const fn new() -> Self {
-        let (shortest, longest) = (Duration::from_millis(5), Duration::from_secs(5));
-        Self { shortest, longest, first_minute: Some(30) }
-    }
-
-    /// Pauses of 2 to 6 ms, and any number of reads. A waiter notices a free lock within about 3 ms, for some
-    /// 200 reads per second.
-    #[must_use]
-    pub const fn fast() -> Self {
-        let (shortest, longest) = (Duration::from_millis(2), Duration::from_millis(6));
-        Self { shortest, longest, first_minute: None }
-    }
-
-    /// The shortest pause: 1 ms to the longest.
-    #[must_use]
-    pub const fn shortest(self, pause: Duration) -> Self {
-        Self { shortest: pause, ..self }
-    }
-
-    /// The longest pause: up to 1 h.
-    #[must_use]
-    pub const fn longest(self, pause: Duration) -> Self {
-        Self { longest: pause, ..self }
-    }
-
-    /// The largest number of reads in the first minute of a wait: at least 5. `None` removes the limit.
-    #[must_use]
-    pub const fn reads_in_first_minute(self, reads: Option<u32>) -> Self {
-        Self { first_minute: reads, ..self }
-    }
-
-    /// The shortest pause, the longest pause, and the reads in the first minute.
-    #[must_use]
-    pub const fn bounds(self) -> (Duration, Duration, Option<u32>) {
-        (self.shortest, self.longest, self.first_minute)
-    }
-
-    /// # Errors
-    /// [`InvalidOptions`](ErrorKind::InvalidOptions), with the bound in the message.
-    pub(crate) fn check(self) -> Result<Self> {
-        let longest_allowed = Duration::from_secs(3600);
-        within("the shortest pause between polls", self.shortest, MILLISECOND, longest_allowed)?;
-        within("the longest pause between polls", self.longest, self.shortest, longest_allowed)?;
-        if self.first_minute.is_some_and(|reads| reads < 5) {
-            return invalid("the first minute of a wait needs at least 5 reads".to_owned());
-        }
-        Ok(self)
-    }
-}
-
-impl Default for PollPolicy {
-    fn default() -> Self {
-        Self::new()
-    }
+/// Rounds to the nearest millisecond. Records store no finer durations, and a holder has to use
+/// exactly the value that others read there.
+fn round_to_milliseconds(duration: Duration) -> Duration {
+    let shifted = duration.saturating_add(MILLISECOND / 2);
+    Duration::new(shifted.as_secs(), shifted.subsec_millis() * 1_000_000)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::runtime::rng::Always;
+    use crate::types::error::ErrorKind;
 
     fn seconds(count: u64) -> Duration {
         Duration::from_secs(count)
     }
 
-    /// The error for the defaults after this change.
-    fn refusal(change: impl FnOnce(&mut LockOptions)) -> String {
+    /// Checks the default options after this change.
+    fn check(change: impl FnOnce(&mut LockOptions)) -> Result<LeaseConfig> {
         let mut options = LockOptions::default();
         change(&mut options);
-        let error = options.check().unwrap_err();
+        options.check()
+    }
+
+    /// The message with which the default options are refused after this change.
+    fn refusal(change: impl FnOnce(&mut LockOptions)) -> String {
+        let error = check(change).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::InvalidOptions);
         error.to_string()
     }
 
     #[test]
+    fn default_times_follow_from_a_ttl_of_thirty_seconds() {
+        let config = LockOptions::default().check().unwrap();
+
+        assert_eq!(config.ttl, seconds(30));
+        assert_eq!(config.renew_every, Some(seconds(10)));
+        assert_eq!(config.at_risk_after, seconds(15));
+        assert_eq!(config.request_timeout, seconds(5));
+    }
+
+    #[test]
     fn defaults_are_valid_for_every_ttl() {
-        for ms in [1000, 1001, 1500, 2000, 3000, 5999, 6000, 30_000, 86_400_000] {
-            let ttl = Duration::from_millis(ms);
-            let terms = LockOptions { ttl: Some(ttl), ..LockOptions::default() }.check().unwrap();
-            assert!(terms.renew_every.unwrap() <= ttl / 2);
+        for millis in [1000, 1001, 1500, 2000, 3000, 5999, 6000, 30_000, 86_400_000] {
+            let ttl = Duration::from_millis(millis);
+            let config = check(|options| options.ttl = Some(ttl)).unwrap();
+            assert!(config.renew_every.unwrap() <= ttl / 2);
         }
-        let terms = LockOptions::default().check().unwrap();
-        assert_eq!((terms.ttl, terms.renew_every), (seconds(30), Some(seconds(10))));
-        assert_eq!(terms.request_timeout, seconds(5));
     }
 
     #[test]
     fn short_ttls_renew_no_faster_than_stores_accept_writes() {
-        let options = LockOptions { ttl: Some(seconds(5)), ..LockOptions::default() };
-        assert_eq!(options.check().unwrap().renew_every, Some(seconds(2)));
+        let config = check(|options| options.ttl = Some(seconds(5))).unwrap();
+
+        assert_eq!(config.renew_every, Some(seconds(2)));
+    }
+
+    #[test]
+    fn jitter_is_a_tenth_of_the_interval_in_each_direction() {
+        assert_eq!(until_renewal(seconds(10), &Always(0)), seconds(9));
+        assert_eq!(until_renewal(seconds(10), &Always(u128::MAX)), seconds(11));
+    }
+
+    #[test]
+    fn lease_is_not_at_risk_before_its_renewal_is_due() {
+        let config = check(|options| options.renew_every = Some(seconds(15))).unwrap();
+
+        assert_eq!(config.at_risk_after, Duration::from_millis(16_500));
+    }
+
+    #[test]
+    fn options_of_one_holder_turn_off_hand_off_or_queueing() {
+        let limited = check(|options| options.max_hold = Some(seconds(5))).unwrap();
+        assert!(!limited.local_handoff && limited.queue_on_contention);
+
+        let with_note = check(|options| options.note = Some("batch 7".into())).unwrap();
+        assert!(with_note.local_handoff && !with_note.queue_on_contention);
+
+        let manual = check(|options| options.manual_renewal = true).unwrap();
+        assert!(!manual.local_handoff && !manual.queue_on_contention);
     }
 
     #[test]
     fn ttl_out_of_range_is_refused_with_the_bound() {
-        for (ttl, bound) in
-            [(Duration::from_millis(999), "at least 1s"), (seconds(86_401), "at most 86400s")]
-        {
-            let text = refusal(|it| it.ttl = Some(ttl));
-            assert!(text.contains(bound), "{text}");
+        for (ttl, bound) in [
+            (Duration::from_millis(999), "at least 1s"),
+            (seconds(86_401), "at most 86400s"),
+            (Duration::MAX, "at most 86400s"),
+        ] {
+            let message = refusal(|options| options.ttl = Some(ttl));
+            assert!(message.contains(bound), "{message}");
         }
-        assert!(refusal(|it| it.ttl = Some(Duration::MAX)).contains("at most 86400s"));
     }
 
     #[test]
-    fn times_on_record_are_rounded_to_the_nearest_millisecond() {
+    fn durations_in_the_record_are_rounded_to_the_nearest_millisecond() {
         for (micros, millis) in [(6_052_499, 6052), (6_052_500, 6053), (999_999, 1000)] {
             let given = Duration::from_micros(micros);
             let rounded = Duration::from_millis(millis);
-            let options = LockOptions { ttl: Some(given), ..LockOptions::default() };
-            assert_eq!(options.check().unwrap().ttl, rounded);
+            assert_eq!(check(|options| options.ttl = Some(given)).unwrap().ttl, rounded);
             assert_eq!(check_retention(given).unwrap(), rounded);
         }
     }
 
     #[test]
     fn too_rare_renewal_is_refused_with_both_numbers() {
-        let text = refusal(|it| (it.ttl, it.renew_every) = (Some(seconds(10)), Some(seconds(8))));
-        assert!(text.contains("8s") && text.contains("10s"), "{text}");
-        refusal(|it| it.renew_every = Some(Duration::ZERO));
+        let message = refusal(|options| {
+            options.ttl = Some(seconds(10));
+            options.renew_every = Some(seconds(8));
+        });
+        assert!(message.contains("8s") && message.contains("10s"), "{message}");
+
+        refusal(|options| options.renew_every = Some(Duration::ZERO));
     }
 
     #[test]
     fn contradictory_holds_are_refused() {
-        refusal(|it| (it.max_hold, it.min_hold) = (Some(seconds(5)), Some(seconds(6))));
-        refusal(|it| it.min_hold = Some(seconds(90_000)));
-        refusal(|it| it.max_hold = Some(Duration::ZERO));
-        refusal(|it| it.heartbeat_every = Some(Duration::ZERO));
+        refusal(|options| {
+            options.max_hold = Some(seconds(5));
+            options.min_hold = Some(seconds(6));
+        });
+        refusal(|options| options.min_hold = Some(seconds(90_000)));
+        refusal(|options| options.max_hold = Some(Duration::ZERO));
+        refusal(|options| options.heartbeat_every = Some(Duration::ZERO));
     }
 
     #[test]
-    fn labels_and_notes_are_bounded() {
-        refusal(|it| it.owner = Some("x".repeat(129)));
-        refusal(|it| it.note = Some("x".repeat(1025)));
+    fn texts_are_bounded() {
+        refusal(|options| options.owner = Some("x".repeat(129)));
+        refusal(|options| options.note = Some("x".repeat(1025)));
+        refusal(|options| options.identity = Some(String::new()));
     }
 }

@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime};
 use crate::driver::LockTarget;
 use crate::lease::guard::{LeaseOp, LockGuard, lost};
 use crate::lease::options::{LeaseConfig, LockOptions};
-use crate::lease::state::LossReason;
+use crate::lease::state::{BeginRelease, LossReason};
 use crate::machine::{Snapshot, Update, wrong_kind};
 use crate::protocol::expiry::remaining;
 use crate::protocol::lock::{self, EntryLost, OwnEntry, Renewal, why_entry_is_lost};
@@ -92,9 +92,10 @@ impl LockGuard {
         // This ends the guard without submitting a release, so dropping `self` writes nothing. If
         // the guard has been released already, that was a shutdown, which also removes the entry.
         let status = self.state.status();
-        let is_first = self.state.begin_release().map_err(|reason| lost(&reason))?;
-        if !is_first {
-            return Err(shut_down());
+        match self.state.begin_release() {
+            BeginRelease::Started => {}
+            BeginRelease::AlreadyReleased => return Err(shut_down()),
+            BeginRelease::Lost(reason) => return Err(lost(&reason)),
         }
 
         Ok(DetachedLease {

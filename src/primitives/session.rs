@@ -148,7 +148,7 @@ impl Session {
 
     /// Follows the lease: each renewal, the warning, and the end.
     pub fn watch(&self) -> LeaseWatch {
-        self.handle.state.watch()
+        LeaseWatch::new(&self.handle.state)
     }
 
     /// Releases everything under the session, with one write each, and ends the session. All guards

@@ -31,6 +31,7 @@ use crate::protocol::expiry::holder_validity;
 use crate::quorum::round::Round;
 use crate::quorum::vote::MemberReport;
 use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL};
+use crate::runtime::tasks::Spawn;
 use crate::types::error::{Error, ErrorKind, Result};
 
 /// Turns a round that was won into the user's guard, and starts its task.
@@ -74,7 +75,7 @@ struct CompositeBackend {
 }
 
 impl LeaseBackend for CompositeBackend {
-    fn submit(self: Arc<Self>, command: GuardCommand, _here: bool) {
+    fn submit(self: Arc<Self>, command: GuardCommand, _: Spawn) {
         // If the task has ended, this drops the reply channel, which is how the guard finds out.
         let _ = self.commands.send(command);
     }

@@ -1,65 +1,124 @@
-//! Breaks, as the holder's process knows them.
+//! Breaks, as the process that holds the lease knows them.
+//!
+//! An operator *breaks* a lease to take a lock away from its holder. The break ends the guard, but
+//! the entry stays in the record until the holder has stopped its work or the lease has expired.
+//! Otherwise the next holder could start while the old one is still working (hazard H47).
+//!
+//! A lease with its own renewals finds the break in its record at the next renewal. A lease under a
+//! session does not, because only the session's record is renewed. The operator therefore writes
+//! the break into the session's record too. The session's state keeps these breaks, and each lease
+//! under it looks its own entry up (hazard H48).
 
 use std::collections::BTreeMap;
 
-use crate::lease::state::{LeaseFacts, LeaseState, LossReason};
-use crate::record::PendingBreak;
+use crate::lease::state::loss::LossReason;
 use crate::runtime::clock::ClockReading;
 use crate::types::holder::HolderId;
 
-/// The reason of a loss, and the last renewal of the session that counts for the broken entry.
-type Broken = (LossReason, ClockReading);
-
-#[derive(Clone, Debug, Default)]
+/// What one lease knows about breaks: its own, and for a session those of the entries under it.
+#[derive(Debug, Default)]
 pub(super) struct Breaks {
-    /// The broken entries under this session. One may get its guard only later.
-    entries: BTreeMap<HolderId, Broken>,
-    /// The entry whose break ends this session.
-    sole: Option<HolderId>,
-    /// Whether the holder of this broken lease has stopped.
-    stopped: bool,
+    /// Allocated at the first use, because few leases ever need it and a process may hold
+    /// thousands.
+    known: Option<Box<KnownBreaks>>,
 }
 
-impl LeaseState {
-    /// Ends the marked acquisitions under this session, before a renewal can move their deadline (hazard H48).
-    pub(crate) fn on_breaks_seen(&self, marks: &[PendingBreak]) {
-        for PendingBreak { id, by, reason } in marks.iter().cloned() {
-            self.change_if_live(|facts, now| {
-                let (reason, breaks) =
-                    (LossReason::Broken { by, reason }, facts.breaks.get_or_insert_default());
-                breaks.entries.entry(id).or_insert((reason.clone(), facts.sent));
-                if breaks.sole == Some(id) {
-                    self.lose(facts, reason, now);
-                }
-            });
-        }
+#[derive(Debug, Default)]
+struct KnownBreaks {
+    /// The broken entries under this session. We keep them because the break of an entry may arrive
+    /// before its guard is made.
+    entries: BTreeMap<HolderId, BrokenEntry>,
+    /// The entry whose break ends this whole session.
+    fatal_entry: Option<HolderId>,
+    /// Whether the holder of this lease has stopped its work after a break.
+    is_acknowledged: bool,
+}
+
+/// The break of an entry under a session.
+#[derive(Debug)]
+pub(super) struct BrokenEntry {
+    pub(super) reason: LossReason,
+    /// The start of the session's validity when we first saw the break.
+    ///
+    /// Later renewals of the session do not count for this entry. Contenders let a broken entry
+    /// expire one TTL after the break, however long its session lives on.
+    pub(super) valid_from: ClockReading,
+}
+
+impl Breaks {
+    /// Records that the entry `id` under this session is broken.
+    ///
+    /// If we see the same break again, the first sighting counts, so that the entry's deadline
+    /// never moves.
+    pub(super) fn on_entry_broken(&mut self, id: HolderId, broken: BrokenEntry) {
+        self.known.get_or_insert_default().entries.entry(id).or_insert(broken);
     }
 
-    /// Lets a later break of the entry `id` end this whole session.
-    pub(crate) fn end_if_broken(&self, id: HolderId) {
-        self.change_if_live(|facts, _| facts.breaks.get_or_insert_default().sole = Some(id));
+    /// The break of the entry `id` under this session, if we have seen one.
+    pub(super) fn broken_entry(&self, id: HolderId) -> Option<&BrokenEntry> {
+        self.known.as_ref()?.entries.get(&id)
     }
 
-    pub(super) fn break_in<'a>(&self, session: &'a LeaseFacts) -> Option<&'a Broken> {
-        session.breaks.as_ref()?.entries.get(&self.entry)
+    /// Chooses the entry whose break ends this whole session.
+    pub(super) fn set_fatal_entry(&mut self, id: HolderId) {
+        self.known.get_or_insert_default().fatal_entry = Some(id);
     }
 
-    pub(crate) fn is_broken(&self) -> bool {
-        matches!(self.loss(), Some(LossReason::Broken { .. }))
+    /// Whether a break of the entry `id` ends this whole session.
+    pub(super) fn is_fatal(&self, id: HolderId) -> bool {
+        self.known.as_ref().is_some_and(|known| known.fatal_entry == Some(id))
     }
 
-    /// Whether work may rely on the entry. A broken one keeps others out until its holder has stopped.
-    pub(crate) fn is_in_use(&self) -> bool {
-        let stopped = self.facts.lock().breaks.as_ref().is_some_and(|breaks| breaks.stopped);
-        self.is_live() || (self.is_broken() && !stopped)
+    /// Records that the holder of this broken lease has stopped. Only the first call returns true.
+    pub(super) fn acknowledge(&mut self) -> bool {
+        let known = self.known.get_or_insert_default();
+        let is_first = !known.is_acknowledged;
+        known.is_acknowledged = true;
+        is_first
     }
 
-    /// Notes that the holder has stopped. Returns whether the caller has to release a broken entry: once (hazard H47).
-    pub(crate) fn acknowledge_break(&self) -> bool {
-        self.is_broken()
-            && !std::mem::replace(
-                &mut self.facts.lock().breaks.get_or_insert_default().stopped,
-                true,
-            )
+    /// Whether the holder of this broken lease has stopped.
+    pub(super) fn is_acknowledged(&self) -> bool {
+        self.known.as_ref().is_some_and(|known| known.is_acknowledged)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lease::state::testing::{at, id};
+
+    fn broken(valid_from: ClockReading) -> BrokenEntry {
+        BrokenEntry { reason: LossReason::Broken { by: None, reason: None }, valid_from }
+    }
+
+    #[test]
+    fn first_sighting_of_a_break_fixes_the_deadline() {
+        let mut breaks = Breaks::default();
+
+        breaks.on_entry_broken(id(1), broken(at(100)));
+        breaks.on_entry_broken(id(1), broken(at(110)));
+
+        assert_eq!(breaks.broken_entry(id(1)).unwrap().valid_from, at(100));
+        assert!(breaks.broken_entry(id(2)).is_none());
+    }
+
+    #[test]
+    fn only_the_chosen_entry_is_fatal() {
+        let mut breaks = Breaks::default();
+
+        breaks.set_fatal_entry(id(1));
+
+        assert!(breaks.is_fatal(id(1)));
+        assert!(!breaks.is_fatal(id(2)));
+    }
+
+    #[test]
+    fn break_is_acknowledged_once() {
+        let mut breaks = Breaks::default();
+
+        assert!(breaks.acknowledge());
+        assert!(!breaks.acknowledge());
+        assert!(breaks.is_acknowledged());
     }
 }

@@ -1,252 +1,175 @@
 //! The members of a composite lease.
 //!
-//! **Invariant.** While a composite lease of `n` members says that it is held, at least `needed` members say
-//! the same, each within its own 0.9 × TTL. It counts from the `needed`-th latest `sent` of the live members.
-//! Its deadline is therefore an order statistic of theirs, and moves back when a member is lost.
+//! A quorum lock has a lease on each of several stores. These are the *members* of one *composite
+//! lease*, which is held while `needed` of them are. It has no record and no renewals of its own.
+//! Instead, it is valid from the `needed`-th most recent renewal of its live members.
 //!
-//! The two clocks of a reading may disagree about the order of two members. Members are sorted by the age of
-//! `sent`, by the clock that has moved further, which also decides about each member. Of the counted members,
-//! the earlier reading of each clock applies: the composite lease ends with the first of them, whichever
-//! clock ends it.
+//! For example, take three members with a validity of 27 s, of which two are needed. If they were
+//! last renewed at 103, 107 and 109 s, the composite lease is valid from 107 s. It ends at 134 s,
+//! when only one member is left. If the member of 109 s is lost, the deadline moves back to 130 s.
 //!
-//! A member that has ended never counts again, and neither does a composite lease that had too few.
+//! **Invariant.** While a composite lease says that it is held, at least `needed` members say the
+//! same, each within its own validity. A member that has ended never counts again.
 
-use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use crate::lease::state::{LeasePhase, LeaseState};
-use crate::record::{EndReason, SharedHistoryEntry};
+use crate::lease::state::phase::LeasePhase;
 use crate::runtime::clock::ClockReading;
-use crate::runtime::mutex::Mutex;
 
+/// The state of one member at a check.
+#[derive(Clone, Debug)]
+pub(super) enum MemberState {
+    Live { valid_from: ClockReading },
+    Ended(LeasePhase),
+}
+
+/// The result of a check of all members.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Tally {
+    /// Enough members are live, and the composite lease is valid from this time.
+    Enough { valid_from: ClockReading },
+    /// Too few members are live. The composite lease ends with the phase of the member whose end
+    /// made them too few.
+    TooFew(LeasePhase),
+}
+
+/// The members that had not ended at the last check. `M` is the handle of a member's lease.
 #[derive(Debug)]
-pub(super) struct Members {
+pub(super) struct Members<M> {
     needed: usize,
-    live: Mutex<LiveMembers>,
+    live: Vec<M>,
+    /// Working memory of [`check`](Self::check). We keep it because `LockGuard::is_held` promises
+    /// not to allocate.
+    validities: Vec<Validity>,
 }
 
+/// The start of a live member's validity, and how long ago that was.
 #[derive(Debug)]
-struct LiveMembers {
-    states: Vec<Arc<LeaseState>>,
-    /// Memory for a check: a guard answers without an allocation.
-    readings: Vec<(Duration, ClockReading)>,
+struct Validity {
+    valid_from: ClockReading,
+    age: Duration,
 }
 
-impl Members {
-    /// At least `needed` leases with the same TTL and the same clocks.
-    pub(super) fn new(needed: usize, states: Vec<Arc<LeaseState>>) -> Self {
-        debug_assert!((1..=states.len()).contains(&needed), "{needed} of {}", states.len());
-        let readings = Vec::with_capacity(states.len());
-        Self { needed, live: Mutex::new(LiveMembers { states, readings }) }
+impl<M> Members<M> {
+    /// There must be at least `needed` members, all with the same TTL and the same clocks.
+    pub(super) fn new(needed: usize, members: Vec<M>) -> Self {
+        debug_assert!((1..=members.len()).contains(&needed), "{needed} of {}", members.len());
+        let validities = Vec::with_capacity(members.len());
+        Self { needed, live: members, validities }
     }
 
-    pub(super) fn add(&self, member: Arc<LeaseState>) {
-        self.live.lock().states.push(member);
+    pub(super) fn add(&mut self, member: M) {
+        self.live.push(member);
     }
 
-    pub(super) fn states(&self) -> Vec<Arc<LeaseState>> {
-        self.live.lock().states.clone()
+    /// The members that had not ended at the last check.
+    pub(super) fn live(&self) -> &[M] {
+        &self.live
     }
 
-    /// Since when another process has waited for a member.
-    pub(super) fn wanted_since(&self) -> Option<SystemTime> {
-        self.live.lock().states.iter().filter_map(|state| state.wanted_since()).min()
-    }
-
-    /// The hold before that of a member: if one did not end well, that one.
-    pub(super) fn previous(&self) -> Option<SharedHistoryEntry> {
-        let all = self.states().into_iter().filter_map(|state| state.previous());
-        all.max_by_key(|tenure| matches!(tenure.ended, EndReason::Expired | EndReason::Broken))
-    }
-
-    /// Checks every member, and returns the reading from which the lease counts.
+    /// Asks `state_of` about every member, and removes those that have ended.
     ///
-    /// # Errors
-    /// Too few members are held. This is the phase of the member whose end made them too few.
-    pub(super) fn check(&self, now: ClockReading) -> Result<ClockReading, LeasePhase> {
-        let LiveMembers { states, readings } = &mut *self.live.lock();
-        let mut left = states.len();
-        let mut decisive = None;
-        readings.clear();
-        states.retain(|state| {
-            state.refresh();
-            let facts = state.facts.lock();
-            if facts.phase.is_live() {
-                readings.push((now.since(facts.sent), facts.sent));
-                return true;
+    /// After [`Tally::TooFew`] the composite lease has ended, and this must not be called again.
+    pub(super) fn check(
+        &mut self,
+        now: ClockReading,
+        mut state_of: impl FnMut(&M) -> MemberState,
+    ) -> Tally {
+        self.validities.clear();
+        let mut decisive_end = None;
+
+        let mut index = 0;
+        while let Some(member) = self.live.get(index) {
+            match state_of(member) {
+                MemberState::Live { valid_from } => {
+                    self.validities.push(Validity { valid_from, age: now.since(valid_from) });
+                    index += 1;
+                }
+                MemberState::Ended(phase) => {
+                    self.live.remove(index);
+                    // The composite lease could afford the members that ended before this one, and
+                    // those after it make no difference any more.
+                    if self.live.len() < self.needed && decisive_end.is_none() {
+                        decisive_end = Some(phase);
+                    }
+                }
             }
-            left -= 1;
-            if left < self.needed && decisive.is_none() {
-                decisive = Some(facts.phase.clone());
-            }
-            false
-        });
-        if let Some(phase) = decisive {
-            return Err(phase);
         }
-        readings.sort_unstable_by_key(|(age, _)| *age);
-        let counted = readings[..self.needed].iter().map(|(_, sent)| *sent);
-        let earlier = |a: ClockReading, b: ClockReading| ClockReading {
-            boot: a.boot.min(b.boot),
-            wall: a.wall.min(b.wall),
-        };
-        Ok(counted.reduce(earlier).unwrap_or_default())
+
+        match decisive_end {
+            Some(phase) => Tally::TooFew(phase),
+            None => Tally::Enough { valid_from: self.common_valid_from() },
+        }
+    }
+
+    /// The time from which the `needed` most recently renewed members are all valid.
+    fn common_valid_from(&mut self) -> ClockReading {
+        // The age is measured by the clock that has moved further, which is also how each member
+        // decides about its own expiry.
+        self.validities.sort_unstable_by_key(|validity| validity.age);
+        let counted = &self.validities[..self.needed];
+
+        // If the wall clock was set between two renewals, the clocks disagree about which of them
+        // is older. We take the earliest time by each clock. Otherwise the composite lease could
+        // outlast a member that the other clock has ended.
+        let boot = counted.iter().map(|validity| validity.valid_from.boot).min();
+        let wall = counted.iter().map(|validity| validity.valid_from.wall).min();
+        ClockReading { boot: boot.unwrap_or_default(), wall: wall.unwrap_or_default() }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lease::options::LockOptions;
-    use crate::lease::state::LossReason;
-    use crate::runtime::clock::{BootTime, Clock, WallTime};
-    use crate::types::holder::HolderId;
-    use crate::types::token::FencingToken;
+    use crate::lease::state::loss::LossReason;
+    use crate::lease::state::testing::{at, clocks};
 
-    /// A clock that a test sets. No test sleeps by it.
-    #[derive(Debug)]
-    struct ManualClock(Mutex<ClockReading>);
-
-    impl ManualClock {
-        fn set(&self, boot: u64, wall: i64) {
-            *self.0.lock() = moment(boot, wall);
-        }
+    fn live(valid_from: ClockReading) -> MemberState {
+        MemberState::Live { valid_from }
     }
 
-    impl Clock for ManualClock {
-        fn now(&self) -> ClockReading {
-            *self.0.lock()
-        }
-
-        fn sleep_until(&self, _: BootTime) -> futures::future::BoxFuture<'static, ()> {
-            Box::pin(std::future::pending())
-        }
+    fn lost(reason: LossReason) -> MemberState {
+        MemberState::Ended(LeasePhase::Lost(reason))
     }
 
-    fn moment(boot: u64, wall: i64) -> ClockReading {
-        ClockReading {
-            boot: BootTime::new(Duration::from_secs(boot)),
-            wall: WallTime::from_micros(wall * 1_000_000),
-        }
-    }
-
-    struct World {
-        clock: Arc<ManualClock>,
-        members: Vec<Arc<LeaseState>>,
-        composite: LeaseState,
-    }
-
-    /// Members with the default TTL of 30 s that were sent at these times, by both clocks.
-    fn world(needed: usize, sent: &[(u64, i64)], now: (u64, i64)) -> World {
-        let clock = Arc::new(ManualClock(Mutex::new(moment(now.0, now.1))));
-        let terms = Arc::new(LockOptions::default().check().unwrap());
-        let (id, token) = (HolderId::from_random(1), FencingToken::new(7).unwrap());
-        let lease = |(boot, wall)| {
-            LeaseState::new("x", id, token, moment(boot, wall), &terms, clock.clone())
-        };
-        let members: Vec<_> = sent.iter().map(|sent| Arc::new(lease(*sent))).collect();
-        let composite = lease(now).with_members(needed, members.clone());
-        World { clock, members, composite }
-    }
-
-    fn seconds(count: u64) -> Duration {
-        Duration::from_secs(count)
+    fn tally(needed: usize, members: &[MemberState]) -> Tally {
+        Members::new(needed, members.to_vec()).check(at(110), MemberState::clone)
     }
 
     #[test]
-    fn deadline_is_that_of_the_last_needed_member() {
-        for (needed, left) in [(1, 26), (2, 24), (3, 20)] {
-            let world = world(needed, &[(107, 7), (103, 3), (109, 9)], (110, 10));
-            assert_eq!(world.composite.remaining(), seconds(left), "{needed}");
-        }
+    fn validity_is_that_of_the_last_needed_member() {
+        let members = [live(at(107)), live(at(103)), live(at(109))];
+
+        assert_eq!(tally(1, &members), Tally::Enough { valid_from: at(109) });
+        assert_eq!(tally(2, &members), Tally::Enough { valid_from: at(107) });
+        assert_eq!(tally(3, &members), Tally::Enough { valid_from: at(103) });
     }
 
     #[test]
-    fn deadline_moves_with_losses_renewals_and_new_members() {
-        let world = world(2, &[(107, 7), (103, 3), (109, 9)], (110, 10));
-        world.members[2].end(LossReason::RecordDeleted);
-        assert_eq!(world.composite.remaining(), seconds(20));
-        assert!(world.members[1].extend(moment(110, 10)));
-        assert_eq!(world.composite.remaining(), seconds(24));
-        world.composite.add_member(Arc::clone(&self::world(1, &[(110, 10)], (110, 10)).members[0]));
-        assert_eq!(world.composite.remaining(), seconds(27));
-        // Three members again, of which two are needed.
-        world.members[0].end(LossReason::RecordDeleted);
-        assert!(world.composite.is_held());
+    fn member_that_has_ended_is_removed_and_does_not_count() {
+        let states = vec![live(at(107)), lost(LossReason::Expired), live(at(103))];
+        let mut members = Members::new(2, states);
+
+        let tally = members.check(at(110), MemberState::clone);
+
+        assert_eq!(tally, Tally::Enough { valid_from: at(103) });
+        assert_eq!(members.live().len(), 2);
     }
 
     #[test]
-    fn too_few_members_end_it_finally_with_the_reason_of_the_decisive_one() {
-        let world = world(2, &[(107, 7), (103, 3), (109, 9)], (110, 10));
-        world.members[0].end(LossReason::RecordDeleted);
-        assert!(world.composite.is_held());
-        world.members[1].end(LossReason::RecordUnreadable);
-        assert!(!world.composite.is_held());
-        assert_eq!(world.composite.loss(), Some(LossReason::RecordUnreadable));
-        let another = self::world(1, &[(110, 10)], (110, 10));
-        world.composite.add_member(Arc::clone(&another.members[0]));
-        assert!(!world.composite.is_held());
+    fn member_that_makes_them_too_few_gives_the_reason() {
+        let reasons = [LossReason::RecordDeleted, LossReason::Cloned, LossReason::MaxHold];
+
+        let tally = tally(2, &reasons.map(lost));
+
+        assert_eq!(tally, Tally::TooFew(LeasePhase::Lost(LossReason::Cloned)));
     }
 
     #[test]
-    fn decisive_member_counts_when_all_are_lost_at_once() {
-        let world = world(2, &[(107, 7), (103, 3), (109, 9)], (110, 10));
-        for (member, reason) in world.members.iter().zip([
-            LossReason::RecordDeleted,
-            LossReason::RecordUnreadable,
-            LossReason::MaxHold,
-        ]) {
-            member.end(reason);
-        }
-        assert!(!world.composite.is_held());
-        assert_eq!(world.composite.loss(), Some(LossReason::RecordUnreadable));
-    }
-
-    #[test]
-    fn released_members_release_it() {
-        let world = world(2, &[(109, 9), (109, 9)], (110, 10));
-        assert_eq!([(); 2].map(|()| world.members[0].begin_release()), [Ok(true), Ok(false)]);
-        assert!(!world.composite.is_held());
-        assert_eq!((world.composite.loss(), world.composite.is_live()), (None, false));
-    }
-
-    #[test]
-    fn it_expires_with_the_member_that_makes_them_too_few() {
-        let world = world(2, &[(107, 7), (103, 3), (109, 9)], (110, 10));
-        world.clock.set(133, 33);
-        assert_eq!(world.composite.remaining(), seconds(1));
-        world.clock.set(134, 34);
-        assert!(!world.composite.is_held());
-        assert!(world.members[2].is_held());
-        assert_eq!(world.composite.loss(), Some(LossReason::Expired));
-    }
-
-    #[test]
-    fn it_never_outlives_its_members_when_the_clocks_disagree() {
+    fn earliest_time_by_each_clock_counts_when_the_clocks_disagree() {
         // The wall clock was set back by 5 s between the two renewals.
-        let world = world(2, &[(100, 100), (103, 98)], (104, 99));
-        assert_eq!(world.composite.remaining(), seconds(23));
-        for second in 0..60 {
-            world.clock.set(104 + second, 99 + 2 * i64::try_from(second).unwrap());
-            let held = world.composite.is_held();
-            assert!(!held || world.members.iter().all(|member| member.is_held()), "{second}");
-        }
-        assert!(!world.composite.is_held());
-    }
+        let members = [live(clocks(100, 100)), live(clocks(103, 98))];
 
-    #[test]
-    fn warning_comes_and_ends_with_the_members() {
-        let world = world(2, &[(100, 0), (100, 0), (90, -10)], (110, 10));
-        assert_eq!(world.composite.status().phase, LeasePhase::Held);
-        world.clock.set(115, 15);
-        assert!(world.composite.is_held());
-        assert_eq!(world.composite.status().phase, LeasePhase::AtRisk);
-        assert!(world.members[0].extend(moment(114, 14)));
-        assert!(world.composite.is_held());
-        assert_eq!(world.composite.status().phase, LeasePhase::AtRisk);
-        assert!(world.members[1].extend(moment(115, 15)));
-        assert!(world.composite.is_held());
-        let status = world.composite.status();
-        assert_eq!((status.phase, status.renewals), (LeasePhase::Held, 1));
+        assert_eq!(tally(2, &members), Tally::Enough { valid_from: clocks(100, 98) });
     }
 }

@@ -1,20 +1,183 @@
-//! [`LeaseWatch`]: the changes of a lease, or of several that are only useful together.
+//! [`LeaseWatch`]: follows the changes of a lease, or of several that are only useful together.
+//!
+//! Each lease counts its changes, and a watch remembers the counts that it has seen. A lease under
+//! a session needs more. Sessions do not know the leases under them, which may be thousands, so a
+//! renewal or the loss of a session does not touch those leases. Their watchers therefore also wait
+//! for changes of the session, and then *refresh* the lease themselves, which brings its phase up
+//! to date with the session and the clocks.
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use futures::future::select_all;
 
-use crate::lease::guard::not_held_error;
-use crate::lease::state::{LeasePhase, LeaseState, LeaseStatus, LossReason};
+use crate::lease::state::errors::not_held_error;
+use crate::lease::state::lease_state::LeaseState;
+use crate::lease::state::loss::LossReason;
+use crate::lease::state::phase::LeasePhase;
+use crate::lease::state::status::LeaseStatus;
 use crate::types::error::Error;
+use crate::types::holder::HolderId;
 
-/// Follows a lease: see [`LockGuard::watch`](crate::LockGuard::watch). A clone continues at the same change.
+/// Follows a lease: see [`LockGuard::watch`](crate::LockGuard::watch).
+///
+/// A watch does not keep the lock held. A clone has seen the same changes as its original, and then
+/// continues independently.
 #[derive(Clone)]
 pub struct LeaseWatch {
-    /// Never empty.
-    leases: Vec<(Arc<LeaseState>, SeenChanges)>,
+    /// Never empty. There are several for the guard of `lock_all`.
+    leases: Vec<WatchedLease>,
+}
+
+impl LeaseWatch {
+    /// Follows one lease from now on.
+    pub(crate) fn new(state: &Arc<LeaseState>) -> Self {
+        // We count before we refresh, so that `changed` reports whatever the refresh finds.
+        // Otherwise it would never report a deadline that has passed just now.
+        let seen = SeenChanges::current(state);
+        state.refresh();
+        Self { leases: vec![WatchedLease { state: Arc::clone(state), seen }] }
+    }
+
+    /// Follows several leases as one, which ends with the first of them. There must be at least
+    /// one.
+    pub(crate) fn first_to_end(watches: impl Iterator<Item = Self>) -> Self {
+        Self { leases: watches.flat_map(|watch| watch.leases).collect() }
+    }
+
+    /// The current status. This checks the clocks, and sends no request.
+    pub fn status(&self) -> LeaseStatus {
+        for state in self.states() {
+            state.refresh();
+        }
+        self.last_status()
+    }
+
+    /// Waits for the next renewal, warning or end, and returns the new status. After it has
+    /// returned the end of the lease, it never completes.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: no change is missed.
+    pub async fn changed(&mut self) -> LeaseStatus {
+        select_all(self.leases.iter_mut().map(|lease| Box::pin(lease.changed()))).await;
+
+        let status = self.last_status();
+        if !status.phase.is_live() {
+            self.on_end_reported();
+        }
+        status
+    }
+
+    /// Makes sure that [`changed`](Self::changed) reports the end only once.
+    ///
+    /// Of several leases, those that are still live would go on waking us with their renewals, and
+    /// those that have ended too may have changes that we have not seen.
+    fn on_end_reported(&mut self) {
+        self.leases.retain(|lease| !lease.state.is_live());
+        debug_assert!(!self.leases.is_empty(), "a lease that has ended stays ended");
+
+        for lease in &mut self.leases {
+            lease.seen = SeenChanges::current(&lease.state);
+        }
+    }
+
+    /// Whether a lease is renewed in the record of a [session](crate::Session) instead of its own.
+    /// Such renewals do not show that the lock's record was deleted or replaced, but
+    /// [`confirm`](crate::LockGuard::confirm) does.
+    pub fn is_under_session(&self) -> bool {
+        self.states().any(|state| state.session().is_some())
+    }
+
+    /// Lets the library go on renewing after the deadline, until the store answers or the guard
+    /// ends.
+    ///
+    /// This is for a supervisor that can suspend its work from outside, for example with `SIGSTOP`.
+    /// Such work can then survive an outage of the store, or a sleep of the host, with its lock and
+    /// its fencing token. A renewal only succeeds if no other holder came in between. If one did,
+    /// the lease is lost as usual.
+    ///
+    /// **You must suspend the work by the [deadline](LeaseStatus::boot_deadline) yourself**,
+    /// because another process may take the lock from then on. The lease stays [at
+    /// risk](LeasePhase::AtRisk) beyond the deadline, so [`lost`](crate::LockGuard::lost) does not
+    /// complete. [`is_held`](crate::LockGuard::is_held) is false until a renewal succeeds. Let the
+    /// work continue only when [`changed`](Self::changed) reports a deadline in the future.
+    /// [`LeaseStatus::renews_late`] says whether a deadline can be made up for in this way.
+    ///
+    /// There is no timeout: drop the guard when you have waited long enough. For work in your own
+    /// process, [`LockGuard::allow_pause`](crate::LockGuard::allow_pause) is simpler. The call
+    /// cannot be undone, and it does not revive a lease that has ended.
+    pub fn allow_late_renewals(&self) {
+        for state in self.states() {
+            state.allow_late_renewals(Duration::MAX);
+        }
+    }
+
+    /// The ids under which the store knows this lease: those of its entries and of its sessions.
+    ///
+    /// A supervisor gives these to a second process that outlives it. If the supervisor crashes,
+    /// that process stops the work and passes the ids to [`Lock::expire`](crate::Lock::expire), so
+    /// that the next holder need not wait for the TTL.
+    ///
+    /// Treat the list as a whole, because its order and its length mean nothing. It can differ from
+    /// [`LockGuard::id`](crate::LockGuard::id) after a hand-off. For a quorum it changes as members
+    /// leave and join, so ask again after each [change](Self::changed).
+    pub fn holders(&self) -> Vec<HolderId> {
+        let mut ids = Vec::new();
+        for state in self.states() {
+            state.collect_holder_ids(&mut ids);
+        }
+        ids
+    }
+
+    /// Waits until the lease is lost. Never completes after a release.
+    pub(crate) async fn lost(mut self) -> LossReason {
+        loop {
+            if let LeasePhase::Lost(reason) = self.status().phase {
+                return reason;
+            }
+            self.changed().await;
+        }
+    }
+
+    /// Waits until the lease is at risk or lost. A lease can be lost without a warning, for example
+    /// by a break, and whoever waits for the warning must not miss that.
+    pub(crate) async fn at_risk(mut self) {
+        while !matches!(self.status().phase, LeasePhase::AtRisk | LeasePhase::Lost(_)) {
+            self.changed().await;
+        }
+    }
+
+    /// Waits until the lease is lost or released, and returns the error for work that needed it.
+    pub(crate) async fn ended(mut self) -> Error {
+        loop {
+            let phase = self.status().phase;
+            if !phase.is_live() {
+                return not_held_error(phase);
+            }
+            self.changed().await;
+        }
+    }
+
+    /// Whether all leases are held right now.
+    pub(crate) fn is_held(&self) -> bool {
+        self.states().all(LeaseState::is_held)
+    }
+
+    /// Since when another process has waited for any of the leases.
+    pub(crate) fn wanted_since(&self) -> Option<SystemTime> {
+        self.states().filter_map(LeaseState::wanted_since).min()
+    }
+
+    pub(crate) fn states(&self) -> impl Iterator<Item = &LeaseState> {
+        self.leases.iter().map(|lease| &*lease.state)
+    }
+
+    /// The combined status of all leases, as of their last refresh.
+    fn last_status(&self) -> LeaseStatus {
+        let statuses = self.states().map(LeaseState::status);
+        statuses.reduce(LeaseStatus::combine).expect("a watch has at least one lease")
+    }
 }
 
 impl fmt::Debug for LeaseWatch {
@@ -23,136 +186,113 @@ impl fmt::Debug for LeaseWatch {
     }
 }
 
-/// The numbers of changes that a watcher has seen: of the state, and of the state of its session.
+/// One lease, and how far a watch has followed it.
+#[derive(Clone)]
+struct WatchedLease {
+    state: Arc<LeaseState>,
+    seen: SeenChanges,
+}
+
+impl WatchedLease {
+    /// Waits for a change that we have not seen yet.
+    async fn changed(&mut self) {
+        let state = &*self.state;
+        let Some(session) = state.session() else {
+            // We need no timer here. Whoever renews the lease also refreshes it at its deadlines.
+            state.changed_since(self.seen.own).await;
+            self.seen = SeenChanges::current(state);
+            return;
+        };
+
+        tokio::select! {
+            biased;
+            () = state.changed_since(self.seen.own) => {}
+            // A session may outlive this lease, and its renewals are then of no interest any more.
+            () = session.changed_since(self.seen.session), if state.is_live() => {}
+        }
+
+        // The order matters. The refresh applies every change of the session that we count as seen,
+        // even if it was a change of our own that woke us. Without it we could count the loss of
+        // the session and never report it. A change of the session after the count wakes us again.
+        let session_changes = session.changes();
+        state.refresh();
+        self.seen = SeenChanges { own: state.changes(), session: session_changes };
+    }
+}
+
+/// How many changes of a lease and of its session a watch has seen.
 #[derive(Clone, Copy, Debug)]
 struct SeenChanges {
     own: u64,
+    /// Unused for a lease without a session.
     session: u64,
 }
 
-impl LeaseWatch {
-    /// Follows whichever of these leases ends first. There must be at least one.
-    pub(crate) fn first_to_end(watches: impl Iterator<Item = Self>) -> Self {
-        Self { leases: watches.flat_map(|watch| watch.leases).collect() }
-    }
-
-    /// The present status.
-    pub fn status(&self) -> LeaseStatus {
-        self.states().for_each(LeaseState::refresh);
-        self.last_status()
-    }
-
-    /// Waits for the next renewal, warning or end, and returns the new status. After it has returned the end
-    /// of the lease, it never completes.
-    ///
-    /// # Cancel safety
-    /// Cancel safe: no change is missed.
-    pub async fn changed(&mut self) -> LeaseStatus {
-        select_all(self.leases.iter_mut().map(|(state, seen)| Box::pin(state.changed(seen)))).await;
-        let status = self.last_status();
-        if !status.phase.is_live() {
-            self.leases.retain(|(state, _)| !state.is_live());
-            self.leases.iter_mut().for_each(|(state, seen)| *seen = state.seen());
-        }
-        status
-    }
-
-    pub(crate) async fn lost(self) -> LossReason {
-        self.wait_for(|phase| if let LeasePhase::Lost(why) = phase { Some(why) } else { None })
-            .await
-    }
-
-    pub(crate) async fn at_risk(self) {
-        self.wait_for(|phase| {
-            matches!(phase, LeasePhase::AtRisk | LeasePhase::Lost(_)).then_some(())
-        })
-        .await
-    }
-
-    pub(crate) async fn ended(self) -> Error {
-        self.wait_for(|phase| (!phase.is_live()).then(|| not_held_error(phase))).await
-    }
-
-    /// Waits until `wanted` accepts the phase.
-    async fn wait_for<T>(mut self, wanted: fn(LeasePhase) -> Option<T>) -> T {
-        loop {
-            if let Some(found) = wanted(self.status().phase) {
-                return found;
-            }
-            self.changed().await;
-        }
-    }
-
-    pub(crate) fn is_held(&self) -> bool {
-        self.states().all(LeaseState::is_held)
-    }
-
-    pub(crate) fn wanted_since(&self) -> Option<SystemTime> {
-        self.states().filter_map(LeaseState::wanted_since).min()
-    }
-
-    /// Whether a lease is renewed in the record of a [session](crate::Session) instead of its own. Such renewals
-    /// do not show that the lock's record was deleted or replaced, but [`confirm`](crate::LockGuard::confirm) does.
-    pub fn is_under_session(&self) -> bool {
-        self.states().any(|state| state.session.is_some())
-    }
-
-    pub(crate) fn states(&self) -> impl Iterator<Item = &LeaseState> {
-        self.leases.iter().map(|(state, _)| &**state)
-    }
-
-    /// The status as of the last check of the clocks.
-    fn last_status(&self) -> LeaseStatus {
-        self.states().skip(1).map(LeaseState::status).fold(self.leases[0].0.status(), worse)
+impl SeenChanges {
+    /// All changes so far.
+    fn current(state: &LeaseState) -> Self {
+        let session = state.session().map_or(0, LeaseState::changes);
+        Self { own: state.changes(), session }
     }
 }
 
-impl LeaseState {
-    pub(crate) fn watch(self: &Arc<Self>) -> LeaseWatch {
-        let seen = self.seen();
-        self.refresh();
-        LeaseWatch { leases: vec![(Arc::clone(self), seen)] }
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+    use crate::lease::state::testing::{ManualClock, at, id};
+
+    const DELETED: LeasePhase = LeasePhase::Lost(LossReason::RecordDeleted);
+
+    /// The phase that `changed` returns at once, or `None` if it would wait.
+    fn next_phase(watch: &mut LeaseWatch) -> Option<LeasePhase> {
+        watch.changed().now_or_never().map(|status| status.phase)
     }
 
-    fn seen(&self) -> SeenChanges {
-        let session = self.session.as_ref().map(|session| session.facts.changes());
-        SeenChanges { own: self.facts.changes(), session: session.unwrap_or_default() }
+    #[test]
+    fn renewal_is_reported_once() {
+        let lease = Arc::new(ManualClock::new(at(110)).lease(id(1), at(100)));
+        let mut watch = LeaseWatch::new(&lease);
+        assert_eq!(next_phase(&mut watch), None);
+
+        lease.extend(at(110));
+
+        assert_eq!(next_phase(&mut watch), Some(LeasePhase::Held));
+        assert_eq!(next_phase(&mut watch), None);
     }
 
-    /// Waits for a change that was not seen. Never completes after the end of the lease was seen.
-    async fn changed(&self, seen: &mut SeenChanges) {
-        let Some(session) = &self.session else {
-            // The timer of the store checks the clocks.
-            self.facts.changed_since(seen.own).await;
-            return *seen = self.seen();
-        };
-        tokio::select! {
-            biased;
-            () = self.facts.changed_since(seen.own) => {}
-            // A renewal or the end of the session changes this lease too.
-            () = session.facts.changed_since(seen.session), if self.is_live() => {}
-        }
-        // The changes of the session are counted before the clocks are applied. The state then includes
-        // them, and a later change is reported again.
-        let SeenChanges { session, .. } = self.seen();
-        self.refresh();
-        *seen = SeenChanges { own: self.facts.changes(), session };
-    }
-}
+    #[test]
+    fn loss_of_the_session_is_reported_even_together_with_another_change() {
+        let clock = ManualClock::new(at(100));
+        let session = Arc::new(clock.lease(id(1), at(100)));
+        let lease = Arc::new(clock.lease(id(2), at(100)).under_session(Arc::clone(&session), None));
+        let mut watch = LeaseWatch::new(&lease);
 
-/// The worse phase, with the earlier deadline by each clock.
-fn worse(one: LeaseStatus, other: LeaseStatus) -> LeaseStatus {
-    let health = |status: &LeaseStatus| match status.phase {
-        LeasePhase::Lost(_) => 0,
-        LeasePhase::Released => 1,
-        LeasePhase::AtRisk => 2,
-        LeasePhase::Held => 3,
-    };
-    LeaseStatus {
-        renewals: one.renewals.min(other.renewals),
-        boot_deadline: one.boot_deadline.min(other.boot_deadline),
-        wall_deadline: one.wall_deadline.min(other.wall_deadline),
-        wanted_since: one.wanted_since.into_iter().chain(other.wanted_since).min(),
-        ..std::cmp::min_by_key(one, other, |status| (health(status), status.boot_deadline))
+        session.end(LossReason::RecordDeleted);
+        lease.on_waiters_seen(Some(at(100).wall));
+
+        assert_eq!(next_phase(&mut watch), Some(DELETED));
+    }
+
+    #[test]
+    fn watch_of_several_leases_is_silent_after_the_first_has_ended() {
+        let clock = ManualClock::new(at(110));
+        let leases = [id(1), id(2)].map(|id| Arc::new(clock.lease(id, at(100))));
+        let mut watch = LeaseWatch::first_to_end(leases.iter().map(LeaseWatch::new));
+
+        leases[0].end(LossReason::RecordDeleted);
+        assert_eq!(next_phase(&mut watch), Some(DELETED));
+
+        leases[1].extend(at(110));
+        assert_eq!(next_phase(&mut watch), None);
+    }
+
+    #[test]
+    fn holders_name_the_entry_that_a_hand_off_has_passed_on() {
+        let lease = ManualClock::new(at(100)).lease(id(2), at(100));
+        let lease = Arc::new(lease.with_entry(id(1), at(100), 0, None));
+
+        assert_eq!(LeaseWatch::new(&lease).holders(), [id(1)]);
     }
 }

@@ -1,5 +1,8 @@
-//! A value with notice of its changes. Like `tokio::sync::watch`, in a sixth of its memory: there may be
-//! thousands of leases, and few of them have watchers.
+//! A value whose changes other tasks can wait for.
+//!
+//! This does the job of `tokio::sync::watch` in a sixth of its memory, which matters because a
+//! process may hold thousands of leases, of which few have watchers. The value has a counter of its
+//! changes. A watcher remembers the count that it last saw, and waits until the counter differs.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::MutexGuard;
@@ -9,6 +12,7 @@ use tokio::sync::Notify;
 
 use crate::runtime::mutex::Mutex;
 
+/// A value behind a mutex, with a counter of its changes.
 #[derive(Debug)]
 pub(super) struct Watched<T> {
     value: Mutex<T>,
@@ -21,22 +25,33 @@ impl<T> Watched<T> {
         Self { value: Mutex::new(value), changes: AtomicU64::new(0), changed: Notify::new() }
     }
 
-    /// A change through the result notifies no watcher.
+    /// Locks the value, to read it or to make a change that watchers need not be woken for.
     pub(super) fn lock(&self) -> MutexGuard<'_, T> {
         self.value.lock()
     }
 
-    /// Changes the value. If `change` returns true, or panics after a possible change, watchers are notified.
-    /// Returns what `change` returns.
+    /// Runs `change` on the value, and wakes the watchers if it returns true. Returns its result.
     pub(super) fn modify(&self, change: impl FnOnce(&mut T) -> bool) -> bool {
         let mut value = self.lock();
-        let changed = catch_unwind(AssertUnwindSafe(|| change(&mut value)));
-        if *changed.as_ref().unwrap_or(&true) {
+
+        // `change` may log or count, which runs the user's subscriber or recorder. If that panics,
+        // the value may already say that a lease is lost. We then wake the watchers anyway, or
+        // their work would go on without a lease (hazard H31).
+        let outcome = catch_unwind(AssertUnwindSafe(|| change(&mut value)));
+        let may_have_changed = !matches!(outcome, Ok(false));
+
+        if may_have_changed {
+            // We count under the lock, so whoever reads the new value also finds the new count. We
+            // wake after unlocking, because a watcher will want the lock next.
             self.changes.fetch_add(1, Ordering::SeqCst);
             drop(value);
             self.changed.notify_waiters();
         }
-        changed.unwrap_or_else(|panic| resume_unwind(panic))
+
+        match outcome {
+            Ok(has_changed) => has_changed,
+            Err(panic) => resume_unwind(panic),
+        }
     }
 
     /// The number of changes so far, for [`changed_since`](Self::changed_since).
@@ -50,7 +65,9 @@ impl<T> Watched<T> {
     /// Cancel safe: it has no effect.
     pub(super) async fn changed_since(&self, seen: u64) {
         loop {
-            // `notify_waiters` reaches it from its creation on, so no change after the check is missed.
+            // We create the future before we look at the counter, because `notify_waiters` reaches
+            // it from its creation on. In the other order, a change between the two would be
+            // missed.
             let changed = self.changed.notified();
             if self.changes() != seen {
                 return;
@@ -62,7 +79,22 @@ impl<T> Watched<T> {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+
     use super::*;
+
+    #[test]
+    fn only_reported_changes_end_a_wait() {
+        let watched = Watched::new(0);
+        let seen = watched.changes();
+
+        *watched.lock() = 1;
+        watched.modify(|_| false);
+        assert_eq!(watched.changed_since(seen).now_or_never(), None);
+
+        watched.modify(|_| true);
+        assert_eq!(watched.changed_since(seen).now_or_never(), Some(()));
+    }
 
     #[tokio::test]
     async fn change_followed_by_a_panic_is_reported() {

@@ -42,7 +42,13 @@ pub(super) async fn current_leader(
 
     // The entry of a crashed leader stays in the record until it has a successor.
     let store_time = store.time_without_request(snapshot.store_time, DEFAULT_REQUEST_TIMEOUT).await;
-    let info = LockInfo::judged(&target.name, record, snapshot.last_modified, store_time, store);
+    let info = LockInfo::with_expiry_checked(
+        &target.name,
+        record,
+        snapshot.last_modified,
+        store_time,
+        store,
+    );
     if info.state != LockState::Held {
         return Ok(None);
     }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::lease::guard::{GuardCommand, LeaseBackend, LeaseOp, ReleaseOutcome};
+use crate::runtime::tasks::Spawn;
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
 
@@ -55,7 +56,7 @@ impl ShardBackend {
 }
 
 impl LeaseBackend for ShardBackend {
-    fn submit(self: Arc<Self>, command: GuardCommand, _here: bool) {
+    fn submit(self: Arc<Self>, command: GuardCommand, _: Spawn) {
         let guard = self.guard;
         let forwarded = match command {
             GuardCommand::Release(_, reply) => WorkerCommand::Release { guard, reply },

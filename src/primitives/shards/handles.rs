@@ -74,7 +74,7 @@ impl ShardWorker {
 
     /// Follows the lease of the worker, under which it has all its shards.
     pub fn watch(&self) -> LeaseWatch {
-        self.session.state.watch()
+        LeaseWatch::new(&self.session.state)
     }
 
     /// Whether the worker is a member now, by the clocks of this process.

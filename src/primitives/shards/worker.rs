@@ -26,7 +26,7 @@ use crate::driver::client::Client;
 use crate::driver::sessions::{SessionHandle, open_session};
 use crate::lease::guard::{LockGuard, ReleaseOutcome, lost};
 use crate::lease::options::{LeaseConfig, LockOptions, until_renewal};
-use crate::lease::state::{LeaseState, LossReason};
+use crate::lease::state::{LeaseState, LeaseWatch, LossReason};
 use crate::machine::{Update, Wait};
 use crate::primitives::semaphore::Semaphore;
 use crate::primitives::shards::commands::{ConfirmRequest, GuardId, ShardBackend, WorkerCommand};
@@ -168,7 +168,7 @@ impl WorkerTask {
     async fn serve(&mut self, commands: &mut Commands) {
         let clock = Arc::clone(&self.client.store.clock);
         let mut closing = self.client.closing();
-        let mut renewals = self.session.state.watch();
+        let mut renewals = LeaseWatch::new(&self.session.state);
         let mut batch = Vec::new();
 
         while renewals.status().phase.is_live() {

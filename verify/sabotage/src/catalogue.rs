@@ -164,13 +164,14 @@ pub(crate) const ALL: &[Sabotage] = &[
         "a holder trusts its lease until the store acknowledges the release",
         &[edit(
             "src/lease/guard.rs",
-            "self.exit(Exit::Release).await",
+            "self.release_as(ReleaseKind::Release).await",
             "if self.is_held() {
-                let (done, answer) = oneshot::channel();
-                Arc::clone(&self.writer).submit(Command::Exit(Exit::Release, Some(done)), true);
-                return answer.await.unwrap_or(Ok(ReleaseOutcome::Unconfirmed));
+                let (reply_to, reply) = oneshot::channel();
+                let command = GuardCommand::Release(ReleaseKind::Release, Some(reply_to));
+                Arc::clone(&self.backend).submit(command, Spawn::Inline);
+                return reply.await.unwrap_or(Ok(ReleaseOutcome::Unconfirmed));
             }
-            self.exit(Exit::Release).await",
+            self.release_as(ReleaseKind::Release).await",
         )],
     ),
     library(
@@ -199,15 +200,9 @@ pub(crate) const ALL: &[Sabotage] = &[
         "a late response to a renewal revives a lost lease",
         "hazards::h11_answer_after_the_deadline_does_not_revive_the_lease",
         &[edit(
-            "src/lease/state.rs",
-            "            if !facts.phase.is_live() {
-                return false;
-            }
-            (facts.phase, facts.sent) =",
-            "            if matches!(facts.phase, LeasePhase::Released) {
-                return false;
-            }
-            (facts.phase, facts.sent) =",
+            "src/lease/state/lease_state.rs",
+            "let has_ended = !inner.phase.is_live();",
+            "let has_ended = inner.phase == LeasePhase::Released;",
         )],
     ),
     library(
@@ -387,11 +382,9 @@ pub(crate) const ALL: &[Sabotage] = &[
         "a guard does not report the loss of its session",
         "handoff::lost_session_ends_the_lease_under_it",
         &[edit(
-            "src/lease/state.rs",
-            "LeasePhase::Lost(reason) => return Some(reason.clone()),
-                LeasePhase::Released => return",
-            "LeasePhase::Lost(_) => {}
-                LeasePhase::Released => return",
+            "src/lease/state/lease_state.rs",
+            "LeasePhase::Lost(reason) => Some(reason.clone()),",
+            "LeasePhase::Lost(_) => None,",
         )],
     ),
     tested(
@@ -400,9 +393,9 @@ pub(crate) const ALL: &[Sabotage] = &[
         "regressions::watch_of_a_lock_reports_the_loss_of_its_session",
         &[edit(
             "src/lease/state/watch.rs",
-            "self.apply_clock();
-        *seen =",
-            "*seen =",
+            "state.refresh();
+        self.seen =",
+            "self.seen =",
         )],
     ),
     library(
@@ -585,7 +578,7 @@ pub(crate) const ALL: &[Sabotage] = &[
         "limit-under-session-ignored",
         "a lease under a session stays on record after its own time limit",
         "regressions::lock_under_a_session_is_released_at_its_maximum_hold",
-        &[edit("src/lease/state.rs", "self.terms.max_hold.or(self.terms.heartbeat_every)", "None")],
+        &[edit("src/lease/state/lease_state.rs", "|| has_work_limit ||", "||")],
     ),
     library(
         "downgrade-not-recorded",
@@ -631,11 +624,11 @@ pub(crate) const ALL: &[Sabotage] = &[
         "quorum-lease-needs-one",
         "a quorum lease lasts while one member has it",
         &[
-            edit("src/lease/state/members.rs", "if left < self.needed &&", "if left == 0 &&"),
+            edit("src/lease/state/members.rs", "self.live.len() < self.needed", "self.live.is_empty()"),
             edit(
                 "src/lease/state/members.rs",
-                "readings[..self.needed].iter()",
-                "readings[..self.needed.min(readings.len())].iter()",
+                "[..self.needed]",
+                "[..self.needed.min(self.validities.len())]",
             ),
         ],
     ),

@@ -1,0 +1,101 @@
+//! The interface between a guard and whatever sends its requests.
+//!
+//! A guard never talks to the store. It submits a [`GuardCommand`] to its [`LeaseBackend`], which
+//! does the work in a task of the library and replies through a channel. That is why dropping a
+//! guard's future never abandons a write half-way (hazard H16), and why every kind of lock can use
+//! the same guard.
+
+use std::fmt;
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+
+use crate::lease::state::LossReason;
+use crate::protocol::once::Completion;
+use crate::record::{Explanation, Payload};
+use crate::runtime::tasks::Spawn;
+use crate::types::error::Result;
+
+/// Executes the commands of a guard. There is one for a lease in a single record, one for a quorum,
+/// and one for a shard of a worker.
+pub(crate) trait LeaseBackend: fmt::Debug + Send + Sync {
+    /// Starts a command, and returns without waiting for it.
+    ///
+    /// This must work outside any runtime, because a guard can be dropped anywhere (hazard H15). A
+    /// backend that no longer has the lease drops the command, which closes its reply channel.
+    /// `spawn` only affects speed, and a backend may ignore it.
+    fn submit(self: Arc<Self>, command: GuardCommand, spawn: Spawn);
+
+    /// Tells the backend that the lease was lost, so that it can remove an entry that a session
+    /// would otherwise keep alive (hazard H36). A lost guard submits nothing by itself.
+    fn handle_loss(&self) {}
+
+    /// Whether the lease belongs to this guard alone, so that another process can resume it. That
+    /// is not so if a session renews it, or if it may be handed off.
+    fn can_detach(&self) -> bool {
+        false
+    }
+}
+
+/// What a guard asks of its backend, with the channel for the reply.
+pub(crate) enum GuardCommand {
+    /// An operation during the hold.
+    Op(LeaseOp, oneshot::Sender<Result<()>>),
+    /// The last command of a guard. It has no channel if nobody waits, as when the guard is
+    /// dropped.
+    Release(ReleaseKind, Option<oneshot::Sender<Result<ReleaseOutcome>>>),
+}
+
+/// An operation on a lease that is held.
+#[derive(Clone, Debug, PartialEq)]
+#[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
+pub enum LeaseOp {
+    /// Renews the lease now. With a payload, the same write also replaces the record's payload.
+    Renew(Option<Box<Payload>>),
+    /// Asks the store whether the entry is still in the record.
+    Confirm,
+    /// Turns the writer of a read-write lock into a reader.
+    Downgrade,
+    /// Ends the automatic renewals, so that the lease can be detached. The reply comes once no
+    /// write is in flight.
+    StopRenewals,
+}
+
+/// How a guard gives up its lease. The kinds differ in what they leave in the record.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
+pub enum ReleaseKind {
+    /// An ordinary release.
+    #[default]
+    Release,
+    /// A release that tells the lock's history why the hold ended.
+    Explained(Box<Explanation>),
+    /// The release of a lease that no work has used. The next holder skips this hold when it asks
+    /// how the previous one ended.
+    Abandon,
+    /// The end of work that runs once. The same write removes the entry and stores the result.
+    Finish(Box<Completion>),
+}
+
+impl ReleaseKind {
+    pub(crate) fn explained(explanation: Explanation) -> Self {
+        Self::Explained(Box::new(explanation))
+    }
+
+    /// Whether this release stores the result of work that runs once.
+    pub(crate) fn records_result(&self) -> bool {
+        matches!(self, Self::Finish(_))
+    }
+}
+
+/// How a release ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReleaseOutcome {
+    /// The lock is free, or will be at the end of its minimum hold.
+    Released,
+    /// The lease had been lost before the release.
+    AlreadyLost(LossReason),
+    /// The store did not confirm the release in time. The lock becomes free when the lease expires,
+    /// at the latest.
+    Unconfirmed,
+}

@@ -1,0 +1,1123 @@
+//! The state of one acquisition, which its guard, its watchers and its backend share.
+//!
+//! # How it works
+//!
+//! The backend reports what the store has said: a renewal was acknowledged, the entry is gone, an
+//! operator has broken it. Everything else follows from the clocks. [`LeaseState::refresh`]
+//! compares them with the lease's deadlines and updates the [phase](super::phase). We refresh
+//! before every answer to "is it held?", so that answer never depends on a timer having fired. The
+//! driver's timer refreshes too, but only in order to wake the watchers.
+//!
+//! A lease gets its validity in one of three ways, which we call its [`Basis`]: from renewals of
+//! its own entry in the lock's record, from the renewals of a session that keeps many entries
+//! alive, or from the members of a quorum. Sessions and members are leases themselves.
+//!
+//! A lease ends at the earliest of up to four deadlines:
+//!
+//! - Its *validity* ends 0.9 × TTL after the last acknowledged write was sent.
+//! - A holder from a queue may have a short *provisional lease*, until its first renewal.
+//! - The *maximum hold*, if the user has set one, is measured from the acquisition.
+//! - The *heartbeat interval*, if the user has set one, is measured from the last heartbeat.
+//!
+//! There is one exception. If the holder has allowed [late renewals](super::late_renewals), the end
+//! of the validity only makes the lease *overdue*: it is still *live*, which means that it has not
+//! ended, but it is not *held* until a renewal succeeds.
+//!
+//! # Invariants
+//!
+//! - A lease that has ended never becomes live again. Its holder may have been told to stop, and
+//!   another process may have taken the lock (hazard H11).
+//! - A lease locks its session or its members while it holds its own mutex, and never the other way
+//!   round. They do not know the leases that depend on them, so no deadlock is possible.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use crate::lease::options::LeaseConfig;
+use crate::lease::state::breaks::{Breaks, BrokenEntry};
+use crate::lease::state::deadline::Deadline;
+use crate::lease::state::late_renewals::LateRenewals;
+use crate::lease::state::loss::LossReason;
+use crate::lease::state::members::{MemberState, Members, Tally};
+use crate::lease::state::phase::LeasePhase;
+use crate::lease::state::renewals::Renewals;
+use crate::lease::state::status::LeaseStatus;
+use crate::lease::state::watched::Watched;
+use crate::lease::state::work_limits::WorkLimits;
+use crate::record::{EndReason, PendingBreak, SharedHistoryEntry};
+use crate::runtime::clock::{BootTime, CLOCK_CHECK_INTERVAL, Clock, ClockReading, WallTime};
+use crate::runtime::mutex::Mutex;
+use crate::types::error::Error;
+use crate::types::holder::HolderId;
+use crate::types::token::FencingToken;
+
+/// The state of one acquisition in this process.
+#[derive(Debug)]
+pub(crate) struct LeaseState {
+    /// The name of the lock. The name of a session is its id.
+    pub(crate) name: Arc<str>,
+    /// The id of this acquisition.
+    pub(crate) id: HolderId,
+    pub(crate) token: FencingToken,
+    pub(crate) config: Arc<LeaseConfig>,
+    /// The id of the entry in the record. It differs from `id` after a hand-off, in which an
+    /// acquisition inherits the entry of the holder before it.
+    entry: HolderId,
+    /// The hold before this one, if the record showed it.
+    previous: Option<SharedHistoryEntry>,
+    basis: Basis,
+    clock: Arc<dyn Clock>,
+    inner: Watched<LeaseInner>,
+}
+
+/// Where the validity of a lease comes from.
+#[derive(Debug)]
+enum Basis {
+    /// The lease renews its own entry.
+    OwnRenewals,
+    /// The entry lasts as long as this session, and only the session is renewed.
+    Session(Arc<LeaseState>),
+    /// The lease is a composite one, which lasts while enough of its members do.
+    Members(Box<Mutex<Members<Arc<LeaseState>>>>),
+}
+
+/// Everything that changes during a hold.
+#[derive(Debug)]
+struct LeaseInner {
+    /// The phase as of the last [refresh](LeaseState::refresh).
+    phase: LeasePhase,
+    renewals: Renewals,
+    work_limits: WorkLimits,
+    late_renewals: LateRenewals,
+    breaks: Breaks,
+    /// Since when another process has waited for the lock, as the record last showed.
+    wanted_since: Option<WallTime>,
+}
+
+/// The result of [`LeaseState::begin_release`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum BeginRelease {
+    /// This call has ended the lease, so its caller is responsible for the entry in the record.
+    Started,
+    /// An earlier call has released the lease.
+    AlreadyReleased,
+    /// The lease was lost before it could be released.
+    Lost(LossReason),
+}
+
+// Construction.
+impl LeaseState {
+    /// A lease that is acquired `now`, and that renews an entry with its own `id`.
+    pub(crate) fn new(
+        name: impl Into<Arc<str>>,
+        id: HolderId,
+        token: FencingToken,
+        now: ClockReading,
+        config: &Arc<LeaseConfig>,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
+        let inner = LeaseInner {
+            phase: LeasePhase::Held,
+            renewals: Renewals::new(now),
+            work_limits: WorkLimits::new(now),
+            late_renewals: LateRenewals::default(),
+            breaks: Breaks::default(),
+            wanted_since: None,
+        };
+        Self {
+            name: name.into(),
+            id,
+            token,
+            config: Arc::clone(config),
+            entry: id,
+            previous: None,
+            basis: Basis::OwnRenewals,
+            clock,
+            inner: Watched::new(inner),
+        }
+    }
+
+    /// Puts the lease under a session. With a `provisional_ttl`, its entry must also be renewed
+    /// once within that time. Call this before [`with_entry`](Self::with_entry).
+    pub(crate) fn under_session(
+        self,
+        session: Arc<Self>,
+        provisional_ttl: Option<Duration>,
+    ) -> Self {
+        debug_assert!(matches!(self.basis, Basis::OwnRenewals), "a lease has one basis");
+        self.inner.lock().renewals.set_provisional_ttl(provisional_ttl);
+        Self { basis: Basis::Session(session), ..self }
+    }
+
+    /// Ties the lease to its entry in the record.
+    ///
+    /// Its validity is measured from `valid_from`, a time before the entry's last write was sent,
+    /// because the store may have applied that write at any moment afterwards.
+    pub(crate) fn with_entry(
+        self,
+        entry: HolderId,
+        valid_from: ClockReading,
+        renewals: u64,
+        previous: Option<SharedHistoryEntry>,
+    ) -> Self {
+        let mut inner = self.inner.lock();
+        inner.renewals.adopt_entry(valid_from, renewals);
+
+        // If we wrote the entry in order to acquire the lock, the hold began with that write. But
+        // under a session the write may be that of our ticket, and after a hand-off it is an
+        // earlier holder's. Measuring from there would count our wait towards the maximum hold.
+        let is_handed_off = entry != self.id;
+        if self.session().is_none() && !is_handed_off {
+            inner.work_limits.backdate_hold(valid_from);
+        }
+        drop(inner);
+
+        Self { entry, previous, ..self }
+    }
+
+    /// Makes this a composite lease, which is held while `needed` of its members are.
+    pub(crate) fn with_members(mut self, needed: usize, members: Vec<Arc<Self>>) -> Self {
+        debug_assert!(matches!(self.basis, Basis::OwnRenewals), "a lease has one basis");
+        self.basis = Basis::Members(Box::new(Mutex::new(Members::new(needed, members))));
+        // Until this refresh the lease is valid from its creation, which is later than any member.
+        self.refresh();
+        self
+    }
+}
+
+// The passing of time.
+impl LeaseState {
+    /// Brings the phase up to date with the clocks, the session and the members. It wakes the
+    /// watchers if anything has changed.
+    pub(crate) fn refresh(&self) {
+        let now = self.clock.now();
+        self.inner.modify(|inner| self.advance(inner, now));
+    }
+
+    /// Does the work of [`refresh`](Self::refresh), and returns whether anything has changed.
+    fn advance(&self, inner: &mut LeaseInner, now: ClockReading) -> bool {
+        // The end of a lease is final, even if a clock has been set back since.
+        if !inner.phase.is_live() {
+            return false;
+        }
+        let mut has_changed = false;
+
+        // We check the members ourselves, and do not wait to be told about them. That way a
+        // composite lease never claims more than they do.
+        if let Some(members) = self.members() {
+            let tally = members.lock().check(now, |member| member.refresh_as_member());
+            match tally {
+                Tally::Enough { valid_from } => {
+                    has_changed = self.sync_with_members(inner, valid_from, now);
+                }
+                Tally::TooFew(phase) => {
+                    tracing::warn!(lock = %self.name, ?phase, "too few members are held");
+                    inner.phase = phase;
+                    return true;
+                }
+            }
+        }
+
+        // This comes before the check for a loss, which asks how long the lease has been overdue.
+        has_changed |= self.track_overdue(inner, now);
+
+        if let Some(reason) = self.check_for_loss(inner, now) {
+            self.lose(inner, reason, now);
+            return true;
+        }
+
+        has_changed |= self.update_risk(inner, now);
+        has_changed
+    }
+
+    /// Refreshes this lease, and reports its state to the composite lease of which it is a member.
+    fn refresh_as_member(&self) -> MemberState {
+        self.refresh();
+        let inner = self.inner.lock();
+        if inner.phase.is_live() {
+            MemberState::Live { valid_from: inner.renewals.valid_from() }
+        } else {
+            MemberState::Ended(inner.phase.clone())
+        }
+    }
+
+    /// Adopts the start of validity that the members give a composite lease, and returns whether it
+    /// has moved. It moves forward when members are renewed, and backward when one is lost.
+    fn sync_with_members(
+        &self,
+        inner: &mut LeaseInner,
+        valid_from: ClockReading,
+        now: ClockReading,
+    ) -> bool {
+        if inner.renewals.valid_from() == valid_from {
+            return false;
+        }
+        inner.renewals.on_members_moved(valid_from, now);
+
+        // Nobody calls `extend` on a composite lease, so this is its only way back from `AtRisk`.
+        if inner.renewals.age(now) < self.config.at_risk_after {
+            inner.phase = LeasePhase::Held;
+        }
+        true
+    }
+
+    /// Starts or stops the timeout of late renewals. Returns whether the lease has just become
+    /// overdue or held again: watchers must learn that, although the phase may stay the same.
+    fn track_overdue(&self, inner: &mut LeaseInner, now: ClockReading) -> bool {
+        if self.is_overdue_locked(inner) {
+            let valid_from = self.valid_from(inner);
+            inner.late_renewals.on_deadline_missed(valid_from, now.boot)
+        } else {
+            inner.late_renewals.on_deadline_met()
+        }
+    }
+
+    /// The reason why a live lease has to end now, if there is one.
+    fn check_for_loss(&self, inner: &LeaseInner, now: ClockReading) -> Option<LossReason> {
+        if let Some(reason) = self.check_session() {
+            return Some(reason);
+        }
+
+        // We check the validity even under a live session. Another guard may have allowed that
+        // session to be overdue, but our work was not suspended at the deadline (hazard H36).
+        let has_run_out = if inner.late_renewals.is_allowed() {
+            inner.late_renewals.has_timed_out(now.boot)
+        } else {
+            self.validity_deadline(inner).has_passed(now)
+        };
+        // Contenders take over a provisional lease at its own TTL, however healthy its session is.
+        let provisional_has_run_out =
+            inner.renewals.provisional_deadline().is_some_and(|deadline| deadline.has_passed(now));
+        if has_run_out || provisional_has_run_out {
+            return Some(inner.renewals.reason_for_expiry());
+        }
+
+        inner.work_limits.exceeded(&self.config, now)
+    }
+
+    /// Refreshes the session, if there is one, and returns the reason why it ends this lease.
+    fn check_session(&self) -> Option<LossReason> {
+        let session = self.session()?;
+        session.refresh();
+        let session_inner = session.inner.lock();
+
+        // The session's renewals do not read the lock's record, so the session is where we learn
+        // of a break of our entry (hazard H48).
+        if let Some(broken) = session_inner.breaks.broken_entry(self.entry) {
+            return Some(broken.reason.clone());
+        }
+
+        // Contenders may remove every entry whose session has ended.
+        match &session_inner.phase {
+            LeasePhase::Lost(reason) => Some(reason.clone()),
+            LeasePhase::Released => Some(LossReason::SessionClosed),
+            LeasePhase::Held | LeasePhase::AtRisk => None,
+        }
+    }
+
+    /// Moves a live lease between `Held` and `AtRisk`, and returns whether its phase has changed.
+    fn update_risk(&self, inner: &mut LeaseInner, now: ClockReading) -> bool {
+        let is_at_risk = match self.session() {
+            Some(session) => session.inner.lock().phase == LeasePhase::AtRisk,
+            // Only a renewal withdraws the warning. A wall clock that is set back does not.
+            None => {
+                inner.phase == LeasePhase::AtRisk
+                    || inner.renewals.age(now) >= self.config.at_risk_after
+            }
+        };
+        let phase = if is_at_risk { LeasePhase::AtRisk } else { LeasePhase::Held };
+        if inner.phase == phase {
+            return false;
+        }
+
+        inner.phase = phase;
+        if is_at_risk {
+            tracing::warn!(lock = %self.name, "the lease is at risk: no renewal was acknowledged");
+            metrics::counter!("leaselock_at_risk_total").increment(1);
+        }
+        true
+    }
+
+    /// Whether the driver needs a timer for this lease.
+    ///
+    /// A lease under a session normally needs none, because its watchers also watch the session,
+    /// which has a timer. But if the lease has a deadline of its own, nobody else would notice that
+    /// it has passed, and the session would keep the entry in the record forever.
+    pub(crate) fn changes_by_time(&self) -> bool {
+        let inner = self.inner.lock();
+        let has_work_limit =
+            self.config.max_hold.is_some() || self.config.heartbeat_every.is_some();
+        let is_provisional = inner.renewals.provisional_deadline().is_some();
+        inner.phase.is_live() && (self.session().is_none() || has_work_limit || is_provisional)
+    }
+
+    /// When the next [refresh](Self::refresh) is due, because the lease then becomes at risk or
+    /// ends.
+    ///
+    /// We add the time that is left to `now`, and do not simply return a deadline by the monotonic
+    /// clock. If that clock was frozen for a while, the wall clock ends the lease first
+    /// (hazard H7).
+    pub(crate) fn next_event(&self) -> BootTime {
+        let inner = self.inner.lock();
+        let now = self.clock.now();
+
+        // An overdue lease has no time left, so a timer for its deadline would fire without pause.
+        let mut delay = if self.is_overdue_locked(&inner) {
+            CLOCK_CHECK_INTERVAL
+        } else {
+            self.time_left(&inner, now)
+        };
+
+        // The same would happen with the time of the warning, once the lease is at risk.
+        if inner.phase == LeasePhase::Held {
+            let renewed_lease = self.session().unwrap_or(self);
+            let warning =
+                Deadline::new(self.valid_from(&inner), renewed_lease.config.at_risk_after);
+            delay = delay.min(warning.remaining(now));
+        }
+
+        now.boot.plus(delay)
+    }
+}
+
+// Deadlines.
+impl LeaseState {
+    /// The time from which the validity of this lease is measured.
+    fn valid_from(&self, inner: &LeaseInner) -> ClockReading {
+        let Some(session) = self.session() else {
+            return inner.renewals.valid_from();
+        };
+
+        // Contenders let a broken entry expire by time, so the renewals of the session after the
+        // break must not move its deadline (hazard H48).
+        let session_inner = session.inner.lock();
+        match session_inner.breaks.broken_entry(self.entry) {
+            Some(broken) => broken.valid_from,
+            None => session.valid_from(&session_inner),
+        }
+    }
+
+    /// When the holder stops trusting the lease, unless it or its session is renewed.
+    fn validity_deadline(&self, inner: &LeaseInner) -> Deadline {
+        Deadline::for_holder(self.valid_from(inner), self.config.ttl)
+    }
+
+    /// All deadlines of this lease. There is at least one, and the earliest counts.
+    fn deadlines(&self, inner: &LeaseInner) -> impl Iterator<Item = Deadline> {
+        let deadlines = [
+            Some(self.validity_deadline(inner)),
+            inner.renewals.provisional_deadline(),
+            inner.work_limits.max_hold_deadline(&self.config),
+            inner.work_limits.heartbeat_deadline(&self.config),
+        ];
+        deadlines.into_iter().flatten()
+    }
+
+    /// The time until the earliest deadline.
+    fn time_left(&self, inner: &LeaseInner, now: ClockReading) -> Duration {
+        self.deadlines(inner).map(|deadline| deadline.remaining(now)).min().unwrap_or_default()
+    }
+
+    /// The time for which the lease is held without another renewal. Zero after its end.
+    pub(crate) fn remaining(&self) -> Duration {
+        self.refresh();
+        let inner = self.inner.lock();
+        // A lease that was released or taken over may still have a deadline in the future.
+        if inner.phase.is_live() {
+            self.time_left(&inner, self.clock.now())
+        } else {
+            Duration::ZERO
+        }
+    }
+
+    /// The end of the lease's validity by the monotonic clock, which is the deadline for writes
+    /// that rely on the lease. The maximum hold and heartbeats do not shorten it.
+    pub(crate) fn write_deadline(&self) -> BootTime {
+        self.validity_deadline(&self.inner.lock()).boot()
+    }
+}
+
+// Questions.
+impl LeaseState {
+    /// Whether work may rely on the lease right now. This checks the clocks, and does not allocate.
+    pub(crate) fn is_held(&self) -> bool {
+        self.refresh();
+        let inner = self.inner.lock();
+        // An overdue lease is live, but another process may have taken the lock over.
+        inner.phase.is_live() && !self.is_overdue_locked(&inner)
+    }
+
+    /// Whether the lease had not ended at the last [refresh](Self::refresh). To decide whether work
+    /// may go on, use [`is_held`](Self::is_held).
+    pub(crate) fn is_live(&self) -> bool {
+        self.inner.lock().phase.is_live()
+    }
+
+    /// Why the lease was lost, as of the last [refresh](Self::refresh). `None` if it is live or was
+    /// released.
+    pub(crate) fn loss(&self) -> Option<LossReason> {
+        self.inner.lock().phase.loss().cloned()
+    }
+
+    /// The time since the hold began.
+    pub(crate) fn held_for(&self) -> Duration {
+        let now = self.clock.now();
+        self.inner.lock().work_limits.held_for(now)
+    }
+
+    /// How the hold before this one ended, if the record showed it.
+    pub(crate) fn previous(&self) -> Option<SharedHistoryEntry> {
+        if let Some(previous) = &self.previous {
+            return Some(previous.clone());
+        }
+
+        // The members of a quorum may disagree, for example if a release reached only some of them.
+        // We prefer a hold that ended badly, because the caller may have to clean up after it.
+        let members = self.members()?.lock();
+        let holds = members.live().iter().filter_map(|member| member.previous());
+        holds.max_by_key(|hold| matches!(hold.ended, EndReason::Expired | EndReason::Broken))
+    }
+
+    /// Since when another process has waited, by its wall clock. We look at the lease's own record
+    /// first, and then at those of its members or its session.
+    pub(crate) fn wanted_since(&self) -> Option<SystemTime> {
+        let in_own_record = self.inner.lock().wanted_since;
+        if let Some(since) = in_own_record {
+            return Some(since.into());
+        }
+
+        match &self.basis {
+            Basis::OwnRenewals => None,
+            Basis::Session(session) => session.wanted_since(),
+            Basis::Members(members) => {
+                members.lock().live().iter().filter_map(|member| member.wanted_since()).min()
+            }
+        }
+    }
+
+    /// A copy of the state as of the last [refresh](Self::refresh).
+    pub(crate) fn status(&self) -> LeaseStatus {
+        // This takes the mutex itself, so it has to come first.
+        let wanted_since = self.wanted_since();
+        let inner = self.inner.lock();
+
+        // The earliest deadline need not be the same one by both clocks.
+        let boot_deadline = self.deadlines(&inner).map(Deadline::boot).min().unwrap_or_default();
+        let wall_deadline = self.deadlines(&inner).map(Deadline::wall).min().unwrap_or_default();
+
+        let max_hold = inner.work_limits.max_hold_deadline(&self.config);
+        let ends_at_max_hold = max_hold.is_some_and(|deadline| deadline.boot() == boot_deadline);
+
+        // A late renewal can only make up for the end of the validity. If another deadline comes
+        // first, a supervisor must not suspend the work and wait: the lease will be lost.
+        let ends_with_validity = self.validity_deadline(&inner).boot() == boot_deadline;
+        let renews_late =
+            inner.late_renewals.is_allowed() && inner.phase.is_live() && ends_with_validity;
+
+        // Under a session, it is the session's renewals that keep the lease alive.
+        let session_inner = self.session().map(|session| session.inner.lock());
+        let renewals = &session_inner.as_deref().unwrap_or(&inner).renewals;
+
+        LeaseStatus {
+            phase: inner.phase.clone(),
+            renewals: renewals.count(),
+            boot_deadline: boot_deadline.since_origin(),
+            wall_deadline: wall_deadline.into(),
+            ends_at_max_hold,
+            wanted_since,
+            last_error: renewals.last_error().map(str::to_owned),
+            renews_late,
+        }
+    }
+
+    /// The number of changes so far, for [`changed_since`](Self::changed_since). Changes of the
+    /// session or the members only count once a refresh has applied them to this lease.
+    pub(super) fn changes(&self) -> u64 {
+        self.inner.changes()
+    }
+
+    /// Waits until the number of [changes](Self::changes) differs from `seen`.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it has no effect.
+    pub(super) fn changed_since(&self, seen: u64) -> impl Future<Output = ()> {
+        self.inner.changed_since(seen)
+    }
+}
+
+// Reports of the backend and of the work.
+impl LeaseState {
+    /// Extends the lease by an acknowledged renewal that was sent at `sent`. Returns false if the
+    /// lease has ended, in which case nothing changes.
+    pub(crate) fn extend(&self, sent: ClockReading) -> bool {
+        // The old deadline may have passed before the response came. We end the lease first, so
+        // that its fate does not depend on whether anybody happened to look in between.
+        self.refresh();
+
+        self.inner.modify(|inner| {
+            // The holder may have been told that the lease has ended, so a late response must not
+            // revive it (hazard H11).
+            let has_ended = !inner.phase.is_live();
+            if has_ended {
+                return false;
+            }
+
+            inner.phase = LeasePhase::Held;
+            inner.renewals.on_acknowledged(sent);
+            metrics::counter!("leaselock_renewals_total").increment(1);
+            true
+        })
+    }
+
+    /// Remembers why a renewal failed, to explain the loss if no later one succeeds in time.
+    pub(crate) fn on_renewal_failed(&self, error: &Error) {
+        self.inner.lock().renewals.on_failed(error);
+    }
+
+    /// Records since when another process has waited, according to the latest record.
+    pub(crate) fn on_waiters_seen(&self, since: Option<WallTime>) {
+        self.inner.modify(|inner| {
+            // Every version of the record is reported here, and most are no reason to wake
+            // watchers.
+            let has_changed = inner.wanted_since != since;
+            inner.wanted_since = since;
+            has_changed
+        });
+    }
+
+    /// Records that the work has made progress.
+    pub(crate) fn heartbeat(&self) {
+        // A heartbeat that comes too late must end the lease, and not hide the missed deadline.
+        self.refresh();
+        let now = self.clock.now();
+        self.inner.lock().work_limits.on_heartbeat(now);
+    }
+
+    /// Lets the maximum hold begin `delay` after the acquisition. `Duration::MAX` suspends it.
+    ///
+    /// `lock_all` uses this so that the wait for its other locks does not count as part of the
+    /// hold.
+    pub(crate) fn delay_max_hold(&self, delay: Duration) {
+        self.modify_if_live(|inner, _| inner.work_limits.delay_max_hold(delay));
+    }
+}
+
+// The end of a lease.
+impl LeaseState {
+    /// Ends the lease as lost. If it has already ended, the earlier end stands.
+    pub(crate) fn end(&self, reason: LossReason) {
+        self.modify_if_live(|inner, now| self.lose(inner, reason, now));
+    }
+
+    /// Ends the lease for its guard. This must happen before the release is written, because the
+    /// next holder may acquire the lock before the store's response reaches us.
+    pub(crate) fn begin_release(&self) -> BeginRelease {
+        // If a deadline has passed unnoticed, the caller must learn that the lease was lost.
+        self.refresh();
+
+        let mut has_started = false;
+        self.modify_if_live(|inner, now| {
+            // No renewal has shown that an overdue lease is still ours. A successful release would
+            // tell the caller that the lock was held until now.
+            if self.is_overdue_locked(inner) {
+                let reason = inner.renewals.reason_for_expiry();
+                self.lose(inner, reason, now);
+                return;
+            }
+
+            inner.phase = LeasePhase::Released;
+            has_started = true;
+            metrics::histogram!("leaselock_hold_seconds").record(inner.work_limits.held_for(now));
+        });
+
+        match self.loss() {
+            Some(reason) => BeginRelease::Lost(reason),
+            None if has_started => BeginRelease::Started,
+            None => BeginRelease::AlreadyReleased,
+        }
+    }
+
+    /// Moves a live lease to `Lost`, and reports that in the log and the metrics.
+    fn lose(&self, inner: &mut LeaseInner, reason: LossReason, now: ClockReading) {
+        debug_assert!(inner.phase.is_live(), "a lease ends only once");
+
+        // We change the phase first. The user's subscriber or recorder may panic, and the lease
+        // must not stay live then (hazard H31).
+        inner.phase = LeasePhase::Lost(reason.clone());
+
+        tracing::warn!(lock = %self.name, token = %self.token, %reason, "the lease is lost");
+        metrics::counter!("leaselock_lost_total", "reason" => reason.as_str()).increment(1);
+        metrics::histogram!("leaselock_hold_seconds").record(inner.work_limits.held_for(now));
+    }
+
+    /// Runs `change` with the current time and wakes the watchers, unless the lease had ended at
+    /// the last [refresh](Self::refresh).
+    fn modify_if_live(&self, change: impl FnOnce(&mut LeaseInner, ClockReading)) {
+        let now = self.clock.now();
+        self.inner.modify(|inner| {
+            if !inner.phase.is_live() {
+                return false;
+            }
+            change(inner, now);
+            true
+        });
+    }
+}
+
+// Breaks.
+impl LeaseState {
+    /// Records the breaks that the record of this session shows for entries under it.
+    ///
+    /// The leases of those entries end at their next refresh. The backend calls this before it
+    /// reports the next renewal of the session, which must not move their deadlines (hazard H48).
+    pub(crate) fn on_breaks_seen(&self, breaks: &[PendingBreak]) {
+        for PendingBreak { id, by, reason } in breaks.iter().cloned() {
+            let reason = LossReason::Broken { by, reason };
+            self.modify_if_live(|inner, now| {
+                let valid_from = inner.renewals.valid_from();
+                inner
+                    .breaks
+                    .on_entry_broken(id, BrokenEntry { reason: reason.clone(), valid_from });
+
+                // See `end_if_broken`.
+                if inner.breaks.is_fatal(id) {
+                    self.lose(inner, reason, now);
+                }
+            });
+        }
+    }
+
+    /// Lets a later break of the entry `id` end this whole session.
+    ///
+    /// A worker of shards has one entry for all its shards, whose guards have no entries of their
+    /// own. They only learn of a break of the worker's entry through the end of its session.
+    pub(crate) fn end_if_broken(&self, id: HolderId) {
+        self.modify_if_live(|inner, _| inner.breaks.set_fatal_entry(id));
+    }
+
+    /// Whether the lease was lost because an operator broke it.
+    pub(crate) fn is_broken(&self) -> bool {
+        self.inner.lock().phase.is_broken()
+    }
+
+    /// Whether work may still rely on the entry to keep others out.
+    ///
+    /// That includes a broken lease whose holder has not stopped yet. If we removed its entry, the
+    /// next holder would start while the old one is still working (hazard H47).
+    pub(crate) fn is_in_use(&self) -> bool {
+        let inner = self.inner.lock();
+        inner.phase.is_live() || (inner.phase.is_broken() && !inner.breaks.is_acknowledged())
+    }
+
+    /// Records that the holder has stopped its work, and returns whether the caller now has to
+    /// release a broken entry.
+    ///
+    /// A break is the only loss after which a guard still releases, since waiters would otherwise
+    /// have to wait for the entry to expire (hazard H47). Only the first call returns true, so that
+    /// a `release` and the drop that follows it send one release between them.
+    pub(crate) fn acknowledge_break(&self) -> bool {
+        let mut inner = self.inner.lock();
+        if !inner.phase.is_broken() {
+            return false;
+        }
+        inner.breaks.acknowledge()
+    }
+}
+
+// Late renewals.
+impl LeaseState {
+    /// Lets the lease be overdue for up to `timeout` before it is lost.
+    ///
+    /// This also applies to its session or its members, because they would otherwise be lost at the
+    /// deadline and take this lease with them.
+    pub(crate) fn allow_late_renewals(&self, timeout: Duration) {
+        self.visit_with_dependencies(&mut |lease| {
+            lease.modify_if_live(|inner, _| inner.late_renewals.allow(timeout));
+        });
+    }
+
+    /// Lets the lease last as long as its session does, even while that is overdue.
+    ///
+    /// Unlike [`allow_late_renewals`](Self::allow_late_renewals), this leaves the session alone. If
+    /// nobody allows the session to be overdue, both still end at the deadline.
+    pub(crate) fn pause_with_session(&self) {
+        self.modify_if_live(|inner, _| inner.late_renewals = LateRenewals::unlimited());
+    }
+
+    /// Whether late renewals are allowed.
+    pub(crate) fn allows_pause(&self) -> bool {
+        self.inner.lock().late_renewals.is_allowed()
+    }
+
+    /// Whether the validity has run out, and the lease waits for a late renewal.
+    pub(crate) fn is_overdue(&self) -> bool {
+        self.is_overdue_locked(&self.inner.lock())
+    }
+
+    /// As [`is_overdue`](Self::is_overdue), for callers that hold the mutex. It reads the clocks
+    /// itself, so the answer is right even if no refresh has noticed the deadline yet.
+    fn is_overdue_locked(&self, inner: &LeaseInner) -> bool {
+        inner.late_renewals.is_allowed()
+            && inner.phase.is_live()
+            && self.validity_deadline(inner).has_passed(self.clock.now())
+    }
+}
+
+// The session and the members.
+impl LeaseState {
+    /// The session under which this lease is held.
+    pub(super) fn session(&self) -> Option<&Self> {
+        match &self.basis {
+            Basis::Session(session) => Some(session),
+            Basis::OwnRenewals | Basis::Members(_) => None,
+        }
+    }
+
+    /// Whether this lease is held under that very session.
+    pub(crate) fn is_under(&self, session: &Arc<Self>) -> bool {
+        matches!(&self.basis, Basis::Session(own) if Arc::ptr_eq(own, session))
+    }
+
+    fn members(&self) -> Option<&Mutex<Members<Arc<Self>>>> {
+        match &self.basis {
+            Basis::Members(members) => Some(members),
+            Basis::OwnRenewals | Basis::Session(_) => None,
+        }
+    }
+
+    /// Adds a member to a composite lease. This does not revive a lease that has ended.
+    pub(crate) fn add_member(&self, member: Arc<Self>) {
+        if let Some(members) = self.members() {
+            // The other members may be overdue during a pause. Without the same allowance, the new
+            // one would be lost then.
+            let timeout = self.inner.lock().late_renewals.timeout();
+            if let Some(timeout) = timeout {
+                member.allow_late_renewals(timeout);
+            }
+            members.lock().add(member);
+        }
+        self.refresh();
+    }
+
+    /// Appends the ids under which records know this lease, its session and its members.
+    pub(super) fn collect_holder_ids(&self, ids: &mut Vec<HolderId>) {
+        self.visit_with_dependencies(&mut |lease| {
+            // Entries refer to a session by its name, and not by the id of the session's own entry.
+            // That name is an id, while the name of a lock normally is not.
+            if let Ok(session_id) = lease.name.parse() {
+                ids.push(session_id);
+            }
+            ids.push(lease.entry);
+        });
+    }
+
+    /// Visits this lease, and then all the leases on which it depends.
+    fn visit_with_dependencies(&self, visit: &mut dyn FnMut(&Self)) {
+        visit(self);
+
+        match &self.basis {
+            Basis::OwnRenewals => {}
+            Basis::Session(session) => session.visit_with_dependencies(visit),
+            Basis::Members(members) => {
+                // We copy the list so that it is not locked while `visit` wakes watchers.
+                let members = members.lock().live().to_vec();
+                for member in members {
+                    member.visit_with_dependencies(visit);
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lease::state::testing::{ManualClock, at, clocks, id, seconds};
+
+    const BROKEN: LossReason = LossReason::Broken { by: None, reason: None };
+
+    /// A session and a lease with the id 2 under it, both acquired at 100 s.
+    fn session_and_lease(clock: &Arc<ManualClock>) -> (Arc<LeaseState>, LeaseState) {
+        let session = Arc::new(clock.lease(id(1), at(100)));
+        let lease = clock.lease(id(2), at(100)).under_session(Arc::clone(&session), None);
+        (session, lease)
+    }
+
+    fn break_of(id: HolderId) -> [PendingBreak; 1] {
+        [PendingBreak { id, by: None, reason: None }]
+    }
+
+    #[test]
+    fn lease_without_renewals_is_first_at_risk_and_then_lost() {
+        let clock = ManualClock::new(at(100));
+        let lease = clock.lease(id(1), at(100));
+        assert_eq!(lease.next_event(), at(115).boot);
+
+        clock.set(at(115));
+        assert!(lease.is_held());
+        assert_eq!(lease.status().phase, LeasePhase::AtRisk);
+        assert_eq!(lease.next_event(), at(127).boot);
+
+        clock.set(at(127));
+        assert!(!lease.is_held());
+        assert_eq!(lease.loss(), Some(LossReason::Expired));
+    }
+
+    #[test]
+    fn renewal_is_measured_from_when_it_was_sent() {
+        let clock = ManualClock::new(at(120));
+        let lease = clock.lease(id(1), at(100));
+
+        assert!(lease.extend(at(110)));
+
+        assert_eq!(lease.remaining(), seconds(17));
+        assert_eq!(lease.status().phase, LeasePhase::Held);
+    }
+
+    #[test]
+    fn response_after_the_deadline_does_not_revive_the_lease() {
+        let clock = ManualClock::new(at(127));
+        let lease = clock.lease(id(1), at(100));
+
+        assert!(!lease.extend(at(120)));
+
+        assert!(!lease.is_held());
+    }
+
+    #[test]
+    fn only_the_first_release_starts() {
+        let lease = ManualClock::new(at(100)).lease(id(1), at(100));
+
+        assert_eq!(lease.begin_release(), BeginRelease::Started);
+        assert_eq!(lease.begin_release(), BeginRelease::AlreadyReleased);
+    }
+
+    #[test]
+    fn hold_after_a_hand_off_does_not_include_that_of_the_holder_before() {
+        let clock = ManualClock::new(at(105));
+
+        let acquired = clock.lease(id(1), at(105)).with_entry(id(1), at(100), 0, None);
+        let handed_off = clock.lease(id(2), at(105)).with_entry(id(1), at(100), 0, None);
+
+        assert_eq!(acquired.held_for(), seconds(5));
+        assert_eq!(handed_off.held_for(), seconds(0));
+        assert_eq!(handed_off.remaining(), seconds(22));
+    }
+
+    #[test]
+    fn lease_under_a_session_lives_and_ends_with_it() {
+        let clock = ManualClock::new(at(120));
+        let (session, lease) = session_and_lease(&clock);
+        assert!(!lease.changes_by_time());
+
+        session.extend(at(120));
+        assert_eq!(lease.remaining(), seconds(27));
+
+        session.begin_release();
+        assert!(!lease.is_held());
+        assert_eq!(lease.loss(), Some(LossReason::SessionClosed));
+    }
+
+    #[test]
+    fn provisional_lease_ends_although_its_session_is_held() {
+        let clock = ManualClock::new(at(100));
+        let session = Arc::new(clock.lease(id(1), at(100)));
+        let lease =
+            clock.lease(id(2), at(100)).under_session(Arc::clone(&session), Some(seconds(10)));
+        assert!(lease.changes_by_time());
+
+        clock.set(at(109));
+
+        assert!(session.is_held());
+        assert!(!lease.is_held());
+    }
+
+    #[test]
+    fn break_under_a_session_ends_one_lease_and_freezes_its_deadline() {
+        let clock = ManualClock::new(at(110));
+        let (session, lease) = session_and_lease(&clock);
+
+        session.on_breaks_seen(&break_of(id(2)));
+        session.extend(at(110));
+
+        assert!(session.is_held());
+        assert!(!lease.is_held());
+        assert_eq!(lease.loss(), Some(BROKEN));
+        assert_eq!(lease.write_deadline(), at(127).boot);
+    }
+
+    #[test]
+    fn break_of_the_fatal_entry_ends_the_session() {
+        let clock = ManualClock::new(at(110));
+        let session = clock.lease(id(1), at(100));
+        session.end_if_broken(id(2));
+
+        session.on_breaks_seen(&break_of(id(2)));
+
+        assert!(session.is_broken());
+    }
+
+    #[test]
+    fn broken_lease_is_in_use_until_its_holder_has_stopped() {
+        let lease = ManualClock::new(at(100)).lease(id(1), at(100));
+        lease.end(BROKEN);
+        assert!(lease.is_in_use());
+
+        assert!(lease.acknowledge_break());
+
+        assert!(!lease.is_in_use());
+        assert!(!lease.acknowledge_break());
+    }
+
+    #[test]
+    fn overdue_lease_is_not_held_until_a_late_renewal() {
+        let clock = ManualClock::new(at(100));
+        let lease = clock.lease(id(1), at(100));
+        lease.allow_late_renewals(seconds(60));
+
+        clock.set(at(5000));
+        assert!(!lease.is_held());
+        assert!(lease.is_live() && lease.is_overdue() && lease.status().renews_late);
+
+        assert!(lease.extend(at(5000)));
+        assert!(lease.is_held());
+    }
+
+    #[test]
+    fn release_of_an_overdue_lease_reports_a_loss() {
+        let clock = ManualClock::new(at(100));
+        let lease = clock.lease(id(1), at(100));
+        lease.allow_late_renewals(seconds(60));
+
+        clock.set(at(130));
+
+        assert_eq!(lease.begin_release(), BeginRelease::Lost(LossReason::Expired));
+    }
+
+    #[test]
+    fn pause_of_one_guard_does_not_keep_another_under_the_same_session() {
+        let clock = ManualClock::new(at(100));
+        let (session, pausing) = session_and_lease(&clock);
+        let other = clock.lease(id(3), at(100)).under_session(Arc::clone(&session), None);
+        pausing.allow_late_renewals(seconds(60));
+
+        clock.set(at(130));
+        pausing.refresh();
+        other.refresh();
+
+        assert!(session.is_overdue() && pausing.is_overdue());
+        assert_eq!(other.loss(), Some(LossReason::Expired));
+    }
+
+    /// A composite lease that needs two of its members.
+    struct Quorum {
+        clock: Arc<ManualClock>,
+        members: Vec<Arc<LeaseState>>,
+        composite: LeaseState,
+    }
+
+    impl Quorum {
+        /// The members were last renewed at the times in `renewed`.
+        fn new(renewed: &[ClockReading], now: ClockReading) -> Self {
+            let clock = ManualClock::new(now);
+            let members: Vec<_> =
+                renewed.iter().map(|sent| Arc::new(clock.lease(id(1), *sent))).collect();
+            let composite = clock.lease(id(1), now).with_members(2, members.clone());
+            Self { clock, members, composite }
+        }
+
+        fn add_new_member(&self) {
+            self.composite.add_member(Arc::new(self.clock.lease(id(1), self.clock.now())));
+        }
+    }
+
+    #[test]
+    fn composite_deadline_moves_with_losses_renewals_and_new_members() {
+        let quorum = Quorum::new(&[at(107), at(103), at(109)], at(110));
+        assert_eq!(quorum.composite.remaining(), seconds(24));
+
+        quorum.members[2].end(LossReason::RecordDeleted);
+        assert_eq!(quorum.composite.remaining(), seconds(20));
+
+        assert!(quorum.members[1].extend(at(110)));
+        assert_eq!(quorum.composite.remaining(), seconds(24));
+
+        quorum.add_new_member();
+        assert_eq!(quorum.composite.remaining(), seconds(27));
+
+        // There are three members again, of which two are needed.
+        quorum.members[0].end(LossReason::RecordDeleted);
+        assert!(quorum.composite.is_held());
+    }
+
+    #[test]
+    fn composite_lease_with_too_few_members_has_ended_for_good() {
+        let quorum = Quorum::new(&[at(107), at(103), at(109)], at(110));
+        quorum.members[0].end(LossReason::RecordDeleted);
+        assert!(quorum.composite.is_held());
+
+        quorum.members[1].end(LossReason::RecordUnreadable);
+        assert!(!quorum.composite.is_held());
+        assert_eq!(quorum.composite.loss(), Some(LossReason::RecordUnreadable));
+
+        quorum.add_new_member();
+        assert!(!quorum.composite.is_held());
+    }
+
+    #[test]
+    fn released_members_release_the_composite_lease() {
+        let quorum = Quorum::new(&[at(109), at(109)], at(110));
+
+        quorum.members[0].begin_release();
+
+        assert!(!quorum.composite.is_held());
+        assert_eq!(quorum.composite.status().phase, LeasePhase::Released);
+    }
+
+    #[test]
+    fn composite_lease_expires_with_the_member_that_makes_them_too_few() {
+        let quorum = Quorum::new(&[at(107), at(103), at(109)], at(110));
+
+        quorum.clock.set(at(133));
+        assert_eq!(quorum.composite.remaining(), seconds(1));
+
+        quorum.clock.set(at(134));
+        assert!(!quorum.composite.is_held());
+        assert!(quorum.members[2].is_held());
+        assert_eq!(quorum.composite.loss(), Some(LossReason::Expired));
+    }
+
+    #[test]
+    fn composite_lease_never_outlives_its_members_when_the_clocks_disagree() {
+        // The wall clock was set back by 5 s between the two renewals.
+        let quorum = Quorum::new(&[clocks(100, 100), clocks(103, 98)], clocks(104, 99));
+        assert_eq!(quorum.composite.remaining(), seconds(23));
+
+        for second in 0..60 {
+            quorum.clock.set(clocks(104 + second, 99 + 2 * second));
+            if quorum.composite.is_held() {
+                assert!(quorum.members.iter().all(|member| member.is_held()), "{second}");
+            }
+        }
+        assert!(!quorum.composite.is_held());
+    }
+
+    #[test]
+    fn composite_lease_is_at_risk_until_enough_members_are_renewed() {
+        let quorum = Quorum::new(&[at(100), at(100), at(90)], at(110));
+        assert_eq!(quorum.composite.status().phase, LeasePhase::Held);
+
+        quorum.clock.set(at(115));
+        assert!(quorum.composite.is_held());
+        assert_eq!(quorum.composite.status().phase, LeasePhase::AtRisk);
+
+        assert!(quorum.members[0].extend(at(114)));
+        assert!(quorum.composite.is_held());
+        assert_eq!(quorum.composite.status().phase, LeasePhase::AtRisk);
+
+        assert!(quorum.members[1].extend(at(115)));
+        assert!(quorum.composite.is_held());
+        assert_eq!(quorum.composite.status().phase, LeasePhase::Held);
+        assert_eq!(quorum.composite.status().renewals, 1);
+    }
+}

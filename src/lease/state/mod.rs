@@ -1,0 +1,37 @@
+//! Whether a lease is still held, and when it ends.
+//!
+//! [`LeaseState`] is the state of one acquisition, and [`LeaseWatch`] follows its changes. The
+//! [`phase`] module has the state diagram, and [`lease_state`] explains how it all fits together.
+//!
+//! The state is made of parts. Each has private fields, is told the time, and calls no other part:
+//!
+//! - [`renewals`]: the last acknowledged write, from which the lease's validity is measured.
+//! - [`work_limits`]: the maximum hold and the heartbeat, which end the lease of a job that hangs.
+//! - [`late_renewals`]: whether the lease may outlast its deadline and wait for a renewal.
+//! - [`breaks`]: the leases that an operator has broken.
+//! - [`members`]: the leases of which a quorum's lease consists.
+//!
+//! Only [`lease_state`] moves things between them.
+
+mod breaks;
+mod deadline;
+mod errors;
+mod late_renewals;
+mod lease_state;
+mod loss;
+mod members;
+mod phase;
+mod renewals;
+mod status;
+#[cfg(test)]
+pub(super) mod testing;
+mod watch;
+mod watched;
+mod work_limits;
+
+pub(crate) use errors::{lost, lost_or_ended, not_held_error};
+pub(crate) use lease_state::{BeginRelease, LeaseState};
+pub use loss::LossReason;
+pub use phase::LeasePhase;
+pub use status::LeaseStatus;
+pub use watch::LeaseWatch;

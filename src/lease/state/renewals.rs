@@ -1,0 +1,165 @@
+//! What a holder knows about the writes that keep its lease alive.
+//!
+//! A lease is valid from the time at which its last acknowledged write was *sent*. The store may
+//! have applied that write at any moment afterwards, and from then on contenders may have been
+//! timing it. If we measured from the response instead, a slow response would let the holder
+//! outlast a takeover.
+//!
+//! A waiter that is admitted from a queue may start with a *provisional lease*. Its entry has a
+//! short TTL of its own until its first renewal, because whoever admitted the waiter could not know
+//! whether it was still alive.
+
+use std::time::Duration;
+
+use crate::lease::state::deadline::Deadline;
+use crate::lease::state::loss::LossReason;
+use crate::runtime::clock::ClockReading;
+use crate::types::error::{Error, ErrorKind, with_causes};
+
+/// The outcome of a lease's renewals so far.
+#[derive(Debug)]
+pub(super) struct Renewals {
+    /// A timestamp from before we sent the write that established or last renewed the lease.
+    valid_from: ClockReading,
+    count: u64,
+    /// The TTL of a provisional lease, which is measured from `valid_from`.
+    provisional_ttl: Option<Duration>,
+    /// Why the last renewal failed, if it did. It is boxed because few leases ever have one, and a
+    /// process may hold thousands.
+    last_failure: Option<Box<Failure>>,
+}
+
+/// A failed renewal, with the text of its error.
+#[derive(Debug)]
+enum Failure {
+    Denied(String),
+    Unreachable(String),
+}
+
+impl Renewals {
+    /// A lease that is valid from `valid_from` and was never renewed.
+    pub(super) fn new(valid_from: ClockReading) -> Self {
+        Self { valid_from, count: 0, provisional_ttl: None, last_failure: None }
+    }
+
+    /// Continues from an entry that was last written at `valid_from`, after `count` renewals.
+    pub(super) fn adopt_entry(&mut self, valid_from: ClockReading, count: u64) {
+        self.valid_from = valid_from;
+        self.count = count;
+    }
+
+    /// Makes the lease provisional until its first renewal, if `ttl` is given.
+    pub(super) fn set_provisional_ttl(&mut self, ttl: Option<Duration>) {
+        self.provisional_ttl = ttl;
+    }
+
+    /// Records that the store has acknowledged a renewal that was sent at `sent`.
+    pub(super) fn on_acknowledged(&mut self, sent: ClockReading) {
+        self.valid_from = sent;
+        self.count += 1;
+        // A renewal also removes the provisional TTL from the entry in the record.
+        self.provisional_ttl = None;
+        self.last_failure = None;
+    }
+
+    /// Remembers why a renewal failed, to explain the loss if no later one succeeds in time.
+    pub(super) fn on_failed(&mut self, error: &Error) {
+        let cause = with_causes(error);
+        let failure = match error.kind() {
+            ErrorKind::PermissionDenied | ErrorKind::MissingCredentials => Failure::Denied(cause),
+            _ => Failure::Unreachable(cause),
+        };
+        self.last_failure = Some(Box::new(failure));
+    }
+
+    /// Adopts the start of validity that the members of a quorum give its lease.
+    ///
+    /// Such a lease sends no writes of its own, so a move forward counts as a renewal. The start
+    /// moves backward when a recently renewed member is lost, which is no renewal.
+    pub(super) fn on_members_moved(&mut self, valid_from: ClockReading, now: ClockReading) {
+        if now.since(valid_from) < self.age(now) {
+            self.count += 1;
+        }
+        self.valid_from = valid_from;
+    }
+
+    pub(super) fn valid_from(&self) -> ClockReading {
+        self.valid_from
+    }
+
+    /// The time since the last acknowledged write was sent.
+    pub(super) fn age(&self, now: ClockReading) -> Duration {
+        now.since(self.valid_from)
+    }
+
+    /// The number of acknowledged renewals.
+    pub(super) fn count(&self) -> u64 {
+        self.count
+    }
+
+    /// When the holder stops trusting its provisional lease. `None` if the lease is not
+    /// provisional.
+    pub(super) fn provisional_deadline(&self) -> Option<Deadline> {
+        self.provisional_ttl.map(|ttl| Deadline::for_holder(self.valid_from, ttl))
+    }
+
+    /// The error of the last renewal. `None` if that renewal succeeded, or there was none.
+    pub(super) fn last_error(&self) -> Option<&str> {
+        match self.last_failure.as_deref()? {
+            Failure::Denied(cause) | Failure::Unreachable(cause) => Some(cause),
+        }
+    }
+
+    /// The reason to report if the lease runs out now.
+    pub(super) fn reason_for_expiry(&self) -> LossReason {
+        match self.last_failure.as_deref() {
+            None => LossReason::Expired,
+            Some(Failure::Denied(cause)) => LossReason::Denied { cause: Some(cause.clone()) },
+            Some(Failure::Unreachable(cause)) => {
+                LossReason::Unreachable { cause: Some(cause.clone()) }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lease::state::testing::{at, seconds};
+
+    #[test]
+    fn first_renewal_ends_the_provisional_lease() {
+        let mut renewals = Renewals::new(at(100));
+        renewals.set_provisional_ttl(Some(seconds(10)));
+        assert_eq!(renewals.provisional_deadline(), Some(Deadline::new(at(100), seconds(9))));
+
+        renewals.on_acknowledged(at(105));
+
+        assert_eq!(renewals.provisional_deadline(), None);
+        assert_eq!(renewals.valid_from(), at(105));
+    }
+
+    #[test]
+    fn failure_explains_an_expiry_until_a_renewal_succeeds() {
+        let mut renewals = Renewals::new(at(100));
+
+        renewals.on_failed(&Error::new(ErrorKind::PermissionDenied, "403"));
+        assert_eq!(renewals.reason_for_expiry(), LossReason::Denied { cause: Some("403".into()) });
+        assert_eq!(renewals.last_error(), Some("403"));
+
+        renewals.on_acknowledged(at(110));
+        assert_eq!(renewals.reason_for_expiry(), LossReason::Expired);
+        assert_eq!(renewals.last_error(), None);
+    }
+
+    #[test]
+    fn only_a_move_forward_counts_as_a_renewal_of_a_quorum() {
+        let mut renewals = Renewals::new(at(100));
+
+        renewals.on_members_moved(at(95), at(110));
+        assert_eq!(renewals.count(), 0);
+
+        renewals.on_members_moved(at(108), at(110));
+        assert_eq!(renewals.count(), 1);
+    }
+}

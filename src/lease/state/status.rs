@@ -1,0 +1,105 @@
+//! A copy of a lease's state, for the programs that watch it.
+
+use std::time::{Duration, SystemTime};
+
+use crate::lease::state::phase::LeasePhase;
+
+/// The state of a lease at one moment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LeaseStatus {
+    /// The phase.
+    pub phase: LeasePhase,
+    /// The number of acknowledged renewals. For a lease under a session, those of the session.
+    pub renewals: u64,
+    /// When the lease ends unless it is renewed, by the monotonic clock that counts suspend
+    /// (`CLOCK_BOOTTIME`). That clock is the same in every process of this host, so another process
+    /// can enforce the deadline.
+    pub boot_deadline: Duration,
+    /// The same deadline by the wall clock. The lease ends as soon as either clock reaches its
+    /// deadline.
+    pub wall_deadline: SystemTime,
+    /// Whether the deadline is the end of the [maximum hold](crate::Lock::max_hold), which no
+    /// renewal moves.
+    pub ends_at_max_hold: bool,
+    /// Since when another process has waited, by its wall clock: see
+    /// [`LockGuard::wanted_since`](crate::LockGuard::wanted_since).
+    pub wanted_since: Option<SystemTime>,
+    /// The error of the last renewal, as text; `None` after a success.
+    pub last_error: Option<String>,
+    /// Whether a renewal after the deadline can still make the lease held again.
+    ///
+    /// A supervisor uses this to choose what to do with the work at the deadline: suspend it if
+    /// this is true, and end it otherwise. It is false
+    /// - without [`allow_late_renewals`](crate::LeaseWatch::allow_late_renewals) or
+    ///   [`allow_pause`](crate::LockGuard::allow_pause),
+    /// - after the end of the lease, and
+    /// - while the deadline is a final one: that of the maximum hold, of a heartbeat, or of the
+    ///   short provisional lease with which a holder comes out of a queue.
+    pub renews_late: bool,
+}
+
+impl LeaseStatus {
+    /// Combines the statuses of two leases that are only useful together.
+    ///
+    /// The result claims no more than either of them. It has the earlier deadline by each clock,
+    /// and otherwise describes the lease that is worse off: the one with the worse phase, or with
+    /// equal phases the one that ends first.
+    pub(super) fn combine(self, other: Self) -> Self {
+        let renewals = self.renewals.min(other.renewals);
+        let boot_deadline = self.boot_deadline.min(other.boot_deadline);
+        let wall_deadline = self.wall_deadline.min(other.wall_deadline);
+        let wanted_since = self.wanted_since.into_iter().chain(other.wanted_since).min();
+
+        let worse =
+            std::cmp::min_by_key(self, other, |status| (status.health(), status.boot_deadline));
+        Self { renewals, boot_deadline, wall_deadline, wanted_since, ..worse }
+    }
+
+    /// Ranks the phase, with the worst first. A loss ranks below a release so that the release of
+    /// one lease does not hide the loss of another.
+    fn health(&self) -> u8 {
+        match self.phase {
+            LeasePhase::Lost(_) => 0,
+            LeasePhase::Released => 1,
+            LeasePhase::AtRisk => 2,
+            LeasePhase::Held => 3,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lease::state::loss::LossReason;
+    use crate::lease::state::testing::seconds;
+
+    fn status(phase: LeasePhase, deadline: u64) -> LeaseStatus {
+        LeaseStatus {
+            phase,
+            renewals: 0,
+            boot_deadline: seconds(deadline),
+            wall_deadline: SystemTime::UNIX_EPOCH + seconds(deadline),
+            ends_at_max_hold: false,
+            wanted_since: None,
+            last_error: None,
+            renews_late: false,
+        }
+    }
+
+    #[test]
+    fn combined_status_has_the_worse_phase_and_the_earlier_deadline() {
+        let combined = status(LeasePhase::Held, 10).combine(status(LeasePhase::AtRisk, 20));
+
+        assert_eq!(combined, status(LeasePhase::AtRisk, 10));
+    }
+
+    #[test]
+    fn release_does_not_hide_a_loss() {
+        let lost = LeasePhase::Lost(LossReason::Expired);
+
+        let combined = status(LeasePhase::Released, 10).combine(status(lost.clone(), 20));
+
+        assert_eq!(combined.phase, lost);
+    }
+}

@@ -1,0 +1,68 @@
+//! Times and leases for the unit tests of this folder. All times are whole seconds.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+
+use crate::lease::options::LockOptions;
+use crate::lease::state::lease_state::LeaseState;
+use crate::runtime::clock::{BootTime, Clock, ClockReading, WallTime};
+use crate::runtime::mutex::Mutex;
+use crate::types::holder::HolderId;
+use crate::types::token::FencingToken;
+
+pub(crate) fn seconds(count: u64) -> Duration {
+    Duration::from_secs(count)
+}
+
+/// A timestamp at which both clocks show `second`.
+pub(crate) fn at(second: u64) -> ClockReading {
+    clocks(second, second)
+}
+
+/// A timestamp at which the two clocks may disagree.
+pub(crate) fn clocks(boot: u64, wall: u64) -> ClockReading {
+    ClockReading {
+        boot: BootTime::new(seconds(boot)),
+        wall: WallTime::default().plus(seconds(wall)),
+    }
+}
+
+pub(crate) fn id(number: u128) -> HolderId {
+    HolderId::from_random(number)
+}
+
+/// A clock that a test sets by hand. Its sleeps never end.
+#[derive(Debug)]
+pub(crate) struct ManualClock {
+    now: Mutex<ClockReading>,
+}
+
+impl ManualClock {
+    pub(crate) fn new(now: ClockReading) -> Arc<Self> {
+        Arc::new(Self { now: Mutex::new(now) })
+    }
+
+    pub(crate) fn set(&self, now: ClockReading) {
+        *self.now.lock() = now;
+    }
+
+    /// A lease that was acquired at `acquired`, with the default TTL of 30 s. It is at risk after
+    /// 15 s and ends after 27 s.
+    pub(crate) fn lease(self: &Arc<Self>, id: HolderId, acquired: ClockReading) -> LeaseState {
+        let config = Arc::new(LockOptions::default().check().expect("the defaults are valid"));
+        let token = FencingToken::ZERO.next();
+        LeaseState::new("lock", id, token, acquired, &config, self.clone())
+    }
+}
+
+impl Clock for ManualClock {
+    fn now(&self) -> ClockReading {
+        *self.now.lock()
+    }
+
+    fn sleep_until(&self, _: BootTime) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::pending())
+    }
+}
