@@ -1,25 +1,59 @@
-//! Decisions about latches.
+//! When a latch is open, and what an arriving member writes.
 //!
-//! **Invariants.** A latch opens only when as many different members have arrived as it waits for. It stays open.
-//! A member counts once, so an arrival with an unknown outcome is safe to repeat (hazards H1, H6).
+//! A latch waits for a number of members, its `limit`. Its record lists the names of those that
+//! have arrived, and it is open when the list is full. Nobody is ever removed, so it stays open.
 
 use crate::record::{Arrival, Kind, Record};
 use crate::types::time::WallTime;
 use crate::types::token::FencingToken;
 
-/// Whether this is the record of an open latch.
+/// Whether all members of this latch have arrived.
 pub fn is_open(record: &Record) -> bool {
     record.arrived.len() >= record.limit as usize
 }
 
-/// The record of a latch after the arrival of `member`. `None` if the latch is open, or has the member. Without a
-/// record, the new latch waits for `needed` members.
-pub fn arrive(found: Option<&Record>, needed: u32, member: &str, now: WallTime) -> Option<Record> {
-    let new = || Record::free(Kind::Latch, needed, FencingToken::ZERO);
-    let mut record = found.cloned().unwrap_or_else(new);
-    if is_open(&record) || record.arrived.iter().any(|arrival| arrival.member == member) {
+/// Adds `member` to the latch, and returns the record to write over `current`.
+///
+/// If there is no record, it creates a latch that waits for `needed` members. It returns `None` if
+/// there is nothing to write.
+pub fn arrive(
+    current: Option<&Record>,
+    needed: u32,
+    member: &str,
+    now: WallTime,
+) -> Option<Record> {
+    let mut record = match current {
+        Some(current) => current.clone(),
+        None => Record::free(Kind::Latch, needed, FencingToken::ZERO),
+    };
+
+    // Readers refuse a latch with more members than its limit.
+    if is_open(&record) {
         return None;
     }
+    // A member repeats its arrival if it does not know whether the write was applied (hazards H1,
+    // H6). Counting it twice would open the latch too early.
+    if record.arrived.iter().any(|arrival| arrival.member == member) {
+        return None;
+    }
+
     record.arrived.push(Arrival::new(member.to_owned(), now));
     Some(record)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::testing::NOW;
+
+    #[test]
+    fn latch_opens_when_enough_different_members_have_arrived() {
+        let one = arrive(None, 2, "a", NOW.wall).unwrap();
+        assert!(!is_open(&one));
+        assert_eq!(arrive(Some(&one), 2, "a", NOW.wall), None, "a member counts once");
+
+        let two = arrive(Some(&one), 2, "b", NOW.wall).unwrap();
+        assert!(is_open(&two));
+        assert_eq!(arrive(Some(&two), 2, "c", NOW.wall), None, "a latecomer is not listed");
+    }
 }

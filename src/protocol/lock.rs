@@ -1,18 +1,30 @@
-//! Decisions about leases, alone or beside others: acquire, renew, release, downgrade and break a lease, and
-//! void a write that may still land.
+//! What to write in order to acquire, renew, release, downgrade or break a lease.
 //!
-//! **Invariants.** Ownership changes only by a compare-and-swap on the version from which the decision was
-//! made. The record's token never falls, and every acquisition gets a larger one. A record is never deleted.
-//! Each write gets a new nonce from its writer, so no decision sets one.
-//! Only an acquisition's own id allows it to renew or release. [`admission`] decides who may enter, and in which
-//! order.
+//! Each function gets `current`, the record as it was last read, and returns a changed copy. The
+//! caller gives that copy a new nonce and writes it with a compare-and-swap on the version of
+//! `current`. So a decision only takes effect if the record that it was based on is still there.
+//! A write can also be *ambiguous*: it timed out, and may have been applied or may still arrive.
+//!
+//! Each attempt to get a lock is an *acquisition* with a random id. While it waits, it may have a
+//! *ticket* in the record's queue, and while it holds the lock it has an *entry*. An entry has
+//! either a lease of its own, or is *under a session*: a lease in another record that covers many
+//! locks. Every write that makes room also grants the lock to the first waiters, which saves each
+//! of them a write. [`admission`](super::admission) decides who has room and whose turn it is.
+//!
+//! The functions keep these invariants:
+//!
+//! - The record's counter never falls, and every new entry gets a larger token than all before it.
+//!   This is why a release keeps the record instead of deleting it.
+//! - A holder is recognised by the id of its acquisition, and never by its host or label.
+//! - An entry that has left the record never returns. A holder that still finds its entry therefore
+//!   knows that nobody has replaced it in between, however long it was paused (hazard H41).
 
 use std::borrow::Cow;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::admission::{self, Access, Admission, grant_waiters};
+use crate::protocol::admission::{Access, Admission, admit, grant_waiters};
 use crate::protocol::expiry::{Evidence, ExpiryRule, is_result_expired};
 use crate::record::{
     EndReason, HolderEntry, Kind, MAX_TTL, MAX_WAITERS, MIN_TTL, Mode, Payload, PendingBreak,
@@ -22,156 +34,263 @@ use crate::types::holder::{HolderId, Identity, Owner};
 use crate::types::time::{BootTime, WallTime};
 use crate::types::token::FencingToken;
 
-/// The intent of a contender.
+/// Every this many renewals, a holder removes the waiter hint. That is an hour with the default
+/// TTL.
+const HINT_LIFETIME_RENEWALS: u64 = 360;
+
+// What a contender does
+
+/// What a contender asks for.
 #[derive(Clone, Debug)]
 pub struct AcquireParams {
-    /// The primitive. A record of another kind stays unchanged.
+    /// The primitive that the contender takes the name for.
     pub kind: Kind,
-    /// The share of the lock, and how to wait for it.
+    /// How much of the lock it wants, and how it waits.
     pub access: Access,
-    /// The identity of this acquisition. All attempts of one call have the same.
+    /// The id of the acquisition. A retry uses the same id, and so recognises its earlier write.
     pub id: HolderId,
-    /// The lease's duration.
+    /// The duration of the lease.
     pub ttl: Duration,
     /// The contender's description.
     pub owner: Owner,
-    /// The name that the contender's next process will have too, if it has one.
+    /// A name that only one process has at a time, if the user has given one.
     pub identity: Option<Identity>,
-    /// A payload to set. `None` keeps the payload on record.
+    /// A payload to set. `None` keeps the payload that the record has.
     pub payload: Option<Payload>,
-    /// The new token must be larger than this one, whatever the record says. It is the largest token that
-    /// this process has seen under the name. Without a record, it is at least the upper bound of the store's
-    /// time in microseconds, so that tokens still rise after a record was deleted (hazard H9).
+    /// The new token must be larger than this one, whatever the record says.
+    ///
+    /// It is the largest token that this process has seen under the name. If there is no record, it
+    /// is also at least the store's time in microseconds. Otherwise tokens would start again from
+    /// zero after somebody has deleted the record (hazard H9).
     pub token_floor: FencingToken,
-    /// The number of tokens to reserve for hand-offs inside the process.
+    /// How many more tokens to reserve, so that the lease can be handed off without a write.
     pub reserve: u64,
-    /// The time until the first automatic renewal, if there is one. It goes on record for others.
+    /// The time until the first automatic renewal, if one is planned. It is a hint for others.
     pub renews_in: Option<Duration>,
 }
 
-/// The decision about an acquisition.
+/// What a contender should do next.
 #[derive(Clone, Debug, PartialEq)]
 pub enum AcquireDecision {
-    /// The lock is free, or its lease has expired. Write this record over the version that was read.
+    /// Write this record to acquire the lock.
     Write {
-        /// The record with the contender as holder.
+        /// The record with the contender as a holder.
         record: Box<Record>,
-        /// The rule by which a former holder's lease has expired, if there was one.
+        /// The rule by which the lease of a replaced holder has expired, if one has.
         takeover: Option<ExpiryRule>,
     },
-    /// The contender is already on record: an earlier write of this acquisition has landed (hazards H1, H2,
-    /// H6), or a release has granted its ticket.
+    /// The contender already has an entry. Either an ambiguous write of its own was applied
+    /// (hazards H1, H2, H6), or another process has granted its ticket.
     AlreadyHeld,
-    /// The work was done and its result is still valid, so there is nothing to acquire.
+    /// The work that runs once was done and its result is still valid, so it must not run again.
     Done,
-    /// Another holder or an earlier waiter has the lock. Without a renewal, its lease ends at this time.
+    /// Wait for a holder or an earlier waiter. Unless that one renews, it expires at this time.
     BusyUntil(BootTime),
-    /// The lock is held, and this record has a ticket of the contender. Write it over the version that was
-    /// read.
+    /// The lock is busy. Write this record to add the contender's ticket to the queue.
     Queue(Box<Record>),
-    /// The holder has ended, and this record grants the lock to an earlier waiter. Write it likewise.
+    /// The holder has ended. Write this record to grant the lock to an earlier waiter.
     Advance(Box<Record>),
-    /// The decision depends on this session. Read its record first, and end it there if it has expired.
+    /// The decision depends on this session. Read its record, end it there if it has expired, and
+    /// decide again.
     CheckSession(HolderId),
-    /// The name belongs to another primitive.
+    /// The name belongs to this other primitive.
     WrongKind(Kind),
-    /// The semaphore has another limit.
+    /// The semaphore has this other limit.
     LimitMismatch(u32),
 }
 
-/// Decides on an acquisition. `found` is `None` if there is no record.
+/// Decides on the next step of an acquisition. `current` is `None` if there is no record.
 pub fn acquire(
-    found: Option<&Record>,
+    current: Option<&Record>,
     evidence: &Evidence<'_>,
-    intent: &AcquireParams,
+    params: &AcquireParams,
 ) -> AcquireDecision {
     let now = evidence.now.wall;
-    let Some(found) = found else {
-        let mut record = Record::free(intent.kind, intent.access.limit, intent.token_floor);
-        add_holder(&mut record, now, intent);
+    let Some(current) = current else {
+        let mut record = Record::free(params.kind, params.access.limit, params.token_floor);
+        add_contender_as_holder(&mut record, params, now);
         return AcquireDecision::Write { record: Box::new(record), takeover: None };
     };
-    if found.kind != intent.kind {
-        return AcquireDecision::WrongKind(found.kind);
+
+    // Processes that disagree about the kind or the limit expect different guarantees, such as one
+    // holder and five. Going on would silently break the promise made to one of them.
+    if current.kind != params.kind {
+        return AcquireDecision::WrongKind(current.kind);
     }
-    if found.limit != intent.access.limit {
-        return AcquireDecision::LimitMismatch(found.limit);
+    if current.limit != params.access.limit {
+        return AcquireDecision::LimitMismatch(current.limit);
     }
-    if found.entry(intent.id).is_some() {
+    // Without this check, the contender would wait for its own entry to expire.
+    if current.entry(params.id).is_some() {
         return AcquireDecision::AlreadyHeld;
     }
-    if found.done.as_ref().is_some_and(|done| !is_result_expired(done, evidence.store)) {
+    // A record with a result has no holder, so it would look free and the work would run again.
+    if let Some(done) = &current.done
+        && !is_result_expired(done, evidence.store)
+    {
         return AcquireDecision::Done;
     }
-    match admission::admit(found, evidence, intent.id, &intent.access) {
-        Ok(Admission::Open { mut record, takeover }) => {
+
+    match admit(current, evidence, params.id, &params.access) {
+        Admission::Admit { mut record, takeover } => {
+            // A result that is still here has expired, and readers refuse one beside a holder.
             record.done = None;
-            record.waiters.retain(|ticket| ticket.id != intent.id);
-            add_holder(&mut record, now, intent);
+            // If our ticket stayed, a later release would grant us the lock a second time.
+            record.waiters.retain(|ticket| ticket.id != params.id);
+            add_contender_as_holder(&mut record, params, now);
+            // Readers or permit holders behind us may have room too.
             grant_waiters(&mut record, now);
             AcquireDecision::Write { record: Box::new(record), takeover }
         }
-        Ok(Admission::Closed { record, until }) => enqueue_or_wait(record, until, now, intent),
-        Ok(Admission::Advanced(record)) => AcquireDecision::Advance(Box::new(record)),
-        Err(session) => AcquireDecision::CheckSession(session),
+        Admission::Blocked { record, until } => enqueue_or_wait(record, until, params, now),
+        Admission::GrantedToWaiter(record) => AcquireDecision::Advance(Box::new(record)),
+        Admission::NeedsSession(session) => AcquireDecision::CheckSession(session),
     }
 }
 
-/// Adds a ticket, if the contender wants one and has none.
+/// Gives a blocked contender a ticket if it can get one, and otherwise tells it to wait `until`.
 fn enqueue_or_wait(
     record: Cow<'_, Record>,
     until: BootTime,
+    params: &AcquireParams,
     now: WallTime,
-    intent: &AcquireParams,
 ) -> AcquireDecision {
-    let AcquireParams { id, ttl, access: want, .. } = *intent;
-    let has_room = record.waiters.len() < MAX_WAITERS;
-    let session = want.session.filter(|_| want.queue && has_room && record.ticket(id).is_none());
+    let Access { mode, permits, session, queue: wants_ticket, .. } = params.access;
+
+    // A ticket needs a session, or nobody could tell when its waiter has died.
     let Some(session) = session else { return AcquireDecision::BusyUntil(until) };
-    let owner = intent.owner.clone();
-    let ticket = Ticket::new(id, session, want.mode, want.permits, ttl, now, owner);
+    // Readers refuse a record with a longer queue, so further waiters poll without a ticket.
+    let is_queue_full = record.waiters.len() >= MAX_WAITERS;
+    if !wants_ticket || is_queue_full || record.ticket(params.id).is_some() {
+        return AcquireDecision::BusyUntil(until);
+    }
+
+    let owner = params.owner.clone();
+    let ticket = Ticket::new(params.id, session, mode, permits, params.ttl, now, owner);
     let mut record = record.into_owned();
     record.waiters.push(ticket);
     AcquireDecision::Queue(Box::new(record))
 }
 
-fn add_holder(record: &mut Record, now: WallTime, intent: &AcquireParams) {
-    record.token = record.token.max(intent.token_floor).next();
-    let owner = intent.owner.clone();
-    let mut lease = HolderEntry::acquired(intent.id, record.token, intent.ttl, now, owner);
-    (lease.mode, lease.permits) = (intent.access.mode, intent.access.permits);
-    lease.session = intent.access.session;
-    lease.identity.clone_from(&intent.identity);
-    // A lease under a session is not renewed itself.
-    lease.renews_at = intent.renews_in.filter(|_| lease.session.is_none()).map(|by| now.plus(by));
-    record.admit(lease);
-    record.reserve(intent.reserve);
-    if intent.payload.is_some() {
-        record.payload.clone_from(&intent.payload);
+/// Issues the next token, and adds the contender's entry with it. The record must have room.
+fn add_contender_as_holder(record: &mut Record, params: &AcquireParams, now: WallTime) {
+    record.token = record.token.max(params.token_floor).next();
+
+    let owner = params.owner.clone();
+    let mut entry = HolderEntry::acquired(params.id, record.token, params.ttl, now, owner);
+    entry.mode = params.access.mode;
+    entry.permits = params.access.permits;
+    entry.session = params.access.session;
+    entry.identity.clone_from(&params.identity);
+    // An entry under a session is not renewed itself.
+    if entry.session.is_none() {
+        entry.renews_at = params.renews_in.map(|delay| now.plus(delay));
+    }
+    record.add_holder(entry);
+
+    record.reserve_tokens(params.reserve);
+    if params.payload.is_some() {
+        record.payload.clone_from(&params.payload);
     }
 }
 
-/// The record in which a contender renews its entry before it trusts it. A granted ticket gets all that the queue
-/// has no room for. An entry never returns to a record, so no other holder has come in between (hazard H41).
-pub fn activate_grant(found: &Record, intent: &AcquireParams, now: WallTime) -> Record {
-    let mut record = found.clone();
-    for lease in record.holders.iter_mut().filter(|lease| lease.id == intent.id) {
-        lease.session = intent.access.session.and(lease.session);
-        lease.renew(now, intent.renews_in.filter(|_| lease.session.is_none()));
-        (lease.owner.known, lease.identity) = (intent.owner.clone(), intent.identity.clone());
+/// Renews the entry of a contender that has found itself among the holders but cannot use it yet.
+///
+/// The entry may be too old to trust, because the contender does not know when it was written. Once
+/// this renewal is applied, the lease can be measured from it. The entry may also have been made
+/// from a ticket. Tickets omit the note, the identity and the payload to keep the queue small, so
+/// the renewal fills them in.
+pub fn activate_grant(current: &Record, params: &AcquireParams, now: WallTime) -> Record {
+    let mut record = current.clone();
+    for entry in record.holders.iter_mut().filter(|entry| entry.id == params.id) {
+        // The contender needed its session only for the ticket, and now wants a lease of its own.
+        if params.access.session.is_none() {
+            entry.session = None;
+        }
+        // An entry that stays under its session is not renewed again.
+        let next_in = if entry.session.is_none() { params.renews_in } else { None };
+        entry.renew(now, next_in);
+        entry.owner.known = params.owner.clone();
+        entry.identity = params.identity.clone();
     }
-    record.payload = intent.payload.clone().or(record.payload);
+    if let Some(payload) = &params.payload {
+        record.payload = Some(payload.clone());
+    }
     record
+}
+
+/// Sets the *waiter hint*, which tells the holders that a process without a ticket has been waiting
+/// `since` that time.
+///
+/// Returns `None` if there is no holder to tell, or if the record already shows a waiter. Such a
+/// write would tell nobody anything new, and could make a holder's renewal conflict.
+pub fn set_waiter_hint(current: &Record, since: WallTime) -> Option<Record> {
+    if current.holders.is_empty() || current.waited_for_since().is_some() {
+        return None;
+    }
+    let mut record = current.clone();
+    record.wanted_since = Some(since);
+    Some(record)
+}
+
+// What a holder does
+
+/// What a holder knows about its own entry, and so expects to find in the record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct OwnEntry {
+    /// The id of the acquisition.
+    pub id: HolderId,
+    /// The entry's count of renewals after the holder's last acknowledged write.
+    pub renewals: u64,
+    /// Whether the holder has since sent a renewal whose outcome it does not know.
+    pub has_ambiguous_renewal: bool,
+}
+
+impl OwnEntry {
+    /// Adopts the entry of `id` as the record shows it, for a process that resumes a detached
+    /// lease.
+    ///
+    /// That process has no count of its own, so it must trust that no other process still renews.
+    pub fn from_record(current: &Record, id: HolderId) -> Self {
+        let renewals = current.entry(id).map_or(0, |entry| entry.renewals);
+        Self { id, renewals, has_ambiguous_renewal: false }
+    }
+
+    /// What the holder knows once a write of its own, which left `written` as its entry, is
+    /// applied.
+    ///
+    /// No earlier renewal is ambiguous any more, since the version that it expects is gone.
+    pub fn after_write(self, written: Option<&HolderEntry>) -> Self {
+        let renewals = written.map_or(self.renewals, |entry| entry.renewals);
+        Self { id: self.id, renewals, has_ambiguous_renewal: false }
+    }
+
+    /// Whether `entry` is this holder's, has not been released, and was renewed by nobody else.
+    fn matches(self, entry: &HolderEntry) -> bool {
+        entry.id == self.id && entry.released_at.is_none() && self.explains_renewals(entry)
+    }
+
+    /// Whether this holder's own writes account for the entry's count of renewals.
+    ///
+    /// The count may be one ahead of ours if our last renewal timed out but was applied. Any other
+    /// difference means that a second process renews under our id, as happens when a virtual
+    /// machine is cloned. Both have the same fencing token, so only the count reveals that (hazard
+    /// H22).
+    fn explains_renewals(self, entry: &HolderEntry) -> bool {
+        let next = HolderEntry::renewals_after(self.renewals);
+        entry.renewals == self.renewals || (self.has_ambiguous_renewal && entry.renewals == next)
+    }
 }
 
 /// The reason why a holder may no longer use its entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EntryLost {
-    /// An earlier copy of its release has landed.
+    /// The entry was released, for example by an earlier attempt that seemed to have failed.
     Released,
-    /// The result of its work was recorded.
+    /// The result of the holder's work was recorded.
     Finished,
-    /// Another holder took over. This is the token of the present holder, if there is one.
+    /// The entry has expired, or is gone without a trace. This is the token of the current holder,
+    /// if there is one.
     TakenOver(Option<FencingToken>),
     /// An operator broke the lease.
     Broken {
@@ -180,112 +299,128 @@ pub enum EntryLost {
         /// The reason of the break.
         reason: Option<String>,
     },
-    /// Another process renews the lease under the same identity, so one of them is a clone.
+    /// Another process renews the lease under the same id, so one of the two is a clone.
     Cloned,
 }
 
-/// A holder's knowledge about its own entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct OwnEntry {
-    /// The identity of the acquisition.
-    pub id: HolderId,
-    /// The number of acknowledged renewals.
-    pub renewals: u64,
-    /// Whether one more renewal may have landed.
-    pub has_ambiguous_renewal: bool,
-}
-
-impl OwnEntry {
-    /// The state of a detached lease on record. The process that resumes it continues its count of renewals,
-    /// and trusts that no other process does.
-    pub fn from_record(found: &Record, id: HolderId) -> Self {
-        let renewals = found.entry(id).map_or(0, |lease| lease.renewals);
-        Self { id, renewals, has_ambiguous_renewal: false }
-    }
-
-    /// The state after a write of this entry has landed.
-    pub fn after_write(self, lease: Option<&HolderEntry>) -> Self {
-        let renewals = lease.map_or(self.renewals, |lease| lease.renewals);
-        Self { renewals, has_ambiguous_renewal: false, ..self }
-    }
-
-    fn is_held_by(self, lease: &HolderEntry) -> bool {
-        lease.id == self.id && lease.released_at.is_none() && self.wrote(lease)
-    }
-
-    /// Whether this holder can have written the entry. A virtual machine that is cloned while it holds a lock
-    /// leaves two processes with the same identity and token. No fence can distinguish them. Only the count
-    /// of renewals reveals the clone (hazard H22).
-    fn wrote(self, lease: &HolderEntry) -> bool {
-        let next = HolderEntry::renewals_after(self.renewals);
-        lease.renewals == self.renewals || (self.has_ambiguous_renewal && lease.renewals == next)
+/// Checks that a holder may still use its entry, and returns the entry's index in `holders`.
+///
+/// It does not look at the time. An expired entry that nobody has removed can still be renewed,
+/// because that write and a takeover expect the same version, and only one of them can be applied.
+pub fn confirm(current: &Record, own: OwnEntry) -> Result<usize, EntryLost> {
+    // A broken entry stays in the record until its holder has stopped. If it could be renewed, the
+    // holder would never learn of the break, and the lease would never end.
+    let is_broken = current.break_of(own.id).is_some();
+    match current.holders.iter().position(|entry| own.matches(entry)) {
+        Some(index) if !is_broken => Ok(index),
+        _ => Err(why_entry_is_lost(current, own.id)),
     }
 }
 
-/// How many renewals keep the announcement of a waiter, at most: an hour with the default TTL.
-const ANNOUNCED: u64 = 360;
+/// A holder's own entry, if [`confirm`] allows its use.
+fn confirmed_entry(record: &mut Record, own: OwnEntry) -> Result<&mut HolderEntry, EntryLost> {
+    let index = confirm(record, own)?;
+    Ok(&mut record.holders[index])
+}
 
-/// Further changes that a renewal makes.
+/// Finds out from the record why the acquisition `id` may no longer use its entry.
+///
+/// It assumes that this is so. For an entry that is in order, it answers [`EntryLost::Cloned`],
+/// because a foreign renewal is the only reason that the record alone does not show.
+pub(crate) fn why_entry_is_lost(current: &Record, id: HolderId) -> EntryLost {
+    if let Some(PendingBreak { by, reason, .. }) = current.break_of(id).cloned() {
+        return EntryLost::Broken { by, reason };
+    }
+    if let Some(entry) = current.entry(id) {
+        return if entry.released_at.is_some() { EntryLost::Released } else { EntryLost::Cloned };
+    }
+
+    let taken_over = EntryLost::TakenOver(current.holders.first().map(|entry| entry.token));
+    // The history is short. If it has forgotten the hold, we must not claim that it ended well.
+    let Some(hold) = current.history_entry(id) else { return taken_over };
+    match hold.ended {
+        EndReason::Released | EndReason::Failed | EndReason::Abandoned => EntryLost::Released,
+        EndReason::Finished => EntryLost::Finished,
+        EndReason::Broken => EntryLost::Broken { by: hold.by.clone(), reason: hold.reason.clone() },
+        EndReason::Expired | EndReason::Forgotten | EndReason::Other(_) => taken_over,
+    }
+}
+
+/// What a renewal changes besides extending the lease.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Renewal<'a> {
-    /// The new payload.
+    /// A payload to set. `None` keeps the payload that the record has.
     pub payload: Option<&'a Payload>,
-    /// The number of tokens to reserve for hand-offs inside the process.
+    /// How many more tokens to reserve, so that the lease can be handed off without a write.
     pub reserve: u64,
-    /// The time until the next automatic renewal. It goes on record for others.
+    /// The time until the next automatic renewal, if one is planned. It is a hint for others.
     pub next_in: Option<Duration>,
-    /// Gives the entry a lease of its own, if it was under a session.
+    /// Whether an entry under a session gets a lease of its own instead.
     pub leaves_session: bool,
 }
 
-/// Decides on a renewal of a holder's own lease.
+/// Renews a holder's own lease.
 ///
-/// A renewal never creates a record. If the record is absent, the caller reports the lease as lost (hazard
-/// H9).
+/// It takes an existing record on purpose. If the record was deleted, another holder may have come
+/// and gone since, so the caller must report the lease as lost and not create it again (hazard H9).
 pub fn renew(
-    found: &Record,
+    current: &Record,
     own: OwnEntry,
-    with: Renewal<'_>,
+    changes: Renewal<'_>,
     now: WallTime,
 ) -> Result<Record, EntryLost> {
-    let mut record = found.clone();
-    let lease = entry(&mut record, own)?;
-    lease.renew(now, with.next_in);
-    let renewals = lease.renewals;
-    lease.session = lease.session.filter(|_| !with.leaves_session);
-    // The waiter that announced itself may have died. Others announce themselves again.
-    record.wanted_since = record.wanted_since.filter(|_| renewals % ANNOUNCED != 0);
-    record.reserve(with.reserve);
+    let mut record = current.clone();
+    let entry = confirmed_entry(&mut record, own)?;
+    entry.renew(now, changes.next_in);
+    if changes.leaves_session {
+        entry.session = None;
+    }
+
+    // A waiter that has died cannot remove its hint, so the holder would feel wanted forever. A
+    // waiter that is alive sets the hint again.
+    if entry.renewals % HINT_LIFETIME_RENEWALS == 0 {
+        record.wanted_since = None;
+    }
+    // The breaks in a session's record are messages to its owner about locks under it. The owner
+    // has read them, since it is renewing this very version (hazard H48).
     if record.kind == Kind::Session {
-        // Its owner has read them.
         record.breaks.clear();
     }
-    if let Some(payload) = with.payload {
+
+    record.reserve_tokens(changes.reserve);
+    if let Some(payload) = changes.payload {
         record.payload = Some(payload.clone());
     }
     Ok(record)
 }
 
-/// Decides on the release of a holder's own lease. The same write grants the lock to the first waiters. With
-/// `linger`, the rest of the minimum hold time, the entry stays for that time. A broken entry never stays.
+/// Releases a holder's own lease, and grants the lock to the first waiters.
+///
+/// `linger` is what is left of the lock's minimum hold time, if anything. The entry then *lingers*:
+/// it is marked as released, but keeps others out until it expires after that time.
 pub fn release(
-    found: &Record,
+    current: &Record,
     own: OwnEntry,
     linger: Option<Duration>,
     now: WallTime,
 ) -> Result<Record, EntryLost> {
-    if found.break_of(own.id).is_some() {
-        return Ok(remove(found, own.id, EndReason::Released, now));
+    // `confirm` refuses a broken entry, but its release is just what the break is waiting for. It
+    // does not linger, since the operator wants the lock free. The history will say `broken`.
+    if current.break_of(own.id).is_some() {
+        return Ok(remove(current, own.id, EndReason::Released, now));
     }
-    let mut record = found.clone();
-    let lease = entry(&mut record, own)?;
+
+    let mut record = current.clone();
+    let entry = confirmed_entry(&mut record, own)?;
     match linger {
-        Some(rest) => {
-            lease.ttl = rest.clamp(MIN_TTL, MAX_TTL);
-            lease.renew(now, None);
-            lease.released_at = Some(now);
-            // The entry now ends by time alone, not with the session.
-            lease.session = None;
+        Some(rest_of_hold) => {
+            // Readers refuse a TTL outside these bounds.
+            entry.ttl = rest_of_hold.clamp(MIN_TTL, MAX_TTL);
+            // This counts as a renewal, so that contenders measure the new TTL from this write.
+            entry.renew(now, None);
+            entry.released_at = Some(now);
+            // Under its session, the entry would end when the process exits, or else never.
+            entry.session = None;
         }
         None => {
             record.move_holder_to_history(own.id, EndReason::Released, now);
@@ -295,117 +430,103 @@ pub fn release(
     Ok(record)
 }
 
-/// The place of a holder's entry in the record, or the reason why the holder may no longer use it.
-pub fn confirm(found: &Record, own: OwnEntry) -> Result<usize, EntryLost> {
-    let place = found.holders.iter().position(|lease| own.is_held_by(lease));
-    place
-        .filter(|_| found.break_of(own.id).is_none())
-        .ok_or_else(|| why_entry_is_lost(found, own.id))
-}
-
-/// The record with the news that a process without a ticket waits for the holders. `None` if they can know
-/// that already.
-pub fn set_waiter_hint(found: &Record, since: WallTime) -> Option<Record> {
-    let is_news = !found.holders.is_empty() && found.waited_for_since().is_none();
-    let mut record = is_news.then(|| found.clone())?;
-    record.wanted_since = Some(since);
-    Some(record)
-}
-
-/// Decides on a downgrade of a writer's own entry to a reader's. The same write grants the lock to readers at
-/// the head of the queue.
-pub fn downgrade(found: &Record, own: OwnEntry, now: WallTime) -> Result<Record, EntryLost> {
-    let mut record = found.clone();
-    let lease = entry(&mut record, own)?;
-    lease.mode = Mode::Shared;
+/// Turns a writer's own entry into a reader's, and admits the readers at the head of the queue.
+///
+/// It is one write, so no other writer can come in between.
+pub fn downgrade(current: &Record, own: OwnEntry, now: WallTime) -> Result<Record, EntryLost> {
+    let mut record = current.clone();
+    let entry = confirmed_entry(&mut record, own)?;
+    entry.mode = Mode::Shared;
     grant_waiters(&mut record, now);
     Ok(record)
 }
 
-/// A holder's own entry, if it was neither released nor broken.
-fn entry(record: &mut Record, own: OwnEntry) -> Result<&mut HolderEntry, EntryLost> {
-    let place = confirm(record, own)?;
-    Ok(&mut record.holders[place])
-}
+// What is done without holding the lease
 
-pub(crate) fn why_entry_is_lost(found: &Record, id: HolderId) -> EntryLost {
-    if let Some(PendingBreak { by, reason, .. }) = found.break_of(id).cloned() {
-        return EntryLost::Broken { by, reason };
-    }
-    if let Some(lease) = found.entry(id) {
-        return if lease.released_at.is_some() { EntryLost::Released } else { EntryLost::Cloned };
-    }
-    match found.history_entry(id) {
-        Some(tenure)
-            if matches!(
-                tenure.ended,
-                EndReason::Released | EndReason::Failed | EndReason::Abandoned
-            ) =>
-        {
-            EntryLost::Released
-        }
-        Some(tenure) if tenure.ended == EndReason::Finished => EntryLost::Finished,
-        Some(tenure) if tenure.ended == EndReason::Broken => {
-            EntryLost::Broken { by: tenure.by.clone(), reason: tenure.reason.clone() }
-        }
-        _ => EntryLost::TakenOver(found.holders.first().map(|lease| lease.token)),
-    }
-}
-
-/// The record without the entry and the ticket of `id`. The same write grants the lock to the first waiters.
+/// Removes the entry and the ticket of `id`, and grants the lock to the first waiters.
 ///
-/// It is also written if `id` is not on record. A late write of `id` then finds another version (hazard H2).
-pub fn remove(found: &Record, id: HolderId, ended: EndReason, now: WallTime) -> Record {
-    let mut record = found.clone();
+/// Nothing is checked, so the caller must know that no work runs under `id`. The record is worth
+/// writing even if it does not have `id`: that changes its version, so an ambiguous write of `id`
+/// which is still on its way will be refused (hazard H2).
+pub fn remove(current: &Record, id: HolderId, ended: EndReason, now: WallTime) -> Record {
+    let mut record = current.clone();
     record.move_holder_to_history(id, ended, now);
     record.waiters.retain(|ticket| ticket.id != id);
     grant_waiters(&mut record, now);
     record
 }
 
-/// The record after an operator's break. A marked entry stays until its holder releases it or its time is over,
-/// unless it ends `at_once` (hazard H47).
+/// Carries out an operator's `breaks`, and grants the lock to the first waiters if that makes room.
 ///
-/// The session of an entry must [have the mark](super::expiry::session::add_breaks) before `now`. Its later renewals then
-/// no longer count for the holder, so the entry ends by time (hazard H48).
+/// A broken entry normally stays until its holder releases it or it expires, because a waiter would
+/// otherwise start while the holder still works (hazard H47). Only the entries for which
+/// `ends_at_once` is true are removed by this write.
+///
+/// If an entry is under a session, the caller must already have
+/// [added the break to that session](super::expiry::session::add_breaks).
 pub fn break_lease(
-    found: &Record,
-    marks: &[PendingBreak],
-    at_once: impl Fn(&HolderEntry) -> bool,
+    current: &Record,
+    breaks: &[PendingBreak],
+    ends_at_once: impl Fn(&HolderEntry) -> bool,
     now: WallTime,
 ) -> Record {
-    let mut record = found.clone();
-    for mark in marks {
-        let Some(place) = record.holders.iter().position(|lease| lease.id == mark.id) else {
+    let mut record = current.clone();
+    for pending in breaks {
+        // If the holder has left already, nothing would ever remove its break.
+        let Some(index) = record.holders.iter().position(|entry| entry.id == pending.id) else {
             continue;
         };
-        let (is_new, lease) = (record.add_break(mark), &mut record.holders[place]);
-        if at_once(lease) {
-            record.move_holder_to_history(mark.id, EndReason::Broken, now);
-        } else if is_new && lease.session.is_some() {
-            // Contenders count from here, however long they have seen the entry.
-            lease.renewals = HolderEntry::renewals_after(lease.renewals);
-            lease.provisional_ttl = Some(lease.ttl);
-            (lease.renewed_at, lease.expires_at) = (now, now.plus(lease.ttl));
+
+        // An entry that ends at once needs the break too, for the author and reason in the history.
+        let is_new = record.add_break(pending);
+        let entry = &mut record.holders[index];
+        if ends_at_once(entry) {
+            record.move_holder_to_history(pending.id, EndReason::Broken, now);
+        } else if is_new && entry.session.is_some() {
+            // Only a new break starts the clock, or repeating one would put off its own effect.
+            start_final_lease(entry, now);
         }
     }
     grant_waiters(&mut record, now);
     record
 }
 
-/// Whether the death of the owner on record may end an entry (hazard H54). A cut label or host could name another
-/// job. A minimum hold is meant to outlast its holder. A lease that may have passed to another process has no
-/// process id, while one that only passes between tasks ends with their process.
-pub(crate) fn may_be_declared_dead(found: &Record, lease: &HolderEntry) -> bool {
-    let is_cut = lease.owner.label.ends_with(Owner::CUT) || lease.owner.host.ends_with(Owner::CUT);
-    let may_have_moved = found.may_have_handed_off(lease) && lease.owner.pid.is_none();
-    !may_have_moved && !is_cut && lease.released_at.is_none()
+/// Makes a broken entry under a session expire one TTL from now, even if the session lives on.
+///
+/// This is safe because the session has the break already. Its owner reads that before it can renew
+/// again, and from then on no renewal of the session extends this lock for it (hazard H48).
+fn start_final_lease(entry: &mut HolderEntry, now: WallTime) {
+    // Contenders may have seen the entry unchanged for hours, and would take it over immediately. A
+    // new count makes them measure from this write.
+    entry.renewals = HolderEntry::renewals_after(entry.renewals);
+    entry.provisional_ttl = Some(entry.ttl);
+    entry.renewed_at = now;
+    entry.expires_at = now.plus(entry.ttl);
 }
 
-/// The record of a semaphore with a new limit. All holders keep their permits. If they hold more than the
-/// limit, the next waiter enters after enough releases.
-pub fn resize(found: &Record, limit: u32, now: WallTime) -> Record {
-    let mut record = found.clone();
+/// Whether a waiter may end `entry` because it has found the owner that the entry names to be dead.
+pub(crate) fn may_be_declared_dead(current: &Record, entry: &HolderEntry) -> bool {
+    // A minimum hold time is meant to outlast its holder.
+    if entry.released_at.is_some() {
+        return false;
+    }
+    // A label or host that was cut to fit into the name of a ticket object may name another job.
+    if entry.owner.label.ends_with(Owner::CUT) || entry.owner.host.ends_with(Owner::CUT) {
+        return false;
+    }
+    // A process that may hand its lease off to another process removes its pid, and the entry then
+    // does not say who uses it. A lease that only passes between tasks dies with their process
+    // (hazard H54).
+    let may_have_moved = current.may_have_handed_off(entry) && entry.owner.pid.is_none();
+    !may_have_moved
+}
+
+/// Changes the limit of a semaphore, and admits the waiters for which that makes room.
+///
+/// All holders keep their permits. If they have more than the new limit, the next waiter is
+/// admitted after enough of them have released.
+pub fn resize(current: &Record, limit: u32, now: WallTime) -> Record {
+    let mut record = current.clone();
     record.limit = limit;
     grant_waiters(&mut record, now);
     record
@@ -413,7 +534,7 @@ pub fn resize(found: &Record, limit: u32, now: WallTime) -> Record {
 
 #[cfg(test)]
 mod tests {
-    //! `tests/it/properties/decisions.rs` has the rules that hold for every record.
+    //! These are examples. `tests/it/properties/decisions.rs` has the rules for every record.
 
     use super::*;
     use crate::protocol::expiry::takeover_delay;
@@ -421,48 +542,174 @@ mod tests {
         self, NOW, TTL, acquired, decide_after, id, own, released, renewal, token,
     };
 
-    fn intent(number: u128) -> AcquireParams {
+    /// An acquisition by a process that has seen tokens up to 100.
+    fn params(number: u128) -> AcquireParams {
         testing::intent(Kind::Lock, number, 100)
     }
 
-    fn decide(found: Option<&Record>, intent: &AcquireParams) -> AcquireDecision {
-        watch(found, intent, Duration::ZERO)
+    fn decide(current: Option<&Record>, params: &AcquireParams) -> AcquireDecision {
+        watch(current, params, Duration::ZERO)
     }
 
-    /// Decides `watched` after the read.
-    fn watch(found: Option<&Record>, intent: &AcquireParams, watched: Duration) -> AcquireDecision {
-        decide_after(found, watched, |found, evidence| acquire(found, evidence, intent))
+    /// Decides after the contender has seen the record unchanged for the time `watched`.
+    fn watch(
+        current: Option<&Record>,
+        params: &AcquireParams,
+        watched: Duration,
+    ) -> AcquireDecision {
+        decide_after(current, watched, |current, evidence| acquire(current, evidence, params))
+    }
+
+    fn free(counter: u64) -> Record {
+        Record::free(Kind::Lock, 1, token(counter))
     }
 
     fn held_by(number: u128) -> Record {
-        acquired(decide(None, &intent(number)))
+        acquired(decide(None, &params(number)))
+    }
+
+    fn payload(json: &str) -> Option<Payload> {
+        Some(Payload::from_json_str(json).unwrap())
+    }
+
+    fn break_of(number: u128) -> PendingBreak {
+        PendingBreak { id: id(number), by: Some("ops".into()), reason: Some("stuck".into()) }
+    }
+
+    fn broken() -> EntryLost {
+        EntryLost::Broken { by: Some("ops".into()), reason: Some("stuck".into()) }
+    }
+
+    #[test]
+    fn new_record_starts_above_the_token_floor() {
+        let record = held_by(1);
+        assert_eq!(record.token, token(101));
+        assert_eq!(record.holders[0].token, token(101));
+        assert_eq!(record.holders[0].expires_at, NOW.wall.plus(TTL));
+    }
+
+    #[test]
+    fn free_lock_is_acquired_with_the_next_token_and_keeps_its_payload() {
+        let mut free = free(500);
+        free.payload = payload("[1]");
+
+        let AcquireDecision::Write { record, takeover } = decide(Some(&free), &params(1)) else {
+            panic!("the lock is free")
+        };
+
+        assert_eq!(record.token, token(501));
+        assert_eq!(takeover, None);
+        assert_eq!(record.payload, free.payload);
+    }
+
+    #[test]
+    fn new_token_exceeds_every_token_that_the_process_has_seen() {
+        let record = acquired(decide(Some(&free(7)), &params(1)));
+        assert_eq!(record.token, token(101));
+    }
+
+    #[test]
+    fn new_payload_replaces_the_old_one() {
+        let mut free = free(7);
+        free.payload = payload("1");
+        let params = AcquireParams { payload: payload("2"), ..params(1) };
+
+        assert_eq!(acquired(decide(Some(&free), &params)).payload, payload("2"));
     }
 
     #[test]
     fn contender_waits_for_a_lease_and_then_takes_over() {
         let held = held_by(1);
         let end = NOW.boot.plus(takeover_delay(TTL));
-        assert_eq!(decide(Some(&held), &intent(2)), AcquireDecision::BusyUntil(end));
-        let decision = watch(Some(&held), &intent(2), takeover_delay(TTL));
-        let AcquireDecision::Write { record, takeover } = decision else { panic!("expired") };
+        assert_eq!(decide(Some(&held), &params(2)), AcquireDecision::BusyUntil(end));
+
+        let decision = watch(Some(&held), &params(2), takeover_delay(TTL));
+
+        let AcquireDecision::Write { record, takeover } = decision else {
+            panic!("it has expired")
+        };
         assert_eq!(takeover, Some(ExpiryRule::Observation));
         assert_eq!(record.token, held.token.next());
         assert_eq!(record.holders.len(), 1);
         assert_eq!(record.holders[0].id, id(2));
-        let tenure = record.history_entry(id(1)).unwrap();
-        assert_eq!((tenure.ended.clone(), tenure.token), (EndReason::Expired, held.token));
-        assert_eq!(tenure.owner.note, None, "notes would fill the history");
+        let hold = record.history_entry(id(1)).unwrap();
+        assert_eq!((&hold.ended, hold.token), (&EndReason::Expired, held.token));
+        assert_eq!(hold.owner.note, None, "notes would fill the history");
+    }
+
+    #[test]
+    fn applied_write_of_the_same_acquisition_is_recognised() {
+        assert_eq!(decide(Some(&held_by(1)), &params(1)), AcquireDecision::AlreadyHeld);
+    }
+
+    #[test]
+    fn activated_grant_leaves_a_session_that_was_only_for_the_ticket() {
+        let mut granted = held_by(1);
+        granted.holders[0].session = Some(id(9));
+        let params = AcquireParams { renews_in: Some(TTL / 3), ..params(1) };
+
+        let entry = &activate_grant(&granted, &params, NOW.wall).holders[0];
+
+        assert_eq!((entry.session, entry.renewals), (None, 1));
+        assert_eq!(entry.renews_at, Some(NOW.wall.plus(TTL / 3)));
+    }
+
+    #[test]
+    fn waiter_hint_is_set_once_and_does_not_stay_forever() {
+        assert_eq!(set_waiter_hint(&free(7), NOW.wall), None);
+        let mut hinted = set_waiter_hint(&held_by(1), NOW.wall).unwrap();
+        assert_eq!(set_waiter_hint(&hinted, NOW.wall), None);
+        assert_eq!(renewal(&hinted, own(1)).unwrap().wanted_since, Some(NOW.wall));
+
+        hinted.holders[0].renewals = HINT_LIFETIME_RENEWALS - 1;
+        let own = OwnEntry::from_record(&hinted, id(1));
+        assert_eq!(renewal(&hinted, own).unwrap().wanted_since, None);
+    }
+
+    #[test]
+    fn renewal_changes_only_its_own_entry() {
+        let held = held_by(1);
+        let later = NOW.wall.plus(TTL);
+
+        let renewed = renew(&held, own(1), Renewal::default(), later).unwrap();
+
+        let mut expected = held.clone();
+        expected.holders[0].renewals = 1;
+        expected.holders[0].renewed_at = later;
+        expected.holders[0].expires_at = later.plus(TTL);
+        assert_eq!(renewed, expected);
+    }
+
+    #[test]
+    fn renewal_can_set_the_payload_and_announce_the_next_one() {
+        let payload = payload("{\"at\": 3}");
+        let changes =
+            Renewal { payload: payload.as_ref(), next_in: Some(TTL / 3), ..Renewal::default() };
+
+        let renewed = renew(&held_by(1), own(1), changes, NOW.wall).unwrap();
+
+        assert_eq!(renewed.payload, payload);
+        assert_eq!(renewed.holders[0].renews_at, Some(NOW.wall.plus(TTL / 3)));
+    }
+
+    #[test]
+    fn release_frees_the_lock_and_keeps_the_counter() {
+        let held = held_by(1);
+        let freed = released(&held, 1);
+        assert!(freed.holders.is_empty());
+        assert_eq!(freed.token, held.token);
+        assert_eq!(freed.history_entry(id(1)).unwrap().ended, EndReason::Released);
     }
 
     #[test]
     fn lingering_entry_excludes_others_but_is_no_holder() {
         let rest = Duration::from_secs(40);
-        let held = held_by(1);
-        let lingering = release(&held, own(1), Some(rest), NOW.wall).unwrap();
+        let lingering = release(&held_by(1), own(1), Some(rest), NOW.wall).unwrap();
         assert_eq!(lingering.holders[0].ttl, rest);
         assert_eq!(renewal(&lingering, own(1)), Err(EntryLost::Released));
-        assert!(matches!(decide(Some(&lingering), &intent(2)), AcquireDecision::BusyUntil(_)));
-        let record = acquired(watch(Some(&lingering), &intent(2), takeover_delay(rest)));
+        assert!(matches!(decide(Some(&lingering), &params(2)), AcquireDecision::BusyUntil(_)));
+
+        let record = acquired(watch(Some(&lingering), &params(2), takeover_delay(rest)));
         assert_eq!(record.history_entry(id(1)).unwrap().ended, EndReason::Released);
     }
 
@@ -476,38 +723,78 @@ mod tests {
     #[test]
     fn former_holder_gets_the_reason() {
         let held = held_by(1);
-        let by = Some("ops".to_owned());
-        let reason = Some("stuck".to_owned());
-        let mark = PendingBreak { id: id(1), by: by.clone(), reason: reason.clone() };
-        let broken = break_lease(&held, &[mark], |_| true, NOW.wall);
-        assert_eq!(broken.token, held.token);
-        assert!(broken.holders.is_empty());
-        let freed = released(&held, 1);
-        let taken = acquired(watch(Some(&held), &intent(2), takeover_delay(TTL)));
         let why = |record: &Record| renewal(record, own(1)).unwrap_err();
-        assert_eq!(why(&broken), EntryLost::Broken { by, reason });
-        assert_eq!(why(&freed), EntryLost::Released);
-        assert_eq!(why(&taken), EntryLost::TakenOver(Some(taken.token)));
-        assert_eq!(why(&Record::free(Kind::Lock, 1, token(1))), EntryLost::TakenOver(None));
-        assert!(matches!(
-            release(&taken, own(1), None, NOW.wall),
-            Err(EntryLost::TakenOver(Some(_)))
-        ));
+
+        let after_break = break_lease(&held, &[break_of(1)], |_| true, NOW.wall);
+        assert_eq!((after_break.token, after_break.holders.len()), (held.token, 0));
+        assert_eq!(why(&after_break), broken());
+
+        assert_eq!(why(&released(&held, 1)), EntryLost::Released);
+        assert_eq!(why(&free(1)), EntryLost::TakenOver(None));
+
+        let taken = acquired(watch(Some(&held), &params(2), takeover_delay(TTL)));
+        let taken_over = EntryLost::TakenOver(Some(taken.token));
+        assert_eq!(why(&taken), taken_over);
+        assert_eq!(release(&taken, own(1), None, NOW.wall), Err(taken_over));
     }
 
     #[test]
     fn renewal_by_another_process_reveals_a_clone() {
         let once = renewal(&held_by(1), own(1)).unwrap();
-        let twice = OwnEntry { renewals: 1, ..own(1) };
-        let twice = renewal(&once, twice).unwrap();
+        let twice = renewal(&once, OwnEntry { renewals: 1, ..own(1) }).unwrap();
         let cloned = Err(EntryLost::Cloned);
-        let doubtful = OwnEntry { has_ambiguous_renewal: true, ..own(1) };
-        for found in [&once, &twice] {
-            assert_eq!(renewal(found, own(1)), cloned);
-            assert_eq!(release(found, own(1), None, NOW.wall), cloned);
+        for current in [&once, &twice] {
+            assert_eq!(renewal(current, own(1)), cloned);
+            assert_eq!(release(current, own(1), None, NOW.wall), cloned);
         }
-        // One renewal may have landed without a response, but not two.
-        renewal(&once, doubtful).unwrap();
-        assert_eq!(renewal(&twice, doubtful), cloned);
+
+        // One renewal may have been applied without a response, but not two.
+        let after_timeout = OwnEntry { has_ambiguous_renewal: true, ..own(1) };
+        renewal(&once, after_timeout).unwrap();
+        assert_eq!(renewal(&twice, after_timeout), cloned);
+    }
+
+    #[test]
+    fn broken_holder_keeps_others_out_and_can_release_but_not_renew() {
+        let record = break_lease(&held_by(1), &[break_of(1)], |_| false, NOW.wall);
+
+        assert!(matches!(decide(Some(&record), &params(2)), AcquireDecision::BusyUntil(_)));
+        assert_eq!(renewal(&record, own(1)), Err(broken()));
+        assert_eq!(released(&record, 1).history_entry(id(1)).unwrap().ended, EndReason::Broken);
+    }
+
+    #[test]
+    fn first_break_makes_an_entry_under_a_session_expire_by_time() {
+        let mut held = held_by(1);
+        held.holders[0].session = Some(id(9));
+
+        let once = break_lease(&held, &[break_of(1)], |_| false, NOW.wall);
+        let again = break_lease(&once, &[break_of(1)], |_| false, NOW.wall.plus(TTL));
+
+        assert_eq!((once.holders[0].own_ttl(), once.holders[0].renewals), (Some(TTL), 1));
+        assert_eq!(again, once);
+    }
+
+    #[test]
+    fn removal_ends_only_the_abandoned_acquisition() {
+        let abandoned = held_by(1);
+        let cleaned = remove(&abandoned, id(1), EndReason::Abandoned, NOW.wall);
+        assert!(cleaned.holders.is_empty());
+        assert_eq!(cleaned.token, abandoned.token);
+
+        let others = held_by(2);
+        assert_eq!(remove(&others, id(1), EndReason::Abandoned, NOW.wall), others);
+    }
+
+    #[test]
+    fn history_keeps_the_last_sixteen_holds() {
+        let mut record = held_by(1);
+        for number in 2..30 {
+            let next = acquired(decide(Some(&released(&record, number - 1)), &params(number)));
+            assert!(next.token > record.token);
+            record = next;
+        }
+        assert_eq!(record.history.len(), 16);
+        assert_eq!(record.history.last().unwrap().id, id(28));
     }
 }

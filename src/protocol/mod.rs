@@ -1,8 +1,25 @@
-//! The protocol as pure functions. They decide from a record, facts about time, and the caller's intent.
+//! The rules of the protocol, as pure functions.
 //!
-//! Nothing here does I/O, reads a clock, draws a random number or uses a runtime. Production, model checker
-//! and simulation run the same code. `docs/PROTOCOL.md` explains why it is safe, and lists the hazards that
-//! comments name.
+//! Almost every function here has the same shape. It gets the record that was read from the store,
+//! what is known about time, and what the caller wants. It returns the record to write, or the
+//! reason why there is nothing to write. The caller then sends that record as a compare-and-swap on
+//! the version that it read. If anything has changed in between, the store refuses the write and
+//! the caller decides again, so no function here has to think about concurrent changes.
+//!
+//! Nothing here does I/O, reads a clock, draws a random number or uses a runtime. The model checker
+//! and the simulation therefore run the very code that ships.
+//!
+//! | module | the question that it answers |
+//! | --- | --- |
+//! | [`lock`] | What does an acquisition, renewal, release or break write? |
+//! | [`admission`] | Who may hold the lock together, and whose turn is it? |
+//! | [`expiry`] | When does a lease end, for its holder and for others? |
+//! | [`once`] | When may a run record its result? |
+//! | [`latch`] | When is a latch open? |
+//! | [`shards`] | Which member of a group works on which shard? |
+//! | [`fencing`] | May this holder write that object, and was its write applied? |
+//!
+//! `docs/PROTOCOL.md` explains why the whole is safe, and lists the hazards that comments refer to.
 
 pub mod admission;
 pub mod expiry;

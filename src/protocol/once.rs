@@ -1,11 +1,13 @@
-//! Decisions about work that runs once: when to record a result, and how to erase one.
+//! Work that runs once: when a run may record its result, and how a result is erased.
 //!
-//! A run acquires a record of its own kind. [`acquire`](crate::protocol::lock::acquire), renewal, release and
-//! expiry are those of a lock.
+//! A *run* holds the work's record like a lock, so [`lock`](super::lock) decides how it is
+//! acquired, renewed and released. What is new is the successful end: one write replaces the run's
+//! entry by its result. The record therefore never has both, and there is no moment in which
+//! finished work looks free. The next run can start only after the result has expired or an
+//! operator has erased it. A break never touches a result.
 //!
-//! **Invariants.** Only the holder on record writes a result, over a version on which it still is the holder.
-//! A record with a result has no holder. The next run starts only after the result has certainly expired,
-//! or an operator has asked to forget it. A break never touches a result.
+//! As everywhere in `protocol`, the returned record must be written with a compare-and-swap on the
+//! version of `current`.
 
 use std::time::Duration;
 
@@ -13,10 +15,10 @@ use crate::protocol::lock::{EntryLost, OwnEntry, confirm};
 use crate::record::{EndReason, OnceResult, PendingBreak, Record, StoredResult};
 use crate::types::time::WallTime;
 
-/// The result of a run.
+/// What a successful run wants to record.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Completion {
-    /// The result itself.
+    /// What the work returned.
     pub result: StoredResult,
     /// The digest of the request for which the work ran.
     pub fingerprint: Option<String>,
@@ -24,33 +26,41 @@ pub struct Completion {
     pub retention: Option<Duration>,
 }
 
-/// Decides whether a holder can record the result of its run. One write replaces the holder by the result.
+/// Replaces the entry of a run by its result.
 ///
-/// A run that an operator has told to stop may still record, as long as its entry is there. Its work has returned
-/// and no other run has begun, so refusing the result would only make the next caller do the work again (hazard H55).
+/// # Errors
+/// The run no longer holds the record. Another run may be working or may have finished, and callers
+/// would get two different results if this one were recorded too.
 pub fn finish(
-    found: &Record,
+    current: &Record,
     own: OwnEntry,
-    finish: &Completion,
+    completion: &Completion,
     now: WallTime,
 ) -> Result<Record, EntryLost> {
-    let is_told_to_stop = found.break_of(own.id).is_some();
-    let lease = match found.entry(own.id) {
-        Some(lease) if is_told_to_stop && lease.released_at.is_none() => lease,
-        _ => &found.holders[confirm(found, own)?],
+    let is_broken = current.break_of(own.id).is_some();
+    let runner = match current.entry(own.id) {
+        // `confirm` would refuse a run that an operator has told to stop. But its work has
+        // returned, and while its entry is there no other run has begun. Refusing the result would
+        // only make the next caller do the work again (hazard H55).
+        Some(entry) if is_broken && entry.released_at.is_none() => entry,
+        _ => &current.holders[confirm(current, own)?],
     };
 
-    let Completion { result, fingerprint, retention } = finish.clone();
-    let mut record = found.clone();
-    record.done = Some(OnceResult::new(lease, result, fingerprint, retention, now));
-    record.push_history(|_| Some(EndReason::Finished), now);
+    let Completion { result, fingerprint, retention } = completion.clone();
+    let mut record = current.clone();
+    record.done = Some(OnceResult::new(runner, result, fingerprint, retention, now));
+    // This kind of record has at most one holder, which is the runner.
+    record.move_holders_to_history(|_| Some(EndReason::Finished), now);
     Ok(record)
 }
 
-/// The record without its result. `order` has a new id, by which a retry recognises its own line in the history.
-pub fn forget(found: &Record, order: PendingBreak, now: WallTime) -> Record {
-    let mut record = found.clone();
-    record.erase_result(order, now);
+/// Erases the result, so that the work can run again.
+///
+/// `request` says who asks for that and why. Its id must be new: it goes into the history, where a
+/// retry after a timeout can see that the first attempt was applied.
+pub fn forget(current: &Record, request: PendingBreak, now: WallTime) -> Record {
+    let mut record = current.clone();
+    record.erase_result(request, now);
     record
 }
 
@@ -65,31 +75,31 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3600);
     const MARGIN: Duration = Duration::from_secs(3);
 
-    fn left(retention: Option<Duration>) -> Completion {
+    fn completion(retention: Option<Duration>) -> Completion {
         let result = StoredResult::Value(Payload::from_json_str("[42]").unwrap());
         Completion { result, fingerprint: None, retention }
     }
 
     /// Decides `watched` after the read, with the store's clock if it is known.
     fn decide(
-        found: Option<&Record>,
+        current: Option<&Record>,
         number: u128,
         watched: Duration,
         store: Option<StoreTime>,
     ) -> AcquireDecision {
-        decide_after(found, watched, |found, evidence| {
+        decide_after(current, watched, |current, evidence| {
             let evidence = Evidence { store, ..evidence.clone() };
-            acquire(found, &evidence, &intent(Kind::Once, number, 100))
+            acquire(current, &evidence, &intent(Kind::Once, number, 100))
         })
     }
 
-    fn run_by(found: Option<&Record>, number: u128) -> Record {
-        acquired(decide(found, number, Duration::ZERO, None))
+    fn run_by(current: Option<&Record>, number: u128) -> Record {
+        acquired(decide(current, number, Duration::ZERO, None))
     }
 
     fn done_by(number: u128, retention: Option<Duration>) -> Record {
         let running = run_by(None, number);
-        finish(&running, own(number), &left(retention), wall(7)).unwrap()
+        finish(&running, own(number), &completion(retention), wall(7)).unwrap()
     }
 
     /// The store's clock `age` after the record was written.
@@ -126,10 +136,10 @@ mod tests {
     }
 
     #[test]
-    fn only_the_holder_on_record_records_a_result() {
+    fn only_the_current_holder_records_a_result() {
         let running = run_by(None, 1);
         let taken = acquired(decide(Some(&running), 2, takeover_delay(TTL), None));
-        let by = |record: &Record, number| finish(record, own(number), &left(None), wall(9));
+        let by = |record: &Record, number| finish(record, own(number), &completion(None), wall(9));
         let taken_over = EntryLost::TakenOver(Some(taken.token));
         assert_eq!(by(&taken, 1), Err(taken_over));
         assert!(by(&taken, 2).unwrap().done.is_some());
@@ -143,9 +153,9 @@ mod tests {
     fn own_result_is_recognised_after_it_has_expired() {
         let record = done_by(1, Some(HOUR));
         let finished = Err(EntryLost::Finished);
-        assert_eq!(finish(&record, own(1), &left(None), wall(9)), finished);
+        assert_eq!(finish(&record, own(1), &completion(None), wall(9)), finished);
         let again = acquired(decide(Some(&record), 2, Duration::ZERO, aged(HOUR + MARGIN)));
-        assert_eq!(finish(&again, own(1), &left(None), wall(9)), finished);
+        assert_eq!(finish(&again, own(1), &completion(None), wall(9)), finished);
     }
 
     #[test]
@@ -157,7 +167,7 @@ mod tests {
         let AcquireDecision::Write { record: again, takeover } =
             decide(Some(&record), 2, Duration::ZERO, aged(HOUR + MARGIN))
         else {
-            panic!("past")
+            panic!("the result has expired")
         };
         assert_eq!((again.done.clone(), takeover), (None, None));
         assert!(again.token > record.token);
@@ -170,5 +180,35 @@ mod tests {
         assert_eq!(decide(Some(&record), 2, HOUR * 9, None), AcquireDecision::Done);
         let future = StoreTime { last_modified: wall(1_000_000), ..aged(HOUR).unwrap() };
         assert_eq!(decide(Some(&record), 2, HOUR * 9, Some(future)), AcquireDecision::Done);
+    }
+
+    #[test]
+    fn broken_run_still_records_its_result() {
+        let mut running = run_by(None, 1);
+        running.add_break(&PendingBreak { id: id(1), by: None, reason: None });
+
+        let record = finish(&running, own(1), &completion(None), wall(9)).unwrap();
+
+        assert!(record.done.is_some());
+        assert_eq!(record.history_entry(id(1)).unwrap().ended, EndReason::Finished);
+    }
+
+    #[test]
+    fn forgotten_result_keeps_the_counter() {
+        let record = done_by(1, None);
+
+        let forgotten =
+            forget(&record, PendingBreak { id: id(9), by: None, reason: None }, wall(9));
+
+        assert_eq!((&forgotten.done, forgotten.token), (&None, record.token));
+        assert_eq!(forgotten.history_entry(id(9)).unwrap().ended, EndReason::Forgotten);
+        assert!(run_by(Some(&forgotten), 2).token > record.token);
+    }
+
+    #[test]
+    fn failed_work_can_run_again_at_once() {
+        let running = run_by(None, 1);
+        let failed = release(&running, own(1), None, wall(9)).unwrap();
+        assert!(run_by(Some(&failed), 2).token > running.token);
     }
 }

@@ -1,11 +1,17 @@
-//! Decisions about shards: who works on which, and who gives some up.
+//! Which member of a group works on which shard.
 //!
-//! The members of a group hold one record together, each under a session of its own. The record's payload
-//! assigns every shard to a member. So a shard is held exactly as long as its member's session, like a lock
-//! under a session.
+//! A *group* of workers divides numbered *shards* among its *members*. All members hold one record
+//! together, like a semaphore, each under a session of its own. The record's payload is the
+//! [`Assignment`]. So a shard is held exactly as long as its member's session, like a lock.
 //!
-//! **Invariants.** A shard has at most one member. Only its member gives it up; after the end of that session,
-//! any member may assign it again. Each assignment has a larger token than the one before.
+//! There is no coordinator. Any member computes the next assignment and writes it with a
+//! compare-and-swap. These rules keep two members from working on one shard:
+//!
+//! - A shard becomes free only when its own member gives it up, or when that member has left the
+//!   record. A member with too many shards first stops working on its
+//!   [surplus](Assignment::surplus), and gives it up afterwards.
+//! - Only free shards are assigned, and each write assigns them under a new fencing token. So the
+//!   tokens of a shard rise.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,47 +26,53 @@ use crate::types::token::FencingToken;
 
 /// The largest number of shards of a group.
 pub const MAX_SHARDS: u32 = 4096;
-/// The largest number of grants before those of each member are merged. So the largest group fits into a record.
+/// With more grants than this, those of each member are merged. Shards that move one at a time
+/// would otherwise need a grant each, and a large group would no longer fit into its record.
 const MAX_GRANTS: usize = 256;
 
-/// The shards of a group, and their members.
+/// The shards of a group, and the members that have them. This is the JSON of the group's payload.
+///
+/// Its methods take the `members` of the group in the order of the record's holders, which is the
+/// order in which they joined. All members therefore compute the same shares.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assignment {
     /// The number of shards. They are numbered from 0.
     pub count: u32,
-    /// Shards that were assigned together.
+    /// The shards that have a member. Each shard is in at most one grant.
     pub grants: Vec<ShardGrant>,
     /// Members that finish their shards and get no more.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leaving: Vec<HolderId>,
-    /// Members that have missed a renewal. Their shards may soon be free, so all others watch them and read more
-    /// often. They get no more shards, which would then have to wait for the end of their sessions too.
+    /// Members that have missed a renewal, and may be dead.
+    ///
+    /// They keep their shards, since they may still be working. They get no more, because those too
+    /// would be stuck until their sessions expire. All others watch them, and read more often.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub silent: Vec<HolderId>,
-}
-
-/// What the member that writes an assignment does with its own shards.
-#[derive(Clone, Copy, Debug)]
-pub struct MemberChanges<'a> {
-    /// The member.
-    pub member: HolderId,
-    /// The shards that it gives up.
-    pub finished: &'a BTreeSet<u32>,
-    /// Whether it leaves the group.
-    pub leaves: bool,
-    /// The members that it has just found to have missed a renewal.
-    pub silent: &'a [HolderId],
 }
 
 /// Shards that a member got by one write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardGrant {
-    /// The member, by its entry among the holders.
+    /// The member, by the id of its entry among the holders.
     pub member: HolderId,
     /// The fencing token of these shards.
     pub token: FencingToken,
     /// The numbers of the shards.
     pub shards: Vec<u32>,
+}
+
+/// What the member that writes the next assignment has to report.
+#[derive(Clone, Copy, Debug)]
+pub struct MemberChanges<'a> {
+    /// The member that writes.
+    pub member: HolderId,
+    /// The shards on which it has stopped working, and which it gives up.
+    pub finished: &'a BTreeSet<u32>,
+    /// Whether it is leaving the group.
+    pub leaves: bool,
+    /// Other members that it has just found to have missed a renewal.
+    pub silent: &'a [HolderId],
 }
 
 impl Assignment {
@@ -69,123 +81,165 @@ impl Assignment {
         Self { count, ..Self::default() }
     }
 
-    /// The assignment in a group's record, if there is one.
+    /// The assignment in a group's record. Returns `None` if the payload is absent or is no
+    /// assignment.
     pub fn on_record(record: &Record) -> Option<Self> {
         record.payload.as_ref()?.deserialize().ok()
     }
 
     /// The shards of `member`, with their tokens.
     pub fn shards_of(&self, member: HolderId) -> BTreeMap<u32, FencingToken> {
-        let own = self.grants.iter().filter(|grant| grant.member == member);
-        own.flat_map(|grant| grant.shards.iter().map(|shard| (*shard, grant.token))).collect()
+        self.grants
+            .iter()
+            .filter(|grant| grant.member == member)
+            .flat_map(|grant| grant.shards.iter().map(|shard| (*shard, grant.token)))
+            .collect()
     }
 
-    /// The number of shards that the member at `place` of `members` should have. The first ones have one more,
-    /// if the shards cannot be divided equally.
-    fn share(&self, place: usize, members: usize) -> usize {
-        let (count, members) = (self.count as usize, members.max(1));
-        count / members + usize::from(place < count % members)
+    /// The members among which the shards are divided: those that are neither leaving nor silent.
+    fn staying(&self, members: &[HolderId]) -> Vec<HolderId> {
+        members
+            .iter()
+            .copied()
+            .filter(|member| !self.leaving.contains(member) && !self.silent.contains(member))
+            .collect()
     }
 
-    /// The shards that `member` should give up, so that every one of `members` has its share. The ones that it
-    /// got last come first.
+    /// How many shards the member at `index` of the `staying` ones should have.
+    ///
+    /// If the shards cannot be divided equally, the members that joined first get one more.
+    fn share_at(&self, index: usize, staying: &[HolderId]) -> usize {
+        debug_assert!(index < staying.len(), "only staying members have a share");
+        let count = self.count as usize;
+        count / staying.len() + usize::from(index < count % staying.len())
+    }
+
+    /// How many shards `member` should have. Returns `None` unless it is one of the staying
+    /// members.
+    fn share_of(&self, member: HolderId, members: &[HolderId]) -> Option<usize> {
+        let staying = self.staying(members);
+        let index = staying.iter().position(|other| *other == member)?;
+        Some(self.share_at(index, &staying))
+    }
+
+    /// The shards that `member` has beyond its share, and should give up. The newest come first, so
+    /// that the shards on which it has worked longest do not move.
+    ///
+    /// A leaving or silent member has no share, and is not asked to give up anything.
     pub fn surplus(&self, member: HolderId, members: &[HolderId]) -> Vec<u32> {
-        let staying = self.staying(members);
-        let Some(place) = staying.iter().position(|other| *other == member) else {
-            return Vec::new();
-        };
-        let mut own: Vec<_> =
+        let Some(share) = self.share_of(member, members) else { return Vec::new() };
+
+        // Tokens rise, so they order the shards by age.
+        let mut oldest_first: Vec<_> =
             self.shards_of(member).into_iter().map(|(shard, token)| (token, shard)).collect();
-        own.sort_unstable();
-        own.drain(..own.len().min(self.share(place, staying.len())));
-        own.into_iter().rev().map(|(_, shard)| shard).collect()
+        oldest_first.sort_unstable();
+        oldest_first.into_iter().skip(share).rev().map(|(_, shard)| shard).collect()
     }
 
-    /// Whether `member` should get more shards, once others give them up.
+    /// Whether `member` has less than its share, and so will get shards when others give them up.
     pub fn lacks_shards(&self, member: HolderId, members: &[HolderId]) -> bool {
-        let staying = self.staying(members);
-        let place = staying.iter().position(|other| *other == member);
-        place.is_some_and(|place| self.shards_of(member).len() < self.share(place, staying.len()))
+        self.share_of(member, members).is_some_and(|share| self.shards_of(member).len() < share)
     }
 
-    /// The next assignment, as one member writes it. The shards that it has `finished` become free, and so do those
-    /// of others than `members`. Free shards go to members that have fewer than their share, under `token`. `None` if
-    /// nothing changes.
+    /// The next assignment, as one member writes it. Returns `None` if nothing would change.
+    ///
+    /// `members` are those that remain in the record, and `token` is the record's next one.
     pub fn rebalanced(
         &self,
         members: &[HolderId],
-        own: MemberChanges<'_>,
+        changes: MemberChanges<'_>,
         token: FencingToken,
     ) -> Option<Self> {
         let mut next = self.clone();
-        if own.leaves && !next.leaving.contains(&own.member) {
-            next.leaving.push(own.member);
-        }
-        next.leaving.retain(|member| members.contains(member));
-        for member in own.silent {
-            if !next.silent.contains(member) {
-                next.silent.push(*member);
-            }
-        }
-        // Only a member itself withdraws the report. Watchers with older knowledge would otherwise undo each other.
-        next.silent.retain(|member| members.contains(member) && *member != own.member);
-        next.grants.retain(|grant| members.contains(&grant.member));
-        for grant in next.grants.iter_mut().filter(|grant| grant.member == own.member) {
-            grant.shards.retain(|shard| !own.finished.contains(shard));
-        }
-        let taken: BTreeSet<_> =
-            next.grants.iter().flat_map(|grant| grant.shards.iter().copied()).collect();
-        let mut free = (0..self.count).filter(|shard| !taken.contains(shard));
-        let staying = next.staying(members);
-        for (place, member) in staying.iter().enumerate() {
-            let missing =
-                self.share(place, staying.len()).saturating_sub(next.shards_of(*member).len());
-            let shards: Vec<_> = free.by_ref().take(missing).collect();
-            next.grants.push(ShardGrant { member: *member, token, shards });
-        }
+        next.update_leaving_and_silent(members, changes);
+        next.free_shards(members, changes);
+        next.grant_free_shards(members, token);
+
+        // An empty grant would count as a change, and every poll would end in a write.
         next.grants.retain(|grant| !grant.shards.is_empty());
         if next.grants.len() > MAX_GRANTS {
-            next.merge();
+            next.merge_grants();
         }
+
         (next != *self).then_some(next)
     }
 
-    /// The members that neither leave nor are silent, in the order in which they joined.
-    fn staying(&self, members: &[HolderId]) -> Vec<HolderId> {
-        let stays =
-            |member: &HolderId| !self.leaving.contains(member) && !self.silent.contains(member);
-        members.iter().copied().filter(stays).collect()
+    /// Adds the writer's reports to `leaving` and `silent`, and drops those who are no members.
+    fn update_leaving_and_silent(&mut self, members: &[HolderId], changes: MemberChanges<'_>) {
+        if changes.leaves && !self.leaving.contains(&changes.member) {
+            self.leaving.push(changes.member);
+        }
+        self.leaving.retain(|member| members.contains(member));
+
+        for member in changes.silent {
+            if !self.silent.contains(member) {
+                self.silent.push(*member);
+            }
+        }
+        // The writer is evidently alive. Only a silent member itself withdraws the report, because
+        // watchers that read its session at different times would keep undoing each other's writes.
+        self.silent.retain(|member| members.contains(member) && *member != changes.member);
     }
 
-    /// Leaves one grant for each member, under its highest token. A member works on with the token that it got, and
-    /// the next one gets a larger one than either.
-    fn merge(&mut self) {
-        let mut merged = BTreeMap::<HolderId, ShardGrant>::new();
-        for grant in std::mem::take(&mut self.grants) {
-            let of = merged
-                .entry(grant.member)
-                .or_insert_with(|| ShardGrant { shards: Vec::new(), ..grant.clone() });
-            of.token = of.token.max(grant.token);
-            of.shards.extend(grant.shards);
+    /// Frees the shards of those who are no longer members, and those that the writer gives up.
+    ///
+    /// The surplus of other members stays with them, because they may still be working on it.
+    fn free_shards(&mut self, members: &[HolderId], changes: MemberChanges<'_>) {
+        self.grants.retain(|grant| members.contains(&grant.member));
+        for grant in self.grants.iter_mut().filter(|grant| grant.member == changes.member) {
+            grant.shards.retain(|shard| !changes.finished.contains(shard));
         }
-        self.grants = merged.into_values().collect();
+    }
+
+    /// Gives free shards to the members that have less than their share, as far as they go round.
+    fn grant_free_shards(&mut self, members: &[HolderId], token: FencingToken) {
+        let taken: BTreeSet<_> =
+            self.grants.iter().flat_map(|grant| grant.shards.iter().copied()).collect();
+        let mut free = (0..self.count).filter(|shard| !taken.contains(shard));
+
+        let staying = self.staying(members);
+        for (index, &member) in staying.iter().enumerate() {
+            let share = self.share_at(index, &staying);
+            let missing = share.saturating_sub(self.shards_of(member).len());
+            let shards = free.by_ref().take(missing).collect();
+            self.grants.push(ShardGrant { member, token, shards });
+        }
+    }
+
+    /// Leaves one grant for each member, under the highest of its tokens.
+    ///
+    /// This keeps fencing intact. A member goes on working with the token that it first got for a
+    /// shard, and the shard's next member gets a larger token than either.
+    fn merge_grants(&mut self) {
+        let mut by_member = BTreeMap::<HolderId, ShardGrant>::new();
+        for ShardGrant { member, token, shards } in std::mem::take(&mut self.grants) {
+            let merged =
+                by_member.entry(member).or_insert(ShardGrant { member, token, shards: Vec::new() });
+            merged.token = merged.token.max(token);
+            merged.shards.extend(shards);
+        }
+        self.grants = by_member.into_values().collect();
     }
 }
 
-/// The group's record with another assignment, and without the members that `ended`. A member whose session has not
-/// ended may only remove itself.
+/// The group's record with the assignment `next`, and without the members in `ended`.
+///
+/// The caller may only list itself in `ended`, and members whose sessions have ended. Any other
+/// member might still work on the shards that `next` gives away.
 ///
 /// # Errors
 /// The assignment is too large for a record.
 pub fn assign(
-    found: &Record,
+    current: &Record,
     next: &Assignment,
     ended: &BTreeMap<HolderId, EndReason>,
     now: WallTime,
 ) -> Result<Record> {
-    let mut record = found.clone();
-    record.push_history(|lease| ended.get(&lease.id).cloned(), now);
-    record.token = found.token.next();
+    let mut record = current.clone();
+    record.move_holders_to_history(|entry| ended.get(&entry.id).cloned(), now);
+    // This issues the token under which `next` grants its shards, so that no later write reuses it.
+    record.token = current.token.next();
+    // A large group needs more than a user's payload may have, so it gets the limit of a result.
     record.payload = Some(Payload::result_of(next)?);
     grant_waiters(&mut record, now);
     Ok(record)

@@ -1,4 +1,5 @@
-//! Values and functions for the unit tests of this folder.
+//! Values and shortcuts for unit tests. Acquisitions are known by small numbers, and time stands
+//! still at [`NOW`] unless a test says otherwise.
 
 use std::time::Duration;
 
@@ -26,6 +27,7 @@ pub(crate) fn id(number: u128) -> HolderId {
     HolderId::from_random(number)
 }
 
+/// What the acquisition `number` knows about its entry before its first renewal.
 pub(crate) fn own(number: u128) -> OwnEntry {
     OwnEntry { id: id(number), renewals: 0, has_ambiguous_renewal: false }
 }
@@ -34,8 +36,8 @@ pub(crate) fn wall(seconds: i64) -> WallTime {
     WallTime::from_micros(seconds * 1_000_000)
 }
 
-/// An acquisition of the whole lock, with a token larger than `above`.
-pub(crate) fn intent(kind: Kind, number: u128, above: u64) -> AcquireParams {
+/// An acquisition of the whole lock, with a token larger than `token_floor`.
+pub(crate) fn intent(kind: Kind, number: u128, token_floor: u64) -> AcquireParams {
     AcquireParams {
         kind,
         access: Access::EXCLUSIVE,
@@ -44,28 +46,29 @@ pub(crate) fn intent(kind: Kind, number: u128, above: u64) -> AcquireParams {
         owner: Owner { label: number.to_string(), note: Some("n".into()), ..Owner::default() },
         identity: None,
         payload: None,
-        token_floor: token(above),
+        token_floor: token(token_floor),
         reserve: 0,
         renews_in: None,
     }
 }
 
-/// Decides by the contender's own observation alone: it read `found` at [`NOW`] and decides `watched` later.
+/// Decides by the contender's own observation alone. It has read `current` at [`NOW`], and decides
+/// after the time `watched`.
 pub(crate) fn decide_after<T>(
-    found: Option<&Record>,
+    current: Option<&Record>,
     watched: Duration,
     decide: impl FnOnce(Option<&Record>, &Evidence<'_>) -> T,
 ) -> T {
     let observations = &mut Observations::default();
-    if let Some(found) = found {
-        observations.observe(found, NOW.boot);
+    if let Some(current) = current {
+        observations.observe(current, NOW.boot);
     }
     let now = ClockReading { boot: NOW.boot.plus(watched), ..NOW };
     let sessions = &Sessions::new();
-    decide(found, &Evidence { now, observations, store: None, identity: None, sessions })
+    decide(current, &Evidence { now, observations, store: None, identity: None, sessions })
 }
 
-/// The record that makes a contender the holder.
+/// The record that makes a contender the holder. Panics at any other decision.
 #[track_caller]
 pub(crate) fn acquired(decision: AcquireDecision) -> Record {
     match decision {
@@ -74,13 +77,13 @@ pub(crate) fn acquired(decision: AcquireDecision) -> Record {
     }
 }
 
-/// The record after a holder has released it.
+/// The record after the holder `number`, which has never renewed, has released it.
 #[track_caller]
-pub(crate) fn released(found: &Record, number: u128) -> Record {
-    release(found, own(number), None, NOW.wall).unwrap()
+pub(crate) fn released(current: &Record, number: u128) -> Record {
+    release(current, own(number), None, NOW.wall).unwrap()
 }
 
 /// The decision about a renewal that changes nothing else.
-pub(crate) fn renewal(found: &Record, own: OwnEntry) -> Result<Record, EntryLost> {
-    renew(found, own, Renewal::default(), NOW.wall)
+pub(crate) fn renewal(current: &Record, own: OwnEntry) -> Result<Record, EntryLost> {
+    renew(current, own, Renewal::default(), NOW.wall)
 }

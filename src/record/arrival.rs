@@ -1,14 +1,19 @@
 //! The members that have arrived at a latch.
+//!
+//! A latch opens when its list `arrived` has as many entries as its `limit`. Members are told apart
+//! by their names, so the list must not have one name twice, or two names that only look the same.
+
+use std::collections::HashSet;
 
 use serde::Serialize;
+use serde_json::Value;
 
-use crate::record::{UnknownFields, key};
+use crate::record::error::unexpected;
+use crate::record::fields::{Decoded, Fields};
+use crate::record::json::UnknownFields;
+use crate::record::key::look_alike;
+use crate::record::limits::MAX_MEMBER;
 use crate::types::time::WallTime;
-
-/// The largest number of members of a latch.
-pub const MAX_MEMBERS: u32 = 1024;
-/// The longest name of a member in bytes.
-pub const MAX_MEMBER: usize = 128;
 
 /// A member that has arrived.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -18,7 +23,7 @@ pub struct Arrival {
     /// The time of the arrival by the member's wall clock, for people.
     pub at: WallTime,
     #[serde(flatten)]
-    pub(super) unknown: UnknownFields,
+    unknown: UnknownFields,
 }
 
 impl Arrival {
@@ -26,13 +31,37 @@ impl Arrival {
         Self { member, at, unknown: UnknownFields::new() }
     }
 
-    /// The fault in a member's name, if there is one.
+    /// Says why `member` cannot be the name of a member, or returns `None` if it can.
     pub(crate) fn fault(member: &str) -> Option<&'static str> {
         match member.len() {
             0 => Some("an empty text"),
             bytes if bytes > MAX_MEMBER => Some("more than 128 bytes"),
             _ if member.contains(char::is_control) => Some("a control character"),
-            _ => key::look_alike(member),
+            // Two spellings of one name would count twice, and open the latch too early.
+            _ => look_alike(member),
         }
+    }
+
+    /// Reads the list `arrived` of a latch that waits for `limit` members.
+    pub(super) fn decode_list(latch: &mut Fields, limit: u32) -> Decoded<Vec<Self>> {
+        // A latch is first written by its first member. We also omit an empty list when we encode,
+        // so we could not read such a record again after rewriting it.
+        if latch.peek("arrived").and_then(Value::as_array).is_some_and(Vec::is_empty) {
+            return Err(latch.error("arrived", unexpected("a member", "none")));
+        }
+
+        let mut seen = HashSet::new();
+        latch.list("arrived", limit as usize, "at most `limit` members", |mut fields| {
+            let member = fields.text("member", MAX_MEMBER)?;
+            if let Some(fault) = Self::fault(&member) {
+                return Err(fields.error("member", unexpected("a member's name", fault)));
+            }
+            let is_new = seen.insert(member.clone());
+            if !is_new {
+                let fault = unexpected("another member", format!("{member:?} again"));
+                return Err(fields.error("member", fault));
+            }
+            Ok(Self { member, at: fields.time("at")?, unknown: fields.into_unknown() })
+        })
     }
 }

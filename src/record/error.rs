@@ -1,4 +1,4 @@
-//! Why a record cannot be read or written.
+//! The error for a record that cannot be read or written, and the phrases of its messages.
 
 use std::fmt::Display;
 
@@ -8,27 +8,37 @@ use std::fmt::Display;
 pub struct RecordError {
     /// The position in the document, such as `holders[0].ttl_ms`. Empty for the whole document.
     pub path: String,
-    /// The fault at this position, for people.
+    /// What is wrong at this position, for people.
     pub fault: String,
-    /// Whether the record may be a valid one of a newer version.
+    /// Whether the record may be valid for other processes, such as those of a newer version.
+    ///
+    /// No process can use a corrupt record. A record that only we cannot read may be in use by
+    /// others, and must not be replaced as if it were corrupt.
     pub may_be_newer: bool,
 }
 
 impl RecordError {
+    /// An error for a corrupt record.
     pub(super) fn new(path: impl Into<String>, fault: impl Into<String>) -> Self {
         Self { path: path.into(), fault: fault.into(), may_be_newer: false }
     }
 
-    /// A record whose writer had another prefix. It is valid, so it must not be replaced as if it were damaged.
+    /// An error for a record whose writer opened the store with another prefix (hazard H56).
+    ///
+    /// The lock's name had `written` parts for that writer, and has `own` parts for us. The record
+    /// is valid for its users, so it gets the same protection as one of a newer version.
     pub(crate) fn other_prefix(written: u64, own: u64) -> Self {
         let fault = format!(
-            "its users call it by a name of {written} parts and this process by one of {own}, so their \
-             stores have different prefixes: open the store with the same URL and prefix everywhere"
+            "its users call it by a name of {written} parts and this process by one of {own}, so \
+             their stores have different prefixes: open the store with the same URL and prefix \
+             everywhere"
         );
         Self { may_be_newer: true, ..Self::new("name_parts", fault) }
     }
 
-    /// A document of `size` bytes. Its format was not read.
+    /// An error for a document of `size` bytes, where `limit` are allowed.
+    ///
+    /// We do not parse such a document, so it may be of a newer format that allows more.
     pub(crate) fn oversized(size: impl Display, limit: usize) -> Self {
         Self { may_be_newer: true, ..Self::new("", too_large(size, limit)) }
     }

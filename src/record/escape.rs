@@ -1,16 +1,21 @@
 //! Turns any text into a valid part of a name.
+//!
+//! The rules for names (see `key`) refuse much of what users' data contains. [`escape`] maps every
+//! input to a text that these rules accept. It must never map two inputs to the same text, because
+//! unrelated work would then share a lock, or be skipped as already done.
 
 use sha2::{Digest, Sha256};
 
-/// The longest escaped part in bytes. It leaves room for three such parts in a name of 512 bytes, and for some
-/// text of the user's own in a segment of 200.
+/// The longest escaped part in bytes. It leaves room for three such parts in a name of 512 bytes,
+/// and for some text of the user's own in a segment of 200.
 const MAX_ESCAPED: usize = 150;
 
-/// Escapes any text or bytes into a valid part of a lock's name or a key, such that different inputs never give
-/// the same part.
+/// Escapes any text or bytes into a valid part of a lock's name or a key, such that different
+/// inputs never give the same part.
 ///
-/// Use it for names that are made from users' data. A URL or an email address may contain slashes, spaces or
-/// invisible characters, and would otherwise be refused, or be mistaken for several parts.
+/// Use it for names that are made from users' data. A URL or an email address may contain slashes,
+/// spaces or invisible characters, and would otherwise be refused, or be mistaken for several
+/// parts.
 ///
 /// ```
 /// use leaselock::escape;
@@ -19,28 +24,35 @@ const MAX_ESCAPED: usize = 150;
 /// assert_eq!(escape("https://example.com/a b"), "https=3A=2F=2Fexample.com=2Fa=20b");
 /// ```
 ///
-/// The rules will not change, because programs that disagreed about them would not exclude each other:
+/// The rules will not change, because programs that disagreed about them would not exclude each
+/// other:
 ///
-/// - ASCII letters, digits, `-`, `_` and `@` stay as they are. Case matters, and Unicode is not normalised.
-/// - A dot stays too, unless it is the first or the last byte, or begins a final `.lock` or `.once`.
-/// - Every other byte becomes `=` and two upper-case hexadecimal digits. The empty text becomes `=`.
-/// - If that gives more than 150 bytes, the part is the first 84 of them, `==`, and the SHA-256 digest of the input
-///   in lower-case hexadecimal. Two such inputs could only share a part through a collision of SHA-256.
+/// - ASCII letters, digits, `-`, `_` and `@` stay as they are. Case matters, and Unicode is not
+///   normalised.
+/// - A dot stays too, unless it is the first or the last byte, or begins a final `.lock` or
+///   `.once`.
+/// - Every other byte becomes `=` and two upper-case hexadecimal digits. The empty text becomes
+///   `=`.
+/// - If that gives more than 150 bytes, the part is the first 84 of them, `==`, and the SHA-256
+///   digest of the input in lower-case hexadecimal. Two such inputs could only share a part through
+///   a collision of SHA-256.
 ///
-/// Put a slash between two escaped parts. With a separator that can occur in them, such as `-`, the pairs
-/// (`a-b`, `c`) and (`a`, `b-c`) would get the same name.
+/// Put a slash between two escaped parts. With a separator that can occur in them, such as `-`, the
+/// pairs (`a-b`, `c`) and (`a`, `b-c`) would get the same name.
 pub fn escape(text: impl AsRef<[u8]>) -> String {
     let bytes = text.as_ref();
     if bytes.is_empty() {
         return "=".to_owned();
     }
 
-    // The escape character is not the usual `%`, because keys are percent-encoded once more on their way to the
-    // store. A part would then outgrow the 255 bytes that a file name may have.
+    // The escape character is not the usual `%`, because keys are percent-encoded once more on
+    // their way to the store. A part would then outgrow the 255 bytes that a file name may have.
     let mut part = String::new();
-    for (place, &byte) in bytes.iter().enumerate() {
+    for (index, &byte) in bytes.iter().enumerate() {
         let stays = match byte {
-            b'.' => place > 0 && !matches!(&bytes[place..], b"." | b".lock" | b".once"),
+            // No part of a name may begin with a dot, and none before a slash may end like the key
+            // of a record.
+            b'.' => index > 0 && !matches!(&bytes[index..], b"." | b".lock" | b".once"),
             b'-' | b'_' | b'@' => true,
             _ => byte.is_ascii_alphanumeric(),
         };
@@ -72,8 +84,8 @@ mod tests {
     use object_store::path::Path;
 
     use super::*;
-    use crate::record::Kind;
     use crate::record::key::key_of;
+    use crate::record::kind::Kind;
 
     /// Every sequence of up to four pieces that the rules of names or of escaping treat specially.
     fn awkward_texts() -> Vec<Vec<u8>> {

@@ -1,4 +1,9 @@
-//! The history of a record.
+//! The history of a record: its last holds, and how each of them ended.
+//!
+//! A *hold* is the time from an acquisition to the removal of its entry. The history serves people
+//! who ask what happened, but the protocol uses it too. A former holder learns from it whether its
+//! own release was applied or somebody took over, the next holder learns whether its predecessor
+//! crashed, and waiters estimate from it when the lock will be free.
 
 use std::fmt;
 use std::ops::Deref;
@@ -6,17 +11,21 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize, Serializer};
+use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 
-use crate::record::{MAX_TEXT, OwnerEntry, UnknownFields, rfc3339_or_null};
+use crate::record::fields::{Decoded, Fields, from_word};
+use crate::record::json::{UnknownFields, rfc3339_or_null};
+use crate::record::limits::MAX_TEXT;
+use crate::record::owner::OwnerEntry;
 use crate::types::holder::{HolderId, Owner};
 use crate::types::time::WallTime;
 use crate::types::token::FencingToken;
 
-/// A tenure that has ended.
+/// A hold that has ended, as it is stored in the record.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct HistoryEntry {
-    /// The identity of the acquisition.
+    /// The id of the acquisition.
     pub id: HolderId,
     /// Its fencing token.
     pub token: FencingToken,
@@ -24,46 +33,121 @@ pub struct HistoryEntry {
     pub owner: OwnerEntry,
     /// The time of the acquisition by the holder's wall clock.
     pub from: WallTime,
-    /// The time of the write that ended the tenure, by the writer's wall clock.
+    /// The time of the write that ended the hold, by the wall clock of its writer.
     pub to: WallTime,
-    /// The way in which the tenure ended.
+    /// How the hold ended.
     pub ended: EndReason,
-    /// The author of the break, if there was one.
+    /// The operator who broke the lease or erased the result, if one did.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
-    /// The reason that the author of a break gave, or else the holder itself.
+    /// The reason that the operator gave, or else the holder itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     #[serde(flatten)]
     pub(super) unknown: UnknownFields,
 }
 
-/// The way in which a tenure ended.
+impl HistoryEntry {
+    /// Whether work may have run under this hold. An abandoned acquisition never began any.
+    pub(super) fn may_have_been_used(&self) -> bool {
+        self.ended != EndReason::Abandoned
+    }
+
+    /// Reads one element of `history`.
+    pub(super) fn decode(mut fields: Fields) -> Decoded<Self> {
+        Ok(Self {
+            id: fields.id("id")?,
+            token: fields.token("token")?,
+            owner: OwnerEntry::decode(&mut fields)?,
+            from: fields.time("from")?,
+            to: fields.time("to")?,
+            ended: from_word(&fields.word("ended")?).expect("an unknown word becomes `Other`"),
+            by: fields.optional("by", Fields::free_text)?,
+            reason: fields.optional("reason", Fields::free_text)?,
+            unknown: fields.into_unknown(),
+        })
+    }
+}
+
+/// A [`HistoryEntry`] that is cheap to clone and to encode.
+///
+/// Every write clones and encodes the whole record, most of which is history. A history entry never
+/// changes, so all versions of a record share it, and its JSON is made only once. Otherwise a lock
+/// with many short holds would spend most of its time on its history.
+#[derive(Clone, Debug)]
+pub struct SharedHistoryEntry {
+    shared: Arc<EntryWithJson>,
+}
+
+#[derive(Debug)]
+struct EntryWithJson {
+    entry: HistoryEntry,
+    /// Set at the first encoding. It is `None` if that failed.
+    json: OnceLock<Option<Box<RawValue>>>,
+}
+
+impl Serialize for SharedHistoryEntry {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let EntryWithJson { entry, json } = &*self.shared;
+        match json.get_or_init(|| to_raw_value(entry).ok()) {
+            Some(json) => json.serialize(serializer),
+            // Encoding it again reports the failure as an error of the caller's serializer.
+            None => entry.serialize(serializer),
+        }
+    }
+}
+
+impl From<HistoryEntry> for SharedHistoryEntry {
+    fn from(entry: HistoryEntry) -> Self {
+        Self { shared: Arc::new(EntryWithJson { entry, json: OnceLock::new() }) }
+    }
+}
+
+impl Deref for SharedHistoryEntry {
+    type Target = HistoryEntry;
+
+    fn deref(&self) -> &HistoryEntry {
+        &self.shared.entry
+    }
+}
+
+impl PartialEq for SharedHistoryEntry {
+    fn eq(&self, other: &Self) -> bool {
+        self.shared.entry == other.shared.entry
+    }
+}
+
+/// How a past holder lost or gave up its lock.
+///
+/// After [`Expired`](Self::Expired) or [`Broken`](Self::Broken), the holder may have stopped in the
+/// middle of its work, so the next one should check what it finds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum EndReason {
-    /// The holder released it.
+    /// The holder released the lock.
     Released,
-    /// The lease expired, and another holder took over.
+    /// The holder stopped renewing its lease, for example because it crashed, and another process
+    /// removed it.
     Expired,
     /// An operator broke the lease.
     Broken,
-    /// The work was done, and its result was recorded.
+    /// Work that runs once was done, and its success was recorded.
     Finished,
-    /// The work of a run failed, so it may run again.
+    /// Work that runs once has failed, so it may run again.
     Failed,
-    /// An operator erased the result of this run. The line follows the one that says `Finished`.
+    /// An operator erased the result of work that runs once. The run itself has an earlier entry
+    /// that says [`Finished`](Self::Finished).
     Forgotten,
-    /// Its caller had stopped waiting, so no work has used the lock.
+    /// The lock was granted to a caller that had stopped waiting, so no work ran under it.
     Abandoned,
-    /// A way that only a newer version knows.
+    /// A reason that a newer version of the library has written, with its name.
     #[serde(untagged)]
     Other(String),
 }
 
 impl EndReason {
-    /// The name in the record.
+    /// The reason's name as it is stored and displayed, such as `released`.
     pub fn as_str(&self) -> &str {
         match self {
             Self::Released => "released",
@@ -95,16 +179,28 @@ pub struct Explanation {
 }
 
 impl Explanation {
+    /// An ordinary release with a remark.
     pub(crate) fn released(reason: String) -> Self {
         Self { failed: false, reason: Some(cut_to_fit(reason)) }
     }
 
+    /// A release after work that has failed.
     pub(crate) fn failed(reason: Option<String>) -> Self {
         Self { failed: true, reason: reason.map(cut_to_fit) }
     }
+
+    /// Reads the field `explanation` of a holder's entry.
+    pub(super) fn decode(mut fields: Fields) -> Decoded<Self> {
+        Ok(Self {
+            failed: fields.lenient("failed", Value::as_bool).unwrap_or(false),
+            reason: fields.optional("reason", Fields::free_text)?,
+        })
+    }
 }
 
-/// Shortens free text to what a record may hold. An error would leave the lock held, or the success of work
+/// Shortens free text to what a record may hold, without splitting a character.
+///
+/// We do not refuse long text, because that error would leave the lock held, or the success of work
 /// unrecorded, only because of a remark.
 pub(crate) fn cut_to_fit(mut text: String) -> String {
     while text.len() > MAX_TEXT {
@@ -113,92 +209,61 @@ pub(crate) fn cut_to_fit(mut text: String) -> String {
     text
 }
 
-/// A past holder.
+/// Somebody who held a lock before, and how that hold ended.
+///
+/// A lock remembers its last 16 holds. The two times can come from the clocks of different hosts,
+/// so order holds by their tokens and not by their times.
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct PastHolder {
-    /// The identity of the acquisition.
+    /// The id of the acquisition.
     pub id: HolderId,
-    /// The fencing token.
+    /// The fencing token of the acquisition.
     pub token: FencingToken,
-    /// The owner.
+    /// The holder's description of itself, without its note.
     pub owner: Owner,
     /// The time of the acquisition, by the holder's wall clock.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub from: SystemTime,
-    /// The time of the end, by the clock of the process that wrote it.
+    /// The time at which the end was recorded, by the wall clock of the process that recorded it.
+    /// After a crash, this can be long after the holder stopped.
     #[serde(serialize_with = "rfc3339_or_null")]
     pub to: SystemTime,
     /// How the hold ended.
     pub ended: EndReason,
-    /// The name of the operator who broke the lease, or erased the result.
+    /// The name of the operator who broke the lease or erased the result, if one did.
     pub by: Option<String>,
     /// The operator's reason, or else the holder's own, such as `exit 3`.
     pub reason: Option<String>,
 }
 
 impl PastHolder {
-    pub(crate) fn from_history_entry(tenure: &HistoryEntry) -> Self {
+    pub(crate) fn from_history_entry(entry: &HistoryEntry) -> Self {
         Self {
-            id: tenure.id,
-            token: tenure.token,
-            owner: tenure.owner.known.clone(),
-            from: tenure.from.into(),
-            to: tenure.to.into(),
-            ended: tenure.ended.clone(),
-            by: tenure.by.clone(),
-            reason: tenure.reason.clone(),
+            id: entry.id,
+            token: entry.token,
+            owner: entry.owner.known.clone(),
+            from: entry.from.into(),
+            to: entry.to.into(),
+            ended: entry.ended.clone(),
+            by: entry.by.clone(),
+            reason: entry.reason.clone(),
         }
     }
 }
 
-/// A tenure that has ended. It never changes, so records share it, and its JSON is made once. Otherwise a
-/// lock with many short holds would spend most of its time on its history.
-#[derive(Clone, Debug)]
-pub struct SharedHistoryEntry(Arc<HistoryEntryJson>);
-
-#[derive(Debug)]
-struct HistoryEntryJson {
-    tenure: HistoryEntry,
-    json: OnceLock<Option<Box<RawValue>>>,
-}
-
-impl Serialize for SharedHistoryEntry {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        match self.0.json.get_or_init(|| to_raw_value(&self.0.tenure).ok()) {
-            Some(json) => json.serialize(to),
-            None => self.0.tenure.serialize(to),
-        }
-    }
-}
-
-impl From<HistoryEntry> for SharedHistoryEntry {
-    fn from(tenure: HistoryEntry) -> Self {
-        Self(Arc::new(HistoryEntryJson { tenure, json: OnceLock::new() }))
-    }
-}
-
-impl Deref for SharedHistoryEntry {
-    type Target = HistoryEntry;
-
-    fn deref(&self) -> &HistoryEntry {
-        &self.0.tenure
-    }
-}
-
-impl PartialEq for SharedHistoryEntry {
-    fn eq(&self, other: &Self) -> bool {
-        **self == **other
-    }
-}
-
-/// How long former holders held the lock, the shortest time first. A lease that was lost says nothing.
+/// How long past holders needed the lock, sorted from the shortest time to the longest.
+///
+/// Only holds that their own holder ended after its work count. The length of an expired, broken
+/// or abandoned hold says nothing about how long the work takes.
 pub(crate) fn hold_times(history: &[SharedHistoryEntry]) -> Vec<Duration> {
-    let done = |tenure: &&SharedHistoryEntry| {
-        matches!(tenure.ended, EndReason::Released | EndReason::Finished | EndReason::Failed)
-    };
-    let mut times: Vec<_> =
-        history.iter().filter(done).map(|tenure| tenure.to.since(tenure.from)).collect();
+    let mut times: Vec<_> = history
+        .iter()
+        .filter(|hold| {
+            matches!(hold.ended, EndReason::Released | EndReason::Finished | EndReason::Failed)
+        })
+        .map(|hold| hold.to.since(hold.from))
+        .collect();
     times.sort_unstable();
     times
 }
@@ -206,27 +271,37 @@ pub(crate) fn hold_times(history: &[SharedHistoryEntry]) -> Vec<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::{HolderEntry, Kind, Record};
+
+    fn hold(millis: u64, ended: EndReason) -> SharedHistoryEntry {
+        let from = WallTime::from_micros(0);
+        SharedHistoryEntry::from(HistoryEntry {
+            id: HolderId::from_random(1),
+            token: FencingToken::ZERO,
+            owner: OwnerEntry::new(Owner::default()),
+            from,
+            to: from.plus(Duration::from_millis(millis)),
+            ended,
+            by: None,
+            reason: None,
+            unknown: UnknownFields::new(),
+        })
+    }
 
     #[test]
-    fn hold_times_are_sorted_and_come_from_the_whole_history() {
-        let ms = |time: &u64| Duration::from_millis(*time);
-        let of = |times: &[u64]| {
-            let mut record = Record::free(Kind::Lock, 1, FencingToken::ZERO);
-            let mut wall = WallTime::from_micros(0);
-            for (number, time) in (1..).zip(times) {
-                let (id, ttl) = (HolderId::from_random(number), Duration::from_secs(30));
-                let lease = HolderEntry::acquired(id, record.token, ttl, wall, Owner::default());
-                record.holders.push(lease);
-                wall = wall.plus(ms(time));
-                record.move_holder_to_history(id, EndReason::Released, wall);
-            }
-            hold_times(&record.history)
-        };
-        let all = |times: &[u64]| times.iter().map(ms).collect::<Vec<_>>();
-        assert_eq!(of(&[]), all(&[]));
-        assert_eq!(of(&[100, 500, 20, 900]), all(&[20, 100, 500, 900]));
-        let many: Vec<_> = (1..=20).collect();
-        assert_eq!(of(&many), all(&many[4..]));
+    fn hold_times_are_sorted_and_leave_out_lost_leases() {
+        let history = [
+            hold(500, EndReason::Released),
+            hold(30_000, EndReason::Expired),
+            hold(20, EndReason::Failed),
+            hold(1, EndReason::Abandoned),
+            hold(100, EndReason::Finished),
+        ];
+        assert_eq!(hold_times(&history), [20, 100, 500].map(Duration::from_millis));
+        assert!(hold_times(&[]).is_empty());
+    }
+
+    #[test]
+    fn long_remark_is_cut_between_characters() {
+        assert_eq!(cut_to_fit("日".repeat(400)), "日".repeat(MAX_TEXT / 3));
     }
 }

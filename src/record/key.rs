@@ -1,81 +1,108 @@
-//! The names of locks and of `once` work, and their keys on the store.
+//! Which names a lock may have, and under which keys things are stored.
+//!
+//! A user opens a store with a *prefix* and calls a lock by a *name*, whose *segments* are
+//! separated by slashes. Below the prefix, the keys are:
+//!
+//! ```text
+//! etl/nightly.lock                      a lock, read-write lock, semaphore or latch
+//! etl/nightly.once                      work that runs once
+//! .leaselock/sessions/<id>.session      a session
+//! .leaselock/queue/etl/nightly.lock/    the folder of a lock's ticket objects
+//! ```
+//!
+//! Two processes exclude each other only if they arrive at the same key. So we refuse names that
+//! some store would change or could not hold, and names that a person could not tell from another.
 
 use object_store::path::{Path, PathPart};
 use percent_encoding::percent_decode_str;
 
-use crate::record::Kind;
+use crate::record::kind::Kind;
 use crate::types::error::{Error, ErrorKind, Result};
 
 /// The longest name in bytes.
 const MAX_BYTES: usize = 512;
-/// The longest segment in bytes. A file name has at most 255 bytes, and percent-encoding and the store's own
-/// suffixes need some of them.
+/// The longest segment in bytes. A file name has at most 255 bytes, and percent-encoding and the
+/// store's own suffixes need some of them.
 const MAX_SEGMENT: usize = 200;
-/// The first segment of the library's own keys: probes and sessions, never locks.
+/// The folder of the library's own objects, such as sessions and probes. No name begins with a dot,
+/// so no lock can be in it.
 pub(crate) const SCRATCH: &str = ".leaselock";
 
-/// The key of the record of this kind and `name` under `prefix`.
+/// The key of the record of this `kind` and `name` below `prefix`.
 ///
 /// # Errors
-/// [`InvalidName`](ErrorKind::InvalidName), with the fault.
+/// [`InvalidName`](ErrorKind::InvalidName), with the rule that the name breaks.
 pub fn key_of(kind: Kind, prefix: &Path, name: &str) -> Result<Path> {
-    if let Some(fault) = fault(name) {
+    if let Some(fault) = name_fault(name) {
         let what = match kind {
             Kind::Once => "the key of work that is run once".to_owned(),
             kind => format!("the name of {}", kind.described()),
         };
-        return Err(Error::new(
-            ErrorKind::InvalidName,
-            format!("{:?} cannot be {what}: {fault}", shorten(name)),
-        ));
+        let message = format!("{:?} cannot be {what}: {fault}", shorten(name));
+        return Err(Error::new(ErrorKind::InvalidName, message));
     }
+
+    let folder: &[&str] = if kind == Kind::Session { &[SCRATCH, "sessions"] } else { &[] };
     let file = format!("{name}{}", suffix(kind));
-    let folder = (kind == Kind::Session).then_some([SCRATCH, "sessions"]);
-    let folder = folder.into_iter().flatten().map(PathPart::from);
-    // The prefix is already in the form of a key, with its percent signs.
-    Ok(prefix.parts().chain(folder).chain(file.split('/').map(PathPart::from)).collect())
+
+    // `PathPart::from` percent-encodes. The prefix is already encoded, and must not be again.
+    let below_prefix = folder.iter().copied().chain(file.split('/')).map(PathPart::from);
+    Ok(prefix.parts().chain(below_prefix).collect())
 }
 
-/// The folder of the ticket objects of the lock whose record has this key. Its name is readable, and no two
-/// locks share it: no part of a name before a slash ends in `.lock`.
+/// The folder of the ticket objects of the lock whose record is at `key`.
+///
+/// The folder's name keeps the `.lock` of the key. No segment before a slash may end in that, so
+/// the folder of one lock never lies inside that of another.
 pub(crate) fn ticket_folder(prefix: &Path, key: &Path) -> Path {
-    let name = key.prefix_match(prefix).into_iter().flatten();
-    prefix.parts().chain([SCRATCH, "queue"].map(PathPart::from)).chain(name).collect()
+    let below_prefix = key.prefix_match(prefix).into_iter().flatten();
+    prefix.parts().chain([SCRATCH, "queue"].map(PathPart::from)).chain(below_prefix).collect()
 }
 
-/// The kind of the record at this key, or a kind that shares its keys.
+/// The kind that the suffix of `key` stands for. [`Kind::Lock`] stands for all that share its keys.
 pub(crate) fn kind_of(key: &Path) -> Kind {
-    let is = |kind: &Kind| key.as_ref().ends_with(suffix(*kind));
-    [Kind::Once, Kind::Session].into_iter().find(is).unwrap_or(Kind::Lock)
+    [Kind::Once, Kind::Session]
+        .into_iter()
+        .find(|kind| key.as_ref().ends_with(suffix(*kind)))
+        .unwrap_or(Kind::Lock)
 }
 
-/// The end of the keys of this kind. Kinds that can be mistaken for a lock share the lock's key, so that the
-/// mistake is detected.
+/// The end of the keys of this kind.
+///
+/// Kinds that a user could confuse share one suffix on purpose. A process that opens a semaphore's
+/// name as a lock then finds the semaphore and fails, instead of excluding nobody.
 const fn suffix(kind: Kind) -> &'static str {
     match kind {
         Kind::Once => ".once",
         Kind::Session => ".session",
-        _ => ".lock",
+        Kind::Lock | Kind::RwLock | Kind::Semaphore | Kind::Latch => ".lock",
     }
 }
 
-/// The name of the record of this kind at `key`. `None` if the key belongs to no such record.
+/// The name for which [`key_of`] returns `key`, or `None` if there is no such name.
 pub fn record_name(kind: Kind, prefix: &Path, key: &Path) -> Option<String> {
-    let below: Path = key.prefix_match(prefix)?.collect();
-    let file = percent_decode_str(below.as_ref()).decode_utf8_lossy();
+    let below_prefix: Path = key.prefix_match(prefix)?.collect();
+    let file = percent_decode_str(below_prefix.as_ref()).decode_utf8_lossy();
     let name = file.strip_suffix(suffix(kind))?.to_owned();
-    // Another program's object may have a key that only decodes to the name.
-    key_of(kind, prefix, &name).is_ok_and(|own| own == *key).then_some(name)
+
+    // Another program's object may decode to an invalid name, or to the name of a lock that has
+    // another key: `%61.lock` is not the record of `a`.
+    let leads_back = key_of(kind, prefix, &name).is_ok_and(|own_key| own_key == *key);
+    leads_back.then_some(name)
 }
 
-/// Whether this key is one of the library's own.
+/// Whether the library may keep a record or one of its own objects at `key`, so that a user's
+/// object must not be written there.
 pub(crate) fn is_reserved(prefix: &Path, key: &Path) -> bool {
-    let scratch = || key.prefix_match(prefix)?.next().map(|part| part.as_ref() == SCRATCH);
-    [Kind::Lock, Kind::Once].into_iter().any(|kind| record_name(kind, prefix, key).is_some())
-        || scratch().unwrap_or(false)
+    if [Kind::Lock, Kind::Once].into_iter().any(|kind| record_name(kind, prefix, key).is_some()) {
+        return true;
+    }
+    let first_part = key.prefix_match(prefix).and_then(|mut parts| parts.next());
+    first_part.is_some_and(|part| part.as_ref() == SCRATCH)
 }
 
-fn fault(name: &str) -> Option<String> {
+/// Says why `name` is not allowed, or returns `None` if it is.
+fn name_fault(name: &str) -> Option<String> {
     if name.is_empty() {
         return Some("it is empty".to_owned());
     }
@@ -85,54 +112,92 @@ fn fault(name: &str) -> Option<String> {
     if name.chars().any(char::is_control) {
         return Some("it contains a control character".to_owned());
     }
-    let segments: Vec<_> = name.split('/').collect();
-    for (index, segment) in segments.iter().enumerate() {
-        if segment.is_empty() {
-            return Some("it begins or ends with '/', or contains \"//\"".to_owned());
+
+    let mut segments = name.split('/').peekable();
+    while let Some(segment) = segments.next() {
+        if let Some(fault) = segment_fault(segment) {
+            return Some(fault);
         }
-        if segment.len() > MAX_SEGMENT {
-            return Some(format!("a part between slashes has more than {MAX_SEGMENT} bytes"));
-        }
-        if let Some(fault) = look_alike(segment) {
-            return Some(format!(
-                "the part {segment:?} has {fault}, so it looks like another name"
-            ));
-        }
-        if segment.starts_with('.') {
-            return Some(format!(
-                "the part {segment:?} begins with a dot; \".\", \"..\" and hidden names are not \
-                 the same thing on every store"
-            ));
-        }
-        // A folder `a.lock` would block the record of the lock `a`.
-        let taken = [Kind::Lock, Kind::Once].map(suffix);
-        let ending = taken.into_iter().find(|suffix| segment.ends_with(suffix));
-        if let Some(suffix) = ending.filter(|_| index + 1 < segments.len()) {
-            return Some(format!("the part {segment:?} before a '/' ends in {suffix:?}"));
+
+        // In a directory, the folder `a.lock` of the name `a.lock/b` would take the place of the
+        // file that is the record of `a`.
+        let is_folder = segments.peek().is_some();
+        for suffix in [Kind::Lock, Kind::Once].map(suffix) {
+            if is_folder && segment.ends_with(suffix) {
+                return Some(format!("the part {segment:?} before a '/' ends in {suffix:?}"));
+            }
         }
     }
     None
 }
 
-/// What makes `text` look like another text. Two such names would be two locks (hazard H49).
+/// Says why `segment` is not allowed anywhere in a name, or returns `None` if it is.
+fn segment_fault(segment: &str) -> Option<String> {
+    // Keys have no empty parts, so `a//b` would be another name for `a/b`.
+    if segment.is_empty() {
+        return Some("it begins or ends with '/', or contains \"//\"".to_owned());
+    }
+    if segment.len() > MAX_SEGMENT {
+        return Some(format!("a part between slashes has more than {MAX_SEGMENT} bytes"));
+    }
+    if let Some(fault) = look_alike(segment) {
+        return Some(format!("the part {segment:?} has {fault}, so it looks like another name"));
+    }
+    // This also keeps users out of `SCRATCH`.
+    if segment.starts_with('.') {
+        return Some(format!(
+            "the part {segment:?} begins with a dot; \".\", \"..\" and hidden names are not the \
+             same thing on every store"
+        ));
+    }
+    None
+}
+
+/// Says what makes `text` look like a different text, or returns `None` if nothing does.
+///
+/// Two names that look the same in two configuration files would be two locks, and their users
+/// would not exclude each other (hazard H49).
 pub(crate) fn look_alike(text: &str) -> Option<&'static str> {
-    // `Default_Ignorable_Code_Point` of Unicode 16, the blank of Braille, and the marks of annotations.
-    let is_invisible = |c| {
-        matches!(u32::from(c), 0xAD | 0x34F | 0x61C | 0x115F..=0x1160 | 0x17B4..=0x17B5 | 0x180B..=0x180F
-            | 0x200B..=0x200F | 0x202A..=0x202E | 0x2060..=0x206F | 0x2800 | 0x3164 | 0xFE00..=0xFE0F | 0xFEFF
-            | 0xFFA0 | 0xFFF0..=0xFFFB | 0x1BCA0..=0x1BCA3 | 0x1D173..=0x1D17A | 0xE0000..=0xE0FFF)
-    };
+    let is_unusual_space = |character: char| character.is_whitespace() && character != ' ';
+
     if text.trim() != text {
         Some("white space at an end")
-    } else if text.chars().any(|c| is_invisible(c) || (c.is_whitespace() && c != ' ')) {
+    } else if text.chars().any(|character| is_invisible(character) || is_unusual_space(character)) {
         Some("an invisible character or an unusual space")
+    } else if !unicode_normalization::is_nfc(text) {
+        // For example, `é` can be one character, or `e` and an accent.
+        Some("characters that are not in Unicode's form NFC")
     } else {
-        (!unicode_normalization::is_nfc(text))
-            .then_some("characters that are not in Unicode's form NFC")
+        None
     }
 }
 
-/// A short form of a name for an error message.
+/// Whether `character` is displayed as nothing: a `Default_Ignorable_Code_Point` of Unicode 16, the
+/// blank of Braille, or one of the marks of annotations.
+fn is_invisible(character: char) -> bool {
+    matches!(
+        u32::from(character),
+        0xAD | 0x34F
+            | 0x61C
+            | 0x115F..=0x1160
+            | 0x17B4..=0x17B5
+            | 0x180B..=0x180F
+            | 0x200B..=0x200F
+            | 0x202A..=0x202E
+            | 0x2060..=0x206F
+            | 0x2800
+            | 0x3164
+            | 0xFE00..=0xFE0F
+            | 0xFEFF
+            | 0xFFA0
+            | 0xFFF0..=0xFFFB
+            | 0x1BCA0..=0x1BCA3
+            | 0x1D173..=0x1D17A
+            | 0xE0000..=0xE0FFF
+    )
+}
+
+/// Cuts a long name for an error message.
 fn shorten(name: &str) -> String {
     if name.len() <= 80 {
         return name.to_owned();

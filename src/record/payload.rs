@@ -1,81 +1,115 @@
-//! Values that a holder writes into the record for others to read.
-
-use std::time::Duration;
+//! Values that a user stores in a record for others to read.
+//!
+//! A value is checked when it is made, and not when it is written. A record that its readers refuse
+//! would block the lock, and a write that we refuse would cost the holder its renewal.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::record::{HolderEntry, OwnerEntry, UnknownFields, ms};
+use crate::record::limits;
 use crate::types::error::{Error, ErrorKind, Result};
-use crate::types::time::WallTime;
-use crate::types::token::FencingToken;
 
-/// A JSON value of up to 16 KiB. A holder sets it when it acquires or renews, and every process can read it
-/// with [`inspect`](crate::Lock::inspect). It stays after the release until the next holder replaces it.
+/// A JSON value of up to 16 KiB that is stored with a lock, such as a leader's address or a cursor.
+///
+/// A holder sets it when it acquires or renews, and every process can read it with
+/// [`inspect`](crate::Lock::inspect). It stays after the release, until a later holder replaces it.
 ///
 /// The result of [`Once`](crate::Once) is a payload too, of up to 64 KiB.
+///
+/// ```
+/// use leaselock::Payload;
+///
+/// let payload = Payload::from_serialize(&[3, 4])?;
+/// assert_eq!(payload.to_json(), "[3,4]");
+/// assert_eq!(payload.deserialize::<Vec<u32>>()?, [3, 4]);
+/// # Ok::<(), leaselock::Error>(())
+/// ```
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(transparent)]
-pub struct Payload(pub(super) Value);
+pub struct Payload(Value);
+
+/// A place in the record where a user's value is stored, and the limits that it has there.
+struct Slot {
+    /// What error messages call the value.
+    name: &'static str,
+    max_bytes: usize,
+    /// How many JSON objects enclose the value.
+    depth: usize,
+}
+
+/// The field `payload`.
+const PAYLOAD: Slot = Slot { name: "payload", max_bytes: Payload::MAX_BYTES, depth: 1 };
+/// The field `done.result`.
+const RESULT: Slot = Slot { name: "result", max_bytes: Payload::MAX_RESULT_BYTES, depth: 2 };
 
 impl Payload {
     /// The largest payload, in bytes of compact JSON.
     pub const MAX_BYTES: usize = 16 * 1024;
-    /// The largest result of `once` work, in bytes of compact JSON.
-    pub const MAX_RESULT_BYTES: usize = 64 * 1024;
+    /// The largest result of work that runs once, in bytes of compact JSON: 64 KiB.
+    pub const MAX_RESULT_BYTES: usize = limits::MAX_RESULT_BYTES;
 
-    /// A payload from JSON text.
+    /// Makes a payload from JSON text.
     ///
     /// # Errors
-    /// [`InvalidOptions`](ErrorKind::InvalidOptions) when `text` is not JSON, or too large.
+    /// [`InvalidOptions`](ErrorKind::InvalidOptions) if `text` is not JSON, is nested too deeply,
+    /// or has more than [`MAX_BYTES`](Self::MAX_BYTES) without its white space.
     pub fn from_json_str(text: &str) -> Result<Self> {
-        Self::checked(serde_json::from_str(text), "payload", Self::MAX_BYTES, 1)
+        Self::checked(serde_json::from_str(text), &PAYLOAD)
     }
 
-    /// A payload from `value`.
+    /// Makes a payload from the JSON form of `value`.
     ///
     /// # Errors
-    /// [`InvalidOptions`](ErrorKind::InvalidOptions) when `value` has no JSON form, or is too large.
+    /// [`InvalidOptions`](ErrorKind::InvalidOptions) if `value` has no JSON form, or if that is
+    /// nested too deeply or has more than [`MAX_BYTES`](Self::MAX_BYTES).
     pub fn from_serialize(value: &impl Serialize) -> Result<Self> {
-        Self::checked(serde_json::to_value(value), "payload", Self::MAX_BYTES, 1)
+        Self::checked(serde_json::to_value(value), &PAYLOAD)
     }
 
-    /// The result of `once` work, if later callers will read back an equal value.
+    /// Makes a payload with the larger limit of a result, if readers will get back an equal value.
     ///
-    /// JSON changes some values without an error: `Some(f64::NAN)` and `Some(None)` both come back as `None`,
-    /// and a skipped field comes back as its default. A wrong receipt is worse than a missing one.
+    /// JSON changes some values without an error: `Some(f64::NAN)` and `Some(None)` both come back
+    /// as `None`, and a skipped field comes back as its default. Later callers of work that runs
+    /// once would then get a wrong result, which is worse than a missing one.
     pub(crate) fn result_of<T: Serialize + DeserializeOwned + PartialEq>(
         value: &T,
     ) -> Result<Self> {
-        let payload =
-            Self::checked(serde_json::to_value(value), "result", Self::MAX_RESULT_BYTES, 2)?;
-        if !T::deserialize(&payload.0).is_ok_and(|read_back| read_back == *value) {
+        let payload = Self::checked(serde_json::to_value(value), &RESULT)?;
+        let comes_back_equal = T::deserialize(&payload.0).is_ok_and(|read| read == *value);
+        if !comes_back_equal {
             let message = "the result would not come back equal from JSON";
             return Err(Error::new(ErrorKind::InvalidOptions, message));
         }
         Ok(payload)
     }
 
-    fn checked(
-        value: serde_json::Result<Value>,
-        what: &str,
-        most: usize,
-        depth: usize,
-    ) -> Result<Self> {
+    /// Wraps a value that was read from a record. The size of that record has been checked.
+    pub(super) fn from_stored(value: Value) -> Self {
+        Self(value)
+    }
+
+    /// Accepts the outcome of a conversion to JSON, if the value can be stored in `slot`.
+    fn checked(converted: serde_json::Result<Value>, slot: &Slot) -> Result<Self> {
+        let Slot { name, max_bytes, depth } = *slot;
         let invalid = |message: String| Error::new(ErrorKind::InvalidOptions, message);
-        let payload = Self(
-            value.map_err(|error| invalid(format!("the {what} is not JSON")).caused_by(error))?,
-        );
+
+        let value = converted
+            .map_err(|error| invalid(format!("the {name} is not JSON")).caused_by(error))?;
+        let payload = Self(value);
         let text = payload.to_json();
-        // Parsed at the depth that it has in the record: a reader refuses values with too many levels.
+
+        // The parser limits the depth of a whole document, so a value that parses alone could still
+        // make its record unreadable. We parse it at the depth that it will have there.
         let nested = format!("{}{text}{}", "[".repeat(depth), "]".repeat(depth));
         if serde_json::from_str::<Value>(&nested).is_err() {
-            return Err(invalid(format!("the {what} is nested too deeply")));
+            return Err(invalid(format!("the {name} is nested too deeply")));
         }
+
         let size = text.len();
-        if size > most {
-            return Err(invalid(format!("a {what} of {size} bytes is over the {most} allowed")));
+        if size > max_bytes {
+            let message = format!("a {name} of {size} bytes is over the {max_bytes} allowed");
+            return Err(invalid(message));
         }
         Ok(payload)
     }
@@ -88,7 +122,8 @@ impl Payload {
     /// Converts the payload to a `T`.
     ///
     /// # Errors
-    /// [`InvalidOptions`](ErrorKind::InvalidOptions) when the payload has another form.
+    /// [`InvalidOptions`](ErrorKind::InvalidOptions) if the payload does not have the shape of a
+    /// `T`.
     pub fn deserialize<T: DeserializeOwned>(&self) -> Result<T> {
         T::deserialize(&self.0).map_err(|error| {
             Error::new(ErrorKind::InvalidOptions, "the payload has another shape").caused_by(error)
@@ -96,63 +131,20 @@ impl Payload {
     }
 }
 
-/// What finished work has left for later callers.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub enum StoredResult {
-    /// The value that the work returned.
-    #[serde(rename = "result")]
-    Value(Payload),
-    /// The value could not be stored, for this reason. The work is done all the same.
-    #[serde(rename = "result_missing")]
-    Missing(String),
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-impl StoredResult {
-    /// The value, unless it is missing.
-    pub fn value(&self) -> Option<&Payload> {
-        match self {
-            Self::Value(value) => Some(value),
-            Self::Missing(_) => None,
-        }
+    #[test]
+    fn result_may_be_larger_than_a_payload() {
+        let text = "x".repeat(Payload::MAX_BYTES);
+        assert!(Payload::from_serialize(&text).is_err(), "its quotes count too");
+        assert!(Payload::result_of(&text).is_ok());
     }
-}
 
-/// The success of work that has run.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct OnceResult {
-    /// The result.
-    #[serde(flatten)]
-    pub result: StoredResult,
-    /// The digest of the request for which the work ran, if the runner gave one.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub fingerprint: Option<String>,
-    /// The time of the record by the runner's wall clock, for people.
-    pub at: WallTime,
-    /// The fencing token of the run.
-    pub token: FencingToken,
-    /// The runner's description.
-    pub owner: OwnerEntry,
-    /// How long the result is valid by the store's clock. Then the work may run again. `None` means forever.
-    #[serde(
-        rename = "retention_ms",
-        serialize_with = "ms",
-        skip_serializing_if = "Option::is_none"
-    )]
-    pub retention: Option<Duration>,
-    #[serde(flatten)]
-    pub(super) unknown: UnknownFields,
-}
-
-impl OnceResult {
-    /// The result that the holder of `lease` records at `at`.
-    pub(crate) fn new(
-        lease: &HolderEntry,
-        result: StoredResult,
-        fingerprint: Option<String>,
-        retention: Option<Duration>,
-        at: WallTime,
-    ) -> Self {
-        let (token, owner) = (lease.token, lease.owner.clone().without_note());
-        Self { result, fingerprint, at, token, owner, retention, unknown: UnknownFields::new() }
+    #[test]
+    fn result_that_json_would_change_is_refused() {
+        assert!(Payload::result_of(&Some(Some(1))).is_ok());
+        assert!(Payload::result_of(&Some(None::<u32>)).is_err());
     }
 }

@@ -1,40 +1,58 @@
-//! The readable parts of a damaged record.
+//! Finds what can still be read in a corrupt record.
+//!
+//! An operator can replace a corrupt record by a free one. Two things from the old record matter
+//! for that: its tokens, which must not be issued again, and the sessions of its holders. The bytes
+//! may not be JSON at all, so we search them as text.
 
 use std::str::FromStr;
 
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
 
-/// The parts that the new record needs when it replaces a damaged one. Any of them may be missing.
+/// What the replacement of a corrupt record needs to know. Any of it may be missing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SalvagedFields {
-    /// The largest token. Later tokens must be larger.
+    /// The largest token that was found. Later tokens must be larger.
     pub(crate) token: Option<FencingToken>,
-    /// The sessions of the holders. These holders would not notice that their entries are gone.
+    /// The sessions of the holders, which must be ended. These holders renew only their sessions,
+    /// so they would not notice that their entries are gone.
     pub(crate) sessions: Vec<HolderId>,
 }
 
 impl SalvagedFields {
     pub(crate) fn from_bytes(bytes: &[u8]) -> Self {
         let text = String::from_utf8_lossy(bytes);
-        // The user's payload may look like a holder, so sessions in it do not count. An additional token does
-        // no harm.
-        let holders = text.split("\"waiters\"").next().unwrap_or_default();
-        let holders = holders.split("\"payload\"").next().unwrap_or_default();
+
+        // A token from anywhere in the text will do, since starting too high does no harm.
         let token = values(&text, "token").into_iter().max();
+
+        // Ending the wrong session does harm, because it ends all locks under it. Waiters hold
+        // nothing, and a user's payload may have a field `session` too. We write the holders before
+        // both, so we search only that far.
+        let holders = before(before(&text, "\"waiters\""), "\"payload\"");
         Self { token, sessions: values(holders, "session") }
     }
 }
 
-/// The values of all fields with this name. A value at the end of the text does not count: it may be cut off.
+/// The part of `text` before the first `marker`, or all of it if there is none.
+fn before<'a>(text: &'a str, marker: &str) -> &'a str {
+    text.split(marker).next().unwrap_or_default()
+}
+
+/// The values of all fields called `name` in `text` that parse as a `T`.
 fn values<T: FromStr>(text: &str, name: &str) -> Vec<T> {
-    let value = |field: &str| {
-        let value = field.trim_start().strip_prefix(':')?.trim_start();
-        let value = value.strip_prefix('"').unwrap_or(value);
-        let (value, _) = value.split_once(|end: char| !(end.is_ascii_hexdigit() || end == '-'))?;
-        value.parse().ok()
-    };
-    text.split(&format!("\"{name}\"")).skip(1).filter_map(value).collect()
+    text.split(&format!("\"{name}\"")).skip(1).filter_map(value_after_key).collect()
+}
+
+/// Parses the number or UUID at the start of `rest`, which is the text after the key of a field.
+fn value_after_key<T: FromStr>(rest: &str) -> Option<T> {
+    let rest = rest.trim_start().strip_prefix(':')?.trim_start();
+    let rest = rest.strip_prefix('"').unwrap_or(rest);
+
+    // Some other character must follow. A value at the very end may have been cut off, and the
+    // first digits of a token are a much smaller token.
+    let (value, _) = rest.split_once(|next: char| !(next.is_ascii_hexdigit() || next == '-'))?;
+    value.parse().ok()
 }
 
 #[cfg(test)]

@@ -1,8 +1,18 @@
-//! Decisions about hand-offs of a lease inside a process, which need no request.
+//! When a lease may pass to the next local waiter without a request to the store.
 //!
-//! **Invariants.** Each hand-off has a new token. An acknowledged write has reserved it for this lease, and
-//! it is larger than all issued tokens (hazard H28). A process keeps a lock for a bounded time, so that other
-//! processes get it too (hazard H29).
+//! A release and the next acquisition take two round trips. If the next waiter is in the same
+//! process, or on the same host, we can save both and *hand off* the lease: the entry in the record
+//! stays as it is, and only the guard changes. The hand-offs from an acquisition to its release
+//! form a *batch*.
+//!
+//! Two things must still hold:
+//!
+//! - Each holder needs a larger fencing token than the one before. So a write of the lease
+//!   *reserves* tokens by raising the record's counter, and hand-offs use these up. Only an
+//!   acknowledged write counts, or the next process to acquire the lock could be issued the same
+//!   tokens (hazard H28).
+//! - Waiters elsewhere must get their turn. So a batch ends after a bounded time, even if there are
+//!   more local waiters (hazard H29).
 
 use std::time::Duration;
 
@@ -11,27 +21,42 @@ use serde::{Deserialize, Serialize};
 use crate::types::time::BootTime;
 use crate::types::token::FencingToken;
 
-/// How long a process hands off a lease before it releases the lock, even if it has more waiters: six round
-/// trips, within these bounds. The release and the next acquisition take two of them.
-const BATCH_TIME: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(5));
-/// The largest number of hand-offs while other processes wait in the queue.
+/// How many round trips a batch lasts. The lock is idle for two of them between batches, so with a
+/// fixed time a high-latency store would leave it idle for most of the time.
+const BATCH_ROUND_TRIPS: u32 = 6;
+/// How long a batch lasts on a fast store.
+const MIN_BATCH_TIME: Duration = Duration::from_millis(500);
+/// How long a batch lasts on a very slow store.
+const MAX_BATCH_TIME: Duration = Duration::from_secs(5);
+/// The largest number of hand-offs in a batch while others wait in the record's queue.
 const MAX_CONTESTED_HANDOFFS: u64 = 1_000;
-/// The smallest and the largest number of tokens that one write reserves. It grows with the round trip and with
-/// the number that was needed, and stays below one token per microsecond (hazard H9).
-const RESERVATION: (u64, u64) = (64, 1 << 16);
 
-/// The hand-offs of one lease since its process acquired it.
+/// The smallest number of tokens that one write reserves.
+const MIN_RESERVATION: u64 = 64;
+/// The largest number of tokens that one write reserves.
+const MAX_RESERVATION: u64 = 1 << 16;
+/// A write reserves one token for each this many microseconds that it takes.
+///
+/// The counter must rise by less than one per microsecond. A deleted record starts again from the
+/// store's time in microseconds, and would otherwise repeat tokens (hazard H9).
+const MICROS_PER_RESERVED_TOKEN: u64 = 8;
+
+/// The hand-offs of one lease since it was acquired at the store.
+///
+/// A hand-off to another process saves this in a file, so the names of the fields are a format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct HandoffBatch {
     started: BootTime,
+    /// The token of the current holder.
     last_token: FencingToken,
+    /// The largest token that an acknowledged write has reserved for this lease.
     reserved: FencingToken,
     handoffs: u64,
-    /// How long a write to the store takes. The last read may have been slow, and long ago.
+    /// How long a write to the store takes.
     round_trip: Duration,
-    /// Whether other processes are known to wait in the queue.
+    /// Whether the record's queue has waiters that hand-offs do not reach.
     contested: bool,
-    /// Whether a write found no tokens left to reserve.
+    /// Whether the last write left us without a spare token, because the lock has no more.
     exhausted: bool,
 }
 
@@ -42,13 +67,15 @@ pub enum HandoffDecision {
     HandOff(FencingToken),
     /// Reserve this number of tokens with a renewal, and decide again.
     Reserve(u64),
-    /// Release it, so that other processes can acquire it.
+    /// Release it at the store, so that others can acquire it.
     Release,
 }
 
 impl HandoffBatch {
-    /// A lease with the token `first`. Its write has reserved all later tokens up to `reserved`. The store
-    /// answers after a `round_trip`.
+    /// Begins the batch of a lease that was acquired with the token `first`.
+    ///
+    /// `reserved` is the record's counter after that write, and `contested` says whether its queue
+    /// has waiters that hand-offs do not reach.
     pub fn new(
         first: FencingToken,
         reserved: FencingToken,
@@ -67,41 +94,60 @@ impl HandoffBatch {
         }
     }
 
-    /// Decides for a lease that has a waiter in this process.
+    /// Decides what becomes of the lease now that its holder is done and a local waiter wants it.
+    ///
+    /// If the decision is a hand-off, its token is used up.
     pub fn advance(&mut self, now: BootTime) -> HandoffDecision {
-        let (shortest, longest) = BATCH_TIME;
-        let lasts = self.round_trip.saturating_mul(6).clamp(shortest, longest);
-        let over = now.since(self.started) >= lasts;
-        if over || self.exhausted || (self.contested && self.handoffs >= MAX_CONTESTED_HANDOFFS) {
+        if self.is_over(now) {
             return HandoffDecision::Release;
         }
+        // A token above the record's counter would be issued again by the next acquisition.
         if self.last_token >= self.reserved {
             return HandoffDecision::Reserve(self.to_reserve());
         }
+
         self.last_token = self.last_token.next();
         self.handoffs += 1;
         HandoffDecision::HandOff(self.last_token)
     }
 
-    /// Whether the lease had more than one holder.
+    /// Whether the lease has to be released, although there are local waiters.
+    fn is_over(&self, now: BootTime) -> bool {
+        // This applies even if the queue is empty, since a process that polls is invisible to us.
+        let batch_time =
+            self.round_trip.saturating_mul(BATCH_ROUND_TRIPS).clamp(MIN_BATCH_TIME, MAX_BATCH_TIME);
+        let is_time_up = now.since(self.started) >= batch_time;
+        let has_had_its_share = self.contested && self.handoffs >= MAX_CONTESTED_HANDOFFS;
+
+        // Without `exhausted`, we would try again and again to reserve tokens that do not exist.
+        is_time_up || has_had_its_share || self.exhausted
+    }
+
+    /// Whether the lease has had more than one holder.
     pub fn was_handed_off(&self) -> bool {
         self.handoffs > 0
     }
 
-    /// The token that was issued last.
+    /// The token of the current holder.
     pub fn last_token(&self) -> FencingToken {
         self.last_token
     }
 
-    /// The number of tokens that the next write should reserve: more than this batch had hand-offs, because a distant
-    /// store may have ended it by a late reservation.
+    /// The number of tokens that the next write should reserve.
+    ///
+    /// Local waiters stand still during each reservation, while unused tokens cost nothing. So we
+    /// ask for several times what this batch has used, and for more if writes are slow.
     pub fn to_reserve(&self) -> u64 {
-        let during_a_write = u64::try_from(self.round_trip.as_micros()).unwrap_or(u64::MAX) / 8;
-        self.handoffs.saturating_mul(4).max(during_a_write).clamp(RESERVATION.0, RESERVATION.1)
+        let by_demand = self.handoffs.saturating_mul(4);
+        let round_trip_micros = u64::try_from(self.round_trip.as_micros()).unwrap_or(u64::MAX);
+        let by_latency = round_trip_micros / MICROS_PER_RESERVED_TOKEN;
+        by_demand.max(by_latency).clamp(MIN_RESERVATION, MAX_RESERVATION)
     }
 
-    /// Notes an acknowledged write of the lease, after which the record's counter is `reserved`.
+    /// Takes in an acknowledged write that was to reserve tokens, and has left the record's counter
+    /// at `reserved`. `contested` is as for [`new`](Self::new).
     pub fn on_tokens_reserved(&mut self, reserved: FencingToken, contested: bool) {
+        // A late response must not take back tokens that a newer one has given us.
         self.reserved = self.reserved.max(reserved);
         self.exhausted = self.reserved <= self.last_token;
         self.contested = contested;
@@ -123,13 +169,13 @@ mod tests {
     fn reserved_tokens_are_used_once_and_in_order() {
         let mut batch = batch(3);
         let handed: Vec<_> = (0..4).map(|_| batch.advance(START)).collect();
-        let over = |value| HandoffDecision::HandOff(token(value));
-        assert_eq!(handed, [over(11), over(12), over(13), HandoffDecision::Reserve(64)]);
+        let with = |value| HandoffDecision::HandOff(token(value));
+        assert_eq!(handed, [with(11), with(12), with(13), HandoffDecision::Reserve(64)]);
         batch.on_tokens_reserved(token(77), false);
-        assert_eq!(batch.advance(START), over(14));
+        assert_eq!(batch.advance(START), with(14));
         // A late response reports fewer tokens than are known.
         batch.on_tokens_reserved(token(13), false);
-        assert_eq!(batch.advance(START), over(15));
+        assert_eq!(batch.advance(START), with(15));
     }
 
     #[test]
@@ -153,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn distant_store_gets_longer_batches_and_larger_reservations() {
+    fn high_latency_store_gets_longer_batches_and_larger_reservations() {
         for (ms, lasts, reserves) in
             [(60, 500, 7_500), (400, 2_400, 50_000), (9_000, 5_000, 1 << 16)]
         {
@@ -172,11 +218,11 @@ mod tests {
     #[test]
     fn lease_is_released_after_a_while_and_sooner_if_contested() {
         let mut alone = batch(10_000);
-        let early = START.plus(BATCH_TIME.0 - Duration::from_nanos(1));
+        let early = START.plus(MIN_BATCH_TIME - Duration::from_nanos(1));
         for _ in 0..5_000 {
             assert!(matches!(alone.advance(early), HandoffDecision::HandOff(_)));
         }
-        assert_eq!(alone.advance(START.plus(BATCH_TIME.0)), HandoffDecision::Release);
+        assert_eq!(alone.advance(START.plus(MIN_BATCH_TIME)), HandoffDecision::Release);
         let mut contested = batch(10_000);
         contested.on_tokens_reserved(token(0), true);
         for _ in 0..MAX_CONTESTED_HANDOFFS {

@@ -1,40 +1,51 @@
-//! Who may hold a lock at the same time, and who enters next.
+//! Whose turn it is to hold a lock.
 //!
-//! **Invariants.** The holders on record never exceed what their kind allows: one holder, one writer, readers
-//! only, or the number of permits. No contender overtakes an earlier live waiter.
+//! A contender is admitted if no live waiter is ahead of it in the queue, and the live holders
+//! leave room for it. The first condition makes the queue fair: without it, a stream of readers or
+//! of small requests could starve a writer or a large request. The second is mutual exclusion.
 //!
-//! An entry or ticket under a session does not expire by time alone, except a first lease (hazard H35). Its own
-//! acquisition or an operator removes it, or any contender after the session has ended. A contender first ends
-//! an expired session by a write of its own record. That voids any renewal that may still land (hazard H25).
+//! So most of the work is to find out who is alive. An entry with its own lease expires by time. A
+//! waiter's *ticket*, and the entry that it becomes, is under a *session* instead: a lease in
+//! another record. Nothing here does I/O, so if a decision depends on a session that the caller has
+//! not read, we ask for it, and the caller decides again. An entry under a session may also have a
+//! *provisional lease*, which makes it expire by time as well until its holder has renewed it once.
+//!
+//! A waiter usually does not admit itself. The write that makes room [grants](grant_waiters) the
+//! lock to the first waiters, and they find their entries at their next poll.
 
 pub mod handoff;
 pub mod quorum;
+mod ticket_objects;
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
+pub use crate::protocol::admission::ticket_objects::{LIST_LIFETIME, ListedTickets, SeenIds};
 use crate::protocol::expiry::{Evidence, Expiry, ExpiryRule, SessionStatus, check_expiry};
-use crate::record::{
-    EndReason, HolderEntry, Kind, MAX_HISTORY, MAX_HOLDERS, MAX_WAITERS, Mode, Record, Ticket,
-    hold_times,
-};
+use crate::record::{EndReason, HolderEntry, Mode, RecentHolds, Record, hold_times};
 use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, WallTime};
 use crate::types::token::FencingToken;
 
-/// The share of a lock that a contender wants, and how it waits.
+/// The end of a wait that time alone does not end.
+const NEVER: BootTime = BootTime::new(Duration::MAX);
+
+/// The longest median hold time at which admitted waiters get short provisional leases. Such
+/// holders release before they would have to renew, so the lease costs them no write.
+const MAX_BRIEF_HOLD: Duration = Duration::from_millis(500);
+
+/// How much of a lock a contender wants, and how it waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Access {
-    /// The mode of the lease.
+    /// Whether it accepts other holders beside it.
     pub mode: Mode,
-    /// The number of permits of a semaphore. Otherwise 1.
+    /// The number of permits that it wants of a semaphore. Otherwise 1.
     pub permits: u32,
-    /// The limit of the semaphore, as far as the contender knows it. Otherwise 1.
+    /// The limit that it expects the semaphore to have. Otherwise 1.
     pub limit: u32,
-    /// The session under which the contender waits and holds, if it has one.
+    /// The session under which it waits and holds, if it has one.
     pub session: Option<HolderId>,
-    /// Whether to queue if the lock is held. This needs a session.
+    /// Whether it takes a ticket if the lock is busy. This needs a session.
     pub queue: bool,
 }
 
@@ -44,204 +55,229 @@ impl Access {
         Self { mode: Mode::Exclusive, permits: 1, limit: 1, session: None, queue: false };
 }
 
-/// Whether a contender may enter.
+/// Whether a contender may become a holder.
+///
+/// The records in it lack the entries and tickets that were found to have ended on the way.
 pub(super) enum Admission<'a> {
-    /// The contender may enter. The record has no entries that had to end for that.
-    Open {
+    /// It may. The caller adds it to `record`.
+    Admit {
         record: Record,
-        /// The rule by which a former holder's lease has expired, if there was one.
+        /// The rule by which the lease of a removed holder has expired, if one has.
         takeover: Option<ExpiryRule>,
     },
-    /// Another process holds the lock or waits for it. Without a renewal, that ends at `until`. The record
-    /// has no entries that have certainly ended.
-    Closed { record: Cow<'a, Record>, until: BootTime },
-    /// The holder has ended, and no earlier waiter may be there to notice. The record grants the lock to the first one.
-    Advanced(Record),
+    /// A holder or an earlier waiter is in its way, and expires at `until` unless it renews.
+    Blocked { record: Cow<'a, Record>, until: BootTime },
+    /// It is not its turn, but the holder has ended and no earlier waiter may be there to notice.
+    /// This record grants the lock to the first of them.
+    GrantedToWaiter(Record),
+    /// The answer depends on this session. The caller must read it, and end it if it has expired.
+    NeedsSession(HolderId),
 }
 
-/// Decides whether the acquisition `id` may enter. An error names a session on which the answer depends.
+/// Decides whether the acquisition `id` may become a holder with this `access`.
 pub(super) fn admit<'a>(
-    found: &'a Record,
+    current: &'a Record,
     evidence: &Evidence<'_>,
     id: HolderId,
-    want: &Access,
-) -> Result<Admission<'a>, HolderId> {
-    let mut record = Cow::Borrowed(found);
-    let own = record.waiters.iter().position(|ticket| ticket.id == id);
-    // From the nearest waiter on: if it lives, the contender waits, whatever the state of those before it. So
-    // each waiter watches one session, not the whole queue.
-    for index in (0..own.unwrap_or(record.waiters.len())).rev() {
-        let Ticket { session, earliest_token, .. } = record.waiters[index];
-        match alive_until(session, evidence)? {
-            // A ticket from an object may have outlived its call, and then watches nobody (hazard H46).
-            Some(until) if earliest_token.is_some() => return advance(record, until, evidence),
-            Some(until) => return Ok(Admission::Closed { record, until }),
-            None => drop(record.to_mut().waiters.remove(index)),
-        }
-    }
-    if record.has_room(want.mode, want.permits) {
-        return Ok(Admission::Open { record: record.into_owned(), takeover: None });
-    }
-    let (mut takeover, mut until, mut gone) = (None, None, Vec::new());
-    for lease in &record.holders {
-        let mut alive = match lease.own_ttl().map(|_| check_expiry(lease, evidence)) {
-            None => Some(BootTime::new(Duration::MAX)),
-            Some(Expiry::AliveUntil(end)) => Some(end),
-            Some(Expiry::Expired(rule)) => {
-                takeover = Some(rule);
-                None
+    access: &Access,
+) -> Admission<'a> {
+    // Most polls change nothing, so the record is only cloned when something has to be removed.
+    let mut record = Cow::Borrowed(current);
+
+    // A contender without a ticket is behind the whole queue.
+    let own_index = record.waiters.iter().position(|ticket| ticket.id == id);
+    let waiters_ahead = own_index.unwrap_or(record.waiters.len());
+
+    // We begin with the nearest waiter. If that one is alive we have to wait, whatever has become
+    // of those before it. So each waiter watches one session and not the whole queue, as in
+    // ZooKeeper.
+    for index in (0..waiters_ahead).rev() {
+        let ticket = &record.waiters[index];
+        match session_liveness(ticket.session, evidence) {
+            SessionLiveness::Unknown => return Admission::NeedsSession(ticket.session),
+            SessionLiveness::AliveUntil(until) if ticket.is_from_object() => {
+                return wait_behind_ticket_object(record, until, evidence);
             }
-        };
-        if let Some((session, end)) = lease.watched_session().zip(alive) {
-            alive = alive_until(session, evidence)?.map(|until| until.min(end));
-        }
-        match alive {
-            Some(end) => until = Some(until.map_or(end, |until: BootTime| until.min(end))),
-            None => gone.push(lease.id),
+            SessionLiveness::AliveUntil(until) => return Admission::Blocked { record, until },
+            SessionLiveness::Ended => {
+                record.to_mut().waiters.remove(index);
+            }
         }
     }
-    if !gone.is_empty() {
-        let ended = |lease: &HolderEntry| gone.contains(&lease.id).then(|| end_reason(lease));
-        record.to_mut().push_history(ended, evidence.now.wall);
-    }
-    if record.has_room(want.mode, want.permits) {
-        return Ok(Admission::Open { record: record.into_owned(), takeover });
-    }
-    // Another holder is alive, or the contender wants more permits than there are.
-    let until = until.unwrap_or(BootTime::new(Duration::MAX));
-    Ok(Admission::Closed { record, until })
+
+    admit_first_in_queue(record, evidence, access)
 }
 
-/// Grants a lock to its first waiter if the holder has ended. Only a holder that is a whole lease old is checked.
-fn advance<'a>(
+/// Decides for a contender that has no waiter ahead of it, so that only holders can be in its way.
+fn admit_first_in_queue<'a>(
+    mut record: Cow<'a, Record>,
+    evidence: &Evidence<'_>,
+    access: &Access,
+) -> Admission<'a> {
+    // If there is room anyway, we need not read the sessions of the other holders.
+    if record.has_room(access.mode, access.permits) {
+        return Admission::Admit { record: record.into_owned(), takeover: None };
+    }
+
+    let mut ended = Vec::new();
+    let mut takeover = None;
+    // This stays `NEVER` if the contender wants more permits than the semaphore has.
+    let mut next_expiry = NEVER;
+    for entry in &record.holders {
+        match holder_liveness(entry, evidence) {
+            HolderLiveness::NeedsSession(session) => return Admission::NeedsSession(session),
+            HolderLiveness::AliveUntil(until) => next_expiry = next_expiry.min(until),
+            HolderLiveness::SessionEnded => ended.push(entry.id),
+            HolderLiveness::Expired(rule) => {
+                ended.push(entry.id);
+                takeover = Some(rule);
+            }
+        }
+    }
+
+    if !ended.is_empty() {
+        let reason = |entry: &HolderEntry| ended.contains(&entry.id).then(|| end_reason(entry));
+        record.to_mut().move_holders_to_history(reason, evidence.now.wall);
+    }
+
+    if record.has_room(access.mode, access.permits) {
+        Admission::Admit { record: record.into_owned(), takeover }
+    } else {
+        Admission::Blocked { record, until: next_expiry }
+    }
+}
+
+/// Decides for a contender behind a ticket that was copied from a ticket object, and whose session
+/// is alive `until` that time.
+///
+/// Normally the first waiter watches the holder. But a listing can show a ticket object after its
+/// acquisition has ended, and then nobody is behind the ticket, although its session lives. If the
+/// holder died too, the queue would stand still forever. So we check the holder ourselves, and
+/// grant the lock to the first ticket if it has ended (hazard H46).
+fn wait_behind_ticket_object<'a>(
     record: Cow<'a, Record>,
     until: BootTime,
     evidence: &Evidence<'_>,
-) -> Result<Admission<'a>, HolderId> {
-    let has_ended = match &record.holders[..] {
-        [lease] if matches!(check_expiry(lease, evidence), Expiry::Expired(_)) => {
-            match lease.session.filter(|_| lease.own_ttl().is_none()) {
-                Some(session) => alive_until(session, evidence)?.is_none(),
-                None => true,
-            }
-        }
-        _ => false,
-    };
-    if !has_ended {
-        return Ok(Admission::Closed { record, until });
+) -> Admission<'a> {
+    // Only plain locks have ticket objects, so there is at most one holder.
+    let [holder] = &record.holders[..] else { return Admission::Blocked { record, until } };
+
+    // We wait a whole lease even for a holder under a session. Otherwise every waiter in a queue
+    // that is moving well would read the session of every holder.
+    if let Expiry::AliveUntil(_) = check_expiry(holder, evidence) {
+        return Admission::Blocked { record, until };
     }
+
+    // An entry that only its session ends is never renewed, so its age proves nothing.
+    if holder.own_ttl().is_none()
+        && let Some(session) = holder.session
+    {
+        match session_liveness(session, evidence) {
+            SessionLiveness::Unknown => return Admission::NeedsSession(session),
+            SessionLiveness::AliveUntil(_) => return Admission::Blocked { record, until },
+            SessionLiveness::Ended => {}
+        }
+    }
+
     let mut record = record.into_owned();
-    record.push_history(|lease| Some(end_reason(lease)), evidence.now.wall);
+    record.move_holders_to_history(|entry| Some(end_reason(entry)), evidence.now.wall);
     grant_waiters(&mut record, evidence.now.wall);
-    Ok(Admission::Advanced(record))
+    Admission::GrantedToWaiter(record)
 }
 
-/// The time until which a session lives unless it is renewed. `None` if it has ended. An error needs a check.
-fn alive_until(session: HolderId, evidence: &Evidence<'_>) -> Result<Option<BootTime>, HolderId> {
-    match evidence.sessions.get(&session).copied() {
-        Some(SessionStatus::Ended) => Ok(None),
-        Some(SessionStatus::Open(Expiry::AliveUntil(end))) => Ok(Some(end)),
-        Some(SessionStatus::Open(Expiry::Expired(_))) | None => Err(session),
-    }
+/// Whether a holder's entry may be removed.
+enum HolderLiveness {
+    /// No. Unless it or its session is renewed, it expires at this time.
+    AliveUntil(BootTime),
+    /// Yes, because its own lease has expired by this rule.
+    Expired(ExpiryRule),
+    /// Yes, because its session has ended.
+    SessionEnded,
+    /// That depends on this session.
+    NeedsSession(HolderId),
 }
 
-/// Holders that usually release earlier than this need no renewal of a first lease.
-const BRIEF: Duration = Duration::from_millis(500);
-
-/// For how long a list of ticket objects may be used. Each later release ignores it.
-pub const LIST_LIFETIME: Duration = Duration::from_secs(5);
-
-/// The ticket objects of a lock, as an acquisition listed them while it was first in the queue, held the
-/// lock, or wrote itself in.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct ListedTickets {
-    /// When the listing was sent.
-    pub sent: BootTime,
-    /// The tickets, in the order of their creation.
-    pub tickets: Vec<Ticket>,
-}
-
-impl ListedTickets {
-    /// The record with the new tickets at the end of its queue.
-    ///
-    /// A ticket in the holders, the waiters or the history is on record already, or had its turn: its object
-    /// was not deleted yet (hazard H33). An old list changes nothing, as its tickets may have been withdrawn.
-    pub fn added_to(&self, found: &Record, now: BootTime) -> Record {
-        let mut record = found.clone();
-        if record.kind != Kind::Lock || now.since(self.sent) >= LIST_LIFETIME {
-            return record;
+/// Checks the two things that can end an entry: its own lease, and its session.
+fn holder_liveness(entry: &HolderEntry, evidence: &Evidence<'_>) -> HolderLiveness {
+    // An entry without a TTL of its own is never renewed. Checking it by time would take the lock
+    // from a holder whose session is alive.
+    let mut own_end = NEVER;
+    if entry.own_ttl().is_some() {
+        match check_expiry(entry, evidence) {
+            Expiry::Expired(rule) => return HolderLiveness::Expired(rule),
+            Expiry::AliveUntil(until) => own_end = until,
         }
-        for ticket in &self.tickets {
-            let id = ticket.id;
-            let known = record.entry(id).is_some() || record.ticket(id).is_some();
-            if !known && record.history_entry(id).is_none() && record.waiters.len() < MAX_WAITERS {
-                record.waiters.push(ticket.clone());
-            }
-        }
-        record
+    }
+
+    let Some(session) = entry.watched_session() else { return HolderLiveness::AliveUntil(own_end) };
+    match session_liveness(session, evidence) {
+        SessionLiveness::AliveUntil(until) => HolderLiveness::AliveUntil(until.min(own_end)),
+        SessionLiveness::Ended => HolderLiveness::SessionEnded,
+        SessionLiveness::Unknown => HolderLiveness::NeedsSession(session),
     }
 }
 
-/// The acquisitions that a waiter has seen on record. A late copy or an old listing can show their ticket
-/// objects after the history has forgotten them (hazard H46).
-#[derive(Clone, Debug, Default)]
-pub struct SeenIds {
-    /// It knows no turns with smaller tokens.
-    from: Option<FencingToken>,
-    ids: BTreeSet<HolderId>,
+/// Whether the entries and tickets under a session may be removed.
+enum SessionLiveness {
+    /// No. Unless the session is renewed, it expires at this time.
+    AliveUntil(BootTime),
+    /// Yes.
+    Ended,
+    /// The caller has to go to the session's record first.
+    Unknown,
 }
 
-impl SeenIds {
-    const CAPACITY: usize = 4096;
-
-    pub(crate) fn observe(&mut self, record: &Record) {
-        if self.ids.is_empty() || self.ids.len() > Self::CAPACITY {
-            let oldest =
-                record.recent_history().first().filter(|_| record.history.len() == MAX_HISTORY);
-            *self = Self { from: oldest.map(|tenure| tenure.token), ids: BTreeSet::new() };
-        }
-        self.ids.extend(record.history.iter().map(|tenure| tenure.id));
-        self.ids.extend(record.holders.iter().map(|lease| lease.id));
-        self.ids.extend(record.waiters.iter().map(|ticket| ticket.id));
-    }
-
-    /// Whether this ticket was never on record, as far as the waiter can know.
-    pub fn is_new(&self, ticket: &Ticket) -> bool {
-        ticket.earliest_token >= self.from && !self.ids.contains(&ticket.id)
+/// Looks up what the caller has found out about `session`.
+fn session_liveness(session: HolderId, evidence: &Evidence<'_>) -> SessionLiveness {
+    match evidence.sessions.get(&session) {
+        Some(SessionStatus::Ended) => SessionLiveness::Ended,
+        Some(SessionStatus::Open(Expiry::AliveUntil(until))) => SessionLiveness::AliveUntil(*until),
+        // Expiry is not enough. A renewal of the session may still be in flight, and our write of
+        // the lock's record would not stop it, so its owner would go on trusting its entry. The
+        // caller must first end the session in the session's own record (hazard H25).
+        Some(SessionStatus::Open(Expiry::Expired(_))) => SessionLiveness::Unknown,
+        None => SessionLiveness::Unknown,
     }
 }
 
-/// Grants the lock to the first waiters while there are room and tokens, each with a new token. This does not
-/// check whether they are alive: each entry is under its waiter's session, and ends with it.
+/// What the history says about an entry that a contender removes.
+///
+/// An entry that only stayed for its minimum hold time was released in good order. Calling it
+/// expired would tell the next holder that its predecessor had crashed.
+fn end_reason(entry: &HolderEntry) -> EndReason {
+    if entry.released_at.is_some() { EndReason::Released } else { EndReason::Expired }
+}
+
+/// Makes holders of the first waiters, each with a new token, for as long as there is room.
+///
+/// It does not check whether they are alive, which would cost a read for each. The entry of a dead
+/// waiter ends with its session or its provisional lease.
 pub(super) fn grant_waiters(record: &mut Record, now: WallTime) {
-    let times = hold_times(&record.history);
-    let brief = times.get(times.len() / 2).is_some_and(|median| *median <= BRIEF);
-    while let Some(next) = record.waiters.first() {
-        if !record.has_room(next.mode, next.permits) || record.token >= FencingToken::LAST {
+    let recent_holds = recent_holds(record);
+
+    while let Some(first) = record.waiters.first() {
+        // We stop even if a later waiter would fit, because it must not overtake this one.
+        if !record.has_room(first.mode, first.permits) {
             return;
         }
+        // A record with a larger token cannot be written, so the release that called us would fail.
+        if record.token >= FencingToken::LAST {
+            return;
+        }
+
         let ticket = record.waiters.remove(0);
         record.token = record.token.next();
-        record.admit(ticket.admitted(record.token, now, brief));
+        record.add_holder(ticket.into_entry(record.token, now, recent_holds));
     }
 }
 
-impl Record {
-    /// Whether another holder of this mode and these permits can join the present ones.
-    pub fn has_room(&self, mode: Mode, permits: u32) -> bool {
-        if self.kind == Kind::Semaphore {
-            let held = self.permits_held() + u64::from(permits);
-            return held <= u64::from(self.limit) && self.holders.len() < MAX_HOLDERS;
-        }
-        let beside = |mode| mode == Mode::Shared;
-        let all_share = beside(mode) && self.holders.iter().all(|lease| beside(lease.mode));
-        self.holders.is_empty() || (all_share && self.holders.len() < MAX_HOLDERS)
+/// Classifies the holds in the record's history by their median.
+fn recent_holds(record: &Record) -> RecentHolds {
+    let sorted = hold_times(&record.history);
+    match sorted.get(sorted.len() / 2) {
+        Some(median) if *median <= MAX_BRIEF_HOLD => RecentHolds::Brief,
+        _ => RecentHolds::LongOrUnknown,
     }
-}
-
-/// The end of an entry that has expired. If it only stayed for its minimum hold time, it was released.
-fn end_reason(lease: &HolderEntry) -> EndReason {
-    if lease.released_at.is_some() { EndReason::Released } else { EndReason::Expired }
 }
 
 #[cfg(test)]
@@ -250,7 +286,7 @@ mod tests {
     use crate::protocol::expiry::Sessions;
     use crate::protocol::lock::{AcquireDecision, AcquireParams, acquire, remove, resize};
     use crate::protocol::testing::{NOW, TTL, acquired, decide_after, id, intent, released};
-    use crate::types::holder::Owner;
+    use crate::record::{Kind, MAX_HOLDERS, MAX_WAITERS};
 
     const SOON: BootTime = BootTime::new(Duration::from_secs(19));
 
@@ -265,24 +301,28 @@ mod tests {
     }
 
     /// Decides with these sessions ended, and all others open.
-    fn decide(found: &Record, (number, want): (u128, Access), ended: &[u128]) -> AcquireDecision {
+    fn decide(
+        current: &Record,
+        (number, access): (u128, Access),
+        ended: &[u128],
+    ) -> AcquireDecision {
         let status = |number: u128| match ended.contains(&number) {
             true => SessionStatus::Ended,
             false => SessionStatus::Open(Expiry::AliveUntil(SOON)),
         };
         let sessions = (0..200).map(|number| (session(number), status(number))).collect();
-        decide_knowing(found, (number, want), &sessions)
+        decide_knowing(current, (number, access), &sessions)
     }
 
     fn decide_knowing(
-        found: &Record,
-        (number, want): (u128, Access),
+        current: &Record,
+        (number, access): (u128, Access),
         sessions: &Sessions,
     ) -> AcquireDecision {
-        decide_after(Some(found), Duration::ZERO, |record, evidence| {
+        decide_after(Some(current), Duration::ZERO, |record, evidence| {
             let evidence = Evidence { sessions, ..evidence.clone() };
-            let intent = AcquireParams { access: want, ..intent(found.kind, number, 0) };
-            acquire(record, &evidence, &intent)
+            let params = AcquireParams { access, ..intent(current.kind, number, 0) };
+            acquire(record, &evidence, &params)
         })
     }
 
@@ -313,7 +353,7 @@ mod tests {
     }
 
     fn holders(record: &Record) -> Vec<HolderId> {
-        record.holders.iter().map(|lease| lease.id).collect()
+        record.holders.iter().map(|entry| entry.id).collect()
     }
 
     fn waiters(record: &Record) -> Vec<HolderId> {
@@ -324,59 +364,14 @@ mod tests {
         numbers.map(id).into()
     }
 
-    fn listed(numbers: impl IntoIterator<Item = u128>) -> ListedTickets {
-        let ticket = |number| {
-            let (session, owner) = (session(number), Owner::default());
-            Ticket::new(id(number), session, Mode::Exclusive, 1, TTL, NOW.wall, owner)
-        };
-        ListedTickets { sent: NOW.boot, tickets: numbers.into_iter().map(ticket).collect() }
-    }
-
-    fn alone(number: u128) -> (u128, Access) {
+    fn exclusive(number: u128) -> (u128, Access) {
         (number, Access { session: Some(session(number)), queue: true, ..Access::EXCLUSIVE })
     }
 
     #[test]
-    fn release_adds_listed_tickets_behind_the_queue() {
-        let held = asked(Kind::Lock, 1, &[alone(0), alone(1)]);
-        let queued = released(&listed([2, 3]).added_to(&held, NOW.boot), 0);
-        assert_eq!((holders(&queued), waiters(&queued)), (ids([1]), ids([2, 3])));
-        let held = asked(Kind::Lock, 1, &[alone(0)]);
-        let granted = released(&listed([2, 3]).added_to(&held, NOW.boot), 0);
-        assert_eq!((holders(&granted), waiters(&granted)), (ids([2]), ids([3])));
-    }
-
-    #[test]
-    fn waiter_behind_brief_holders_gets_a_first_lease() {
-        let held = released(&asked(Kind::Lock, 1, &[alone(0), alone(1), alone(2)]), 0);
+    fn waiter_behind_brief_holders_gets_a_provisional_lease() {
+        let held = released(&asked(Kind::Lock, 1, &[exclusive(0), exclusive(1), exclusive(2)]), 0);
         assert_eq!(released(&held, 1).holders[0].provisional_ttl, Some(Duration::from_secs(3)));
-    }
-
-    #[test]
-    fn ticket_that_is_on_record_or_had_its_turn_is_not_added_again() {
-        let held = released(&asked(Kind::Lock, 1, &[alone(0), alone(1), alone(2)]), 0);
-        let list = listed([2, 1, 0, 3, 3]);
-        assert_eq!(waiters(&list.added_to(&held, NOW.boot)), ids([2, 3]));
-        let late = NOW.boot.plus(LIST_LIFETIME);
-        assert_eq!(list.added_to(&held, late), held);
-    }
-
-    #[test]
-    fn listed_tickets_fill_the_queue_and_the_record_keeps_its_history() {
-        let mut held = asked(Kind::Lock, 1, &[alone(0)]);
-        for number in 1..=20 {
-            held = released(&listed([number]).added_to(&held, NOW.boot), number - 1);
-        }
-        let mut list = listed(100..300);
-        for ticket in &mut list.tickets {
-            let (label, host) = ("l".repeat(Owner::MAX_LABEL), "h".repeat(Owner::MAX_HOST));
-            ticket.owner.known = Owner { label, host, pid: Some(u32::MAX), note: None };
-        }
-        let full = list.added_to(&held, NOW.boot);
-        assert_eq!(full.waiters.len(), MAX_WAITERS);
-        // Without the last tenures, an old list could add a ticket again.
-        let written = Record::decode(&full.encode().unwrap()).unwrap();
-        assert_eq!(written.history.len(), 16);
     }
 
     #[test]
@@ -385,7 +380,7 @@ mod tests {
         assert_eq!(full.waiters.len(), MAX_WAITERS);
         let late = shared(100, 1, 1);
         assert_eq!(decide(&full, late, &[]), AcquireDecision::BusyUntil(SOON));
-        // The holder has left and the first waiter has entered, so there is one place at the end.
+        // The holder has released and the first waiter is admitted, so the queue has room again.
         let moved = released(&full, 0);
         assert_eq!(holders(&moved), ids([1]));
         let record = queued(decide(&moved, late, &[]));
@@ -413,8 +408,8 @@ mod tests {
         assert_eq!(ask(&[]), AcquireDecision::CheckSession(session(2)));
         let alive = SessionStatus::Open(Expiry::AliveUntil(SOON));
         assert_eq!(ask(&[(2, alive)]), AcquireDecision::BusyUntil(SOON));
-        let run_out = SessionStatus::Open(Expiry::Expired(ExpiryRule::Observation));
-        assert_eq!(ask(&[(2, run_out)]), AcquireDecision::CheckSession(session(2)));
+        let expired = SessionStatus::Open(Expiry::Expired(ExpiryRule::Observation));
+        assert_eq!(ask(&[(2, expired)]), AcquireDecision::CheckSession(session(2)));
         let ended = |of| (of, SessionStatus::Ended);
         assert_eq!(ask(&[ended(2)]), AcquireDecision::CheckSession(session(1)));
         assert_eq!(ask(&[ended(2), ended(1)]), AcquireDecision::CheckSession(session(0)));
@@ -423,15 +418,15 @@ mod tests {
     }
 
     #[test]
-    fn later_waiter_ends_the_holder_if_the_first_ticket_may_have_no_call() {
-        let all = [0, 1, 2].map(alone);
+    fn later_waiter_ends_the_holder_if_the_first_ticket_may_have_no_waiter() {
+        let all = [0, 1, 2].map(exclusive);
         let mut record = asked(Kind::Lock, 1, &all);
         let alive = SessionStatus::Open(Expiry::AliveUntil(SOON));
         let decide = |record: &Record, holder, watched| {
             let sessions = &[(session(0), holder), (session(1), alive)].into_iter().collect();
-            let intent = AcquireParams { access: all[2].1, ..intent(Kind::Lock, 2, 0) };
+            let params = AcquireParams { access: all[2].1, ..intent(Kind::Lock, 2, 0) };
             decide_after(Some(record), watched, |record, evidence| {
-                acquire(record, &Evidence { sessions, ..evidence.clone() }, &intent)
+                acquire(record, &Evidence { sessions, ..evidence.clone() }, &params)
             })
         };
         let waits = AcquireDecision::BusyUntil(SOON);
@@ -446,13 +441,13 @@ mod tests {
     }
 
     #[test]
-    fn next_waiters_enter_together_if_there_is_room() {
+    fn next_waiters_are_admitted_together_if_there_is_room() {
         // 0 holds both permits. 1, 2 and 3 want one each.
         let all = [shared(0, 2, 2), shared(1, 1, 2), shared(2, 1, 2), shared(3, 1, 2)];
         let record = asked(Kind::Semaphore, 2, &all);
         let record = acquired(decide(&record, all[1], &[0]));
         assert_eq!((holders(&record), waiters(&record)), (ids([1, 2]), ids([3])));
-        let tokens: Vec<_> = record.holders.iter().map(|lease| lease.token.get()).collect();
+        let tokens: Vec<_> = record.holders.iter().map(|entry| entry.token.get()).collect();
         assert_eq!((tokens, record.token.get()), (vec![2, 3], 3));
     }
 
@@ -505,10 +500,10 @@ mod tests {
     #[test]
     fn request_above_the_limit_waits_without_an_end() {
         let record = asked(Kind::Semaphore, 2, &[]);
-        let (number, want) = shared(0, 3, 2);
-        let want = Access { queue: false, ..want };
+        let (number, access) = shared(0, 3, 2);
+        let access = Access { queue: false, ..access };
         let never = BootTime::new(Duration::MAX);
-        assert_eq!(decide(&record, (number, want), &[]), AcquireDecision::BusyUntil(never));
+        assert_eq!(decide(&record, (number, access), &[]), AcquireDecision::BusyUntil(never));
     }
 
     #[test]
@@ -518,9 +513,9 @@ mod tests {
         for ends in [[SOON, later], [later, SOON]] {
             let ends = ends.map(|end| SessionStatus::Open(Expiry::AliveUntil(end)));
             let sessions = [(session(0), ends[0]), (session(1), ends[1])].into_iter().collect();
-            let (number, want) = shared(2, 1, 2);
-            let want = Access { queue: false, ..want };
-            let decision = decide_knowing(&record, (number, want), &sessions);
+            let (number, access) = shared(2, 1, 2);
+            let access = Access { queue: false, ..access };
+            let decision = decide_knowing(&record, (number, access), &sessions);
             assert_eq!(decision, AcquireDecision::BusyUntil(SOON));
         }
     }
@@ -534,7 +529,7 @@ mod tests {
         let queued = queued(decide(&full, late, &[]));
         let record = released(&queued, 5);
         assert_eq!(record.holders.len(), MAX_HOLDERS);
-        assert_eq!(record.holders.last().map(|lease| lease.id), Some(id(150)));
+        assert_eq!(record.holders.last().map(|entry| entry.id), Some(id(150)));
         // The same happens without its help once a holder is dead.
         let record = acquired(decide(&queued, late, &[5]));
         assert_eq!(record.holders.len(), MAX_HOLDERS);

@@ -1,39 +1,54 @@
-//! Decisions about one member of a quorum lock. A majority of several stores decides on such a lock.
+//! What a quorum lock writes to one of its members.
 //!
-//! Each member is acquired, renewed, released and taken over like any lock. Only the tokens differ: all
-//! entries of one acquisition have the same token.
+//! A quorum lock has a record on each of several independent stores, its *members*, and is held
+//! with entries on a majority of them. Each member is acquired, renewed, released and taken over
+//! like any lock. Only the tokens differ, because all entries of one acquisition must have the same
+//! token, while each member has a counter of its own. There are two ways to get an entry:
 //!
-//! **Invariants.** A vote issues exactly the proposed token, which the member has never issued. A later join
-//! issues no token: it enters the acquisition's token, and the member's counter does not fall. Both need a
-//! member that is free, or whose lease has expired by the usual rules.
+//! - A *vote* is an ordinary acquisition that issues exactly the token which the contender
+//!   proposes. A member never votes for a token twice, and any two majorities share a member. So
+//!   the tokens of successive holders rise, like ballots in Paxos.
+//! - A *join* adds a further member after a majority has voted, to restore redundancy. It issues no
+//!   token, but writes the one that the holder has won.
+//!
+//! Both need a member that is free, or whose lease has expired by the usual rules.
 
 use crate::protocol::expiry::Evidence;
 use crate::protocol::lock::{AcquireDecision, AcquireParams, acquire};
 use crate::record::Record;
 use crate::types::token::FencingToken;
 
-/// Whether a record that [`acquire`] wants to write is a vote for the token after `proposed`. It is none if
-/// the member has already issued that token or a larger one.
-pub fn is_vote(record: &Record, proposed: FencingToken) -> bool {
-    record.token == proposed.next() && record.token > proposed
+/// Whether `record`, which [`acquire`] has returned for this `token_floor`, is a vote for the token
+/// right after that floor.
+///
+/// It is not if the member has issued that token or a larger one before. `acquire` has then chosen
+/// a larger token than the other members will, and the record must not be written.
+pub fn is_vote(record: &Record, token_floor: FencingToken) -> bool {
+    // `next` saturates, so at the very largest token it would return the floor itself.
+    record.token == token_floor.next() && record.token > token_floor
 }
 
-/// Decides whether an acquisition enters a member after a majority has voted for its `token`.
+/// Decides how an acquisition gets an entry on this member, after a majority has voted for `token`.
 ///
-/// The intent must have an identity that this member's record has never had. With an earlier identity, a
-/// process that watched the old entry would take the new one for it (hazard H2).
+/// `params` must have an id that this member's record has never had. Otherwise a process that has
+/// been timing the old entry would take the new one for it, and remove it too early (hazard H2).
 pub fn join(
-    found: Option<&Record>,
+    current: Option<&Record>,
     evidence: &Evidence<'_>,
-    intent: &AcquireParams,
+    params: &AcquireParams,
     token: FencingToken,
 ) -> AcquireDecision {
-    let mut decision = acquire(found, evidence, intent);
+    let mut decision = acquire(current, evidence, params);
+
+    // `acquire` has issued the member's next token. We take that back, and put in the quorum's.
     if let AcquireDecision::Write { record, .. } = &mut decision {
-        let issued = found.map_or(FencingToken::ZERO, |found| found.token);
-        record.token = issued.max(intent.token_floor).max(token);
-        for lease in record.holders.iter_mut().filter(|lease| lease.id == intent.id) {
-            lease.token = token;
+        // The counter must not fall, or the member could vote for a token twice. It must also cover
+        // `token`, because readers refuse an entry whose token is above the counter.
+        let counter = current.map_or(FencingToken::ZERO, |current| current.token);
+        record.token = counter.max(params.token_floor).max(token);
+
+        for entry in record.holders.iter_mut().filter(|entry| entry.id == params.id) {
+            entry.token = token;
         }
     }
     decision
@@ -49,20 +64,20 @@ mod tests {
     use crate::protocol::testing::{self, NOW, TTL, acquired, decide_after, id, released, token};
     use crate::record::{EndReason, Kind};
 
-    fn intent(number: u128, above: u64) -> AcquireParams {
-        testing::intent(Kind::Lock, number, above)
+    fn params(number: u128, token_floor: u64) -> AcquireParams {
+        testing::intent(Kind::Lock, number, token_floor)
     }
 
-    fn joined(found: Option<&Record>, intent: &AcquireParams, with: u64) -> AcquireDecision {
-        decide_after(found, Duration::ZERO, |found, evidence| {
-            join(found, evidence, intent, token(with))
+    fn joined(current: Option<&Record>, params: &AcquireParams, with: u64) -> AcquireDecision {
+        decide_after(current, Duration::ZERO, |current, evidence| {
+            join(current, evidence, params, token(with))
         })
     }
 
-    fn voted(found: Option<&Record>, number: u128, proposed: u64) -> Record {
-        let intent = intent(number, proposed);
-        acquired(decide_after(found, Duration::ZERO, |found, evidence| {
-            acquire(found, evidence, &intent)
+    fn voted(current: Option<&Record>, number: u128, proposed: u64) -> Record {
+        let params = params(number, proposed);
+        acquired(decide_after(current, Duration::ZERO, |current, evidence| {
+            acquire(current, evidence, &params)
         }))
     }
 
@@ -85,17 +100,17 @@ mod tests {
         // Both contenders have proposed 101. The first one was undone.
         let first = voted(Some(&free(7)), 1, 100);
         let undone = remove(&first, id(1), EndReason::Abandoned, NOW.wall);
-        for found in [&undone, &released(&first, 1)] {
-            assert_eq!(found.token, token(101));
-            assert!(!is_vote(&voted(Some(found), 2, 100), token(100)));
-            assert!(is_vote(&voted(Some(found), 2, 101), token(101)));
+        for current in [&undone, &released(&first, 1)] {
+            assert_eq!(current.token, token(101));
+            assert!(!is_vote(&voted(Some(current), 2, 100), token(100)));
+            assert!(is_vote(&voted(Some(current), 2, 101), token(101)));
         }
     }
 
     #[test]
-    fn join_enters_the_acquisitions_token_and_keeps_a_larger_counter() {
+    fn join_writes_the_acquisitions_token_and_keeps_a_larger_counter() {
         for (issued, counter) in [(0, 50), (49, 50), (50, 50), (51, 51), (200, 200)] {
-            let record = acquired(joined(Some(&free(issued)), &intent(1, 0), 50));
+            let record = acquired(joined(Some(&free(issued)), &params(1, 0), 50));
             assert_eq!((record.token, record.holders[0].token), (token(counter), token(50)));
             assert_eq!(record.holders[0].id, id(1));
             record.encode().expect("is a record");
@@ -108,9 +123,9 @@ mod tests {
 
     #[test]
     fn join_of_a_deleted_record_starts_at_the_larger_token() {
-        let record = acquired(joined(None, &intent(1, 7000), 50));
+        let record = acquired(joined(None, &params(1, 7000), 50));
         assert_eq!((record.token, record.holders[0].token), (token(7000), token(50)));
-        let record = acquired(joined(None, &intent(1, 7), 50));
+        let record = acquired(joined(None, &params(1, 7), 50));
         assert_eq!((record.token, record.holders[0].token), (token(50), token(50)));
     }
 
@@ -118,7 +133,7 @@ mod tests {
     fn member_with_an_undone_vote_for_the_same_token_can_be_joined() {
         // B has proposed 51 here, and lost to A, which got 51 from a majority of the other members.
         let undone = released(&voted(Some(&free(7)), 2, 50), 2);
-        let record = acquired(joined(Some(&undone), &intent(1, 0), 51));
+        let record = acquired(joined(Some(&undone), &params(1, 0), 51));
         assert_eq!((record.token, record.holders[0].token), (token(51), token(51)));
         assert_eq!(record.history.last().unwrap().token, token(51));
         record.encode().expect("is a record");
@@ -128,10 +143,10 @@ mod tests {
     fn join_waits_for_another_holders_lease_to_expire() {
         let held = voted(Some(&free(7)), 2, 100);
         let end = NOW.boot.plus(takeover_delay(TTL));
-        let ours = intent(1, 0);
+        let ours = params(1, 0);
         assert_eq!(joined(Some(&held), &ours, 50), AcquireDecision::BusyUntil(end));
-        let decision = decide_after(Some(&held), takeover_delay(TTL), |found, evidence| {
-            join(found, evidence, &ours, token(50))
+        let decision = decide_after(Some(&held), takeover_delay(TTL), |current, evidence| {
+            join(current, evidence, &ours, token(50))
         });
         let AcquireDecision::Write { record, takeover } = decision else { panic!("expired") };
         assert_eq!(takeover, Some(ExpiryRule::Observation));
@@ -140,8 +155,8 @@ mod tests {
     }
 
     #[test]
-    fn landed_join_is_recognised() {
-        let record = acquired(joined(Some(&free(7)), &intent(1, 0), 50));
-        assert_eq!(joined(Some(&record), &intent(1, 0), 50), AcquireDecision::AlreadyHeld);
+    fn applied_join_is_recognised() {
+        let record = acquired(joined(Some(&free(7)), &params(1, 0), 50));
+        assert_eq!(joined(Some(&record), &params(1, 0), 50), AcquireDecision::AlreadyHeld);
     }
 }

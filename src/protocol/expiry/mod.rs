@@ -1,9 +1,26 @@
 //! When a lease ends, for its holder and for contenders.
 //!
-//! **Invariant.** A holder that trusts its guard never overlaps a successor. The holder counts from *before*
-//! it sent the write of the lease, and stops at 0.9 × TTL. A contender counts from *after* it received the
-//! read that showed the lease, and starts at 1.02 × TTL + 50 ms. This depends only on the rates of the two
-//! clocks, not on their readings. The rates may differ by 13 %.
+//! No two clocks have to agree about the time. A holder and a contender each measure a duration on
+//! their own clock, and the holder always stops first:
+//!
+//! ```text
+//! holder      sends the write ├───────── 0.9 × TTL ─────────┤ stops
+//! store                          applies it
+//! contender                         reads it ├───────── 1.02 × TTL + 50 ms ─────────┤ takes over
+//! ```
+//!
+//! The holder measures from *before* it sent its write, and the contender from *after* it received
+//! a read that showed the write. So delays only widen the gap, and the margins let the rates of the
+//! two clocks differ by 13 %. The takeover is a compare-and-swap, so it fails if a renewal came
+//! first.
+//!
+//! That is the *observation* rule. With it alone, a process that has just started would wait a
+//! whole TTL for a holder that died last week. Two more [rules](ExpiryRule) can end a lease sooner.
+//! Each of the three is safe by itself, so one is enough.
+//!
+//! An entry under a *session* is not renewed itself. These rules then apply to the session's own
+//! record, see [`session`]. The exception is an entry with a *provisional lease*, which also
+//! expires by its own `provisional_ttl` until it has been renewed once.
 
 pub mod session;
 
@@ -15,112 +32,177 @@ use crate::types::holder::{HolderId, Identity};
 use crate::types::time::{BootTime, ClockReading, WallTime};
 use crate::types::token::FencingToken;
 
-/// How long a holder may trust a lease of `ttl`, counted from before its write was sent.
+/// How long a holder may trust a lease of `ttl`, measured from before its write was sent.
+///
+/// The missing tenth covers a holder's clock that runs slower than a contender's.
 pub fn holder_validity(ttl: Duration) -> Duration {
     ttl / 10 * 9
 }
 
-/// How long a holder relies on a first lease of `ttl` before it renews it, counted from its first write.
+/// How long a holder uses a newly granted lease of `ttl` without renewing it, measured from its
+/// first write. An older grant is renewed before any work begins, since little of it is left.
 pub(crate) fn until_first_renewal(ttl: Duration) -> Duration {
     ttl / 2
 }
 
-/// How long a contender waits before it takes over a lease of `ttl`, counted from the receipt of the first
-/// read that showed the lease.
+/// How long a contender waits before it takes over a lease of `ttl`, measured from the receipt of
+/// the first read that showed the lease.
+///
+/// The excess over `ttl` covers a contender's clock that runs faster than the holder's.
 pub fn takeover_delay(ttl: Duration) -> Duration {
     ttl + ttl / 50 + Duration::from_millis(50)
 }
 
-/// The time for which the holder may still trust a lease of `ttl` whose write was sent after `sent`. Zero
-/// after its end.
+/// How long the holder may still trust a lease of `ttl` whose write was sent after `sent`. It is
+/// zero once the lease has ended.
 pub fn remaining(ttl: Duration, sent: ClockReading, now: ClockReading) -> Duration {
     holder_validity(ttl).saturating_sub(now.since(sent))
 }
 
+/// The [`takeover_delay`] for `entry`, which is that of its provisional lease while it has one.
+fn takeover_delay_for(entry: &HolderEntry) -> Duration {
+    takeover_delay(entry.provisional_ttl.unwrap_or(entry.ttl))
+}
+
 /// Since when a contender has seen each holder's entry unchanged.
 ///
-/// A renewal restarts the time of an entry, and so does a new token. Other changes of the record, such as a
-/// waiter's ticket, do not. Otherwise the queue behind a dead holder would keep its lease alive.
+/// We time each entry and not the record's version, because waiters write the record too. Their
+/// tickets would otherwise keep the lease of a dead holder alive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Observations(Vec<(EntryVersion, BootTime)>);
+pub struct Observations {
+    entries: Vec<ObservedEntry>,
+}
 
-/// The id, the token and the renewals of an entry.
-type EntryVersion = (HolderId, FencingToken, u64);
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct ObservedEntry {
+    version: EntryVersion,
+    first_seen: BootTime,
+}
 
-fn version_of(lease: &HolderEntry) -> EntryVersion {
-    (lease.id, lease.token, lease.renewals)
+/// The fields of an entry that change whenever its lease begins anew.
+///
+/// If one of them were missing, a contender would go on timing an old lease, and take over a new
+/// one that its holder still trusts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct EntryVersion {
+    id: HolderId,
+    token: FencingToken,
+    renewals: u64,
+}
+
+impl From<&HolderEntry> for EntryVersion {
+    fn from(entry: &HolderEntry) -> Self {
+        Self { id: entry.id, token: entry.token, renewals: entry.renewals }
+    }
 }
 
 impl Observations {
-    /// Notes a record that was received at `received`.
+    /// Starts timing the entries of `record` that are new or renewed, and forgets those that it no
+    /// longer has.
+    ///
+    /// `received` must be taken after the response arrived. The holder may have sent its write at
+    /// any moment before that, so an earlier time would cut into its lease.
     pub fn observe(&mut self, record: &Record, received: BootTime) {
-        let seen = |lease| (version_of(lease), self.since(lease).unwrap_or(received));
-        self.0 = record.holders.iter().map(seen).collect();
+        let observed = |entry: &HolderEntry| ObservedEntry {
+            version: EntryVersion::from(entry),
+            first_seen: self.since(entry).unwrap_or(received),
+        };
+        self.entries = record.holders.iter().map(observed).collect();
     }
 
-    /// Since when this entry was seen unchanged. `None` if it was not seen.
-    pub fn since(&self, lease: &HolderEntry) -> Option<BootTime> {
-        self.0.iter().find(|(seen, _)| *seen == version_of(lease)).map(|(_, since)| *since)
+    /// Since when `entry` has been seen unchanged. Returns `None` if it has not been observed.
+    pub fn since(&self, entry: &HolderEntry) -> Option<BootTime> {
+        let version = EntryVersion::from(entry);
+        let observed = self.entries.iter().find(|observed| observed.version == version)?;
+        Some(observed.first_seen)
     }
 }
 
-/// Bounds of the store's time, and the age of the record by the store's clock.
+/// What a contender knows about the store's clock, for the *store-clock* rule.
+///
+/// The store says when the record was last written, and what time it is now. Both come from the
+/// store's clock, so their difference is the age of the record, even at the contender's first read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct StoreTime {
-    /// A lower bound of the store's time.
+    /// A lower bound of the store's time at the moment `at`.
     pub at_least: WallTime,
-    /// The reading of the contender's own clock to which `at_least` belongs.
+    /// That moment by the contender's monotonic clock.
     pub at: BootTime,
-    /// The contender's wall clock at that reading.
+    /// That moment by the contender's wall clock.
     pub wall: WallTime,
     /// When the record was last written by the store's clock, rounded down to its resolution.
     pub last_modified: WallTime,
-    /// How much to add to the record's age, because of the resolution of timestamps and the differences
-    /// between front ends. Zero for exact timestamps.
+    /// By how much the record may be younger than it seems, because timestamps are rounded and the
+    /// store's front ends disagree. Zero for exact timestamps.
     pub margin: Duration,
 }
 
 impl StoreTime {
-    /// When an entry that ends by time alone has expired, by the contender's clock.
-    pub(crate) fn end_of(self, lease: &HolderEntry) -> Option<BootTime> {
-        let wait = takeover_delay(lease.provisional_ttl.unwrap_or(lease.ttl));
-        self.after(wait, lease.stamp(self.last_modified), lease.renewed_at)
+    /// When `entry` expires by the store-clock rule, on the contender's monotonic clock.
+    ///
+    /// It is `self.at` if the entry had expired by then, and `None` if the rule proves nothing.
+    pub(crate) fn end_of(self, entry: &HolderEntry) -> Option<BootTime> {
+        let written_by_store = entry.stamp(self.last_modified);
+        self.when_older_than(takeover_delay_for(entry), written_by_store, entry.renewed_at)
     }
 
-    /// When `span` has passed since a write with the store's `stamp` and the writer's time `written`. The
-    /// store's time or its stamp may be wrong, so the contender's wall clock must agree (hazard H44).
-    fn after(self, span: Duration, stamp: WallTime, written: WallTime) -> Option<BootTime> {
-        let by_store = span.saturating_add(self.margin).saturating_sub(self.at_least.since(stamp));
-        // A writer whose clock is a day ahead must not keep newcomers out for a day.
-        let latest = if written.since(self.wall) > span { stamp } else { stamp.max(written) };
-        let by_wall = latest.plus(span).since(self.wall);
-        // A timestamp in the future proves nothing, now or later (hazard H23).
-        (stamp <= self.at_least).then(|| self.at.plus(by_store.max(by_wall)))
+    /// When a write is certainly older than `age`, on the contender's monotonic clock, and not
+    /// before `self.at`.
+    ///
+    /// The write has two dates: one by the store's clock, and one by its writer's wall clock.
+    fn when_older_than(
+        self,
+        age: Duration,
+        written_by_store: WallTime,
+        written_by_writer: WallTime,
+    ) -> Option<BootTime> {
+        // A write from the store's own future shows that its dates are wrong. They prove nothing,
+        // now or later (hazard H23).
+        if written_by_store > self.at_least {
+            return None;
+        }
+        let age_by_store = self.at_least.since(written_by_store);
+        let left_by_store = age.saturating_add(self.margin).saturating_sub(age_by_store);
+
+        // The store's clock may have been set forward since the write, or a proxy may have supplied
+        // the current time. A live lease would then look old. So our own wall clock must agree that
+        // the time has passed, since the later of the two dates (hazard H44). We ignore a writer's
+        // date that is far in our future: a clock that is a day ahead must not block us for a day.
+        let is_writer_far_ahead = written_by_writer.since(self.wall) > age;
+        let written = if is_writer_far_ahead {
+            written_by_store
+        } else {
+            written_by_store.max(written_by_writer)
+        };
+        let left_by_wall = written.plus(age).since(self.wall);
+
+        Some(self.at.plus(left_by_store.max(left_by_wall)))
     }
 }
 
-/// The status of a session, as far as a contender knows it.
+/// What a contender has found in the record of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum SessionStatus {
-    /// It has ended forever. The leases under it are void.
+    /// The session has ended for good, so entries and tickets under it may be removed.
     Ended,
-    /// No process has ended it. Its lease may have expired.
+    /// Nobody has ended the session. Even if its lease has expired, a renewal may still be applied.
     Open(Expiry),
 }
 
-/// The sessions whose records a contender has read.
+/// The sessions whose records a contender has read, by their ids.
 pub type Sessions = BTreeMap<HolderId, SessionStatus>;
 
-/// The facts by which a contender judges a lease. Each rule is safe by itself, and one is enough.
+/// Everything besides the record from which a contender can tell that a lease has ended.
 #[derive(Clone, Debug)]
 pub struct Evidence<'a> {
     /// The contender's clocks at the decision.
     pub now: ClockReading,
-    /// The entries that this contender has seen.
+    /// Since when the contender has seen each entry unchanged.
     pub observations: &'a Observations,
-    /// The facts for the store-clock rule. `None` turns the rule off.
+    /// What it knows about the store's clock. `None` turns the store-clock rule off.
     pub store: Option<StoreTime>,
-    /// The contender's identity. Only that can show that a holder is dead (hazard H37).
+    /// The contender's identity: a name of which the user vouches that only one process has it at
+    /// a time. Nothing else here counts as proof that a holder is dead (hazard H37).
     pub identity: Option<&'a Identity>,
     /// The sessions of other holders and waiters.
     pub sessions: &'a Sessions,
@@ -131,14 +213,14 @@ pub struct Evidence<'a> {
 pub enum ExpiryRule {
     /// The contender has seen the entry unchanged for long enough, by its own clock.
     Observation,
-    /// By the store's clock and the contender's wall clock, the entry was not renewed for long enough.
+    /// The entry is old enough by the store's clock, and the contender's wall clock agrees.
     StoreClock,
-    /// The contender has the holder's identity, so the user vouches that the holder has crashed.
+    /// The contender is a new process with the holder's identity, so the holder has crashed.
     SameIdentity,
 }
 
 impl ExpiryRule {
-    /// The value in logs and metrics.
+    /// The rule's label in logs and metrics.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Observation => "observation",
@@ -148,48 +230,55 @@ impl ExpiryRule {
     }
 }
 
-/// Whether a lease has ended.
+/// Whether a lease has ended, as far as a contender can prove.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Expiry {
     /// It has, by this rule.
     Expired(ExpiryRule),
-    /// It may still be valid. Unless it is renewed, it ends at this reading of the contender's clock.
+    /// It may still be valid. Unless it is renewed, it ends at this time on the contender's clock.
     AliveUntil(BootTime),
 }
 
-/// Judges an entry by time alone. An entry under a session must be on its first lease.
-pub fn check_expiry(lease: &HolderEntry, evidence: &Evidence<'_>) -> Expiry {
-    let identities = evidence.identity.zip(lease.identity.as_ref());
-    // An entry that only stays for its minimum hold has no holder.
-    if lease.released_at.is_none() && identities.is_some_and(|(own, other)| own.replaces(other)) {
+/// Checks by all three rules whether the lease of `entry` has expired.
+///
+/// This ignores sessions. For an entry that only its session ends, `Expired` does not allow a
+/// takeover, because such an entry is never renewed and always looks old after one TTL.
+pub fn check_expiry(entry: &HolderEntry, evidence: &Evidence<'_>) -> Expiry {
+    // A released entry only stays to enforce a minimum hold time, which a restart must not shorten.
+    if entry.released_at.is_none()
+        && let (Some(ours), Some(holders)) = (evidence.identity, &entry.identity)
+        && ours.replaces(holders)
+    {
         return Expiry::Expired(ExpiryRule::SameIdentity);
     }
-    let now = evidence.now.boot;
-    let wait = takeover_delay(lease.provisional_ttl.unwrap_or(lease.ttl));
 
-    let seen_since = evidence.observations.since(lease).unwrap_or(now);
-    let observed = seen_since.plus(wait);
-    if now >= observed {
+    // An entry that we have not observed may have been written this very moment.
+    let now = evidence.now.boot;
+    let first_seen = evidence.observations.since(entry).unwrap_or(now);
+    let end_by_observation = first_seen.plus(takeover_delay_for(entry));
+    if now >= end_by_observation {
         return Expiry::Expired(ExpiryRule::Observation);
     }
-    let mut ends = observed;
 
-    if let Some(by_store) = evidence.store.and_then(|store| store.end_of(lease)) {
-        if now >= by_store {
-            return Expiry::Expired(ExpiryRule::StoreClock);
-        }
-        ends = ends.min(by_store);
+    match evidence.store.and_then(|store| store.end_of(entry)) {
+        Some(end_by_store) if now >= end_by_store => Expiry::Expired(ExpiryRule::StoreClock),
+        Some(end_by_store) => Expiry::AliveUntil(end_by_observation.min(end_by_store)),
+        None => Expiry::AliveUntil(end_by_observation),
     }
-
-    Expiry::AliveUntil(ends)
 }
 
-/// Whether the retention of a result has certainly passed. The store-clock rule decides, by the timestamp
-/// of the record: a record with a result is not written again, so its timestamp is that of the result. If the
-/// store's time is unknown, the result is still valid.
+/// Whether the result of work that runs once is certainly older than its retention.
+///
+/// Only the store-clock rule applies, since no caller watches a result for days. A record with a
+/// result is not written again, so its `Last-Modified` time is that of the result. Without the
+/// store's time the result stays valid, because a wrong "yes" would run the work a second time.
 pub fn is_result_expired(done: &OnceResult, store: Option<StoreTime>) -> bool {
-    let (Some(retention), Some(store)) = (done.retention, store) else { return false };
-    store.after(retention, store.last_modified, done.at) == Some(store.at)
+    let Some(retention) = done.retention else { return false };
+    let Some(store) = store else { return false };
+
+    // The end is `store.at` exactly if no time was left at that moment.
+    let end = store.when_older_than(retention, store.last_modified, done.at);
+    end == Some(store.at)
 }
 
 #[cfg(test)]
@@ -225,7 +314,7 @@ mod tests {
         (record(), seen)
     }
 
-    fn judged(record: &Record, observations: &Observations, now: ClockReading) -> Expiry {
+    fn expiry(record: &Record, observations: &Observations, now: ClockReading) -> Expiry {
         let evidence =
             Evidence { now, observations, store: None, identity: None, sessions: &Sessions::new() };
         check_expiry(&record.holders[0], &evidence)
@@ -262,8 +351,8 @@ mod tests {
     #[test]
     fn new_entry_is_alive_for_the_whole_wait() {
         let now = at(Duration::from_secs(5));
-        let verdict = judged(&record(), &Observations::default(), now);
-        assert_eq!(verdict, Expiry::AliveUntil(now.boot.plus(WAIT)));
+        let checked = expiry(&record(), &Observations::default(), now);
+        assert_eq!(checked, Expiry::AliveUntil(now.boot.plus(WAIT)));
     }
 
     #[test]
@@ -272,8 +361,8 @@ mod tests {
         let (record, mut seen) = seen_at(first);
         seen.observe(&record, boot(first + TTL));
         let end = first + WAIT;
-        assert_eq!(judged(&record, &seen, at(end - STEP)), Expiry::AliveUntil(boot(end)));
-        assert_eq!(judged(&record, &seen, at(end)), Expiry::Expired(ExpiryRule::Observation));
+        assert_eq!(expiry(&record, &seen, at(end - STEP)), Expiry::AliveUntil(boot(end)));
+        assert_eq!(expiry(&record, &seen, at(end)), Expiry::Expired(ExpiryRule::Observation));
     }
 
     #[test]
@@ -281,17 +370,17 @@ mod tests {
         let (mut record, mut seen) = seen_at(Duration::ZERO);
         record.wanted_since = Some(wall(1001));
         seen.observe(&record, boot(TTL));
-        assert_eq!(judged(&record, &seen, at(WAIT)), Expiry::Expired(ExpiryRule::Observation));
+        assert_eq!(expiry(&record, &seen, at(WAIT)), Expiry::Expired(ExpiryRule::Observation));
         record.holders[0].renewals += 1;
         seen.observe(&record, boot(TTL));
-        assert_eq!(judged(&record, &seen, at(WAIT)), Expiry::AliveUntil(boot(TTL + WAIT)));
+        assert_eq!(expiry(&record, &seen, at(WAIT)), Expiry::AliveUntil(boot(TTL + WAIT)));
     }
 
     #[test]
     fn successor_does_not_inherit_the_age_of_its_predecessor() {
         let (mut record, seen) = seen_at(Duration::ZERO);
         record.holders[0].id = id(2);
-        assert!(matches!(judged(&record, &seen, at(WAIT)), Expiry::AliveUntil(_)));
+        assert!(matches!(expiry(&record, &seen, at(WAIT)), Expiry::AliveUntil(_)));
     }
 
     #[test]
@@ -299,7 +388,7 @@ mod tests {
         let (mut record, mut seen) = seen_at(Duration::ZERO);
         record.holders[0].token = token(8);
         seen.observe(&record, boot(TTL));
-        assert_eq!(judged(&record, &seen, at(WAIT)), Expiry::AliveUntil(boot(TTL + WAIT)));
+        assert_eq!(expiry(&record, &seen, at(WAIT)), Expiry::AliveUntil(boot(TTL + WAIT)));
     }
 
     fn by_store(store: StoreTime, now: Duration) -> Expiry {
@@ -337,5 +426,36 @@ mod tests {
         // It does not make a contender poll without pause, either.
         let end = boot(WAIT * 10 + WAIT);
         assert_eq!(by_store(store, WAIT * 10), Expiry::AliveUntil(end));
+    }
+
+    #[test]
+    fn store_clock_that_was_set_forward_does_not_end_a_lease() {
+        let store = StoreTime {
+            at_least: wall(90_000),
+            at: boot(Duration::ZERO),
+            wall: wall(1000),
+            last_modified: wall(1000),
+            margin: Duration::ZERO,
+        };
+        assert_eq!(by_store(store, Duration::ZERO), Expiry::AliveUntil(boot(WAIT)));
+    }
+
+    #[test]
+    fn next_process_with_the_same_identity_takes_over_unless_the_entry_lingers() {
+        let process = |number| Identity { name: "pod".to_owned(), process: id(number) };
+        let restarted = process(2);
+        let evidence = Evidence {
+            now: at(Duration::ZERO),
+            observations: &Observations::default(),
+            store: None,
+            identity: Some(&restarted),
+            sessions: &Sessions::new(),
+        };
+        let mut entry = record().holders.remove(0);
+        entry.identity = Some(process(1));
+        assert_eq!(check_expiry(&entry, &evidence), Expiry::Expired(ExpiryRule::SameIdentity));
+
+        entry.released_at = Some(wall(1001));
+        assert_eq!(check_expiry(&entry, &evidence), Expiry::AliveUntil(boot(WAIT)));
     }
 }

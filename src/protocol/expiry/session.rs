@@ -1,10 +1,16 @@
-//! Decisions about sessions: their status, and the end of expired ones.
+//! Sessions as other processes see them: whether one is alive, and how to end it or leave it a
+//! message.
 //!
-//! A session is a lease on a record of its own. Its owner writes that record, and so does the process that ends it.
-//! Other processes only add [news](notify) and [breaks](tell).
+//! A *session* is a lease in a record of its own. Its *owner* renews that one lease, and so keeps
+//! alive all its entries and tickets in the records of locks. Others may remove those once the
+//! session has *ended*, which means that its record has no holder or is gone.
 //!
-//! **Invariant.** A session that has ended, or whose record is gone, never becomes valid again. Its name is
-//! used once, only its owner acquires it, and a renewal never creates a record.
+//! An ended session never becomes valid again: its id is used once, only its owner acquires it, and
+//! a renewal never creates a record. An expired session that nobody has ended yet still can.
+//!
+//! A renewal of the session reads no other record. So whoever has to tell the owner something
+//! writes into the session's record. The owner's next renewal then conflicts, and it reads the
+//! message. Each record returned here must be written with a compare-and-swap on `current`.
 
 use std::time::Duration;
 
@@ -14,54 +20,70 @@ use crate::types::holder::{HolderId, Owner};
 use crate::types::time::WallTime;
 use crate::types::token::FencingToken;
 
-/// The status of a session. `found` is `None` if it has no record.
-pub fn status(found: Option<&Record>, evidence: &Evidence<'_>) -> SessionStatus {
-    match found.and_then(|record| record.holders.first()) {
+/// The status of the session whose record is `current`, or which has no record if that is `None`.
+pub fn status(current: Option<&Record>, evidence: &Evidence<'_>) -> SessionStatus {
+    match current.and_then(|record| record.holders.first()) {
         None => SessionStatus::Ended,
-        Some(lease) => SessionStatus::Open(check_expiry(lease, evidence)),
+        Some(entry) => SessionStatus::Open(check_expiry(entry, evidence)),
     }
 }
 
-/// The substitute for a damaged record of `session`: a lease of `ttl` without renewals. The entries and
-/// tickets under the session contain this TTL (hazard H10).
+/// A record to use in place of the corrupt record of `session`: a lease that is never renewed.
 ///
-/// The owner only writes over versions that it knows, so no renewal lands after the damage. The owner has
-/// counted its trust from an earlier time. A contender that has seen the same damage for a whole lease may
-/// therefore end the session. The times in the substitute prove nothing.
+/// Without it, one corrupt session would block all locks under it until an operator came (hazard
+/// H10). The owner only writes over versions that it can read, so no renewal is applied after the
+/// corruption. A contender that has seen the same corrupt version for a whole lease may therefore
+/// end the session. It takes `ttl` from an entry or a ticket under the session.
 pub fn placeholder(session: HolderId, ttl: Duration, now: WallTime) -> Record {
     let token = FencingToken::ZERO.next();
-    let mut lease = HolderEntry::acquired(session, token, ttl, now, Owner::default());
-    (lease.renewed_at, lease.expires_at) =
-        (WallTime::from_micros(0), WallTime::from_micros(i64::MAX));
+    let mut entry = HolderEntry::acquired(session, token, ttl, now, Owner::default());
+    // We do not know the owner's times, so we put in the widest bounds.
+    entry.renewed_at = WallTime::from_micros(0);
+    entry.expires_at = WallTime::from_micros(i64::MAX);
+
     let mut record = Record::free(Kind::Session, 1, token);
-    record.holders.push(lease);
+    record.holders.push(entry);
     record
 }
 
-/// The record that ends a session, because it has expired or because an operator replaces a damaged record. It
-/// must replace the version that was judged. If a renewal has landed, the store refuses this write.
-/// Otherwise, no renewal can land any more (hazard H25).
-pub fn end(found: &Record, now: WallTime) -> Record {
-    let mut record = found.clone();
-    record.push_history(|_| Some(EndReason::Expired), now);
+/// Ends a session, because it has expired or because an operator replaces a corrupt record.
+///
+/// A contender must write this before it takes a lock under the session. The session and the lock
+/// are different objects, so taking the lock would not stop a renewal that is still in flight, and
+/// the owner would go on trusting its entry. This write does: either that renewal comes first and
+/// this write fails, or no renewal can be applied any more (hazard H25).
+pub fn end(current: &Record, now: WallTime) -> Record {
+    let mut record = current.clone();
+    record.move_holders_to_history(|_| Some(EndReason::Expired), now);
     record
 }
 
-/// The record of an open session with the breaks of entries under it. No later renewal lands before its owner
-/// has read them (hazard H48). `None` if it has them all.
-pub fn add_breaks(found: &Record, marks: &[PendingBreak]) -> Option<Record> {
-    let mut record = found.clone();
-    let added = marks.iter().filter(|mark| record.add_break(mark)).count();
-    (added > 0).then_some(record)
+/// Tells the owner of an open session that locks under it were broken.
+///
+/// After this write, the owner cannot renew the session without reading the breaks (hazard H48).
+/// Returns `None` if the record has them all already.
+pub fn add_breaks(current: &Record, breaks: &[PendingBreak]) -> Option<Record> {
+    let mut record = current.clone();
+    let mut has_changed = false;
+    for pending in breaks {
+        has_changed |= record.add_break(pending);
+    }
+    has_changed.then_some(record)
 }
 
-/// The record of an open session with news for its owner, which reads them with its next renewal. They only tell it
-/// to read another record. `None` if the session has ended, or if its owner may be dead by its own clock: this
-/// write would restart the time of the store-clock rule (hazard H39).
-pub fn nudge(found: &Record, now: WallTime) -> Option<Record> {
-    let lease = found.holders.first()?;
-    let due = lease.renews_at.unwrap_or(lease.expires_at).plus(lease.ttl / 10);
-    let mut record = (now < due).then(|| found.clone())?;
+/// Tells the owner of a session to read the record of its group of shards again.
+///
+/// Returns `None` if the session has ended, or if its renewal is late by more than a tenth of the
+/// TTL. The owner may then be dead. Our write would give its record a new `Last-Modified` time, by
+/// which contenders tell the age of the lease, and so could delay the takeover (hazard H39).
+pub fn nudge(current: &Record, now: WallTime) -> Option<Record> {
+    let entry = current.holders.first()?;
+    let renewal_due = entry.renews_at.unwrap_or(entry.expires_at);
+    if now >= renewal_due.plus(entry.ttl / 10) {
+        return None;
+    }
+
+    let mut record = current.clone();
     record.wanted_since = Some(now);
     Some(record)
 }
@@ -81,8 +103,8 @@ mod tests {
         record
     }
 
-    fn seen_for(found: Option<&Record>, watched: Duration) -> SessionStatus {
-        decide_after(found, watched, status)
+    fn seen_for(current: Option<&Record>, watched: Duration) -> SessionStatus {
+        decide_after(current, watched, status)
     }
 
     #[test]
@@ -91,20 +113,20 @@ mod tests {
         let record = open();
         let alive = SessionStatus::Open(Expiry::AliveUntil(until));
         assert_eq!(seen_for(Some(&record), Duration::ZERO), alive);
-        let run_out = SessionStatus::Open(Expiry::Expired(ExpiryRule::Observation));
-        assert_eq!(seen_for(Some(&record), takeover_delay(TTL)), run_out);
-        assert_eq!(seen_for(Some(&record), takeover_delay(TTL) * 1_000), run_out);
+        let expired = SessionStatus::Open(Expiry::Expired(ExpiryRule::Observation));
+        assert_eq!(seen_for(Some(&record), takeover_delay(TTL)), expired);
+        assert_eq!(seen_for(Some(&record), takeover_delay(TTL) * 1_000), expired);
         let ended = end(&record, NOW.wall);
         assert_eq!(seen_for(Some(&ended), Duration::ZERO), SessionStatus::Ended);
         assert_eq!(seen_for(None, Duration::ZERO), SessionStatus::Ended);
     }
 
     #[test]
-    fn news_reach_the_owner_with_its_next_renewal_and_change_nothing_else() {
+    fn nudge_reaches_the_owner_with_its_next_renewal_and_changes_nothing_else() {
         let record = open();
-        let told = nudge(&record, NOW.wall).unwrap();
-        assert_eq!(told.holders, record.holders);
-        let renewed = renewal(&told, own(1)).unwrap();
+        let nudged = nudge(&record, NOW.wall).unwrap();
+        assert_eq!(nudged.holders, record.holders);
+        let renewed = renewal(&nudged, own(1)).unwrap();
         assert_eq!(renewed.waited_for_since(), Some(NOW.wall));
         assert_eq!(nudge(&end(&record, NOW.wall), NOW.wall), None);
         let dead = NOW.wall.plus(TTL * 2);
@@ -120,14 +142,14 @@ mod tests {
     }
 
     #[test]
-    fn damaged_session_expires_by_observation_only() {
+    fn corrupt_session_expires_by_observation_only() {
         let record = placeholder(id(1), TTL, NOW.wall);
         let wait = takeover_delay(TTL);
         let alive = SessionStatus::Open(Expiry::AliveUntil(NOW.boot.plus(wait)));
         assert_eq!(seen_for(Some(&record), Duration::ZERO), alive);
         assert_eq!(seen_for(Some(&record), wait - Duration::from_nanos(1)), alive);
-        let run_out = SessionStatus::Open(Expiry::Expired(ExpiryRule::Observation));
-        assert_eq!(seen_for(Some(&record), wait), run_out);
+        let expired = SessionStatus::Open(Expiry::Expired(ExpiryRule::Observation));
+        assert_eq!(seen_for(Some(&record), wait), expired);
         let mut observations = Observations::default();
         observations.observe(&record, NOW.boot);
         // The last time that a record can express.
@@ -144,5 +166,16 @@ mod tests {
         let twice = end(&end(&open(), NOW.wall), NOW.wall);
         assert_eq!((twice.holders.len(), twice.history.len()), (0, 1));
         assert_eq!(twice.history[0].ended, EndReason::Expired);
+    }
+
+    #[test]
+    fn break_stays_in_the_session_until_its_owner_renews() {
+        let breaks = [PendingBreak { id: id(7), by: None, reason: None }];
+
+        let with_break = add_breaks(&open(), &breaks).unwrap();
+
+        assert_eq!(with_break.breaks, breaks);
+        assert_eq!(add_breaks(&with_break, &breaks), None);
+        assert!(renewal(&with_break, own(1)).unwrap().breaks.is_empty());
     }
 }

@@ -155,8 +155,8 @@ pub(crate) const ALL: &[Sabotage] = &[
         "a renewal does not restart a contender's timer",
         &[edit(
             "src/protocol/expiry/mod.rs",
-            "(lease.id, lease.token, lease.renewals)",
-            "(lease.id, lease.token, 0)",
+            "renewals: entry.renewals",
+            "renewals: 0",
         )],
     ),
     library(
@@ -237,8 +237,8 @@ pub(crate) const ALL: &[Sabotage] = &[
         "work runs again although its result is on record",
         &[edit(
             "src/protocol/lock.rs",
-            "is_some_and(|done| !is_past(done, evidence.store))",
-            "is_some_and(|done| false && !is_past(done, evidence.store))",
+            "&& !is_result_expired(",
+            "&& false && !is_result_expired(",
         )],
     ),
     tested(
@@ -247,10 +247,10 @@ pub(crate) const ALL: &[Sabotage] = &[
         "once::run_with_a_stopped_clock_cannot_record_after_a_takeover",
         &[
             edit(
-                "src/protocol/once.rs",
-                "&found.holders[confirm(found, own)?],",
-                "found.holders.first().ok_or_else(|| confirm(found, own).unwrap_err())?,",
-            ),
+            "src/protocol/once.rs",
+            "&current.holders[confirm(current, own)?],",
+            "current.holders.first().ok_or_else(|| confirm(current, own).unwrap_err())?,",
+        ),
             edit(
                 "src/machine/holding.rs",
                 "Some((_, Ok(()))) => continue,",
@@ -265,8 +265,8 @@ pub(crate) const ALL: &[Sabotage] = &[
         "a result expires without a margin for the store's clock",
         &[edit(
             "src/protocol/expiry/mod.rs",
-            "store.after(retention,",
-            "store.after(retention.saturating_sub(store.margin),",
+            "when_older_than(retention,",
+            "when_older_than(retention.saturating_sub(store.margin),",
         )],
     ),
     library(
@@ -314,8 +314,8 @@ pub(crate) const ALL: &[Sabotage] = &[
         "fencing::put_before_a_later_claim_succeeds_only_if_it_landed",
         &[edit(
             "src/protocol/fencing.rs",
-            "    if write_ids.contains(&write_id) {",
-            "    if false && write_ids.contains(&write_id) {",
+            "if listed.contains(&write_id) {",
+            "if false && listed.contains(&write_id) {",
         )],
     ),
     library(
@@ -355,8 +355,8 @@ pub(crate) const ALL: &[Sabotage] = &[
         "a lease under a session expires by the time since its acquisition",
         &[edit(
             "src/protocol/admission/mod.rs",
-            "match lease.own_ttl().map(|_| judge(lease, evidence)) {",
-            "match Some(judge(lease, evidence)) {",
+            "if entry.own_ttl().is_some() {",
+            "if true {",
         )],
     ),
     library(
@@ -432,8 +432,8 @@ pub(crate) const ALL: &[Sabotage] = &[
         "a process does not release a lock while it has waiters of its own",
         &[edit(
             "src/protocol/admission/handoff.rs",
-            "let over = now.since(self.started) >= lasts;",
-            "let over = now.since(self.started) >= lasts * 1000;",
+            ">= batch_time;",
+            ">= batch_time * 1000;",
         )],
     ),
     library(
@@ -489,29 +489,26 @@ pub(crate) const ALL: &[Sabotage] = &[
         "readers overtake waiting writers",
         &[edit(
             "src/protocol/admission/mod.rs",
-            "    for index in (0..own.unwrap_or(record.waiters.len())).rev() {",
-            "    for index in (0..own.unwrap_or(record.waiters.len())).rev() {
-        if found.kind == Kind::RwLock && want.mode == Mode::Shared {
-            break;
-        }",
+            "for index in (0..waiters_ahead).rev() {",
+            "for index in (0..waiters_ahead).rev() {\n if current.kind == crate::record::Kind::RwLock && access.mode == Mode::Shared { break; }",
         )],
     ),
     library(
         "permits-not-counted",
         "a semaphore does not count its permits",
         &[edit(
-            "src/protocol/admission/mod.rs",
-            "            return held <= u64::from(self.limit) && self.holders.len() < MAX_HOLDERS;",
-            "            return held > 0 && self.holders.len() < MAX_HOLDERS;",
+            "src/record/document.rs",
+            "u64::from(permits) <= u64::from(self.limit)",
+            "u64::from(permits) > 0",
         )],
     ),
     library(
         "writers-beside-readers",
         "a writer enters while readers hold the lock",
         &[edit(
-            "src/protocol/admission/mod.rs",
-            "let all_share = beside(mode) && self.holders",
-            "let all_share = self.holders",
+            "src/record/document.rs",
+            "Mode::Exclusive => self.holders.is_empty(),",
+            "Mode::Exclusive => self.holders.iter().all(|entry| entry.mode == Mode::Shared),",
         )],
     ),
     library(
@@ -519,8 +516,8 @@ pub(crate) const ALL: &[Sabotage] = &[
         "a waiter with an expired session keeps its place in the queue",
         &[edit(
             "src/protocol/admission/mod.rs",
-            "drop(record.to_mut().waiters.remove(index))",
-            "return Ok(Admission::Closed { record, until: evidence.now.boot.plus(Duration::from_secs(1)) })",
+            "record.to_mut().waiters.remove(index);",
+            "return Admission::Blocked { record, until: evidence.now.boot.plus(Duration::from_secs(1)) };",
         )],
     ),
     library(
@@ -546,7 +543,11 @@ pub(crate) const ALL: &[Sabotage] = &[
         "first-lease-kept",
         "a renewal under a session does not end the first lease",
         "contention::first_lease_counts_from_the_ticket_and_ends_with_a_renewal",
-        &[edit("src/record/mod.rs", "now.plus(by)), None)", "now.plus(by)), self.first_ttl)")],
+        &[edit(
+            "src/record/holder.rs",
+            "self.provisional_ttl = None;",
+            "",
+        )],
     ),
     tested(
         "first-lease-entry-left",
@@ -585,8 +586,8 @@ pub(crate) const ALL: &[Sabotage] = &[
         "a downgraded writer stays a writer on record",
         &[edit(
             "src/protocol/lock.rs",
-            "    lease.mode = Mode::Shared;",
-            "    let _ = &mut lease.mode;",
+            "entry.mode = Mode::Shared;",
+            "let _ = &mut entry.mode;",
         )],
     ),
     library(
@@ -650,15 +651,19 @@ pub(crate) const ALL: &[Sabotage] = &[
         "previous-is-the-first",
         "a holder takes the oldest hold on record for the last one",
         &[edit(
-            "src/record/mod.rs",
-            ".rev().find(|tenure| tenure.ended",
-            ".find(|tenure| tenure.ended",
+            "src/record/document.rs",
+            ".rfind(|hold|",
+            ".find(|hold|",
         )],
     ),
     library(
         "wanted-forever",
         "a waiter of the last holder counts as one of the next holder",
-        &[edit("src/record/mod.rs", "        self.wanted_since = None;\n", "")],
+        &[edit(
+            "src/record/document.rs",
+            "self.wanted_since = None;",
+            "",
+        )],
     ),
     library(
         "silent-member-is-dead",
@@ -670,7 +675,7 @@ pub(crate) const ALL: &[Sabotage] = &[
         "a member gives shards up before their guards have ended",
         &[edit(
             "src/protocol/shards.rs",
-            "grant.shards.retain(|shard| !own.finished.contains(shard));",
+            "grant.shards.retain(|shard| !changes.finished.contains(shard));",
             "grant.shards.truncate(self.count as usize / members.len());",
         )],
     ),

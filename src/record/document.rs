@@ -1,0 +1,635 @@
+//! The record as a whole: the one JSON object that holds all the state of a lock.
+//!
+//! A record is only ever replaced as a whole, by a compare-and-swap. So a change begins with a
+//! clone of the version that was read, and the methods here edit that clone. They keep the parts of
+//! the record consistent with each other, but do not check whether the change is allowed. That is
+//! the task of `protocol`.
+//!
+//! Each attempt to get the lock is an *acquisition* with a random id. The id may appear as a
+//! *ticket* in `waiters`, then as an *entry* in `holders`, and last in `history`. Tickets, and some
+//! entries, are *under a session*: a lease in another record keeps them alive.
+//!
+//! The field `token` is the *counter* from which fencing tokens are issued. The holder of a lock
+//! may raise it beyond its own token to *reserve* tokens. It can then *hand off* its lease to local
+//! waiters, each with a reserved token, without writing the record.
+
+use std::borrow::Cow;
+
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::record::arrival::Arrival;
+use crate::record::error::{RecordError, out_of_range, unexpected};
+use crate::record::fields::{Decoded, Fields};
+use crate::record::history::{EndReason, HistoryEntry, SharedHistoryEntry};
+use crate::record::holder::HolderEntry;
+use crate::record::json::UnknownFields;
+use crate::record::kind::{Kind, Mode};
+use crate::record::limits::{
+    FORMAT, MAX_HISTORY, MAX_HOLDERS, MAX_MEMBERS, MAX_PERMITS, MAX_WAITERS, TOKEN_RANGE,
+};
+use crate::record::once_result::OnceResult;
+use crate::record::payload::Payload;
+use crate::record::pending_break::PendingBreak;
+use crate::record::ticket::Ticket;
+use crate::types::holder::{HolderId, Identity, Nonce, Owner};
+use crate::types::time::WallTime;
+use crate::types::token::FencingToken;
+
+/// The record of a lock or another primitive.
+///
+/// The fields are written in this order, which puts first what a person looks for first.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct Record {
+    format: u64,
+    /// The primitive.
+    pub kind: Kind,
+    /// The counter: the highest token ever issued or reserved under this name. It never falls.
+    pub token: FencingToken,
+    /// Random bits that the writer sets anew for each write, after all decisions.
+    ///
+    /// Some stores derive an object's version from its body. Without the nonce, a record could
+    /// return to an earlier version, and a stale compare-and-swap would succeed (hazard H3).
+    pub nonce: Nonce,
+    /// The entries of the holders. Empty if the lock is free.
+    pub holders: Vec<HolderEntry>,
+    /// The number of permits of a semaphore, or of members for which a latch waits. Otherwise 1.
+    pub limit: u32,
+    /// The last payload that a holder has set.
+    pub payload: Option<Payload>,
+    /// The result of work that runs once. A record that has one has no holder.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub done: Option<OnceResult>,
+    /// The members that have arrived at a latch, in their order and each once.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub arrived: Vec<Arrival>,
+    /// The queue of waiters. The first one is admitted next.
+    pub waiters: Vec<Ticket>,
+    /// The *waiter hint*: since when a process without a ticket has waited for the current holders,
+    /// by its own wall clock. It only informs them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wanted_since: Option<WallTime>,
+    /// The holders that an operator has told to stop. In a session's record, these are entries
+    /// under that session, and they stay until its next renewal.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub breaks: Vec<PendingBreak>,
+    /// How many parts the lock's name had for the writer, such as 2 for `payments/42`.
+    ///
+    /// A reader that counts otherwise has another prefix, and would look for the record's sessions
+    /// in the wrong place (hazard H56). Only `storage` sets and checks this field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) name_parts: Option<u64>,
+    /// The last holds, oldest first.
+    pub history: Vec<SharedHistoryEntry>,
+    #[serde(flatten)]
+    unknown: UnknownFields,
+}
+
+impl Record {
+    /// A record without holders, whose counter is `token`.
+    pub fn free(kind: Kind, limit: u32, token: FencingToken) -> Self {
+        Self {
+            format: FORMAT,
+            kind,
+            token,
+            nonce: Nonce::from_random(0),
+            holders: Vec::new(),
+            limit,
+            payload: None,
+            done: None,
+            arrived: Vec::new(),
+            waiters: Vec::new(),
+            wanted_since: None,
+            breaks: Vec::new(),
+            name_parts: None,
+            history: Vec::new(),
+            unknown: UnknownFields::new(),
+        }
+    }
+
+    // Holders and waiters
+
+    /// The entry of the acquisition `id`, if it is among the holders.
+    pub fn entry(&self, id: HolderId) -> Option<&HolderEntry> {
+        self.holders.iter().find(|entry| entry.id == id)
+    }
+
+    fn entry_mut(&mut self, id: HolderId) -> Option<&mut HolderEntry> {
+        self.holders.iter_mut().find(|entry| entry.id == id)
+    }
+
+    /// The ticket of the acquisition `id`, if it is in the queue.
+    pub fn ticket(&self, id: HolderId) -> Option<&Ticket> {
+        self.waiters.iter().find(|ticket| ticket.id == id)
+    }
+
+    /// The number of permits that all holders have together.
+    pub fn permits_held(&self) -> u64 {
+        self.holders.iter().map(|entry| u64::from(entry.permits)).sum()
+    }
+
+    /// Whether a holder with this mode and these permits may join the current ones.
+    ///
+    /// This is the rule of mutual exclusion. It ignores the queue, and counts every entry whether
+    /// or not it has expired.
+    pub fn has_room(&self, mode: Mode, permits: u32) -> bool {
+        // Readers of the record refuse one with more holders, however many permits are left.
+        if self.holders.len() >= MAX_HOLDERS {
+            return false;
+        }
+        if self.kind == Kind::Semaphore {
+            return self.permits_held() + u64::from(permits) <= u64::from(self.limit);
+        }
+        match mode {
+            Mode::Exclusive => self.holders.is_empty(),
+            Mode::Shared => self.holders.iter().all(|entry| entry.mode == Mode::Shared),
+        }
+    }
+
+    /// Adds the entry of a new holder, whose token must have been issued from the counter.
+    pub(crate) fn add_holder(&mut self, entry: HolderEntry) {
+        debug_assert!(entry.token <= self.token, "the counter covers every issued token");
+
+        // The hint was meant for the earlier holders, and its writer may be this very one. If it
+        // stayed, every later holder would believe that somebody is waiting.
+        self.wanted_since = None;
+
+        // Most records have one holder, and stay in memory while the lock is held. A plain `push`
+        // would allocate room for four.
+        self.holders.reserve_exact(1);
+        self.holders.push(entry);
+    }
+
+    /// Replaces the owner and identity in the entry of `id`, whose lease has moved to this process.
+    ///
+    /// Nothing of the former process may stay. A waiter that finds that process dead, or a
+    /// successor with its identity, would otherwise end a lease that is in use (hazard H54).
+    pub(crate) fn set_holder(&mut self, id: HolderId, owner: &Owner, identity: Option<&Identity>) {
+        if let Some(entry) = self.entry_mut(id) {
+            entry.owner.known = owner.clone();
+            entry.identity = identity.cloned();
+        }
+    }
+
+    /// Since when the longest waiter has waited, by its wall clock, going by the tickets and the
+    /// waiter hint. Returns `None` if the record shows no waiter.
+    pub(crate) fn waited_for_since(&self) -> Option<WallTime> {
+        self.waiters.iter().map(|ticket| ticket.since).chain(self.wanted_since).min()
+    }
+
+    /// Whether a holder or a waiter depends on a session. Every ticket does.
+    pub(crate) fn names_sessions(&self) -> bool {
+        !self.waiters.is_empty() || self.holders.iter().any(|entry| entry.session.is_some())
+    }
+
+    /// Saves the `Last-Modified` time of this version of the record in its entries.
+    ///
+    /// Contenders tell the age of an entry from that time. If it were not saved, each write of a
+    /// waiter would make the entry of a dead holder look fresh again (hazard H45). Entries that
+    /// only end with their session are skipped, because their age does not matter.
+    pub(crate) fn keep_stamp(&mut self, last_modified: WallTime) {
+        for entry in &mut self.holders {
+            if entry.own_ttl().is_some() {
+                entry.save_last_modified(last_modified);
+            }
+        }
+    }
+
+    // Reserved tokens
+
+    /// Raises the counter by `count`, so that the holder can use those tokens for hand-offs.
+    ///
+    /// It reserves nothing if fewer are left. A counter above the last token cannot be written, so
+    /// the acquisition or renewal that carries the reservation would fail.
+    pub(crate) fn reserve_tokens(&mut self, count: u64) {
+        let raised = self.token.plus(count);
+        if raised <= FencingToken::LAST {
+            self.token = raised;
+        }
+    }
+
+    /// Whether the lease of `entry` may have been handed off, so that its current holder has
+    /// another token than the entry shows.
+    ///
+    /// Only plain locks are handed off. In other kinds, a counter above the entry's token comes
+    /// from the tokens of other holders and is no reservation.
+    pub(crate) fn may_have_handed_off(&self, entry: &HolderEntry) -> bool {
+        self.kind == Kind::Lock && self.token > entry.token
+    }
+
+    /// Whether a holder of `entry` can have `token`: the entry's own, or one that it has reserved.
+    pub(crate) fn may_have_issued(&self, entry: &HolderEntry, token: FencingToken) -> bool {
+        let last = if self.may_have_handed_off(entry) { self.token } else { entry.token };
+        (entry.token..=last).contains(&token)
+    }
+
+    /// Removes the process id from the entry of `id`, if that entry has reserved tokens.
+    ///
+    /// A process calls this if it may hand the lease off to another process, which takes no write.
+    /// A waiter could otherwise find the first process dead, and end a lease that the second one is
+    /// using (hazard H54). Without reserved tokens there is no hand-off, so the id stays true.
+    pub(crate) fn remove_pid_if_reserved(&mut self, id: HolderId) {
+        let has_reserved = self.entry(id).is_some_and(|entry| self.may_have_handed_off(entry));
+        if has_reserved && let Some(entry) = self.entry_mut(id) {
+            entry.owner.known.pid = None;
+        }
+    }
+
+    // Breaks
+
+    /// The pending break of the acquisition `id`, if an operator has told it to stop.
+    pub fn break_of(&self, id: HolderId) -> Option<&PendingBreak> {
+        self.breaks.iter().find(|pending| pending.id == id)
+    }
+
+    /// Adds a break, and returns whether it is new.
+    ///
+    /// An acquisition keeps its first break, so that repeating one changes nothing.
+    pub(crate) fn add_break(&mut self, pending: &PendingBreak) -> bool {
+        if self.break_of(pending.id).is_some() {
+            return false;
+        }
+        self.breaks.push(pending.clone());
+        true
+    }
+
+    // History
+
+    /// The past hold of the acquisition `id`, if the history still has it.
+    pub fn history_entry(&self, id: HolderId) -> Option<&HistoryEntry> {
+        self.history.iter().rev().find(|hold| hold.id == id).map(|hold| &**hold)
+    }
+
+    /// The last hold under which work may have run. The next holder needs to know how it ended.
+    pub(crate) fn previous(&self) -> Option<&SharedHistoryEntry> {
+        self.history.iter().rfind(|hold| hold.may_have_been_used())
+    }
+
+    /// Whether the acquisition `id` may be missing from the history only because that is full.
+    pub(crate) fn may_have_forgotten(&self, id: HolderId) -> bool {
+        self.history.len() == MAX_HISTORY && self.history_entry(id).is_none()
+    }
+
+    /// The latest part of the history, from which no hold is missing.
+    ///
+    /// That is all of it, unless the oldest hold is the only one that was not abandoned. We keep
+    /// such a hold however old it is, so there may be a gap after it.
+    pub(crate) fn recent_history(&self) -> &[SharedHistoryEntry] {
+        let last_used = self.history.iter().rposition(|hold| hold.may_have_been_used());
+        if last_used == Some(0) { &self.history[1..] } else { &self.history }
+    }
+
+    /// Ends the hold of `id` at `at`. Does nothing if `id` is not among the holders.
+    pub(crate) fn move_holder_to_history(&mut self, id: HolderId, ended: EndReason, at: WallTime) {
+        self.move_holders_to_history(|entry| (entry.id == id).then(|| ended.clone()), at);
+    }
+
+    /// Ends each hold for which `end_reason` returns a reason, and keeps the other holders in
+    /// order.
+    pub(crate) fn move_holders_to_history(
+        &mut self,
+        end_reason: impl Fn(&HolderEntry) -> Option<EndReason>,
+        at: WallTime,
+    ) {
+        for entry in std::mem::take(&mut self.holders) {
+            match end_reason(&entry) {
+                Some(ended) => self.record_end_of_hold(entry, ended, at),
+                None => self.holders.push(entry),
+            }
+        }
+    }
+
+    /// Adds an entry that has left the holders to the history, and removes its pending break.
+    ///
+    /// A break, or the holder's own report of a failure, replaces the reason `ended`.
+    fn record_end_of_hold(&mut self, entry: HolderEntry, ended: EndReason, at: WallTime) {
+        let pending_break = self.break_of(entry.id).cloned();
+        self.breaks.retain(|pending| pending.id != entry.id);
+
+        let mut hold = HistoryEntry {
+            id: entry.id,
+            token: entry.token,
+            owner: entry.owner.without_note(),
+            from: entry.acquired_at,
+            to: at,
+            ended,
+            by: None,
+            reason: None,
+            unknown: UnknownFields::new(),
+        };
+
+        if let Some(pending_break) = pending_break {
+            // Whether a broken holder then releases or expires, it was the break that stopped it.
+            // But a run that has recorded its result stays finished: after a timeout, its runner
+            // learns from this word that the result was written (hazard H55).
+            if hold.ended != EndReason::Finished {
+                hold.ended = EndReason::Broken;
+            }
+            hold.by = pending_break.by;
+            hold.reason = pending_break.reason;
+        } else if let Some(explanation) = entry.explanation {
+            if explanation.failed {
+                hold.ended = EndReason::Failed;
+            }
+            hold.reason = explanation.reason;
+        }
+
+        self.add_to_history(hold);
+    }
+
+    /// Erases the result of work that runs once, if there is one.
+    ///
+    /// The history gets an entry with the id, the author and the reason of `request`.
+    pub(crate) fn erase_result(&mut self, request: PendingBreak, at: WallTime) {
+        let Some(done) = self.done.take() else { return };
+        self.add_to_history(HistoryEntry {
+            id: request.id,
+            token: done.token,
+            owner: done.owner,
+            from: done.at,
+            to: at,
+            ended: EndReason::Forgotten,
+            by: request.by,
+            reason: request.reason,
+            unknown: UnknownFields::new(),
+        });
+    }
+
+    /// Appends a hold, and drops the oldest one if the history is full.
+    ///
+    /// Abandoned holds never push out the last hold that did work. Otherwise sixteen cancelled
+    /// waiters could hide from the next holder that its predecessor crashed.
+    fn add_to_history(&mut self, hold: HistoryEntry) {
+        self.history.push(hold.into());
+        while self.history.len() > MAX_HISTORY {
+            let oldest_recent = self.history.len() - self.recent_history().len();
+            self.history.remove(oldest_recent);
+        }
+    }
+
+    // JSON
+
+    /// Encodes the record as JSON. If it is too large for its kind, the oldest holds are left out.
+    ///
+    /// # Errors
+    /// The record is too large even without its history, or has run out of tokens. No process could
+    /// read it, so writing it would block the lock.
+    pub fn encode(&self) -> Result<Vec<u8>, RecordError> {
+        // A decision can take only the counter out of its range. All other values were checked when
+        // they were read or set.
+        if self.token > FencingToken::LAST {
+            return Err(RecordError::new("token", out_of_range(self.token, TOKEN_RANGE)));
+        }
+
+        let max_bytes = self.kind.max_bytes();
+        let mut record = Cow::Borrowed(self);
+        loop {
+            let mut body = serde_json::to_vec(&record)
+                .map_err(|cause| RecordError::new("", format!("not JSON: {cause}")))?;
+            if body.len() <= max_bytes {
+                // The bytes stay in memory while the lock is held, and some stores keep them too.
+                body.shrink_to_fit();
+                return Ok(body);
+            }
+            if record.history.is_empty() {
+                return Err(RecordError::oversized(body.len(), max_bytes));
+            }
+            record.to_mut().history.remove(0);
+        }
+    }
+
+    /// Decodes a record that was found at the key of a lock.
+    ///
+    /// # Errors
+    /// The first fault, with its path in the document.
+    #[cfg(any(test, feature = "__internals"))]
+    pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
+        Self::decode_of(Kind::Lock, bytes)
+    }
+
+    /// Decodes a record of the kind `expected`, or of one that
+    /// [shares its keys](Kind::shares_keys_with).
+    ///
+    /// # Errors
+    /// The first fault, with its path in the document. Any other kind is a fault.
+    pub fn decode_of(expected: Kind, bytes: &[u8]) -> Result<Self, RecordError> {
+        if bytes.len() > expected.max_bytes() {
+            return Err(RecordError::oversized(bytes.len(), expected.max_bytes()));
+        }
+        let document = serde_json::from_slice(bytes)
+            .map_err(|error| RecordError::new("", format!("not JSON: {error}")))?;
+        let mut fields = Fields::new(String::new(), document)?;
+
+        // The format comes first. The other fields of a newer record may follow other rules, and a
+        // fault in one of them would make us report a valid record as corrupt.
+        let format = decode_format(&mut fields)?;
+        let kind = Kind::decode(&mut fields, expected)?;
+        let token = fields.token("token")?;
+        let nonce = fields.parsed::<Nonce>("nonce", "32 hexadecimal digits")?;
+        let limit = match kind {
+            Kind::Semaphore => fields.count("limit", MAX_PERMITS, "1 to 65536")?,
+            Kind::Latch => fields.count("limit", MAX_MEMBERS, "1 to 1024")?,
+            _ => fields.count("limit", 1, "1")?,
+        };
+        let holders = decode_holders(&mut fields, kind, token)?;
+
+        let done = match kind {
+            Kind::Once => fields
+                .optional("done", |fields, key| OnceResult::decode(fields.object(key)?, token))?,
+            _ => None,
+        };
+        // One write replaces the runner by its result, and one replaces an expired result by the
+        // next runner. With both, we could not tell whether the work is done.
+        if done.is_some() && !holders.is_empty() {
+            let fault = unexpected("nothing while the work runs", "a result");
+            return Err(fields.error("done", fault));
+        }
+
+        let payload = fields.optional("payload", Fields::required)?.map(Payload::from_stored);
+        let arrived = match kind {
+            Kind::Latch => Arrival::decode_list(&mut fields, limit)?,
+            _ => Vec::new(),
+        };
+        let waiters = fields.list("waiters", MAX_WAITERS, "at most 64 waiters", |ticket| {
+            Ticket::decode(ticket, kind)
+        })?;
+        let wanted_since = fields.optional("wanted_since", Fields::time)?;
+        let breaks = fields.optional("breaks", |fields, key| {
+            fields.list(key, usize::MAX, "a list", PendingBreak::decode)
+        })?;
+        let name_parts = fields.lenient("name_parts", Value::as_u64);
+        let history = fields.list("history", MAX_HISTORY, "at most 16 entries", |hold| {
+            HistoryEntry::decode(hold).map(SharedHistoryEntry::from)
+        })?;
+
+        Ok(Self {
+            format,
+            kind,
+            token,
+            nonce,
+            holders,
+            limit,
+            payload,
+            done,
+            arrived,
+            waiters,
+            wanted_since,
+            breaks: breaks.unwrap_or_default(),
+            name_parts,
+            history,
+            unknown: fields.into_unknown(),
+        })
+    }
+}
+
+/// Reads the field `format`, and refuses a newer one, whose rules we might break by a rewrite.
+fn decode_format(fields: &mut Fields) -> Decoded<u64> {
+    let format = fields.integer("format", 1..=u64::MAX, "1 or more")?;
+    if format > FORMAT {
+        let fault =
+            format!("format {format} is newer than {FORMAT}, the newest this version understands");
+        return Err(RecordError { may_be_newer: true, ..fields.error("format", fault) });
+    }
+    Ok(format)
+}
+
+/// Reads the list `holders`, and refuses holders that should have excluded each other.
+///
+/// The permits of a semaphore are not added up, because its limit may have been lowered while they
+/// were held.
+fn decode_holders(
+    fields: &mut Fields,
+    kind: Kind,
+    counter: FencingToken,
+) -> Decoded<Vec<HolderEntry>> {
+    let (max_len, range) = match kind {
+        Kind::Latch => (0, "no holders"),
+        Kind::Lock | Kind::Once | Kind::Session => (1, "at most one holder"),
+        Kind::RwLock | Kind::Semaphore => (MAX_HOLDERS, "at most 128 holders"),
+    };
+    let holders = fields
+        .list("holders", max_len, range, |entry| HolderEntry::decode(entry, kind, counter))?;
+
+    if holders.len() > 1
+        && let Some(index) = holders.iter().position(|entry| entry.mode == Mode::Exclusive)
+    {
+        let found = format!("\"exclusive\" beside {} others", holders.len() - 1);
+        let path = format!("{}[{index}].mode", fields.path_of("holders"));
+        return Err(RecordError::new(path, unexpected("\"shared\"", found)));
+    }
+    Ok(holders)
+}
+
+#[cfg(test)]
+mod tests {
+    //! `tests/it/record_format.rs` checks the JSON against golden files.
+
+    use std::time::Duration;
+
+    use super::*;
+
+    const NOW: WallTime = WallTime::from_micros(5_000_000);
+
+    fn id(number: u128) -> HolderId {
+        HolderId::from_random(number)
+    }
+
+    fn free(kind: Kind) -> Record {
+        Record::free(kind, 1, FencingToken::ZERO)
+    }
+
+    fn add_holder(record: &mut Record, number: u128, mode: Mode) {
+        record.token = record.token.next();
+        let ttl = Duration::from_secs(30);
+        let mut entry = HolderEntry::acquired(id(number), record.token, ttl, NOW, Owner::default());
+        entry.mode = mode;
+        record.add_holder(entry);
+    }
+
+    fn add_past_hold(record: &mut Record, number: u128, ended: EndReason) {
+        add_holder(record, number, Mode::Exclusive);
+        record.move_holder_to_history(id(number), ended, NOW);
+    }
+
+    #[test]
+    fn reader_leaves_room_for_readers_but_not_for_a_writer() {
+        let mut record = free(Kind::RwLock);
+        assert!(record.has_room(Mode::Exclusive, 1));
+
+        add_holder(&mut record, 1, Mode::Shared);
+
+        assert!(record.has_room(Mode::Shared, 1));
+        assert!(!record.has_room(Mode::Exclusive, 1));
+    }
+
+    #[test]
+    fn holder_may_have_issued_each_token_that_it_has_reserved() {
+        let mut record = free(Kind::Lock);
+        add_holder(&mut record, 1, Mode::Exclusive);
+        record.reserve_tokens(2);
+
+        let issued =
+            |value| record.may_have_issued(&record.holders[0], FencingToken::ZERO.plus(value));
+        assert_eq!([0, 1, 2, 3, 4].map(issued), [false, true, true, true, false]);
+    }
+
+    #[test]
+    fn reservation_beyond_the_last_token_is_skipped() {
+        let mut record = Record::free(Kind::Lock, 1, FencingToken::LAST);
+        record.reserve_tokens(1);
+        assert_eq!(record.token, FencingToken::LAST);
+    }
+
+    #[test]
+    fn broken_holder_that_releases_is_remembered_as_broken() {
+        let mut record = free(Kind::Lock);
+        add_holder(&mut record, 1, Mode::Exclusive);
+        record.add_break(&PendingBreak { id: id(1), by: Some("ops".into()), reason: None });
+
+        record.move_holder_to_history(id(1), EndReason::Released, NOW);
+
+        let hold = record.history_entry(id(1)).unwrap();
+        assert_eq!((&hold.ended, hold.by.as_deref()), (&EndReason::Broken, Some("ops")));
+        assert!(record.breaks.is_empty());
+    }
+
+    #[test]
+    fn abandoned_holds_do_not_push_a_crash_out_of_the_history() {
+        let mut record = free(Kind::Lock);
+        add_past_hold(&mut record, 1, EndReason::Expired);
+        for number in 2..40 {
+            add_past_hold(&mut record, number, EndReason::Abandoned);
+        }
+
+        assert_eq!(record.history.len(), MAX_HISTORY);
+        assert_eq!(record.previous().unwrap().id, id(1));
+        assert_eq!(record.recent_history().len(), MAX_HISTORY - 1);
+        assert!(record.may_have_forgotten(id(2)));
+    }
+
+    #[test]
+    fn writer_beside_another_holder_is_refused() {
+        let mut record = free(Kind::RwLock);
+        add_holder(&mut record, 1, Mode::Shared);
+        add_holder(&mut record, 2, Mode::Exclusive);
+
+        let error = Record::decode(&record.encode().unwrap()).unwrap_err();
+
+        assert_eq!(error.path, "holders[1].mode");
+    }
+
+    #[test]
+    fn times_of_very_wrong_clocks_can_be_read_back() {
+        for (micros, written) in
+            [(i64::MAX, "9999-12-31T23:59:59.999999Z"), (i64::MIN, "0000-01-01T00:00:00.000000Z")]
+        {
+            let mut record = free(Kind::Lock);
+            record.wanted_since = Some(WallTime::from_micros(micros));
+
+            let body = record.encode().unwrap();
+
+            assert!(String::from_utf8_lossy(&body).contains(written));
+            Record::decode(&body).unwrap();
+        }
+    }
+}

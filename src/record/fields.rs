@@ -1,0 +1,285 @@
+//! Takes a JSON object apart, one checked field at a time.
+//!
+//! Records are decoded by hand and not with `#[derive(Deserialize)]`, because an operator who has
+//! to repair one needs the exact place of the fault, such as `holders[0].ttl_ms`, and because what
+//! is allowed in one field depends on others.
+//!
+//! Each part of a record has a `decode` function that gets its object as [`Fields`]. Every read
+//! removes its field, so what is left at the end is what this version does not know. The first
+//! fault ends the decoding. A parameter `range` is the allowed range in words, for that message.
+
+use std::ops::RangeInclusive;
+use std::str::FromStr;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::record::error::{RecordError, out_of_range, too_large, unexpected};
+use crate::record::json::UnknownFields;
+use crate::record::limits::{MAX_TEXT, MAX_TTL, MIN_TTL, TOKEN_RANGE};
+use crate::types::holder::HolderId;
+use crate::types::time::WallTime;
+use crate::types::token::FencingToken;
+
+/// The longest keyword, digest or time in bytes. Error messages quote texts up to this length.
+const MAX_WORD: usize = 64;
+/// The longest text in bytes that we try to parse as an id or a nonce.
+const MAX_PARSED: usize = 128;
+
+pub(super) type Decoded<T> = Result<T, RecordError>;
+
+/// The fields of one JSON object that have not been read yet.
+pub(super) struct Fields {
+    /// The position of the object in the document. Empty for the document itself.
+    path: String,
+    unread: UnknownFields,
+}
+
+impl Fields {
+    /// Starts to read `value`, which stands at `path` and must be an object.
+    pub(super) fn new(path: String, value: Value) -> Decoded<Self> {
+        match value {
+            Value::Object(unread) => Ok(Self { path, unread }),
+            other => Err(RecordError::new(path, unexpected("an object", describe(&other)))),
+        }
+    }
+
+    /// Finishes reading, and returns the fields that nobody has asked for.
+    pub(super) fn into_unknown(self) -> UnknownFields {
+        self.unread
+    }
+
+    /// The position of the field `key` in the document.
+    pub(super) fn path_of(&self, key: &str) -> String {
+        if self.path.is_empty() { key.to_owned() } else { format!("{}.{key}", self.path) }
+    }
+
+    /// An error about the field `key`.
+    pub(super) fn error(&self, key: &str, fault: impl Into<String>) -> RecordError {
+        RecordError::new(self.path_of(key), fault)
+    }
+
+    /// Looks at a field without removing it.
+    pub(super) fn peek(&self, key: &str) -> Option<&Value> {
+        self.unread.get(key)
+    }
+
+    /// Takes a field that must be there, whatever its value.
+    pub(super) fn required(&mut self, key: &str) -> Decoded<Value> {
+        self.unread.remove(key).ok_or_else(|| self.error(key, "missing"))
+    }
+
+    /// Takes a field that may be absent or null. Any other value must satisfy `read`.
+    pub(super) fn optional<T>(
+        &mut self,
+        key: &str,
+        read: impl FnOnce(&mut Self, &str) -> Decoded<T>,
+    ) -> Decoded<Option<T>> {
+        match self.unread.get(key) {
+            None => Ok(None),
+            Some(Value::Null) => {
+                // Left in place, the null would count as an unknown field. If the field were set
+                // later, we would then write its key twice.
+                self.unread.remove(key);
+                Ok(None)
+            }
+            Some(_) => read(self, key).map(Some),
+        }
+    }
+
+    /// Takes a field only if `read` accepts its value.
+    ///
+    /// Any other value is no fault. It stays among the unknown fields, and is written back.
+    pub(super) fn lenient<T>(
+        &mut self,
+        key: &str,
+        read: impl FnOnce(&Value) -> Option<T>,
+    ) -> Option<T> {
+        let value = read(self.unread.get(key)?)?;
+        self.unread.remove(key);
+        Some(value)
+    }
+
+    /// Takes a nested object.
+    pub(super) fn object(&mut self, key: &str) -> Decoded<Self> {
+        Self::new(self.path_of(key), self.required(key)?)
+    }
+
+    /// Takes a list of at most `max_len` objects, and decodes each with `read`.
+    pub(super) fn list<T>(
+        &mut self,
+        key: &str,
+        max_len: usize,
+        range: &str,
+        mut read: impl FnMut(Self) -> Decoded<T>,
+    ) -> Decoded<Vec<T>> {
+        let path = self.path_of(key);
+        match self.required(key)? {
+            Value::Array(values) if values.len() > max_len => {
+                Err(self.error(key, out_of_range(values.len(), range)))
+            }
+            Value::Array(values) => values
+                .into_iter()
+                .enumerate()
+                .map(|(index, value)| read(Self::new(format!("{path}[{index}]"), value)?))
+                .collect(),
+            other => Err(self.error(key, unexpected("a list", describe(&other)))),
+        }
+    }
+
+    /// Takes a whole number within `allowed`.
+    pub(super) fn integer(
+        &mut self,
+        key: &str,
+        allowed: RangeInclusive<u64>,
+        range: &str,
+    ) -> Decoded<u64> {
+        let value = self.required(key)?;
+        if !value.is_number() {
+            return Err(self.error(key, unexpected("a whole number", describe(&value))));
+        }
+        match value.as_u64() {
+            Some(number) if allowed.contains(&number) => Ok(number),
+            // This includes negative numbers and fractions.
+            _ => Err(self.error(key, out_of_range(describe(&value), range))),
+        }
+    }
+
+    /// Takes a whole number from 1 to `max`.
+    pub(super) fn count(&mut self, key: &str, max: u32, range: &str) -> Decoded<u32> {
+        let count = self.integer(key, 1..=u64::from(max), range)?;
+        Ok(u32::try_from(count).unwrap_or(max))
+    }
+
+    /// Takes a duration within `allowed` that is written in milliseconds.
+    pub(super) fn millis(
+        &mut self,
+        key: &str,
+        allowed: RangeInclusive<Duration>,
+        range: &str,
+    ) -> Decoded<Duration> {
+        let shortest = allowed.start().as_millis() as u64;
+        let longest = allowed.end().as_millis() as u64;
+        self.integer(key, shortest..=longest, range).map(Duration::from_millis)
+    }
+
+    /// Takes the TTL of a lease.
+    pub(super) fn ttl(&mut self, key: &str) -> Decoded<Duration> {
+        self.millis(key, MIN_TTL..=MAX_TTL, "1000 to 86400000")
+    }
+
+    /// Takes a fencing token that a lock can have issued.
+    pub(super) fn token(&mut self, key: &str) -> Decoded<FencingToken> {
+        let value = self.integer(key, 0..=FencingToken::LAST.get(), TOKEN_RANGE)?;
+        Ok(FencingToken::ZERO.plus(value))
+    }
+
+    /// Takes a fencing token that is at most the record's `counter`.
+    ///
+    /// The next holder's token is derived from the counter. If an issued token were above it, the
+    /// next one could be the same or smaller.
+    pub(super) fn token_up_to(
+        &mut self,
+        key: &str,
+        counter: FencingToken,
+    ) -> Decoded<FencingToken> {
+        let token = self.token(key)?;
+        if token > counter {
+            return Err(self.error(key, out_of_range(token, "up to the record's own token")));
+        }
+        Ok(token)
+    }
+
+    /// Takes a text of at most `max_bytes`.
+    pub(super) fn text(&mut self, key: &str, max_bytes: usize) -> Decoded<String> {
+        match self.required(key)? {
+            Value::String(text) if text.len() <= max_bytes => Ok(text),
+            Value::String(text) => Err(self.error(key, too_large(text.len(), max_bytes))),
+            other => Err(self.error(key, unexpected("a text", describe(&other)))),
+        }
+    }
+
+    /// Takes a text that a person has written, such as a reason.
+    pub(super) fn free_text(&mut self, key: &str) -> Decoded<String> {
+        self.text(key, MAX_TEXT)
+    }
+
+    /// Takes a short text, such as a keyword.
+    pub(super) fn word(&mut self, key: &str) -> Decoded<String> {
+        self.text(key, MAX_WORD)
+    }
+
+    /// Takes a text and parses it. `expected` describes its form for the error message.
+    pub(super) fn parsed<T: FromStr>(&mut self, key: &str, expected: &'static str) -> Decoded<T> {
+        let text = self.text(key, MAX_PARSED)?;
+        text.parse().map_err(|_| self.error(key, unexpected(expected, format!("{text:?}"))))
+    }
+
+    /// Takes the id of an acquisition or of a session.
+    pub(super) fn id(&mut self, key: &str) -> Decoded<HolderId> {
+        self.parsed(key, "a UUID")
+    }
+
+    /// Takes an RFC 3339 time.
+    pub(super) fn time(&mut self, key: &str) -> Decoded<WallTime> {
+        let text = self.word(key)?;
+        from_word(&text)
+            .ok_or_else(|| self.error(key, unexpected("an RFC 3339 time", format!("{text:?}"))))
+    }
+}
+
+/// Parses a type whose JSON form is a string, such as an enum of keywords.
+pub(super) fn from_word<T: DeserializeOwned>(word: &str) -> Option<T> {
+    T::deserialize(Value::from(word)).ok()
+}
+
+/// Describes a value for an error message. Long ones are only named, to keep the message short.
+fn describe(value: &Value) -> String {
+    match value {
+        Value::Null | Value::Bool(_) | Value::Number(_) => value.to_string(),
+        Value::String(text) if text.len() <= MAX_WORD => format!("{text:?}"),
+        Value::String(_) => "a text".to_owned(),
+        Value::Array(_) => "a list".to_owned(),
+        Value::Object(_) => "an object".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn fields(object: Value) -> Fields {
+        Fields::new(String::new(), object).unwrap()
+    }
+
+    #[test]
+    fn fault_in_a_list_is_reported_with_its_whole_path() {
+        let mut fields = fields(json!({ "holders": [{ "ttl_ms": 1000 }, { "ttl_ms": 5 }] }));
+
+        let error = fields.list("holders", 2, "two", |mut entry| entry.ttl("ttl_ms")).unwrap_err();
+
+        assert_eq!(error.to_string(), "holders[1].ttl_ms: 5 is out of range (1000 to 86400000)");
+    }
+
+    #[test]
+    fn optional_field_may_be_absent_or_null_but_not_wrong() {
+        let mut fields = fields(json!({ "null": null, "wrong": 7 }));
+
+        assert_eq!(fields.optional("absent", Fields::word), Ok(None));
+        assert_eq!(fields.optional("null", Fields::word), Ok(None));
+        assert!(fields.optional("wrong", Fields::word).is_err());
+        assert!(fields.into_unknown().is_empty());
+    }
+
+    #[test]
+    fn lenient_field_with_an_unexpected_value_stays_unknown() {
+        let mut fields = fields(json!({ "good": 1, "odd": "one" }));
+
+        assert_eq!(fields.lenient("good", Value::as_u64), Some(1));
+        assert_eq!(fields.lenient("odd", Value::as_u64), None);
+        assert_eq!(Value::Object(fields.into_unknown()), json!({ "odd": "one" }));
+    }
+}

@@ -1,0 +1,311 @@
+//! A holder's entry in a record: who holds the lock, with which fencing token, and for how long.
+//!
+//! An entry stays valid in one of three ways:
+//!
+//! - **By its own lease.** It has no `session`. Its holder renews it, and contenders may remove it
+//!   when it has not been renewed for `ttl`.
+//! - **By a session**, which is a lease in a record of its own that covers many locks. The entry is
+//!   not renewed, and lasts until that session ends.
+//! - **By a provisional lease.** It has a `session` and also a `provisional_ttl`, after which it
+//!   expires even if the session lives. A release that admits a waiter cannot know whether that
+//!   waiter is still there, so it may set this limit. The waiter lifts it with one renewal. A break
+//!   sets it too, and then it is never lifted.
+//!
+//! A lock that is released before its minimum hold time is over keeps its entry for the rest of
+//! that time, with `released_at` set. Such an entry *lingers*: it keeps others out, but has no
+//! holder.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::record::fields::{Decoded, Fields};
+use crate::record::history::Explanation;
+use crate::record::json::{UnknownFields, ms};
+use crate::record::kind::{Kind, Mode};
+use crate::record::owner::OwnerEntry;
+use crate::types::holder::{HolderId, Identity, Owner};
+use crate::types::time::WallTime;
+use crate::types::token::FencingToken;
+
+/// One holder's entry in a record.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct HolderEntry {
+    /// The id of the acquisition. Once it has left the record, it never returns.
+    pub id: HolderId,
+    /// The fencing token of the acquisition.
+    pub token: FencingToken,
+    /// Whether other holders are allowed beside this one.
+    pub mode: Mode,
+    /// The number of permits that it holds of a semaphore. Otherwise 1.
+    pub permits: u32,
+    /// The session that keeps the entry alive, if it has no lease of its own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub session: Option<HolderId>,
+    /// How long the lease lasts after each renewal of the entry or of its session. Contenders go by
+    /// this value and not by their own TTL, which may be shorter.
+    #[serde(rename = "ttl_ms", serialize_with = "ms")]
+    pub ttl: Duration,
+    /// How long an entry under a session lasts unless it is renewed once. `None` if only the end of
+    /// the session ends it.
+    #[serde(
+        rename = "first_ttl_ms",
+        serialize_with = "ms",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub provisional_ttl: Option<Duration>,
+    /// The number of renewals. Contenders see from a change of it that the holder is alive.
+    pub renewals: u64,
+    /// The time of the acquisition by the holder's wall clock.
+    pub acquired_at: WallTime,
+    /// The time of the last renewal by the holder's wall clock.
+    pub renewed_at: WallTime,
+    /// The planned time of the next automatic renewal by the holder's wall clock. It is a hint, and
+    /// does not affect when the lease expires.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub renews_at: Option<WallTime>,
+    /// The end of the lease by the holder's wall clock, for people. Contenders do not rely on it,
+    /// because that clock may be wrong.
+    pub expires_at: WallTime,
+    /// The time of the release, if the entry lingers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub released_at: Option<WallTime>,
+    /// What the holder said about its release. It is kept here because a lingering entry is moved
+    /// into the history by another process.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub explanation: Option<Box<Explanation>>,
+    #[serde(flatten)]
+    saved_last_modified: Option<SavedLastModified>,
+    /// The holder's description.
+    pub owner: OwnerEntry,
+    /// A name that only one process has at a time, if the user has given one. It lets the holder's
+    /// next process take over at once after a crash.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub identity: Option<Identity>,
+    #[serde(flatten)]
+    unknown: UnknownFields,
+}
+
+/// The `Last-Modified` time of an earlier version of the record that already had this entry.
+///
+/// A contender can tell an entry's age from the record's `Last-Modified` time. But waiters and
+/// operators rewrite the record too, and each of their writes would make the entry of a dead holder
+/// look fresh. So they save the time that they found in the entry (hazard H45).
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+struct SavedLastModified {
+    #[serde(rename = "stamped_at")]
+    at: WallTime,
+    /// The entry's count of renewals in that version. The time is only valid for this count.
+    #[serde(rename = "stamped_renewals")]
+    renewals: u64,
+}
+
+impl HolderEntry {
+    /// The largest count of renewals that the format allows.
+    const MAX_RENEWALS: u64 = u64::MAX - 1;
+
+    /// An exclusive entry with its own lease of `ttl`, acquired at `at`.
+    pub(crate) fn acquired(
+        id: HolderId,
+        token: FencingToken,
+        ttl: Duration,
+        at: WallTime,
+        owner: Owner,
+    ) -> Self {
+        Self {
+            id,
+            token,
+            mode: Mode::Exclusive,
+            permits: 1,
+            session: None,
+            ttl,
+            provisional_ttl: None,
+            renewals: 0,
+            acquired_at: at,
+            renewed_at: at,
+            renews_at: None,
+            expires_at: at.plus(ttl),
+            released_at: None,
+            explanation: None,
+            saved_last_modified: None,
+            owner: OwnerEntry::new(owner),
+            identity: None,
+            unknown: UnknownFields::new(),
+        }
+    }
+
+    /// The count of renewals that follows `renewals`.
+    ///
+    /// It wraps around after the largest count, so that every readable record can be renewed. That
+    /// is safe because other processes only check whether the count has changed.
+    pub(crate) const fn renewals_after(renewals: u64) -> u64 {
+        if renewals < Self::MAX_RENEWALS { renewals + 1 } else { 0 }
+    }
+
+    /// Starts the TTL again at `now`, and announces that the next renewal comes in `next_in`.
+    pub(crate) fn renew(&mut self, now: WallTime, next_in: Option<Duration>) {
+        self.renewals = Self::renewals_after(self.renewals);
+        self.renewed_at = now;
+        self.expires_at = now.plus(self.ttl);
+        self.renews_at = next_in.map(|delay| now.plus(delay));
+
+        // The saved time is that of an earlier renewal.
+        self.saved_last_modified = None;
+        // The holder has shown that it is there, which is all that a provisional lease waits for.
+        // If the limit stayed, contenders would remove an entry that is never renewed again.
+        self.provisional_ttl = None;
+    }
+
+    /// The planned time from the entry's last write to its next renewal, if one is planned.
+    ///
+    /// A provisional lease is renewed once, after half of its time.
+    pub(crate) fn renews_in(&self) -> Option<Duration> {
+        match self.provisional_ttl {
+            Some(provisional_ttl) => Some(provisional_ttl / 2),
+            None => self.renews_at.map(|renews_at| renews_at.since(self.renewed_at)),
+        }
+    }
+
+    /// Whether the holder can be expected to renew this entry or its session again.
+    ///
+    /// That is so if it has a session, has announced a renewal, or has renewed before. Only such a
+    /// holder will notice a break, so only for such a holder is it worth waiting.
+    pub(crate) fn is_renewed(&self) -> bool {
+        let renews = self.session.is_some() || self.renews_at.is_some() || self.renewals > 0;
+        renews && self.released_at.is_none()
+    }
+
+    /// The time after which the entry expires unless it is renewed itself.
+    ///
+    /// Returns `None` if only the end of its session ends it.
+    pub(crate) fn own_ttl(&self) -> Option<Duration> {
+        match (self.provisional_ttl, self.session) {
+            (Some(provisional_ttl), _) => Some(provisional_ttl),
+            (None, None) => Some(self.ttl),
+            (None, Some(_)) => None,
+        }
+    }
+
+    /// The session whose record contenders should read to learn whether this entry has ended.
+    pub(crate) fn watched_session(&self) -> Option<HolderId> {
+        match self.provisional_ttl {
+            // A short provisional lease expires soon by itself, so contenders save those reads.
+            Some(provisional_ttl) if provisional_ttl < self.ttl => None,
+            _ => self.session,
+        }
+    }
+
+    /// The earliest known time, by the store's clock, at which the record had this entry with its
+    /// current count of renewals. `last_modified` is the record's own `Last-Modified` time.
+    pub(crate) fn stamp(&self, last_modified: WallTime) -> WallTime {
+        match self.saved_last_modified {
+            // With another count, the saved time is from before the last renewal or break. Using it
+            // would make a live lease look older than it is, and allow a takeover too early.
+            Some(saved) if saved.renewals == self.renewals => saved.at.min(last_modified),
+            _ => last_modified,
+        }
+    }
+
+    /// Saves the record's `Last-Modified` time in the entry, unless it has a valid earlier one.
+    pub(super) fn save_last_modified(&mut self, last_modified: WallTime) {
+        let at = self.stamp(last_modified);
+        self.saved_last_modified = Some(SavedLastModified { at, renewals: self.renewals });
+    }
+
+    /// Whether both entries come from the same write of their holder.
+    ///
+    /// A holder whose renewal timed out uses this to recognise that renewal in a record which
+    /// others have rewritten since (hazard H27). They may have saved a `Last-Modified` time in the
+    /// entry, so that field is ignored.
+    pub fn is_same_write(&self, other: &Self) -> bool {
+        *other == Self { saved_last_modified: other.saved_last_modified, ..self.clone() }
+    }
+
+    /// Reads one element of `holders`, in a record of this `kind` whose token is `counter`.
+    pub(super) fn decode(mut fields: Fields, kind: Kind, counter: FencingToken) -> Decoded<Self> {
+        let id = fields.id("id")?;
+        let mode = kind.decode_mode(&mut fields)?;
+        let permits = kind.decode_permits(&mut fields)?;
+        let renewals = fields.integer("renewals", 0..=Self::MAX_RENEWALS, "0 to 2^64 - 2")?;
+
+        // Without its count, nobody can tell whether a saved time is still valid.
+        let saved_at = fields.optional("stamped_at", Fields::time)?;
+        let saved_renewals = fields.lenient("stamped_renewals", Value::as_u64);
+        let saved_last_modified =
+            saved_at.zip(saved_renewals).map(|(at, renewals)| SavedLastModified { at, renewals });
+
+        Ok(Self {
+            id,
+            token: fields.token_up_to("token", counter)?,
+            mode,
+            permits,
+            session: fields.optional("session", Fields::id)?,
+            ttl: fields.ttl("ttl_ms")?,
+            provisional_ttl: fields.optional("first_ttl_ms", Fields::ttl)?,
+            renewals,
+            acquired_at: fields.time("acquired_at")?,
+            renewed_at: fields.time("renewed_at")?,
+            renews_at: fields.optional("renews_at", Fields::time)?,
+            expires_at: fields.time("expires_at")?,
+            released_at: fields.optional("released_at", Fields::time)?,
+            explanation: fields.optional("explanation", |fields, key| {
+                Explanation::decode(fields.object(key)?).map(Box::new)
+            })?,
+            saved_last_modified,
+            owner: OwnerEntry::decode(&mut fields)?,
+            identity: fields.lenient("identity", |value| Identity::deserialize(value).ok()),
+            unknown: fields.into_unknown(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TTL: Duration = Duration::from_secs(30);
+    const SESSION: Option<HolderId> = Some(HolderId::from_random(2));
+
+    fn at(seconds: i64) -> WallTime {
+        WallTime::from_micros(seconds * 1_000_000)
+    }
+
+    fn entry() -> HolderEntry {
+        let id = HolderId::from_random(1);
+        HolderEntry::acquired(id, FencingToken::ZERO, TTL, at(0), Owner::default())
+    }
+
+    #[test]
+    fn one_renewal_turns_a_provisional_lease_into_an_entry_under_its_session() {
+        let short = Some(Duration::from_secs(3));
+        let mut entry = HolderEntry { session: SESSION, provisional_ttl: short, ..entry() };
+        assert_eq!((entry.own_ttl(), entry.watched_session()), (short, None));
+
+        entry.renew(at(1), None);
+
+        assert_eq!((entry.own_ttl(), entry.watched_session()), (None, SESSION));
+    }
+
+    #[test]
+    fn rewrites_by_others_do_not_make_an_entry_younger_but_a_renewal_does() {
+        let mut entry = entry();
+        entry.save_last_modified(at(10));
+        entry.save_last_modified(at(20));
+        assert_eq!(entry.stamp(at(30)), at(10));
+
+        entry.renew(at(35), None);
+
+        assert_eq!(entry.stamp(at(40)), at(40));
+    }
+
+    #[test]
+    fn holder_recognises_its_write_after_a_rewrite_by_others() {
+        let mut rewritten = entry();
+        rewritten.save_last_modified(at(10));
+        assert!(entry().is_same_write(&rewritten));
+
+        rewritten.renew(at(20), None);
+        assert!(!entry().is_same_write(&rewritten));
+    }
+}

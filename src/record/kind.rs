@@ -1,0 +1,158 @@
+//! Which primitive a record belongs to, and the modes in which it can be held.
+
+use serde::{Deserialize, Serialize};
+
+use crate::record::error::{RecordError, unexpected};
+use crate::record::fields::{Decoded, Fields, from_word};
+use crate::record::limits::{MAX_PERMITS, MAX_RESULT_BYTES};
+
+/// The primitive that a name on the store is used for.
+///
+/// The first use of a name decides its kind. Locks, read-write locks, semaphores and latches draw
+/// their names from one pool, so opening a semaphore's name as a lock is an error and does not
+/// create a second object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Kind {
+    /// A lock with one holder at a time.
+    Lock,
+    /// A lock with one writer or several readers.
+    RwLock,
+    /// A number of permits that several holders share.
+    Semaphore,
+    /// A latch, which opens when enough members have arrived and then stays open.
+    Latch,
+    /// Work that runs once, and its result.
+    Once,
+    /// A session: one lease for everything that a process holds under it.
+    Session,
+}
+
+impl Kind {
+    /// The kind's name as it is stored, such as `rwlock`.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Lock => "lock",
+            Self::RwLock => "rwlock",
+            Self::Semaphore => "semaphore",
+            Self::Latch => "latch",
+            Self::Once => "once",
+            Self::Session => "session",
+        }
+    }
+
+    /// Whether the same name leads to the same object on the store for both kinds.
+    ///
+    /// If so, a name can be used for only one of them. [`Once`](Self::Once) and
+    /// [`Session`](Self::Session) have names of their own, and all other kinds share theirs.
+    pub fn shares_keys_with(self, other: Self) -> bool {
+        let has_own_keys = |kind| matches!(kind, Self::Once | Self::Session);
+        self == other || (!has_own_keys(self) && !has_own_keys(other))
+    }
+
+    /// The largest record of this kind, in bytes of JSON.
+    ///
+    /// Kinds that share their keys must share this limit too, because a reader checks the size
+    /// before it knows which of them it has found.
+    pub(crate) const fn max_bytes(self) -> usize {
+        match self {
+            Self::Once => 64 * 1024 + MAX_RESULT_BYTES,
+            Self::Session => 64 * 1024,
+            Self::Lock | Self::RwLock | Self::Semaphore | Self::Latch => 256 * 1024,
+        }
+    }
+
+    /// The kind as a phrase for error messages.
+    pub(crate) const fn described(self) -> &'static str {
+        match self {
+            Self::Lock => "a lock",
+            Self::RwLock => "a lock for readers and writers",
+            Self::Semaphore => "a semaphore",
+            Self::Latch => "a latch",
+            Self::Once => "work that is run once",
+            Self::Session => "a session",
+        }
+    }
+
+    /// Reads the field `kind` of a record that was found at a key of the kind `expected`.
+    ///
+    /// Every kind that can be stored at that key is accepted, so that a user who has opened a
+    /// semaphore as a lock is told just that, and not that the record is corrupt.
+    pub(super) fn decode(fields: &mut Fields, expected: Self) -> Decoded<Self> {
+        let word = fields.word("kind")?;
+        let kind = from_word::<Self>(&word);
+        if let Some(kind) = kind
+            && kind.shares_keys_with(expected)
+        {
+            return Ok(kind);
+        }
+
+        // A kind that we do not know may be one that a newer version has added.
+        let fault = format!("this is a {word:?}, not {}", expected.described());
+        Err(RecordError { may_be_newer: kind.is_none(), ..fields.error("kind", fault) })
+    }
+
+    /// Reads the field `mode` of a holder or a waiter, and checks that this kind has that mode.
+    pub(super) fn decode_mode(self, fields: &mut Fields) -> Decoded<Mode> {
+        let word = fields.word("mode")?;
+        let (allowed, expected): (&[Mode], _) = match self {
+            Self::RwLock => (&[Mode::Exclusive, Mode::Shared], "\"exclusive\" or \"shared\""),
+            Self::Semaphore => (&[Mode::Shared], "\"shared\""),
+            _ => (&[Mode::Exclusive], "\"exclusive\""),
+        };
+        let mode = allowed.iter().copied().find(|mode| mode.as_str() == word);
+        mode.ok_or_else(|| fields.error("mode", unexpected(expected, format!("{word:?}"))))
+    }
+
+    /// Reads the field `permits` of a holder or a waiter. Only in a semaphore can it be above 1.
+    ///
+    /// It may exceed the semaphore's current limit, because that can be lowered at any time.
+    pub(super) fn decode_permits(self, fields: &mut Fields) -> Decoded<u32> {
+        match self {
+            Self::Semaphore => fields.count("permits", MAX_PERMITS, "1 to 65536"),
+            _ => fields.count("permits", 1, "1"),
+        }
+    }
+}
+
+/// Whether a holder has a lock to itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Mode {
+    /// There is no other holder. This is the mode of a lock's holder and of a writer.
+    Exclusive,
+    /// There may be other holders in this mode. This is the mode of readers, and of those who hold
+    /// permits of a semaphore.
+    Shared,
+}
+
+impl Mode {
+    /// The mode's name as it is stored: `exclusive` or `shared`.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Exclusive => "exclusive",
+            Self::Shared => "shared",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn found_at_a_locks_key(word: &str) -> Decoded<Kind> {
+        let mut fields = Fields::new(String::new(), serde_json::json!({ "kind": word })).unwrap();
+        Kind::decode(&mut fields, Kind::Lock)
+    }
+
+    #[test]
+    fn semaphore_can_be_found_at_a_locks_key_but_a_session_cannot() {
+        assert_eq!(found_at_a_locks_key("semaphore"), Ok(Kind::Semaphore));
+        assert!(!found_at_a_locks_key("session").unwrap_err().may_be_newer);
+    }
+
+    #[test]
+    fn unknown_kind_may_be_of_a_newer_version() {
+        assert!(found_at_a_locks_key("turnstile").unwrap_err().may_be_newer);
+    }
+}
