@@ -1,5 +1,5 @@
-//! The checks of the fuzz targets. `tests/it/corpus.rs` includes this file, and runs the same checks on the
-//! corpus without a fuzzer.
+//! The checks of the fuzz targets. `tests/it/corpus.rs` includes this file, and runs the same
+//! checks on the corpus without a fuzzer.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,8 @@ use leaselock::internals::record::{Kind, Record};
 use object_store::path::Path;
 use url::Url;
 
-/// Decodes the input as a record. A record that is accepted must be plausible, and must survive rewrites.
+/// Decodes the input as a record. A record that is accepted must be plausible, and must survive
+/// rewrites.
 pub fn record_decode(input: &[u8]) {
     for (kind, limit) in
         [(Kind::Lock, 256 * 1024), (Kind::Once, 128 * 1024), (Kind::Session, 64 * 1024)]
@@ -56,18 +57,18 @@ pub fn assert_plausible(record: &Record) {
         assert_eq!(members.len(), record.arrived.len());
         assert!(members.iter().all(|member| (1..=128).contains(&member.len())));
     }
-    for lease in &record.holders {
-        assert!(lease.token <= record.token);
-        assert!((1000..=86_400_000).contains(&lease.ttl.as_millis()));
-        assert!(lease.renewals < u64::MAX);
-        assert!(lease.owner.label.len() <= 128 && lease.owner.host.len() <= 255);
-        assert!(lease.owner.note.as_ref().is_none_or(|note| note.len() <= 1024));
+    for entry in &record.holders {
+        assert!(entry.token <= record.token);
+        assert!((1000..=86_400_000).contains(&entry.ttl.as_millis()));
+        assert!(entry.renewals < u64::MAX);
+        assert!(entry.owner.label.len() <= 128 && entry.owner.host.len() <= 255);
+        assert!(entry.owner.note.as_ref().is_none_or(|note| note.len() <= 1024));
     }
-    for tenure in &record.history {
-        assert!(tenure.token.get() <= LARGEST_TOKEN);
-        assert!(tenure.ended.as_str().len() <= 64);
-        assert!(tenure.owner.label.len() <= 128 && tenure.owner.host.len() <= 255);
-        for text in [&tenure.by, &tenure.reason, &tenure.owner.note].into_iter().flatten() {
+    for hold in &record.history {
+        assert!(hold.token.get() <= LARGEST_TOKEN);
+        assert!(hold.ended.as_str().len() <= 64);
+        assert!(hold.owner.label.len() <= 128 && hold.owner.host.len() <= 255);
+        for text in [&hold.by, &hold.reason, &hold.owner.note].into_iter().flatten() {
             assert!(text.len() <= 1024);
         }
     }
@@ -76,8 +77,8 @@ pub fn assert_plausible(record: &Record) {
 /// The secret in the URLs of the corpus.
 const SECRET: &str = "hunter2";
 
-/// Opens a store. The first line of the input is its URL, and the others are options or a prefix. The only
-/// error is `InvalidUrl`, and no output shows the secret.
+/// Opens a store. The first line of the input is its URL, and the others are options or a prefix.
+/// The only error is `InvalidUrl`, and no output shows the secret.
 pub fn store_url(input: &[u8]) {
     let Ok(text) = std::str::from_utf8(input) else { return };
     let mut lines = text.split('\n');
@@ -140,8 +141,8 @@ fn has_secret(text: &str) -> bool {
     password || option
 }
 
-/// Converts names of locks to keys and back. The first line is a prefix, and the second a name or a key. A
-/// name has one key below the prefix, and other keys have no name.
+/// Converts names of locks to keys and back. The first line is a prefix, and the second a name or a
+/// key. A name has one key below the prefix, and other keys have no name.
 pub fn lock_name(input: &[u8]) {
     let Ok(text) = std::str::from_utf8(input) else { return };
     let (prefix, name) = text.split_once('\n').unwrap_or(("team/locks", text));
@@ -165,7 +166,8 @@ pub fn lock_name(input: &[u8]) {
     }
 }
 
-/// Reads the date from the headers of an answer, one per line. An answer from a cache must have no date.
+/// Reads the date from the headers of an answer, one per line. An answer from a cache must have no
+/// date.
 pub fn http_date(input: &[u8]) {
     let mut headers = HeaderMap::new();
     for line in input.split(|byte| *byte == b'\n') {

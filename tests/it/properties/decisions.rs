@@ -1,4 +1,7 @@
 //! What the protocol decides, for any record and any evidence.
+//!
+//! Each property draws a random record, makes one decision, and checks both what has changed and
+//! that nothing else has. The unit tests in `src/protocol/lock.rs` show the same rules by example.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,15 +28,18 @@ use super::generators::{
 };
 
 prop_compose! {
-    fn intent()(
+    fn params()(
         id in holder_id(), ttl in ttl(), label in "\\PC{0,12}", note in option::of("\\PC{0,12}"),
-        payload in option::of(payload()), above in token(),
+        payload in option::of(payload()), token_floor in token(),
         reserve in 0..100_000_u64, renews_in in option::of(ttl()),
     ) -> AcquireParams {
         let identity = note.clone().map(|name| Identity { name, process: id });
         let owner = Owner { label, host: "here".into(), pid: Some(7), note };
-        let (kind, want) = (Kind::Lock, Access::EXCLUSIVE);
-        AcquireParams { kind, access: want, id, ttl, owner, identity, payload, token_floor: above, reserve, renews_in }
+        let kind = Kind::Lock;
+        let access = Access::EXCLUSIVE;
+        AcquireParams {
+            kind, access, id, ttl, owner, identity, payload, token_floor, reserve, renews_in,
+        }
     }
 }
 
@@ -45,28 +51,28 @@ fn payload() -> impl Strategy<Value = Payload> {
 
 /// A record, what a contender knows about it, and what it wants.
 fn contended_record() -> impl Strategy<Value = (Record, Knowledge, AcquireParams)> {
-    let found = prop_oneof![3 => held_record(), 1 => record()];
-    found.prop_flat_map(|found| (Just(found.clone()), knowledge(&found), intent()))
+    let current = prop_oneof![3 => held_record(), 1 => record()];
+    current.prop_flat_map(|current| (Just(current.clone()), knowledge(&current), params()))
 }
 
 /// A holder's view of its entry, which is current or outdated.
-fn own_entry(found: &Record) -> impl Strategy<Value = OwnEntry> + use<> {
-    let truth = found.holders.first().map(|lease| (lease.id, lease.renewals));
+fn own_entry(current: &Record) -> impl Strategy<Value = OwnEntry> + use<> {
+    let truth = current.holders.first().map(|entry| (entry.id, entry.renewals));
     (any::<bool>(), holder_id(), 0..3_u64, any::<bool>()).prop_map(
-        move |(is_holder, other, behind, unresolved)| match truth {
+        move |(is_holder, other, behind, is_ambiguous)| match truth {
             Some((id, renewals)) if is_holder => OwnEntry {
                 id,
                 renewals: renewals.saturating_sub(behind),
-                has_ambiguous_renewal: unresolved,
+                has_ambiguous_renewal: is_ambiguous,
             },
-            _ => OwnEntry { id: other, renewals: behind, has_ambiguous_renewal: unresolved },
+            _ => OwnEntry { id: other, renewals: behind, has_ambiguous_renewal: is_ambiguous },
         },
     )
 }
 
 fn record_and_own_entry() -> impl Strategy<Value = (Record, OwnEntry)> {
     prop_oneof![3 => held_record(), 1 => record()]
-        .prop_flat_map(|found| (Just(found.clone()), own_entry(&found)))
+        .prop_flat_map(|current| (Just(current.clone()), own_entry(&current)))
 }
 
 fn wall_time() -> impl Strategy<Value = WallTime> {
@@ -78,27 +84,31 @@ proptest! {
 
     #[test]
     fn acquisition_writes_only_if_no_valid_lease_exists(
-        (found, knowledge, intent) in contended_record(),
+        (current, knowledge, params) in contended_record(),
     ) {
-        match knowledge.with_evidence(&found, |evidence| acquire(Some(&found), evidence, &intent)) {
-            AcquireDecision::AlreadyHeld => prop_assert!(found.entry(intent.id).is_some()),
+        let decision = knowledge
+            .with_evidence(&current, |evidence| acquire(Some(&current), evidence, &params));
+        match decision {
+            AcquireDecision::AlreadyHeld => prop_assert!(current.entry(params.id).is_some()),
             other @ (AcquireDecision::Done
             | AcquireDecision::Queue(_) | AcquireDecision::Advance(_)
             | AcquireDecision::CheckSession(_)
             | AcquireDecision::WrongKind(_)
             | AcquireDecision::LimitMismatch(_)) => prop_assert!(false, "{:?}", other),
             AcquireDecision::BusyUntil(end) => {
-                let lease = found.holders.first().expect("has a holder");
-                prop_assert_ne!(lease.id, intent.id);
-                let verdict = knowledge.with_evidence(&found, |evidence| check_expiry(lease, evidence));
-                prop_assert_eq!(verdict, Expiry::AliveUntil(end));
+                let entry = current.holders.first().expect("has a holder");
+                prop_assert_ne!(entry.id, params.id);
+                let expiry =
+                    knowledge.with_evidence(&current, |evidence| check_expiry(entry, evidence));
+                prop_assert_eq!(expiry, Expiry::AliveUntil(end));
             }
             AcquireDecision::Write { record: written, takeover } => {
-                prop_assert!(found.entry(intent.id).is_none());
-                for lease in &found.holders {
-                    let verdict = knowledge.with_evidence(&found, |evidence| check_expiry(lease, evidence));
+                prop_assert!(current.entry(params.id).is_none());
+                for entry in &current.holders {
+                    let expiry =
+                        knowledge.with_evidence(&current, |evidence| check_expiry(entry, evidence));
                     let rule = takeover.expect("an expired lease is replaced");
-                    prop_assert_eq!(verdict, Expiry::Expired(rule));
+                    prop_assert_eq!(expiry, Expiry::Expired(rule));
                     let is_on = match rule {
                         ExpiryRule::Observation => knowledge.seen.is_some(),
                         ExpiryRule::StoreClock => knowledge.store.is_some(),
@@ -106,28 +116,31 @@ proptest! {
                     };
                     prop_assert!(is_on);
                 }
-                prop_assert_eq!(takeover.is_some(), !found.holders.is_empty());
-                check_acquired(&found, &knowledge, &intent, &written)?;
+                prop_assert_eq!(takeover.is_some(), !current.holders.is_empty());
+                check_acquired(&current, &knowledge, &params, &written)?;
             }
         }
     }
 
     #[test]
-    fn absent_record_starts_above_the_known_token(knowledge in knowledge(&free()), intent in intent()) {
-        let decision = knowledge.with_evidence(&free(), |evidence| acquire(None, evidence, &intent));
+    fn absent_record_starts_above_the_known_token(
+        knowledge in knowledge(&free()), params in params(),
+    ) {
+        let decision =
+            knowledge.with_evidence(&free(), |evidence| acquire(None, evidence, &params));
         let AcquireDecision::Write { record, takeover } = decision else { panic!("is absent") };
         prop_assert_eq!(takeover, None);
         prop_assert!(record.history.is_empty());
-        check_entry(&knowledge, &intent, &record)?;
-        prop_assert_eq!(record.payload, intent.payload);
+        check_entry(&knowledge, &params, &record)?;
+        prop_assert_eq!(record.payload, params.payload);
     }
 
     #[test]
     fn contender_acquires_exactly_after_the_announced_wait(
-        (found, knowledge, intent) in contended_record(),
+        (current, knowledge, params) in contended_record(),
     ) {
         let decide = |knowledge: &Knowledge| {
-            knowledge.with_evidence(&found, |evidence| acquire(Some(&found), evidence, &intent))
+            knowledge.with_evidence(&current, |evidence| acquire(Some(&current), evidence, &params))
         };
         let AcquireDecision::BusyUntil(end) = decide(&knowledge) else { return Ok(()) };
         let left = end.since(knowledge.now.boot);
@@ -140,32 +153,34 @@ proptest! {
         // The wall clock has microseconds only.
         prop_assert!(until >= end && until.since(end) < Duration::from_micros(1));
         let then = decide(&knowledge.after(left));
-        prop_assert!(matches!(then, AcquireDecision::Write { takeover: Some(_), .. }), "{:?}", then);
+        let takes_over = matches!(then, AcquireDecision::Write { takeover: Some(_), .. });
+        prop_assert!(takes_over, "{:?}", then);
     }
 
     #[test]
     fn renewal_changes_only_its_own_entry(
-        (found, own) in record_and_own_entry(), payload in option::of(payload()), reserve in 0..100_000_u64,
-        next_in in option::of(ttl()), leaves_session in any::<bool>(), now in wall_time(),
+        (current, own) in record_and_own_entry(), payload in option::of(payload()),
+        reserve in 0..100_000_u64, next_in in option::of(ttl()),
+        leaves_session in any::<bool>(), now in wall_time(),
     ) {
         let with = Renewal { payload: payload.as_ref(), reserve, next_in, leaves_session };
-        match renew(&found, own, with, now) {
-            Err(gone) => check_reason(&found, own, &gone)?,
+        match renew(&current, own, with, now) {
+            Err(lost) => check_reason(&current, own, &lost)?,
             Ok(written) => {
-                let lease = found.entry(own.id).expect("is the holder's");
+                let entry = current.entry(own.id).expect("is the holder's");
                 let renewed = written.entry(own.id).expect("stays the holder's");
-                prop_assert_eq!(renewed.renewals, lease.renewals + 1);
+                prop_assert_eq!(renewed.renewals, entry.renewals + 1);
                 prop_assert_eq!(renewed.renewed_at, now);
-                prop_assert_eq!(renewed.expires_at, now.plus(lease.ttl));
-                let mut expected = found.clone();
-                prop_assert_eq!(written.token.get(), found.token.get() + reserve);
+                prop_assert_eq!(renewed.expires_at, now.plus(entry.ttl));
+                let mut expected = current.clone();
+                prop_assert_eq!(written.token.get(), current.token.get() + reserve);
                 expected.token = written.token;
                 expected.holders[0].renewals += 1;
                 expected.holders[0].renewed_at = now;
                 expected.holders[0].renews_at = next_in.map(|by| now.plus(by));
-                expected.holders[0].expires_at = now.plus(lease.ttl);
-                expected.holders[0].session = lease.session.filter(|_| !leaves_session);
-                expected.payload = payload.or(found.payload.clone());
+                expected.holders[0].expires_at = now.plus(entry.ttl);
+                expected.holders[0].session = entry.session.filter(|_| !leaves_session);
+                expected.payload = payload.or(current.payload.clone());
                 prop_assert_eq!(&written, &expected);
                 check_readable(&written)?;
             }
@@ -174,28 +189,28 @@ proptest! {
 
     #[test]
     fn release_changes_only_its_own_entry(
-        (found, own) in record_and_own_entry(), now in wall_time(),
+        (current, own) in record_and_own_entry(), now in wall_time(),
         linger in option::of((0..100_000_u64).prop_map(Duration::from_secs)),
     ) {
-        match release(&found, own, linger, now) {
-            Err(gone) => check_reason(&found, own, &gone)?,
+        match release(&current, own, linger, now) {
+            Err(lost) => check_reason(&current, own, &lost)?,
             Ok(written) => {
-                check_rest_unchanged(&found, &written)?;
-                let before = found.entry(own.id).expect("is the holder's");
+                check_rest_unchanged(&current, &written)?;
+                let before = current.entry(own.id).expect("is the holder's");
                 if linger.is_none() {
-                    check_history(&found, &written, &EndReason::Released, now)?;
+                    check_history(&current, &written, &EndReason::Released, now)?;
                 } else {
                     let mut after = written.entry(own.id).expect("lingers").clone();
                     prop_assert_eq!((after.released_at, after.renews_at), (Some(now), None));
                     prop_assert_eq!(after.renewals, before.renewals + 1);
                     prop_assert_eq!(after.expires_at, now.plus(after.ttl));
                     after.clone_from(before);
-                    prop_assert_eq!(&written.history, &found.history);
+                    prop_assert_eq!(&written.history, &current.history);
                     // It can neither be renewed nor released again.
                     let own = OwnEntry { renewals: before.renewals + 1, ..own };
-                    let gone = Err(EntryLost::Released);
-                    prop_assert_eq!(&renew(&written, own, Renewal::default(), now), &gone);
-                    prop_assert_eq!(&release(&written, own, None, now), &gone);
+                    let lost = Err(EntryLost::Released);
+                    prop_assert_eq!(&renew(&written, own, Renewal::default(), now), &lost);
+                    prop_assert_eq!(&release(&written, own, None, now), &lost);
                 }
                 check_readable(&written)?;
             }
@@ -204,24 +219,24 @@ proptest! {
 
     #[test]
     fn break_frees_the_lock_and_keeps_its_counter(
-        found in record(), by in option::of("\\PC{0,20}"), reason in option::of("\\PC{0,20}"),
+        current in record(), by in option::of("\\PC{0,20}"), reason in option::of("\\PC{0,20}"),
         now in wall_time(),
     ) {
-        let mark = |id| PendingBreak { id, by: by.clone(), reason: reason.clone() };
-        let marks: Vec<_> = found.holders.iter().map(|lease| mark(lease.id)).collect();
-        let marked = break_lease(&found, &marks, |_| false, now);
-        prop_assert_eq!((marked.holders.len(), &marked.breaks), (marks.len(), &marks));
-        check_readable(&marked)?;
-        let written = break_lease(&found, &marks, |_| true, now);
-        check_rest_unchanged(&found, &written)?;
-        check_history(&found, &written, &EndReason::Broken, now)?;
-        if let Some(lease) = found.holders.first() {
-            let tenure = written.history.last().expect("was broken");
-            prop_assert_eq!((&tenure.by, &tenure.reason), (&by, &reason));
-            if lease.released_at.is_none() {
-                let own = OwnEntry { id: lease.id, renewals: lease.renewals, has_ambiguous_renewal: false };
-                                let gone = Err(EntryLost::Broken { by, reason });
-                prop_assert_eq!(renew(&written, own, Renewal::default(), now), gone);
+        let pending_break = |id| PendingBreak { id, by: by.clone(), reason: reason.clone() };
+        let breaks: Vec<_> = current.holders.iter().map(|entry| pending_break(entry.id)).collect();
+        let with_breaks = break_lease(&current, &breaks, |_| false, now);
+        prop_assert_eq!((with_breaks.holders.len(), &with_breaks.breaks), (breaks.len(), &breaks));
+        check_readable(&with_breaks)?;
+        let written = break_lease(&current, &breaks, |_| true, now);
+        check_rest_unchanged(&current, &written)?;
+        check_history(&current, &written, &EndReason::Broken, now)?;
+        if let Some(entry) = current.holders.first() {
+            let hold = written.history.last().expect("was broken");
+            prop_assert_eq!((&hold.by, &hold.reason), (&by, &reason));
+            if entry.released_at.is_none() {
+                let own = OwnEntry::from_record(&current, entry.id);
+                let lost = Err(EntryLost::Broken { by, reason });
+                prop_assert_eq!(renew(&written, own, Renewal::default(), now), lost);
             }
         }
         check_readable(&written)?;
@@ -229,14 +244,14 @@ proptest! {
 
     #[test]
     fn removal_ends_one_acquisition_only(
-        found in record(), id in holder_id(), now in wall_time(),
+        current in record(), id in holder_id(), now in wall_time(),
     ) {
-        let written = remove(&found, id, EndReason::Abandoned, now);
-        check_rest_unchanged(&found, &written)?;
-        if found.entry(id).is_some() {
-            check_history(&found, &written, &EndReason::Abandoned, now)?;
+        let written = remove(&current, id, EndReason::Abandoned, now);
+        check_rest_unchanged(&current, &written)?;
+        if current.entry(id).is_some() {
+            check_history(&current, &written, &EndReason::Abandoned, now)?;
         } else {
-            prop_assert_eq!(&written, &found);
+            prop_assert_eq!(&written, &current);
         }
         check_readable(&written)?;
     }
@@ -248,23 +263,23 @@ fn free() -> Record {
 
 /// Checks that `written` has the contender as its holder.
 fn check_acquired(
-    found: &Record,
+    current: &Record,
     knowledge: &Knowledge,
-    intent: &AcquireParams,
+    params: &AcquireParams,
     written: &Record,
 ) -> Result<(), TestCaseError> {
-    check_entry(knowledge, intent, written)?;
-    prop_assert!(written.token > found.token);
-    prop_assert!(found.holders.iter().all(|lease| written.token > lease.token));
-    let payload = intent.payload.as_ref().or(found.payload.as_ref());
+    check_entry(knowledge, params, written)?;
+    prop_assert!(written.token > current.token);
+    prop_assert!(current.holders.iter().all(|entry| written.token > entry.token));
+    let payload = params.payload.as_ref().or(current.payload.as_ref());
     prop_assert_eq!(written.payload.as_ref(), payload);
-    let released = found.holders.iter().any(|lease| lease.released_at.is_some());
+    let released = current.holders.iter().any(|entry| entry.released_at.is_some());
     let ended = if released { EndReason::Released } else { EndReason::Expired };
     let mut without_holder = written.clone();
     without_holder.holders.clear();
-    check_history(found, &without_holder, &ended, knowledge.now.wall)?;
+    check_history(current, &without_holder, &ended, knowledge.now.wall)?;
     // Fields of newer versions stay.
-    let (before, after) = (to_json(found), to_json(written));
+    let (before, after) = (to_json(current), to_json(written));
     for (key, value) in before.as_object().expect("is an object") {
         if key.starts_with('x') || key == "waiters" {
             prop_assert_eq!(&after[key], value);
@@ -275,27 +290,27 @@ fn check_acquired(
 
 fn check_entry(
     knowledge: &Knowledge,
-    intent: &AcquireParams,
+    params: &AcquireParams,
     written: &Record,
 ) -> Result<(), TestCaseError> {
     prop_assert_eq!(written.holders.len(), 1);
-    let lease = &written.holders[0];
-    prop_assert_eq!((lease.id, lease.ttl, lease.renewals), (intent.id, intent.ttl, 0));
-    prop_assert_eq!(&*lease.owner, &intent.owner);
-    prop_assert_eq!(lease.released_at, None);
+    let entry = &written.holders[0];
+    prop_assert_eq!((entry.id, entry.ttl, entry.renewals), (params.id, params.ttl, 0));
+    prop_assert_eq!(&*entry.owner, &params.owner);
+    prop_assert_eq!(entry.released_at, None);
     let now = knowledge.now.wall;
-    prop_assert_eq!((lease.acquired_at, lease.renewed_at), (now, now));
-    prop_assert_eq!(lease.expires_at, now.plus(intent.ttl));
-    prop_assert_eq!(lease.renews_at, intent.renews_in.map(|by| now.plus(by)));
-    prop_assert_eq!(lease.token.get() + intent.reserve, written.token.get());
-    prop_assert!(lease.token > intent.token_floor);
+    prop_assert_eq!((entry.acquired_at, entry.renewed_at), (now, now));
+    prop_assert_eq!(entry.expires_at, now.plus(params.ttl));
+    prop_assert_eq!(entry.renews_at, params.renews_in.map(|by| now.plus(by)));
+    prop_assert_eq!(entry.token.get() + params.reserve, written.token.get());
+    prop_assert!(entry.token > params.token_floor);
     check_readable(written)
 }
 
 /// Checks that only the holder and the history have changed.
-fn check_rest_unchanged(found: &Record, written: &Record) -> Result<(), TestCaseError> {
-    prop_assert_eq!(written.token, found.token);
-    let (mut before, mut after) = (to_json(found), to_json(written));
+fn check_rest_unchanged(current: &Record, written: &Record) -> Result<(), TestCaseError> {
+    prop_assert_eq!(written.token, current.token);
+    let (mut before, mut after) = (to_json(current), to_json(written));
     for key in ["holders", "history"] {
         before[key].take();
         after[key].take();
@@ -304,22 +319,22 @@ fn check_rest_unchanged(found: &Record, written: &Record) -> Result<(), TestCase
     Ok(())
 }
 
-/// Checks that the holder's entry has become the last tenure in the history.
+/// Checks that the holder's entry has become the last hold in the history.
 fn check_history(
-    found: &Record,
+    current: &Record,
     written: &Record,
     ended: &EndReason,
     now: WallTime,
 ) -> Result<(), TestCaseError> {
     prop_assert!(written.holders.is_empty());
-    let mut before: Vec<&SharedHistoryEntry> = found.history.iter().collect();
+    let mut before: Vec<&SharedHistoryEntry> = current.history.iter().collect();
     let mut after: Vec<&SharedHistoryEntry> = written.history.iter().collect();
     prop_assert!(after.len() <= 16);
-    if let Some(lease) = found.holders.first() {
+    if let Some(entry) = current.holders.first() {
         let last = after.pop().expect("the holder has gone");
-        prop_assert_eq!((last.id, last.token, &last.ended), (lease.id, lease.token, ended));
-        prop_assert_eq!((last.from, last.to), (lease.acquired_at, now));
-        prop_assert_eq!(&*last.owner, &Owner { note: None, ..Owner::clone(&lease.owner) });
+        prop_assert_eq!((last.id, last.token, &last.ended), (entry.id, entry.token, ended));
+        prop_assert_eq!((last.from, last.to), (entry.acquired_at, now));
+        prop_assert_eq!(&*last.owner, &Owner { note: None, ..Owner::clone(&entry.owner) });
         let room = 15.min(before.len());
         before = before.split_off(before.len() - room);
     }
@@ -336,47 +351,47 @@ fn check_readable(written: &Record) -> Result<(), TestCaseError> {
     Ok(())
 }
 
-/// Checks that `gone` is true of the record: the entry has ended, or a clone has renewed it.
-fn check_reason(found: &Record, own: OwnEntry, gone: &EntryLost) -> Result<(), TestCaseError> {
-    let entry = found.entry(own.id);
-    match gone {
+/// Checks that `lost` is true of the record: the entry has ended, or a clone has renewed it.
+fn check_reason(current: &Record, own: OwnEntry, lost: &EntryLost) -> Result<(), TestCaseError> {
+    let entry = current.entry(own.id);
+    match lost {
         EntryLost::Cloned => {
-            let lease = entry.expect("a clone renews it");
-            prop_assert!(lease.released_at.is_none());
-            prop_assert_ne!(lease.renewals, own.renewals);
-            let doubt = own.has_ambiguous_renewal && lease.renewals == own.renewals + 1;
-            prop_assert!(!doubt, "that may be its own renewal");
+            let entry = entry.expect("a clone renews it");
+            prop_assert!(entry.released_at.is_none());
+            prop_assert_ne!(entry.renewals, own.renewals);
+            let may_be_own = own.has_ambiguous_renewal && entry.renewals == own.renewals + 1;
+            prop_assert!(!may_be_own, "that may be its own renewal");
         }
         EntryLost::Released => match entry {
-            Some(lease) => prop_assert!(lease.released_at.is_some()),
+            Some(entry) => prop_assert!(entry.released_at.is_some()),
             None => {
-                let tenure = found.history_entry(own.id).expect("is remembered");
-                prop_assert_eq!(&tenure.ended, &EndReason::Released);
+                let hold = current.history_entry(own.id).expect("is remembered");
+                prop_assert_eq!(&hold.ended, &EndReason::Released);
             }
         },
         EntryLost::Finished => prop_assert!(false, "a lock has no result"),
         EntryLost::Broken { by, reason } => {
             prop_assert!(entry.is_none());
-            let tenure = found.history_entry(own.id).expect("is remembered");
-            prop_assert_eq!(&tenure.ended, &EndReason::Broken);
-            prop_assert_eq!((&tenure.by, &tenure.reason), (by, reason));
+            let hold = current.history_entry(own.id).expect("is remembered");
+            prop_assert_eq!(&hold.ended, &EndReason::Broken);
+            prop_assert_eq!((&hold.by, &hold.reason), (by, reason));
         }
         EntryLost::TakenOver(token) => {
             prop_assert!(entry.is_none());
-            prop_assert_eq!(*token, found.holders.first().map(|lease| lease.token));
+            prop_assert_eq!(*token, current.holders.first().map(|entry| entry.token));
         }
     }
     Ok(())
 }
 
-/// No record can carry the successor of the last token, and the library does not write one. A contender that
-/// finds the last token fails. It never gets a token that was issued before.
+/// No record can carry the successor of the last token, and the library does not write one. A
+/// contender that finds the last token fails. It never gets a token that was issued before.
 #[test]
 fn lock_with_the_last_token_cannot_be_acquired() {
     let token = FencingToken::LAST;
     let mut document = to_json(&free());
     document["token"] = token.get().into();
-    let found = decode(&document);
+    let current = decode(&document);
     let knowledge = Knowledge {
         now: leaselock::clock::ClockReading {
             boot: BootTime::default(),
@@ -386,7 +401,7 @@ fn lock_with_the_last_token_cannot_be_acquired() {
         store: None,
         crashed: false,
     };
-    let intent = AcquireParams {
+    let params = AcquireParams {
         kind: Kind::Lock,
         access: Access::EXCLUSIVE,
         id: HolderId::from_random(1),
@@ -399,7 +414,7 @@ fn lock_with_the_last_token_cannot_be_acquired() {
         renews_in: None,
     };
     let decision =
-        knowledge.with_evidence(&found, |evidence| acquire(Some(&found), evidence, &intent));
+        knowledge.with_evidence(&current, |evidence| acquire(Some(&current), evidence, &params));
     let AcquireDecision::Write { record, .. } = decision else { panic!("is free") };
     assert!(record.token > token);
     let error = record.encode().expect_err("has no successor");
@@ -416,9 +431,9 @@ fn every_kind_of_decision_is_taken() {
             .new_tree(&mut runner)
             .expect("is drawn")
             .current();
-        let ((found, knowledge, intent), (held_record, own)) = drawn;
-        let acquired =
-            knowledge.with_evidence(&found, |evidence| acquire(Some(&found), evidence, &intent));
+        let ((current, knowledge, params), (held_record, own)) = drawn;
+        let acquired = knowledge
+            .with_evidence(&current, |evidence| acquire(Some(&current), evidence, &params));
         let acquired = match acquired {
             AcquireDecision::Write { takeover, .. } => format!("write {takeover:?}"),
             AcquireDecision::BusyUntil(_) => "held".to_owned(),
@@ -427,9 +442,9 @@ fn every_kind_of_decision_is_taken() {
         };
         let renewed = match renew(&held_record, own, Renewal::default(), knowledge.now.wall) {
             Ok(_) => "renew".to_owned(),
-            Err(EntryLost::Broken { .. }) => "gone: broken".to_owned(),
-            Err(EntryLost::TakenOver(_)) => "gone: taken over".to_owned(),
-            Err(gone) => format!("gone: {gone:?}"),
+            Err(EntryLost::Broken { .. }) => "lost: broken".to_owned(),
+            Err(EntryLost::TakenOver(_)) => "lost: taken over".to_owned(),
+            Err(lost) => format!("lost: {lost:?}"),
         };
         for kind in [acquired, renewed] {
             *taken.entry(kind).or_default() += 1;
@@ -438,15 +453,15 @@ fn every_kind_of_decision_is_taken() {
     let kinds: Vec<_> = taken.keys().map(String::as_str).collect();
     let expected = [
         "already held",
-        "gone: Cloned",
-        "gone: Released",
-        "gone: broken",
-        "gone: taken over",
         "held",
+        "lost: Cloned",
+        "lost: Released",
+        "lost: broken",
+        "lost: taken over",
         "renew",
         "write None",
-        "write Some(Crash)",
         "write Some(Observation)",
+        "write Some(SameIdentity)",
         "write Some(StoreClock)",
     ];
     assert_eq!(kinds, expected);

@@ -11,12 +11,13 @@ use proptest::option;
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};
 
-/// The largest generated token. A record can still carry its successors and the tokens reserved after it.
+/// The largest generated token. A record can still carry its successors and the tokens reserved
+/// after it.
 pub(crate) const LARGEST_TOKEN: u64 = (1 << 52) - 200_001;
 pub(crate) const YEAR_10000: i64 = 253_402_300_800_000_000;
 
-/// Any JSON value that a future version may add. Names of unknown fields begin with `x`, which no known
-/// field does.
+/// Any JSON value that a future version may add. Names of unknown fields begin with `x`, which no
+/// known field does.
 pub(crate) fn json() -> impl Strategy<Value = Value> {
     let leaf = prop_oneof![
         Just(Value::Null),
@@ -116,7 +117,7 @@ fn renewals() -> impl Strategy<Value = u64> {
 }
 
 prop_compose! {
-    fn any_lease()(
+    fn any_holder_entry()(
         id in holder_id(), ttl in ttl(), renewals in renewals(),
         times in (time(), time(), time(), option::weighted(0.2, time())),
         owner in owner(), mut map in unknown(),
@@ -154,7 +155,7 @@ prop_compose! {
 }
 
 prop_compose! {
-    fn any_tenure()(
+    fn any_history_entry()(
         id in holder_id(), token in token(), owner in owner(), from in time(), to in time(),
         ended in prop_oneof![Just("released"), Just("expired"), Just("broken"), Just("lent")],
         by in option::of(text(1024)), reason in option::of(text(1024)), mut map in unknown(),
@@ -174,14 +175,14 @@ prop_compose! {
 prop_compose! {
     fn any_document()(
         token in token(), behind in prop_oneof![2 => Just(0), 1 => 0..1000_u64], nonce in nonce(),
-        holder in option::weighted(0.7, any_lease().boxed()), payload in json(),
+        holder in option::weighted(0.7, any_holder_entry().boxed()), payload in json(),
         waiters in vec(any_ticket().boxed(), 0..3),
-        tenures in vec(any_tenure().boxed(), 0..3), full in prop::bool::weighted(0.2),
+        holds in vec(any_history_entry().boxed(), 0..3), full in prop::bool::weighted(0.2),
         mut map in unknown(),
     ) -> Value {
-        let holders: Vec<_> = holder.into_iter().map(|mut lease| {
-            lease.insert("token".into(), token.get().saturating_sub(behind).into());
-            Value::from(lease)
+        let holders: Vec<_> = holder.into_iter().map(|mut entry| {
+            entry.insert("token".into(), token.get().saturating_sub(behind).into());
+            Value::from(entry)
         }).collect();
         map.insert("format".into(), 1.into());
         map.insert("kind".into(), "lock".into());
@@ -191,15 +192,15 @@ prop_compose! {
         map.insert("limit".into(), 1.into());
         map.insert("payload".into(), payload);
         map.insert("waiters".into(), waiters.into());
-        let count = if full { 16 } else { tenures.len() };
-        let history: Vec<_> = tenures.iter().cycle().take(count).cloned().collect();
+        let count = if full { 16 } else { holds.len() };
+        let history: Vec<_> = holds.iter().cycle().take(count).cloned().collect();
         map.insert("history".into(), history.into());
         map.into()
     }
 }
 
-/// The JSON of a valid record, as the library writes it. It is boxed, like its parts, because the whole
-/// strategy would fill a test's stack.
+/// The JSON of a valid record, as the library writes it. It is boxed, like its parts, because the
+/// whole strategy would fill a test's stack.
 pub(crate) fn document() -> BoxedStrategy<Value> {
     any_document().boxed()
 }
@@ -231,7 +232,7 @@ pub(crate) fn to_json(record: &Record) -> Value {
 #[derive(Clone, Debug)]
 pub(crate) struct Knowledge {
     pub now: ClockReading,
-    /// How long ago the contender first read the record in its present version.
+    /// How long ago the contender first read the record in its current version.
     pub seen: Option<Duration>,
     pub store: Option<StoreTime>,
     /// Whether the contender has the holder's identity.
@@ -259,7 +260,7 @@ impl Knowledge {
         }
         let Self { now, store, .. } = *self;
         let sessions = &Sessions::new();
-        let before = record.holders.first().and_then(|lease| lease.identity.clone());
+        let before = record.holders.first().and_then(|entry| entry.identity.clone());
         let next = before.map(|before| Identity { process: HolderId::from_random(0), ..before });
         let identity = next.as_ref().filter(|_| self.crashed);
         decide(&Evidence { now, observations: &observations, store, identity, sessions })
@@ -294,9 +295,9 @@ prop_compose! {
 
 /// What a contender may know about this record.
 pub(crate) fn knowledge(record: &Record) -> impl Strategy<Value = Knowledge> + use<> {
-    let lease = record.holders.first();
-    let ttl = lease.map_or(Duration::from_secs(30), |lease| lease.ttl);
-    now(lease.map(|lease| lease.expires_at)).prop_flat_map(move |now| {
+    let entry = record.holders.first();
+    let ttl = entry.map_or(Duration::from_secs(30), |entry| entry.ttl);
+    now(entry.map(|entry| entry.expires_at)).prop_flat_map(move |now| {
         let seen = option::weighted(0.8, around(ttl));
         let store = option::of(store_time(now, ttl));
         let crashed = prop::bool::weighted(0.1);
@@ -309,7 +310,7 @@ pub(crate) fn knowledge(record: &Record) -> impl Strategy<Value = Knowledge> + u
     })
 }
 
-/// The present time, often close to the end of the lease in the record.
+/// The current time, often close to the end of the lease in the record.
 fn now(end: Option<WallTime>) -> impl Strategy<Value = ClockReading> {
     let end = end.map_or(0, WallTime::micros);
     let wall = prop_oneof![

@@ -1,8 +1,10 @@
-//! Thousands of random runs of contenders over several stores, with the library's own decisions. The runs
-//! have surveys of some members, proposals of equal tokens, votes that are late or missing, minorities that
-//! are undone, crashes, takeovers, and members that join an acquisition later.
+//! Thousands of random runs of contenders over several stores, with the library's own decisions.
+//! The runs have pre-votes at some members, proposals of equal tokens, votes that are late or
+//! missing, minorities that are undone, crashes, takeovers, and members that join an acquisition
+//! later.
 //!
-//! There is no time: living contenders renew everywhere, and only the entries of crashed ones expire.
+//! There is no time: living contenders renew everywhere, and only the entries of crashed ones
+//! expire.
 
 use std::time::Duration;
 
@@ -26,8 +28,8 @@ enum Without {
     NewTokens,
     /// A minority is enough.
     Majority,
-    /// A contender proposes without a survey.
-    Surveys,
+    /// A contender proposes without a pre-vote.
+    PreVotes,
 }
 
 /// How often each event happened.
@@ -102,7 +104,7 @@ impl World {
         let who = self.random.usize(0..self.contenders.len());
         let member = self.random.usize(0..self.members.len());
         match self.random.u32(0..20) {
-            0..6 => self.survey(who, member),
+            0..6 => self.pre_vote(who, member),
             6..8 => self.propose(who),
             8..14 => self.vote(who, member)?,
             14..17 => self.join(who, member),
@@ -113,7 +115,7 @@ impl World {
         self.check()
     }
 
-    fn survey(&mut self, who: usize, member: usize) {
+    fn pre_vote(&mut self, who: usize, member: usize) {
         let floor = self.members[member].as_ref().map_or(start(), |record| record.token);
         let contender = &mut self.contenders[who];
         if contender.proposed.is_none() {
@@ -123,8 +125,8 @@ impl World {
 
     fn propose(&mut self, who: usize) {
         let majority = self.majority();
-        let surveyed = self.contenders[who].floors.iter().flatten().count();
-        let enough = surveyed >= majority || self.without == Without::Surveys;
+        let answered = self.contenders[who].floors.iter().flatten().count();
+        let enough = answered >= majority || self.without == Without::PreVotes;
         if self.contenders[who].proposed.is_some() || !enough {
             return;
         }
@@ -147,8 +149,8 @@ impl World {
             if self.without != Without::NewTokens {
                 return Ok(());
             }
-            for lease in &mut record.holders {
-                lease.token = FencingToken::new(proposed.get() + 1).expect("is small");
+            for entry in &mut record.holders {
+                entry.token = FencingToken::new(proposed.get() + 1).expect("is small");
             }
         }
         self.write(who, member, *record, id);
@@ -169,11 +171,11 @@ impl World {
         let Some(token) = self.contenders[who].acquired.filter(|_| self.has_majority(who)) else {
             return;
         };
-        if self.is_entered(who, member) {
+        if self.has_entry(who, member) {
             return;
         }
-        let decided = self.decide(member, start(), |found, evidence, intent| {
-            join(found, evidence, intent, token)
+        let decided = self.decide(member, start(), |current, evidence, params| {
+            join(current, evidence, params, token)
         });
         let (AcquireDecision::Write { record, .. }, id) = decided else { return };
         let issued = self.members[member].as_ref().map(|record| record.token);
@@ -208,13 +210,13 @@ impl World {
     /// An operator breaks one entry.
     fn break_entry(&mut self, who: usize) {
         let acquired = self.contenders[who].acquired.is_some();
-        let entered: Vec<_> =
-            (0..self.members.len()).filter(|member| self.is_entered(who, *member)).collect();
+        let with_entry: Vec<_> =
+            (0..self.members.len()).filter(|member| self.has_entry(who, *member)).collect();
         // A break while a contender still counts its votes is outside the protocol's guarantees.
-        if !acquired || entered.is_empty() {
+        if !acquired || with_entry.is_empty() {
             return;
         }
-        let member = entered[self.random.usize(0..entered.len())];
+        let member = with_entry[self.random.usize(0..with_entry.len())];
         if let (Some(id), Some(record)) =
             (self.contenders[who].entries[member], self.members[member].clone())
         {
@@ -235,7 +237,7 @@ impl World {
             .collect();
         for who in &holders {
             let contender = &self.contenders[*who];
-            let still = contender.votes.iter().filter(|vote| self.is_entered(*who, **vote)).count();
+            let still = contender.votes.iter().filter(|vote| self.has_entry(*who, **vote)).count();
             self.events.moved += u64::from(still < self.majority());
         }
         if holders.len() > 1 {
@@ -246,11 +248,11 @@ impl World {
     }
 
     fn has_majority(&self, who: usize) -> bool {
-        let entered = (0..self.members.len()).filter(|member| self.is_entered(who, *member));
-        entered.count() >= self.majority()
+        let with_entry = (0..self.members.len()).filter(|member| self.has_entry(who, *member));
+        with_entry.count() >= self.majority()
     }
 
-    fn is_entered(&self, who: usize, member: usize) -> bool {
+    fn has_entry(&self, who: usize, member: usize) -> bool {
         let id = self.contenders[who].entries[member];
         let record = self.members[member].as_ref();
         id.zip(record).is_some_and(|(id, record)| record.entry(id).is_some())
@@ -267,17 +269,17 @@ impl World {
     fn decide(
         &mut self,
         member: usize,
-        above: FencingToken,
+        token_floor: FencingToken,
         decide: impl FnOnce(Option<&Record>, &Evidence<'_>, &AcquireParams) -> AcquireDecision,
     ) -> (AcquireDecision, HolderId) {
         let id = HolderId::from_random(self.random.u128(..));
-        let found = self.members[member].as_ref();
+        let current = self.members[member].as_ref();
         let mut observations = Observations::default();
-        if let Some(found) = found {
-            observations.observe(found, now().boot);
+        if let Some(current) = current {
+            observations.observe(current, now().boot);
         }
-        let dead = found
-            .is_some_and(|record| record.holders.iter().all(|lease| self.dead.contains(&lease.id)));
+        let dead = current
+            .is_some_and(|record| record.holders.iter().all(|entry| self.dead.contains(&entry.id)));
         let watched = if dead { takeover_delay(TTL) } else { Duration::ZERO };
         let now = ClockReading { boot: now().boot.plus(watched), ..now() };
         let evidence = Evidence {
@@ -287,7 +289,7 @@ impl World {
             identity: None,
             sessions: &Sessions::new(),
         };
-        let intent = AcquireParams {
+        let params = AcquireParams {
             kind: Kind::Lock,
             access: Access::EXCLUSIVE,
             id,
@@ -295,11 +297,11 @@ impl World {
             owner: Owner::default(),
             identity: None,
             payload: None,
-            token_floor: above,
+            token_floor,
             reserve: 0,
             renews_in: None,
         };
-        (decide(found, &evidence, &intent), id)
+        (decide(current, &evidence, &params), id)
     }
 }
 
@@ -364,10 +366,10 @@ fn protocol_without_one_of_its_parts_fails() {
     }
 }
 
-/// A survey only gives a proposal a chance. Each member judges the token itself.
+/// A pre-vote only gives a proposal a chance. Each member checks the token itself.
 #[test]
-fn surveys_are_not_needed_for_safety() {
-    let (violation, seen) = explore(4000, Without::Surveys);
+fn pre_votes_are_not_needed_for_safety() {
+    let (violation, seen) = explore(4000, Without::PreVotes);
     assert_eq!(violation, None);
     assert!(seen.acquired > 100 && seen.refused > 100, "{seen:?}");
 }

@@ -25,12 +25,12 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_record_is_refused_or_plausible(
-        document in document(), damage in prop::collection::vec(damage(), 1..4),
+    fn a_corrupt_record_is_refused_or_plausible(
+        document in document(), corruption in prop::collection::vec(corruption(), 1..4),
     ) {
         let mut bytes = document.to_string().into_bytes();
-        for damage in damage {
-            damage.apply(&mut bytes);
+        for corruption in corruption {
+            corruption.apply(&mut bytes);
         }
         record_decode(&bytes);
     }
@@ -79,16 +79,17 @@ proptest! {
         let text = document.to_string();
         match Record::decode(text.as_bytes()) {
             Err(RecordError { fault, may_be_newer: true, .. }) => {
-                prop_assert_eq!(fault, format!("{} bytes are more than the 262144 allowed", text.len()));
+                let expected = format!("{} bytes are more than the 262144 allowed", text.len());
+                prop_assert_eq!(fault, expected);
                 prop_assert!(text.len() > 262_144);
             }
             Err(other) => prop_assert!(false, "{}", other),
             Ok(mut record) => {
-                // Every tenure grows, so that the oldest have to go, and only these.
+                // Every history entry grows, so that the oldest have to go, and only these.
                 for past in &mut record.history {
-                    let mut tenure = (**past).clone();
-                    tenure.reason = Some("z".repeat(1024));
-                    *past = tenure.into();
+                    let mut hold = (**past).clone();
+                    hold.reason = Some("z".repeat(1024));
+                    *past = hold.into();
                 }
                 let Ok(bytes) = record.encode() else {
                     record.history.clear();
@@ -97,32 +98,32 @@ proptest! {
                 };
                 prop_assert!(bytes.len() <= 262_144);
                 let again = Record::decode(&bytes).expect("reads what it has written");
-                let gone = record.history.len() - again.history.len();
-                if gone > 0 {
+                let dropped = record.history.len() - again.history.len();
+                if dropped > 0 {
                     let mut longer = record.clone();
-                    longer.history.drain(..gone - 1);
-                    let text = bytes.len() + tenure_size(&longer.history[0]);
+                    longer.history.drain(..dropped - 1);
+                    let text = bytes.len() + history_entry_size(&longer.history[0]);
                     prop_assert!(text > 262_144, "one more would have fitted");
                 }
-                record.history.drain(..gone);
+                record.history.drain(..dropped);
                 prop_assert_eq!(again, record);
             }
         }
     }
 }
 
-/// An upper bound of what a tenure adds to its record.
-fn tenure_size(tenure: &leaselock::internals::record::HistoryEntry) -> usize {
+/// An upper bound of what a history entry adds to its record.
+fn history_entry_size(hold: &leaselock::internals::record::HistoryEntry) -> usize {
     let token = leaselock::FencingToken::LAST;
     let mut record = Record::free(leaselock::internals::record::Kind::Lock, 1, token);
     let without = record.encode().expect("is small").len();
-    record.history.push(tenure.clone().into());
+    record.history.push(hold.clone().into());
     record.encode().expect("is small").len() - without + 1
 }
 
-/// Damage to bytes in transfer.
+/// Corruption of bytes in transfer.
 #[derive(Clone, Debug)]
-enum Damage {
+enum Corruption {
     Cut(prop::sample::Index),
     Change(prop::sample::Index, u8),
     Remove(prop::sample::Index, usize),
@@ -130,19 +131,19 @@ enum Damage {
     Repeat(prop::sample::Index, usize),
 }
 
-fn damage() -> impl Strategy<Value = Damage> {
+fn corruption() -> impl Strategy<Value = Corruption> {
     let place = any::<prop::sample::Index>;
     let digits = "[-0-9.eE]{1,3}|[\\[\\]{},:\"]|null|NaN";
     prop_oneof![
-        place().prop_map(Damage::Cut),
-        (place(), any::<u8>()).prop_map(|(at, byte)| Damage::Change(at, byte)),
-        (place(), 1..20_usize).prop_map(|(at, count)| Damage::Remove(at, count)),
-        (place(), digits).prop_map(|(at, text)| Damage::Insert(at, text.into_bytes())),
-        (place(), 1..200_usize).prop_map(|(at, count)| Damage::Repeat(at, count)),
+        place().prop_map(Corruption::Cut),
+        (place(), any::<u8>()).prop_map(|(at, byte)| Corruption::Change(at, byte)),
+        (place(), 1..20_usize).prop_map(|(at, count)| Corruption::Remove(at, count)),
+        (place(), digits).prop_map(|(at, text)| Corruption::Insert(at, text.into_bytes())),
+        (place(), 1..200_usize).prop_map(|(at, count)| Corruption::Repeat(at, count)),
     ]
 }
 
-impl Damage {
+impl Corruption {
     fn apply(self, bytes: &mut Vec<u8>) {
         let len = bytes.len();
         if len == 0 {

@@ -1,5 +1,5 @@
-//! A readable record can be acquired, renewed, released and broken, and the result can be read again. The
-//! test replaces every value of every golden file by extreme ones, one at a time.
+//! A readable record can be acquired, renewed, released and broken, and the result can be read
+//! again. The test replaces every value of every golden file by extreme ones, one at a time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -48,18 +48,18 @@ fn readable_record_can_be_rewritten_by_every_operation() {
     let mut done = BTreeMap::<&str, u32>::new();
     for text in GOLDEN {
         let document: Value = serde_json::from_str(text).expect("is JSON");
-        let mut places = Vec::new();
-        pointers(&document, String::new(), &mut places);
-        for place in places {
-            let value = document.pointer(&place).expect("is there");
+        let mut all_pointers = Vec::new();
+        pointers(&document, String::new(), &mut all_pointers);
+        for pointer in all_pointers {
+            let value = document.pointer(&pointer).expect("is there");
             for extreme in extremes(value) {
                 let mut changed = document.clone();
-                *changed.pointer_mut(&place).expect("is there") = extreme.clone();
+                *changed.pointer_mut(&pointer).expect("is there") = extreme.clone();
                 let bytes = changed.to_string().into_bytes();
-                let Some(found) = decoded(&bytes) else { continue };
-                for (what, written) in results_of_all_operations(&found) {
+                let Some(current) = decoded(&bytes) else { continue };
+                for (what, written) in results_of_all_operations(&current) {
                     *done.entry(what).or_default() += 1;
-                    check(&found, &written, what, &format!("{place} = {extreme}"));
+                    check(&current, &written, what, &format!("{pointer} = {extreme}"));
                 }
             }
         }
@@ -75,10 +75,10 @@ fn readable_record_can_be_rewritten_by_every_operation() {
         "linger",
         "queue",
         "release",
+        "remove",
         "renew",
         "resize",
         "take over",
-        "void",
     ];
     assert_eq!(names, expected);
     assert!(done.values().all(|count| *count >= 50), "{done:?}");
@@ -92,23 +92,24 @@ fn decoded(bytes: &[u8]) -> Option<Record> {
 
 /// Checks that the written record can be read again. Only a newcomer may be refused, if no token is
 /// left for it.
-fn check(found: &Record, written: &Record, what: &str, place: &str) {
+fn check(current: &Record, written: &Record, what: &str, pointer: &str) {
     match written.encode() {
         Ok(bytes) => {
             let again = Record::decode_of(written.kind, &bytes);
-            let again = again.unwrap_or_else(|error| panic!("{what}, {place}: {error}"));
-            assert_eq!(again.encode().expect("was written"), bytes, "{what}, {place}");
-            assert!(again.token >= found.token, "{what}, {place}: {} fell", found.token);
-            let is_newcomer = !found.holders.iter().any(|lease| written.entry(lease.id).is_some());
-            let newest = written.holders.iter().map(|lease| lease.token).max();
+            let again = again.unwrap_or_else(|error| panic!("{what}, {pointer}: {error}"));
+            assert_eq!(again.encode().expect("was written"), bytes, "{what}, {pointer}");
+            assert!(again.token >= current.token, "{what}, {pointer}: {} fell", current.token);
+            let is_newcomer =
+                !current.holders.iter().any(|entry| written.entry(entry.id).is_some());
+            let newest = written.holders.iter().map(|entry| entry.token).max();
             if is_newcomer && let Some(newest) = newest {
-                assert!(newest > found.token, "{what}, {place}: {newest} was issued before");
+                assert!(newest > current.token, "{what}, {pointer}: {newest} was issued before");
             }
         }
         Err(error) => {
-            let is_last = error.path == "token" && found.token == FencingToken::LAST;
+            let is_last = error.path == "token" && current.token == FencingToken::LAST;
             let adds = ["acquire", "take over"].contains(&what);
-            assert!(is_last && adds, "{what}, {place}: {error}");
+            assert!(is_last && adds, "{what}, {pointer}: {error}");
         }
     }
 }
@@ -157,24 +158,24 @@ fn extremes(value: &Value) -> Vec<Value> {
 }
 
 /// Every record that an operation may write over this one.
-fn results_of_all_operations(found: &Record) -> Vec<(&'static str, Record)> {
+fn results_of_all_operations(current: &Record) -> Vec<(&'static str, Record)> {
     let wall = NOW.wall;
-    let mut written = vec![("void", remove(found, new_id(), EndReason::Abandoned, wall))];
-    if found.kind == Kind::Latch {
-        let arrived = arrive(Some(found), found.limit, &"m".repeat(128), NOW.wall);
+    let mut written = vec![("remove", remove(current, new_id(), EndReason::Abandoned, wall))];
+    if current.kind == Kind::Latch {
+        let arrived = arrive(Some(current), current.limit, &"m".repeat(128), NOW.wall);
         written.extend(arrived.map(|record| ("arrive", record)));
         return written;
     }
-    let mark = |id| PendingBreak { id, by: None, reason: None };
-    let marks: Vec<_> = found.holders.iter().map(|lease| mark(lease.id)).collect();
-    written.push(("break", break_lease(found, &marks, |_| true, wall)));
-    written.push(("end", session::end(found, wall)));
-    if found.kind == Kind::Semaphore {
-        written.push(("resize", resize(found, 65_536, wall)));
+    let pending_break = |id| PendingBreak { id, by: None, reason: None };
+    let breaks: Vec<_> = current.holders.iter().map(|entry| pending_break(entry.id)).collect();
+    written.push(("break", break_lease(current, &breaks, |_| true, wall)));
+    written.push(("end", session::end(current, wall)));
+    if current.kind == Kind::Semaphore {
+        written.push(("resize", resize(current, 65_536, wall)));
     }
-    written.extend(results_of_acquire(found));
-    for lease in &found.holders {
-        let own = OwnEntry::from_record(found, lease.id);
+    written.extend(results_of_acquire(current));
+    for entry in &current.holders {
+        let own = OwnEntry::from_record(current, entry.id);
         let next_in = Some(Duration::MAX);
         let all = Renewal { reserve: RESERVE, next_in, ..Renewal::default() };
         let result = Completion {
@@ -183,13 +184,13 @@ fn results_of_all_operations(found: &Record) -> Vec<(&'static str, Record)> {
             retention: Some(Duration::from_secs(1)),
         };
         let decisions = [
-            ("renew", renew(found, own, all, wall)),
-            ("release", release(found, own, None, wall)),
-            ("linger", release(found, own, Some(Duration::MAX), wall)),
+            ("renew", renew(current, own, all, wall)),
+            ("release", release(current, own, None, wall)),
+            ("linger", release(current, own, Some(Duration::MAX), wall)),
         ];
-        let more = match found.kind {
-            Kind::RwLock => Some(("downgrade", downgrade(found, own, wall))),
-            Kind::Once => Some(("finish", finish(found, own, &result, wall))),
+        let more = match current.kind {
+            Kind::RwLock => Some(("downgrade", downgrade(current, own, wall))),
+            Kind::Once => Some(("finish", finish(current, own, &result, wall))),
             _ => None,
         };
         for (what, decision) in decisions.into_iter().chain(more) {
@@ -209,20 +210,21 @@ fn payload() -> Payload {
     Payload::from_json_str("[42]").expect("is small")
 }
 
-/// The results for a contender that finds all others alive, and for one that finds them all expired.
-fn results_of_acquire(found: &Record) -> Vec<(&'static str, Record)> {
-    let alone = matches!(found.kind, Kind::Once | Kind::Session);
-    let shares = found.kind == Kind::Semaphore;
-    let want = Access {
+/// The results for a contender that finds all others alive, and for one that finds them all
+/// expired.
+fn results_of_acquire(current: &Record) -> Vec<(&'static str, Record)> {
+    let has_no_queue = matches!(current.kind, Kind::Once | Kind::Session);
+    let shares = current.kind == Kind::Semaphore;
+    let access = Access {
         mode: if shares { Mode::Shared } else { Mode::Exclusive },
         permits: 1,
-        limit: found.limit,
-        session: (!alone).then(|| HolderId::from_random(98)),
-        queue: !alone,
+        limit: current.limit,
+        session: (!has_no_queue).then(|| HolderId::from_random(98)),
+        queue: !has_no_queue,
     };
-    let intent = AcquireParams {
-        kind: found.kind,
-        access: want,
+    let params = AcquireParams {
+        kind: current.kind,
+        access,
         id: new_id(),
         ttl: Duration::from_secs(24 * 60 * 60),
         owner: Owner {
@@ -240,12 +242,12 @@ fn results_of_acquire(found: &Record) -> Vec<(&'static str, Record)> {
     let alive = SessionStatus::Open(Expiry::AliveUntil(BootTime::new(Duration::MAX)));
     let mut written = Vec::new();
     for status in [ended, alive] {
-        let holders = found.holders.iter().filter_map(|lease| lease.session);
-        let waiters = found.waiters.iter().map(|ticket| ticket.session);
+        let holders = current.holders.iter().filter_map(|entry| entry.session);
+        let waiters = current.waiters.iter().map(|ticket| ticket.session);
         let sessions: Sessions = holders.chain(waiters).map(|id| (id, status)).collect();
         let mut observations = Observations::default();
         if status == ended {
-            observations.observe(found, BootTime::default());
+            observations.observe(current, BootTime::default());
         }
         let now = ClockReading { boot: BootTime::new(Duration::from_secs(200_000)), ..NOW };
         let evidence = Evidence {
@@ -255,7 +257,7 @@ fn results_of_acquire(found: &Record) -> Vec<(&'static str, Record)> {
             identity: None,
             sessions: &sessions,
         };
-        match acquire(Some(found), &evidence, &intent) {
+        match acquire(Some(current), &evidence, &params) {
             AcquireDecision::Write { record, takeover: Some(ExpiryRule::Observation) } => {
                 written.push(("take over", *record));
             }

@@ -1,8 +1,8 @@
-//! No contender takes over while a holder trusts its lease, if the rates of all clocks differ by at most
-//! 13 %. Their readings, delays of requests and lost answers do not matter.
+//! No contender takes over while a holder trusts its lease, if the rates of all clocks differ by at
+//! most 13 %. What they show, delays of requests and lost responses do not matter.
 //!
-//! Real time is in nanoseconds, and no process can read it. The holder, the contender and the store have a
-//! clock each.
+//! Real time is in nanoseconds, and no process can read it. The holder, the contender and the store
+//! have a clock each.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -33,14 +33,14 @@ struct LinearClock {
 }
 
 impl LinearClock {
-    fn reading_at(self, real: u64) -> Duration {
+    fn timestamp_at(self, real: u64) -> Duration {
         let passed = u128::from(real) * u128::from(self.rate) / 1_000_000;
         Duration::from_nanos(self.at_start + passed as u64)
     }
 
-    /// The real time at which the clock first shows `reading`.
-    fn time_of(self, reading: Duration) -> u64 {
-        let passed = reading.as_nanos().saturating_sub(u128::from(self.at_start));
+    /// The real time at which the clock first shows `timestamp`.
+    fn time_of(self, timestamp: Duration) -> u64 {
+        let passed = timestamp.as_nanos().saturating_sub(u128::from(self.at_start));
         (passed * 1_000_000).div_ceil(u128::from(self.rate)) as u64
     }
 }
@@ -49,7 +49,7 @@ impl LinearClock {
 #[derive(Clone, Copy, Debug)]
 struct Write {
     sent: u64,
-    landed: u64,
+    applied: u64,
     /// When the holder gets the answer, if at all.
     answered: Option<u64>,
 }
@@ -74,8 +74,8 @@ struct StoreClocks {
 }
 
 impl StoreClocks {
-    fn stamp(self, real: u64, offset: i64) -> WallTime {
-        let nanos = self.clock.reading_at(real).as_nanos() as i64 + offset;
+    fn date(self, real: u64, offset: i64) -> WallTime {
+        let nanos = self.clock.timestamp_at(real).as_nanos() as i64 + offset;
         let nanos = nanos - nanos.rem_euclid(self.resolution as i64);
         WallTime::from_micros(nanos / 1000)
     }
@@ -95,7 +95,7 @@ struct Scenario {
 
 impl Scenario {
     fn holder_at(&self, real: u64) -> ClockReading {
-        let boot = self.holder.reading_at(real);
+        let boot = self.holder.timestamp_at(real);
         let set = if real >= self.jump.0 { self.jump.1 * 1_000_000 } else { 0 };
         ClockReading {
             boot: BootTime::new(boot),
@@ -120,8 +120,8 @@ impl Scenario {
     }
 
     /// The number of the write that is in the record at `real`.
-    fn on_record(&self, real: u64) -> Option<usize> {
-        self.writes.iter().rposition(|write| write.landed <= real)
+    fn last_applied(&self, real: u64) -> Option<usize> {
+        self.writes.iter().rposition(|write| write.applied <= real)
     }
 
     /// Runs the scenario, and returns the rule by which the contender took over, if it did.
@@ -132,23 +132,23 @@ impl Scenario {
         let mut record = record.clone();
         let mut observations = Observations::default();
         for read in &self.reads {
-            let Some(number) = self.on_record(read.at_store) else { continue };
+            let Some(number) = self.last_applied(read.at_store) else { continue };
             record.holders[0].renewals = number as u64;
-            let received = BootTime::new(self.contender.reading_at(read.received));
+            let received = BootTime::new(self.contender.timestamp_at(read.received));
             observations.observe(&record, received);
             let store = self.store.map(|clocks| StoreTime {
-                at_least: clocks.stamp(read.at_store, clocks.offset),
+                at_least: clocks.date(read.at_store, clocks.offset),
                 at: received,
                 // The worst case: this clock agrees with any age.
                 wall: WallTime::from_micros(i64::MAX),
-                last_modified: clocks.stamp(self.writes[number].landed, 0),
+                last_modified: clocks.date(self.writes[number].applied, 0),
                 margin: clocks.margin,
             });
             let mut real = read.received;
-            // The contender writes as soon as it may, without another read. The store refuses that write if a
-            // write of the holder has landed meanwhile.
+            // The contender writes as soon as it may, without another read. The store refuses that
+            // write if a write of the holder was applied meanwhile.
             let rule = loop {
-                let boot = BootTime::new(self.contender.reading_at(real));
+                let boot = BootTime::new(self.contender.timestamp_at(real));
                 let now = ClockReading { boot, wall: WallTime::from_micros(0) };
                 let sessions = &Sessions::new();
                 let evidence =
@@ -160,7 +160,7 @@ impl Scenario {
                     }
                 }
             };
-            if self.on_record(real) == Some(number) {
+            if self.last_applied(real) == Some(number) {
                 let trusted_for = self.trusted_for(real);
                 return if trusted_for.is_zero() { Ok(Some(rule)) } else { Err(trusted_for) };
             }
@@ -207,10 +207,11 @@ fn writes(ttl: u64) -> impl Strategy<Value = Vec<Write>> {
         plan.into_iter()
             .map(|(pause, there, back, is_answered)| {
                 let sent = real + pause;
-                let landed = sent + there;
-                // The holder sends one write at a time. The next one comes after the answer or the failure.
-                real = landed + back;
-                Write { sent, landed, answered: is_answered.then_some(real) }
+                let applied = sent + there;
+                // The holder sends one write at a time. The next one comes after the answer or the
+                // failure.
+                real = applied + back;
+                Write { sent, applied, answered: is_answered.then_some(real) }
             })
             .collect()
     })
@@ -284,7 +285,8 @@ fn takeover_comes_after_the_holder_stops_trusting_its_lease() {
     );
 }
 
-/// The worst case: the holder has the slowest clock, all others have the fastest, and requests take no time.
+/// The worst case: the holder has the slowest clock, all others have the fastest, and requests take
+/// no time.
 fn worst_case(faster: u64, store: Option<StoreClocks>) -> Result<Option<ExpiryRule>, Duration> {
     let at_start = 1_000_000_000_000_000;
     let fast = LinearClock { rate: SLOWEST + faster, at_start };
@@ -295,7 +297,7 @@ fn worst_case(faster: u64, store: Option<StoreClocks>) -> Result<Option<ExpiryRu
         jump: (0, 0),
         contender: fast,
         store: store.map(|clocks| StoreClocks { clock: fast, ..clocks }),
-        writes: vec![Write { sent: 0, landed: 0, answered: Some(0) }],
+        writes: vec![Write { sent: 0, applied: 0, answered: Some(0) }],
         reads: vec![Read { at_store: 0, received: 0 }],
     };
     scenario.run(&record(ttl))
@@ -322,7 +324,7 @@ fn takeover_is_too_early_only_if_clocks_exceed_the_margin() {
     let take_over = |clocks: StoreClocks| {
         let clock = LinearClock { rate: SLOWEST, at_start: 999_999_999 };
         let even = LinearClock { rate: SLOWEST, at_start: 0 };
-        let write = Write { sent: 0, landed: 0, answered: Some(0) };
+        let write = Write { sent: 0, applied: 0, answered: Some(0) };
         let ttl = Duration::from_secs(1);
         let scenario = Scenario {
             ttl,
@@ -353,6 +355,7 @@ fn extrapolated_probe_bounds_a_clock_that_differs_by_13_percent() {
     assert!(now.at_least <= stamp.plus(passed.mul_f64(0.9 / 1.02)), "{now:?}");
     assert!(now.at_most >= stamp.plus(passed.mul_f64(1.02 / 0.9)), "{now:?}");
     assert_eq!(probe.extrapolate_to(at.plus(kept)), None);
-    // Another thread may have read the clock before the probe. The bounds do not hold for that reading.
+    // Another thread may have read the clock before the probe. The bounds do not hold for that
+    // timestamp.
     assert_eq!(now.extrapolate_to(at), Some(now));
 }
