@@ -1,4 +1,8 @@
-//! A small trait for stores that `object_store` does not support, and its adapter to [`ObjectStore`].
+//! A small trait for stores that `object_store` does not support.
+//!
+//! The library talks to every store through [`ObjectStore`], which is a lot to implement, and of
+//! which locks need little. A user implements the four methods of [`ConditionalStore`] instead, and
+//! [`Adapter`] presents them as an `ObjectStore` that refuses everything else.
 
 use std::any::type_name;
 use std::collections::HashMap;
@@ -17,29 +21,31 @@ use object_store::{
     PutResult, Result,
 };
 
-use crate::storage::requests::failure::BoxError;
+use crate::storage::transport::error::BoxError;
 
 /// An object as a [`ConditionalStore`] returns it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredObject {
     /// The whole content.
     pub body: Bytes,
-    /// The metadata of the same write. Only fences need it: they refuse a store that does not keep it.
+    /// The metadata of the same write. Only fences need it: they refuse a store that does not keep
+    /// it.
     pub metadata: HashMap<String, String>,
     /// The write that made the content, for example an ETag. Each write has another version.
     pub version: String,
-    /// The time of that write by the store's clock, never by the writer's. [`UNIX_EPOCH`] if the store does
-    /// not say; then it cannot hold new locks.
+    /// The time of that write by the store's clock, never by the writer's. [`UNIX_EPOCH`] if the
+    /// store does not say; then it cannot hold new locks.
     pub last_modified: SystemTime,
 }
 
 /// A store of your own: OpenDAL, another version of `object_store`, a key-value store.
 ///
-/// [`into_object_store`](Self::into_object_store) makes it a store for [`LeaseStore`](crate::LeaseStore) and
-/// for [`Store::from_object_store`](crate::Store::from_object_store).
+/// [`into_object_store`](Self::into_object_store) makes it a store for
+/// [`LeaseStore`](crate::LeaseStore) and for
+/// [`Store::from_object_store`](crate::Store::from_object_store).
 ///
-/// Keys have no leading slash. An error means that the outcome is unknown: the library reads the object back.
-/// The example `conditional_store` implements the trait.
+/// Keys have no leading slash. An error means that the outcome is unknown: the library reads the
+/// object back. The example `conditional_store` implements the trait.
 pub trait ConditionalStore: Send + Sync + 'static {
     /// Reads an object as its last write left it. Returns `None` if there is no object.
     fn read(
@@ -47,9 +53,10 @@ pub trait ConditionalStore: Send + Sync + 'static {
         key: &str,
     ) -> impl Future<Output = Result<Option<StoredObject>, BoxError>> + Send;
 
-    /// Writes an object if it still has the `expected` version, or does not exist if that is `None`. The
-    /// check and the write must be atomic. Returns the new version, or `None` if the condition does not hold.
-    /// On S3, that is status 412, but also 404 after a deletion and 409 in a race.
+    /// Writes an object if it still has the `expected` version, or does not exist if that is
+    /// `None`. The check and the write must be atomic. Returns the new version, or `None` if the
+    /// condition does not hold. On S3, that is status 412, but also 404 after a deletion and 409 in
+    /// a race.
     fn write(
         &self,
         key: &str,
@@ -69,11 +76,15 @@ pub trait ConditionalStore: Send + Sync + 'static {
     where
         Self: Sized,
     {
-        Arc::new(Adapter(Arc::new(self)))
+        Arc::new(Adapter { store: Arc::new(self) })
     }
 }
 
-struct Adapter<S>(Arc<S>);
+/// A [`ConditionalStore`] as an [`ObjectStore`]. The user's versions travel as ETags.
+struct Adapter<S> {
+    /// Shared, because the streams of listings and deletions outlive the call that makes them.
+    store: Arc<S>,
+}
 
 impl<S> fmt::Debug for Adapter<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -87,13 +98,17 @@ impl<S> fmt::Display for Adapter<S> {
     }
 }
 
+/// Wraps an error of the user's store. We know nothing about it, so it must be a generic one, which
+/// the transport takes to mean that a write may have been applied.
 fn failed(source: BoxError) -> Error {
     Error::Generic { store: "ConditionalStore", source }
 }
 
 fn unsupported<T>(operation: &str) -> Result<T> {
-    let (operation, implementer) = (operation.to_owned(), "ConditionalStore".to_owned());
-    Err(Error::NotImplemented { operation, implementer })
+    Err(Error::NotImplemented {
+        operation: operation.to_owned(),
+        implementer: "ConditionalStore".to_owned(),
+    })
 }
 
 fn meta(location: Path, size: usize, e_tag: Option<String>, written: SystemTime) -> ObjectMeta {
@@ -110,19 +125,25 @@ impl<S: ConditionalStore> ObjectStore for Adapter<S> {
     ) -> Result<PutResult> {
         let expected = match options.mode {
             PutMode::Create => None,
+            // Without an ETag we expect the empty version. `None` would turn this into a creation.
             PutMode::Update(version) => Some(version.e_tag.unwrap_or_default()),
             PutMode::Overwrite => return unsupported("an unconditional write"),
         };
-        let metadata = options.attributes.iter().filter_map(|(attribute, value)| match attribute {
-            Attribute::Metadata(name) => Some((name.to_string(), value.to_string())),
-            _ => None,
-        });
-        let (body, metadata) = (payload.into(), metadata.collect());
-        let written = self.0.write(location.as_ref(), expected.as_deref(), body, metadata).await;
-        let e_tag = written.map_err(failed)?.ok_or_else(|| {
+
+        // The trait has no place for other attributes, such as the content type.
+        let mut metadata = HashMap::new();
+        for (attribute, value) in options.attributes.iter() {
+            if let Attribute::Metadata(name) = attribute {
+                metadata.insert(name.to_string(), value.to_string());
+            }
+        }
+
+        let write =
+            self.store.write(location.as_ref(), expected.as_deref(), payload.into(), metadata);
+        let Some(e_tag) = write.await.map_err(failed)? else {
             let source = "the object has another version".into();
-            Error::Precondition { path: location.to_string(), source }
-        })?;
+            return Err(Error::Precondition { path: location.to_string(), source });
+        };
         Ok(PutResult { e_tag: Some(e_tag), version: None, extensions: Default::default() })
     }
 
@@ -130,12 +151,16 @@ impl<S: ConditionalStore> ObjectStore for Adapter<S> {
         if options.range.is_some() {
             return unsupported("a read of a range");
         }
-        let found = self.0.read(location.as_ref()).await.map_err(failed)?;
+
+        let found = self.store.read(location.as_ref()).await.map_err(failed)?;
         let StoredObject { body, metadata, version, last_modified } = found.ok_or_else(|| {
             Error::NotFound { path: location.to_string(), source: "there is no object".into() }
         })?;
+
+        // The trait has no conditional reads, so we evaluate `If-None-Match` here.
         let meta = meta(location.clone(), body.len(), Some(version), last_modified);
         options.check_preconditions(&meta)?;
+
         let attribute = |(name, value): (String, _)| (Attribute::Metadata(name.into()), value);
         Ok(GetResult {
             range: 0..meta.size,
@@ -150,24 +175,33 @@ impl<S: ConditionalStore> ObjectStore for Adapter<S> {
         &self,
         locations: BoxStream<'static, Result<Path>>,
     ) -> BoxStream<'static, Result<Path>> {
-        let store = Arc::clone(&self.0);
+        let store = Arc::clone(&self.store);
         let delete = move |location: Path| {
             let store = Arc::clone(&store);
-            async move { store.delete(location.as_ref()).await.map(|()| location).map_err(failed) }
+            async move {
+                store.delete(location.as_ref()).await.map_err(failed)?;
+                Ok(location)
+            }
         };
         locations.and_then(delete).boxed()
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        let (store, prefix) = (Arc::clone(&self.0), prefix.cloned().unwrap_or_default());
+        let store = Arc::clone(&self.store);
+        let prefix = prefix.cloned().unwrap_or_default();
         let list = async move {
             let keys = store.list(prefix.as_ref()).await.map_err(failed)?;
-            let paths = keys.into_iter().map(|key| Ok(Path::parse(key)?));
-            // An object store lists by whole segments.
-            let below = paths.filter(move |path: &Result<Path>| {
-                path.as_ref().map_or(true, |path| path.prefix_matches(&prefix))
+            let objects = keys.into_iter().filter_map(move |key| match Path::parse(key) {
+                // The trait lists keys only, so sizes, versions and times are unknown.
+                Ok(path) if path.prefix_matches(&prefix) => {
+                    Some(Ok(meta(path, 0, None, UNIX_EPOCH)))
+                }
+                // The user's store matches letters, but an object store matches whole segments:
+                // `jobs-old/x` is not below `jobs`.
+                Ok(_) => None,
+                Err(error) => Some(Err(Error::from(error))),
             });
-            Ok::<_, Error>(stream::iter(below.map(|path| Ok(meta(path?, 0, None, UNIX_EPOCH)))))
+            Ok::<_, Error>(stream::iter(objects))
         };
         stream::once(list).try_flatten().boxed()
     }

@@ -1,4 +1,9 @@
-//! The report of [`Store::diagnose`](crate::Store::diagnose): whether a store can hold locks, step by step.
+//! The report of [`Store::diagnose`](crate::Store::diagnose): whether a store can hold locks, step
+//! by step.
+
+// The steps themselves are in the crate `leaselock-check`, which can check any `Subject`. This file
+// makes our transport such a subject, so that the check meets the store exactly as locks will: with
+// the same timeouts, the same classification of errors, and the same defences against login pages.
 
 use std::sync::OnceLock;
 use std::time::{Duration, SystemTime};
@@ -11,9 +16,9 @@ pub use leaselock_check::{Dialect, Verdict};
 use object_store::path::Path;
 use object_store::{ObjectMeta, PutOptions, UpdateVersion};
 
-use crate::storage::requests::FetchedObject;
-use crate::storage::requests::failure::{Failure, WithoutETag};
-use crate::storage::{RecordStore, uncached};
+use crate::storage::check_cache;
+use crate::storage::transport::error::{MissingETag, RequestError};
+use crate::storage::transport::{CHECK_REQUEST_TIMEOUT, FetchedObject, Transport, uncached};
 use crate::types::error::{Error, Result};
 
 /// The report about one store.
@@ -21,32 +26,41 @@ pub type Diagnosis = check::Diagnosis<Error>;
 /// The result of one step.
 pub type Finding = check::Finding<Error>;
 
-/// How long one request of a check may take.
-pub(super) const LIMIT: Duration = Duration::from_secs(30);
+/// The largest body in bytes that we download. The check writes only a few words.
+const MAX_BODY_BYTES: usize = 1024;
 
-impl RecordStore {
-    /// Checks the store, and records the result (hazard H14).
-    pub(crate) async fn diagnose(&self, depth: Depth) -> Diagnosis {
-        let subject = CheckedStore { store: self, origin: OnceLock::new() };
-        let diagnosis = Box::pin(Check::new(&subject, self.scratch()).run(depth)).await;
-        if let Some(origin) = subject.origin.get() {
-            Box::pin(self.record_result(origin, &diagnosis, depth)).await;
-        }
-        diagnosis
-    }
+/// Checks the store (hazard H14).
+///
+/// Returns the report, and the origin under which the check cache may keep it: a description of the
+/// place and the server that answered. That is `None` if no read has succeeded.
+pub(super) async fn run(transport: &Transport, depth: Depth) -> (Diagnosis, Option<String>) {
+    let subject = CheckedStore::new(transport);
+    let diagnosis = Box::pin(Check::new(&subject, transport.scratch_folder()).run(depth)).await;
+    (diagnosis, subject.origin.into_inner())
+}
 
-    /// Waits at most `limit` for another process with the same `name`, and races against it.
-    pub(crate) async fn diagnose_together(&self, name: &str, limit: Duration) -> Diagnosis {
-        let subject = CheckedStore { store: self, origin: OnceLock::new() };
-        Check::new(&subject, self.scratch()).run_together(name, limit).await
-    }
+/// Waits at most `timeout` for another process with the same `name`, and races against it. This
+/// finds stores that only exclude the clients of one host, mount or region from each other.
+pub(super) async fn run_together(
+    transport: &Transport,
+    name: &str,
+    timeout: Duration,
+) -> Diagnosis {
+    let subject = CheckedStore::new(transport);
+    Check::new(&subject, transport.scratch_folder()).run_together(name, timeout).await
 }
 
 /// Gives a check the requests, the clock and the randomness that locks use.
 struct CheckedStore<'a> {
-    store: &'a RecordStore,
-    /// The place and the server that answer.
+    transport: &'a Transport,
+    /// The place and the server that answered the first successful read.
     origin: OnceLock<String>,
+}
+
+impl<'a> CheckedStore<'a> {
+    fn new(transport: &'a Transport) -> Self {
+        Self { transport, origin: OnceLock::new() }
+    }
 }
 
 #[async_trait]
@@ -58,50 +72,65 @@ impl Subject<Error> for CheckedStore<'_> {
         options: PutOptions,
     ) -> Answer<UpdateVersion, Error> {
         let PutOptions { mode, attributes, .. } = options;
-        // Text gets a clear answer from more servers than JSON does.
+        // The step that tests metadata brings its own attributes. For all others we declare text,
+        // which gets a clear answer from more servers than JSON does.
         let attributes = if attributes.is_empty() { uncached("text/plain") } else { attributes };
-        let written = self.store.put(key, body, mode, attributes, LIMIT).await;
-        written.map(Into::into).map_err(|failure| for_check(failure, key))
+
+        match self.transport.put(key, body, mode, attributes, CHECK_REQUEST_TIMEOUT).await {
+            Ok(version) => Ok(version.into()),
+            Err(error) => Err(to_check_failure(error, key)),
+        }
     }
 
     async fn read(&self, key: &Path, if_none_match: Option<String>) -> Answer<Object, Error> {
-        let read = self.store.get(key, if_none_match, 1024, LIMIT).await;
-        let object = read.map_err(|failure| for_check(failure, key))?;
-        self.origin.get_or_init(|| self.store.origin(&object));
+        let read = self.transport.get(key, if_none_match, MAX_BODY_BYTES, CHECK_REQUEST_TIMEOUT);
+        let object = read.await.map_err(|error| to_check_failure(error, key))?;
+        self.origin.get_or_init(|| check_cache::origin(self.transport, &object));
+
         let FetchedObject { meta, attributes, body, response, .. } = object;
         let server = response.map(|response| response.server).unwrap_or_default();
         Ok(Object { meta, attributes, body: body.unwrap_or_default(), server })
     }
 
     async fn remove(&self, key: &Path) {
-        self.store.delete(key, self.store.read_attempt_timeout(LIMIT)).await;
+        // A scratch object that stays does no harm, so it is not worth the whole timeout.
+        let timeout = self.transport.read_attempt_timeout(CHECK_REQUEST_TIMEOUT);
+        self.transport.delete_best_effort(key, timeout).await;
     }
 
     async fn listing(&self, folder: &Path) -> Result<Vec<ObjectMeta>> {
-        self.store.list(folder).try_collect().await
+        self.transport.list(folder).try_collect().await
     }
 
     fn now(&self) -> (Duration, SystemTime) {
-        let now = self.store.clock.now();
+        let now = self.transport.clock().now();
         (now.boot.since_origin(), now.wall.into())
     }
 
     async fn sleep(&self, time: Duration) {
-        self.store.pause_until(self.store.clock.now().boot.plus(time)).await;
+        self.transport.pause_until(self.transport.now().plus(time)).await;
     }
 
     fn random(&self) -> u64 {
-        self.store.rng.bits() as u64
+        self.transport.rng().bits() as u64
     }
 }
 
-fn for_check(failure: Failure, key: &Path) -> check::Failure<Error> {
-    match failure {
-        Failure::Refused(_) | Failure::NotModified { .. } => check::Failure::Refused,
-        Failure::Absent { .. } => check::Failure::Absent,
-        Failure::Unclear(cause) if cause.is::<WithoutETag>() => check::Failure::NoVersion,
-        Failure::Unclear(_) => check::Failure::Unclear(failure.into_error(key)),
-        _ if failure.is_transient() => check::Failure::Unreachable(failure.into_error(key)),
-        _ => check::Failure::Rejected(failure.into_error(key)),
+/// Translates an error into the cases that the check tells apart.
+///
+/// The check counts the winners of races, so it must know whether a failed write may have been
+/// applied. It must also not blame the store for an outage, which a later attempt may get past.
+fn to_check_failure(error: RequestError, key: &Path) -> check::Failure<Error> {
+    match error {
+        RequestError::PreconditionFailed(_) | RequestError::NotModified { .. } => {
+            check::Failure::Refused
+        }
+        RequestError::NotFound { .. } => check::Failure::Absent,
+        RequestError::Indeterminate(cause) if cause.is::<MissingETag>() => {
+            check::Failure::NoVersion
+        }
+        RequestError::Indeterminate(_) => check::Failure::Unclear(error.into_error(key)),
+        _ if error.is_transient() => check::Failure::Unreachable(error.into_error(key)),
+        _ => check::Failure::Rejected(error.into_error(key)),
     }
 }

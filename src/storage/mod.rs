@@ -1,246 +1,221 @@
 //! Everything that is sent to a store. This folder never decides who holds a lock.
 //!
-//! | call | request |
-//! | --- | --- |
-//! | [`read`](RecordStore::read) | `GET`, with `If-None-Match: ETAG` if a version is known |
-//! | [`swap`](RecordStore::swap) | `PUT` of the whole record, with `If-Match: ETAG` or `If-None-Match: *` |
+//! A lock is one small JSON object, its *record*. [`RecordStore`] offers the two operations on
+//! which the whole protocol rests:
 //!
-//! This file turns records into bodies and back, and [`requests`] sends them. Only a write without an
-//! acknowledgement continues in [`requests::retry`].
+//! - [`read`](RecordStore::read) is a `GET`, with `If-None-Match` if the caller has a version.
+//! - [`compare_and_swap`](RecordStore::compare_and_swap) is a `PUT` of the whole record, with
+//!   `If-Match` on the expected version, or with `If-None-Match: *` if there must be no record yet.
+//!
+//! Both are harder than they look, because a response does not always tell what happened. A write
+//! may be applied although it timed out, or although we were told that its condition failed, and a
+//! response may come from a login page instead of the store. This file sorts such cases into the
+//! few results that callers can rely on, [`Read`] and [`WriteOutcome`].
+//!
+//! `RecordStore` has no changing state of its own. It holds three parts that do:
+//!
+//! - [`Transport`] sends single requests, chooses their timeouts and classifies their errors.
+//! - [`Capabilities`] knows whether the store has been verified to honour conditional writes.
+//! - [`StoreClock`] tells the time by the store's clock.
+//!
+//! [`conditional_write`] and [`retry`] build a write with a definite outcome on top of them.
+//! [`objects`] and [`tickets`] use the same parts for the two other kinds of objects that we write.
+//! [`open`] makes a `RecordStore` from a URL.
 
+mod backend;
+mod capabilities;
+mod check_cache;
+mod clock;
 #[cfg(feature = "__http")]
 pub(crate) mod cloud;
+mod codec;
 pub(crate) mod conditional_store;
+mod conditional_write;
 pub mod diagnosis;
-mod fitness;
+mod identity;
 pub(crate) mod objects;
 pub(crate) mod open;
-mod requests;
+mod options;
+mod outcome;
+mod retry;
 mod tickets;
-mod time;
+mod time_bounds;
+mod transport;
+mod urls;
+mod version;
 
-use std::borrow::Cow;
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::TryFutureExt;
-pub(crate) use leaselock_directory as directory;
+use futures::stream::BoxStream;
+use leaselock_check::Depth;
+use object_store::ObjectMeta;
 use object_store::path::Path;
-use object_store::{Attribute, Attributes, ObjectMeta, ObjectStore, UpdateVersion};
-use serde::{Deserialize, Serialize};
 
-use crate::record::{Record, RecordError, SalvagedFields, key};
-use crate::runtime::clock::{BootTime, Clock, WallTime};
-use crate::runtime::mutex::Mutex;
+use crate::record::{Record, RecordError, SalvagedFields, Ticket, key};
+use crate::runtime::backoff::Backoff;
+use crate::runtime::clock::{BootTime, Clock};
 use crate::runtime::rng::Randomness;
-pub(crate) use crate::storage::requests::MIN_TIMEOUT as USUAL_REQUEST;
-pub(crate) use crate::storage::requests::cause::is_full;
-use crate::storage::requests::failure::{Failure, NOT_THE_STORE};
-use crate::storage::requests::retry::Retries;
-use crate::storage::requests::write_pace::WritePace;
-pub use crate::storage::time::StoreTimeBounds;
+use crate::storage::capabilities::Capabilities;
+use crate::storage::clock::StoreClock;
+pub(crate) use crate::storage::codec::check_counter;
+use crate::storage::conditional_write::ConditionalWrite;
+use crate::storage::diagnosis::Diagnosis;
+use crate::storage::identity::StoreIdentity;
+use crate::storage::objects::{ConflictingObject, FencedObject, NewObject, ObjectWrite};
+pub use crate::storage::outcome::{Read, RetryPolicy, WriteOutcome};
+use crate::storage::retry::{Found, Retries};
+pub use crate::storage::time_bounds::StoreTimeBounds;
+use crate::storage::transport::error::RequestError;
+pub(crate) use crate::storage::transport::hints::is_full;
+pub(crate) use crate::storage::transport::rtt::MIN_TIMEOUT as USUAL_REQUEST;
+use crate::storage::transport::{FetchedObject, Transport, uncached};
+pub use crate::storage::version::Version;
+use crate::storage::version::last_modified;
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::Nonce;
-use crate::types::token::FencingToken;
 
-/// Identifies one write of an object, for conditions. Google's stores compare the version, the others the
-/// ETag. Both are sent.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
-pub struct Version {
-    e_tag: Option<String>,
-    version: Option<String>,
-}
-
-/// The result of a read.
-#[derive(Clone, Debug, Default)]
-#[doc(hidden)]
-pub struct Read {
-    /// Whether the object still has the version that the reader knows. Only the times are set then.
-    pub is_unchanged: bool,
-    /// `None` if it is absent or damaged.
-    pub record: Option<Arc<Record>>,
-    /// Why the object is not a valid record, and its readable parts.
-    pub corruption: Option<Box<(RecordError, SalvagedFields)>>,
-    /// `None` if there is no object.
-    pub version: Option<Version>,
-    /// When it was written, by the store's clock. `None` if the store does not say.
-    pub last_modified: Option<WallTime>,
-    /// When the response had arrived.
-    pub received: BootTime,
-    /// The store's time, if the response had a trustworthy date.
-    pub now: Option<StoreTimeBounds>,
-}
-
-/// The outcome of a conditional write.
-#[derive(Clone, Debug)]
-#[doc(hidden)]
-pub enum WriteOutcome<Found = Box<Read>> {
-    /// It has created this version, at any attempt. A lease in it counts from before the first attempt.
-    Applied(Version),
-    /// The object has another version. The write may have landed before that one.
-    Conflict(Found),
-    /// The write may have landed, or may still land.
-    Unknown(Error),
-    /// The write has not landed, and never will.
-    Failed(Error),
-}
-
-/// Limits for the attempts of one read or write.
-#[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
-pub struct RetryPolicy {
-    /// The timeout of each request.
-    pub request: Duration,
-    /// No attempt begins later.
-    pub until: BootTime,
-    /// The largest number of attempts.
-    pub attempts: u32,
-}
-
-/// A write that the store applies at most once, and whose bytes are unique.
-struct ConditionalWrite<'a> {
-    key: &'a Path,
-    /// `None` if there must be no object.
-    expected: Option<&'a Version>,
-    body: Bytes,
-    attributes: Attributes,
-}
-
-/// The kind of a store.
-#[derive(Debug)]
-enum Backend {
-    Memory,
-    Directory(directory::DirectoryStore),
-    /// A bucket behind our connector, which observes all requests.
-    #[cfg_attr(not(feature = "__http"), allow(dead_code))]
-    Cloud {
-        /// Whether equal bodies have equal ETags (hazard H3).
-        has_digests: bool,
-    },
-    /// The caller's own [`ObjectStore`]. It may repeat requests, and its ETags may be digests.
-    Custom,
-}
-
-/// Records under one prefix of an object store.
+/// The records below one prefix of an object store.
 #[derive(Debug)]
 pub(crate) struct RecordStore {
-    objects: Arc<dyn ObjectStore>,
-    backend: Backend,
-    /// Whether nothing between this process and the store can send a request twice.
-    is_direct: bool,
-    /// False if no sleep of the clock ever ends.
-    has_timers: bool,
+    // These four never change, and the layers above read them directly.
     pub(crate) prefix: Path,
-    /// `None` for a store in memory, and for the caller's own.
-    pub(crate) identity: Option<open::StoreIdentity>,
+    /// `None` for a store in memory and for the caller's own, which have no address.
+    pub(crate) identity: Option<StoreIdentity>,
+    /// The clocks of this host. A simulation replaces them, and the randomness too.
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) rng: Arc<dyn Randomness>,
-    time: time::StoreClock,
-    fitness: fitness::Fitness,
-    /// Reads have a timeout of their own: they may come from a cache, while writes wait for a disk.
-    reads: Mutex<requests::ResponseTime>,
-    writes: Mutex<requests::ResponseTime>,
-    /// The objects whose writes the store throttles.
-    paces: Mutex<HashMap<Path, WritePace>>,
+
+    transport: Transport,
+    capabilities: Capabilities,
+    store_clock: StoreClock,
 }
 
 impl RecordStore {
-    /// Reads a record with one request, unless it still has the `known` version. If the record has `existed`, a
-    /// response that denies it must look like the store's (hazard H30).
+    fn new(
+        transport: Transport,
+        capabilities: Capabilities,
+        identity: Option<StoreIdentity>,
+    ) -> Self {
+        Self {
+            prefix: transport.prefix().clone(),
+            identity,
+            clock: Arc::clone(transport.clock()),
+            rng: Arc::clone(transport.rng()),
+            transport,
+            capabilities,
+            store_clock: StoreClock::default(),
+        }
+    }
+
+    // Records.
+
+    /// Reads the record at `key`, or only confirms that it still has the version `cached`.
+    ///
+    /// `existed` says that the caller has reason to believe that there is a record. We are then
+    /// more careful before we report that there is none.
     ///
     /// # Errors
-    /// The request failed. A damaged record is no error but [`Read::damage`].
+    /// The request failed, or the response does not seem to come from the store. A corrupt record
+    /// is not an error, but is reported in [`Read::corruption`].
     pub(crate) async fn read(
         &self,
         key: &Path,
-        known: Option<&Version>,
+        cached: Option<&Version>,
         existed: bool,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Read> {
-        let if_none_match = known.and_then(|version| version.e_tag.clone());
-        let kind = key::kind_of(key);
-        let answer = self.get(key, if_none_match, kind.max_bytes(), limit).await;
+        let if_none_match = cached.and_then(Version::e_tag).map(str::to_owned);
+        let max_bytes = key::kind_of(key).max_bytes();
+
+        // Contenders measure a holder's silence from `received`, so we take it after the response.
+        // The record may have been renewed while our request was in flight. Measured from the
+        // sending, that lease would seem older than it is, and would be taken over too early.
+        let result = self.transport.get(key, if_none_match, max_bytes, timeout).await;
         let received = self.clock.now().boot;
-        let empty = |is_unchanged, now| Read { is_unchanged, received, now, ..Read::default() };
-        let fetched = match answer {
-            Ok(answer) => answer,
-            Err(Failure::NotModified { now }) if known.is_some() => return Ok(empty(true, now)),
-            Err(Failure::NotModified { .. }) => {
+
+        match result {
+            Ok(object) => self.interpret_object(key, cached, &object, received),
+            Err(RequestError::NotModified { now }) if cached.is_some() => {
+                Ok(Read::unchanged(received, now))
+            }
+            // We sent no condition, so there is no version that could be unchanged.
+            Err(RequestError::NotModified { .. }) => {
                 let message = "the store answered an unconditional read with 304 Not Modified";
-                return Err(Error::new(ErrorKind::UnfitStore, message));
+                Err(Error::new(ErrorKind::UnfitStore, message))
             }
-            Err(Failure::Absent { doubtful: true, .. }) if existed => {
-                return Err(Failure::Unclear(NOT_THE_STORE.into()).into_error(key));
+            // A proxy or a login page may answer 404 to everything. If we believed it, a holder
+            // would conclude that its record was deleted, and give up a valid lease (hazard H30).
+            Err(RequestError::NotFound { is_suspect: true, .. }) if existed => {
+                Err(RequestError::not_from_the_store().into_error(key))
             }
-            Err(Failure::Absent { now, .. }) => return Ok(empty(false, now)),
-            Err(failure) => return Err(failure.into_error(key)),
-        };
-        let (version, now) = (Version::of(&fetched.meta), fetched.now);
-        let last_modified = last_modified(&fetched.meta);
-        // Some servers respond to a conditional read with 200 and the same version.
-        if known.is_some_and(|known| known.is(&version)) {
-            return Ok(empty(true, now));
+            Err(RequestError::NotFound { now, .. }) => Ok(Read::absent(received, now)),
+            Err(error) => Err(error.into_error(key)),
         }
-        let oversized = || RecordError::oversized(fetched.meta.size, kind.max_bytes());
-        let body = fetched.body.as_deref().ok_or_else(oversized);
-        let (record, damage) = match body.and_then(|body| self.decode(key, body)) {
+    }
+
+    /// Turns the object that a read has returned into a record, or into a report of corruption.
+    fn interpret_object(
+        &self,
+        key: &Path,
+        cached: Option<&Version>,
+        object: &FetchedObject,
+        received: BootTime,
+    ) -> Result<Read> {
+        let version = Version::from_meta(&object.meta);
+        let last_modified = last_modified(&object.meta);
+
+        // Some servers ignore `If-None-Match`, and send the same version again with status 200.
+        // Without this test, each poll of such a server would look like a write by somebody else.
+        if cached.is_some_and(|cached| cached.is(&version)) {
+            return Ok(Read::unchanged(received, object.now));
+        }
+
+        let decoded = match &object.body {
+            Some(body) => codec::decode(&self.prefix, key, body),
+            None => Err(RecordError::oversized(object.meta.size, key::kind_of(key).max_bytes())),
+        };
+        let read =
+            Read { version: Some(version), last_modified, ..Read::absent(received, object.now) };
+
+        match decoded {
             Ok(mut record) => {
-                // Only the store has records.
-                if let Some(response) = &fetched.response {
-                    response.learn();
+                // A body that parses as a record cannot be a proxy's error page. We remember the
+                // headers of this response, to recognise those that are not the store's.
+                if let Some(response) = &object.response {
+                    response.learn_as_authentic();
                 }
-                if known.is_some() {
-                    self.overtaken(key);
+                // The caller knew another version, so somebody else has written since.
+                if cached.is_some() {
+                    self.transport.pacer().on_foreign_write(key);
                 }
-                if let Some(stamp) = last_modified {
-                    record.keep_stamp(stamp);
+                // Our next write will give the object a new `Last-Modified`, even if it only adds
+                // a waiter. The entries keep the old one, or a dead holder's lease would seem to
+                // have been renewed by every such write (hazard H45).
+                if let Some(last_modified) = last_modified {
+                    record.keep_stamp(last_modified);
                 }
-                (Some(Arc::new(record)), None)
+                Ok(Read { record: Some(Arc::new(record)), ..read })
             }
-            Err(_) if fetched.response.as_ref().is_some_and(|response| !response.is_usual()) => {
-                return Err(Failure::Unclear(NOT_THE_STORE.into()).into_error(key));
+            // This is more likely a login page than a corrupt record. Callers retry a failed read,
+            // but would act on corruption as a fact about the record (hazard H30).
+            Err(_) if object.is_suspect() => {
+                Err(RequestError::not_from_the_store().into_error(key))
             }
             Err(error) => {
-                let remains =
-                    fetched.body.as_deref().map(SalvagedFields::from_bytes).unwrap_or_default();
-                (None, Some(Box::new((error, remains))))
+                let salvaged =
+                    object.body.as_deref().map(SalvagedFields::from_bytes).unwrap_or_default();
+                Ok(Read { corruption: Some(Box::new((error, salvaged))), ..read })
             }
-        };
-        Ok(Read {
-            record,
-            corruption: damage,
-            version: Some(version),
-            last_modified,
-            ..empty(false, now)
-        })
-    }
-
-    /// Decodes a record, and refuses one whose sessions this process could not find.
-    ///
-    /// The lock `a/x` below the prefix `p` and the lock `x` below `p/a` have one record, but each process keeps
-    /// sessions below its own prefix. A contender would look for the holder's session in the wrong place, take
-    /// its absence for its end, and enter beside the holder (hazard H56).
-    fn decode(&self, key: &Path, body: &[u8]) -> Result<Record, RecordError> {
-        let mut record = Record::decode_of(key::kind_of(key), body)?;
-        match record.name_parts.take() {
-            Some(written) if written != self.name_parts(key) => {
-                Err(RecordError::other_prefix(written, self.name_parts(key)))
-            }
-            _ => Ok(record),
         }
     }
 
-    /// How many parts of `key` lie below the prefix.
-    fn name_parts(&self, key: &Path) -> u64 {
-        key.prefix_match(&self.prefix).map_or(0, |below| below.count() as u64)
-    }
-
-    /// Writes `record` if the object still is the `expected` version, or absent if that is `None`.
+    /// Writes `record` if the object still has the `expected` version, or if it is absent and
+    /// `expected` is `None`. No other function writes records.
     ///
-    /// No other function writes records.
+    /// The record must have a fresh nonce, because that is how we recognise this write when we
+    /// have to read it back.
     pub(crate) async fn compare_and_swap(
         &self,
         key: &Path,
@@ -248,215 +223,254 @@ impl RecordStore {
         record: &Record,
         policy: RetryPolicy,
     ) -> WriteOutcome {
-        let mut record = Cow::Borrowed(record);
-        if record.names_sessions() {
-            record.to_mut().name_parts = Some(self.name_parts(key));
-        }
-        let body = match encode(key, &record) {
+        let body = match codec::encode(&self.prefix, key, record) {
             Ok(body) => body,
             Err(error) => return WriteOutcome::Failed(error),
         };
         let write =
             ConditionalWrite { key, expected, body, attributes: uncached("application/json") };
-        let outcome = match self.attempt(&write, policy).await {
+
+        let outcome = match write.send(&self.transport, &self.capabilities, policy).await {
             Ok(version) => WriteOutcome::Applied(version),
-            Err(failure) => Box::pin(self.read_back(&write, record.nonce, failure, policy)).await,
+            // Boxed, so that the rare path does not enlarge the future of every write.
+            Err(error) => Box::pin(self.read_back(&write, record.nonce, error, policy)).await,
         };
-        let WriteOutcome::Applied(version) = &outcome else { return outcome };
-        self.confirm_note(version).await.map_or_else(WriteOutcome::Unknown, |()| outcome)
+
+        // We may have skipped the check of the store because of a cached result, and only a write
+        // shows whether that result still describes this bucket. If it does not, and a new check
+        // fails, then a rival's write may have been accepted too. Ours was applied, but nobody may
+        // hold a lock on the strength of it (hazard H52).
+        if let WriteOutcome::Applied(version) = &outcome
+            && let Err(error) = self.capabilities.on_record_written(&self.transport, version).await
+        {
+            return WriteOutcome::Unknown(error);
+        }
+        outcome
     }
 
-    /// Sends a write once. It first waits if the store would refuse the write as too early: for a quarter of
-    /// the time left, at most.
-    async fn attempt(
-        &self,
-        write: &ConditionalWrite<'_>,
-        policy: RetryPolicy,
-    ) -> Result<Version, Failure> {
-        let ConditionalWrite { key, expected, body, attributes } = write;
-        let mut sent = self.clock.now().boot;
-        let latest = sent.plus(policy.until.since(sent) / 4);
-        let paced = self.paces.lock().get(*key).map(|pace| pace.next().min(latest));
-        if let Some(resume) = paced.filter(|resume| *resume > sent) {
-            self.pause_until(resume).await;
-            sent = self.clock.now().boot;
-        }
-        // `PutMode::Update` with the expected version, or else `PutMode::Create`.
-        let mode = self.dialect().condition(expected.cloned().map(Into::into));
-        let answer = self.put(key, body.clone(), mode, attributes.clone(), policy.request).await;
-        match &answer {
-            Ok(_) if paced.is_some() => self.accepted(key, sent),
-            Err(failure) if failure.is_throttled() => self.throttled(key, sent),
-            _ => {}
-        }
-        answer
-    }
-
-    /// Finds the outcome of a record's write, which it recognises by its nonce.
+    /// Finds the outcome of a record's write whose first attempt ended in `error`.
+    ///
+    /// Even "precondition failed" may be the response to a duplicate of our own write. If we find
+    /// our `nonce` in the store, the write was applied. Without this, we would take our own entry
+    /// for a rival's success (hazard H1).
     async fn read_back(
         &self,
         write: &ConditionalWrite<'_>,
         nonce: Nonce,
-        failure: Failure,
+        error: RequestError,
         policy: RetryPolicy,
     ) -> WriteOutcome {
         let existed = write.expected.is_some();
-        let read = |limit| self.read(write.key, None, existed, limit).map_ok(Box::new);
-        let mut retries = Retries::new(self, policy);
-        let outcome = retries.resolve(write, failure, read, |read| {
-            let is_own = read.record.as_ref().is_some_and(|record| record.nonce == nonce);
-            Some((read.version.as_ref()?, is_own))
+        let read = |timeout| self.read(write.key, None, existed, timeout).map_ok(Box::new);
+
+        let mut retries = Retries::new(&self.transport, policy);
+        let outcome = retries.resolve(&self.capabilities, write, error, read, |read| {
+            let is_ours = read.record.as_ref().is_some_and(|record| record.nonce == nonce);
+            match &read.version {
+                None => Found::Nothing,
+                Some(version) if is_ours => Found::OurWrite(version),
+                Some(version) => Found::OtherWrite(version),
+            }
         });
         outcome.await
     }
 
-    /// Pauses between two requests, if there are timers.
-    pub(crate) async fn pause_until(&self, resume: BootTime) {
-        if self.has_timers {
-            self.clock.sleep_until(resume).await;
+    /// Tries to delete the record of a session that has ended, and ignores failures.
+    ///
+    /// Such a record means the same as none, so it does no harm if it stays. The record of a lock
+    /// must never be deleted, because it holds the counter of the fencing tokens.
+    pub(crate) async fn delete(&self, key: &Path, timeout: Duration) {
+        self.transport.delete_best_effort(key, timeout).await;
+    }
+
+    /// Lists all objects below `folder`. An error is the last item.
+    pub(crate) fn list(&self, folder: &Path) -> BoxStream<'static, Result<ObjectMeta>> {
+        self.transport.list(folder)
+    }
+
+    // The user's own objects.
+
+    /// Reads a whole object with its fence metadata. See [`objects::read`].
+    pub(crate) async fn read_object(
+        &self,
+        path: &Path,
+        policy: RetryPolicy,
+    ) -> Result<Option<FencedObject>> {
+        objects::read(&self.transport, path, policy).await
+    }
+
+    /// Writes an object if it still has the `expected` version. See [`ObjectWrite`].
+    pub(crate) async fn compare_and_swap_object(
+        &self,
+        path: &Path,
+        expected: Option<&Version>,
+        new: &NewObject,
+        may_pad: bool,
+        policy: RetryPolicy,
+    ) -> WriteOutcome<ConflictingObject> {
+        let write = ObjectWrite { path, expected, new, may_pad };
+        write.compare_and_swap(&self.transport, &self.capabilities, policy).await
+    }
+
+    // Ticket objects, by which waiters join the queue of a lock without writing its record.
+
+    /// See [`tickets::create`].
+    pub(crate) async fn create_ticket(
+        &self,
+        lock: &Path,
+        ticket: &Ticket,
+        timeout: Duration,
+    ) -> Result<()> {
+        tickets::create(&self.transport, lock, ticket, timeout).await
+    }
+
+    /// See [`tickets::delete`].
+    pub(crate) async fn delete_ticket(
+        &self,
+        lock: &Path,
+        ticket: &Ticket,
+        timeout: Duration,
+    ) -> Result<()> {
+        tickets::delete(&self.transport, lock, ticket, timeout).await
+    }
+
+    /// See [`tickets::list`].
+    pub(crate) async fn list_tickets(&self, lock: &Path, timeout: Duration) -> Result<Vec<Ticket>> {
+        tickets::list(&self.transport, lock, timeout).await
+    }
+
+    // The check of whether the store honours conditional writes. `Capabilities` has the details.
+
+    /// Whether a write that admits a holder may be sent without a check of the store.
+    pub(crate) fn is_verified(&self) -> bool {
+        self.capabilities.is_verified()
+    }
+
+    /// Whether a fenced object may be written without a check of the store.
+    pub(crate) fn is_verified_for_objects(&self) -> bool {
+        self.capabilities.is_verified_for_objects()
+    }
+
+    /// Whether a check for which writes wait is running.
+    pub(crate) fn is_being_checked(&self) -> bool {
+        self.capabilities.is_being_checked()
+    }
+
+    /// Checks the store, unless that has been done. Call it before a write that admits a holder.
+    pub(crate) async fn ensure_verified(&self) -> Result<()> {
+        self.capabilities.ensure_verified(&self.transport).await
+    }
+
+    /// Runs the short check, unless that has been done. Call it before any other write of a record.
+    pub(crate) async fn ensure_basic_check(&self) -> Result<()> {
+        self.capabilities.ensure_basic_check(&self.transport).await
+    }
+
+    /// As [`ensure_verified`](Self::ensure_verified), but the store must also keep metadata.
+    pub(crate) async fn ensure_verified_for_objects(&self) -> Result<()> {
+        self.capabilities.ensure_verified_for_objects(&self.transport).await
+    }
+
+    /// Awaits `read`. The first time, it fetches the cached result of the check concurrently.
+    pub(crate) fn with_cache_prefetch<T>(
+        &self,
+        timeout: Duration,
+        read: impl Future<Output = T>,
+    ) -> impl Future<Output = T> {
+        // An `async fn` would hold `read` a second time, and enlarge the future of every poll.
+        self.capabilities.with_cache_prefetch(&self.transport, timeout, read)
+    }
+
+    /// Checks the store whatever is known about it already, and remembers the result.
+    pub(crate) async fn diagnose(&self, depth: Depth) -> Diagnosis {
+        self.capabilities.diagnose(&self.transport, depth).await
+    }
+
+    /// Waits at most `timeout` for another process with the same `name`, and races against it.
+    pub(crate) async fn diagnose_together(&self, name: &str, timeout: Duration) -> Diagnosis {
+        diagnosis::run_together(&self.transport, name, timeout).await
+    }
+
+    // The store's time. `StoreClock` has the details.
+
+    /// By how much an age that was measured by the store's clock may be too large.
+    pub(crate) fn time_margin(&self) -> Duration {
+        clock::margin(self.transport.backend())
+    }
+
+    /// The time `from_response` if there is one, or else the store's time if it costs no request.
+    pub(crate) async fn time_without_request(
+        &self,
+        from_response: Option<StoreTimeBounds>,
+        timeout: Duration,
+    ) -> Option<StoreTimeBounds> {
+        match from_response {
+            Some(now) => Some(now),
+            None => self.store_clock.fetch_without_request(&self.transport, timeout).await,
         }
     }
-}
 
-fn uncached(content_type: &'static str) -> Attributes {
-    let pairs = [(Attribute::ContentType, content_type), (Attribute::CacheControl, "no-store")];
-    Attributes::from_iter(pairs)
-}
-
-impl Version {
-    fn of(meta: &ObjectMeta) -> Self {
-        Self { e_tag: meta.e_tag.clone(), version: meta.version.clone() }
+    /// Asks for the store's time, which may cost requests. `None` if there is no trustworthy one.
+    pub(crate) async fn fetch_time(&self, timeout: Duration) -> Option<StoreTimeBounds> {
+        self.store_clock.fetch(&self.transport, timeout).await
     }
 
-    /// Whether the bucket keeps versions. Google's always seem to.
-    fn is_kept(&self) -> bool {
-        self.version.as_ref().is_some_and(|version| version != "null")
+    /// Finds the store's time by writing a scratch object. See [`clock::probe`].
+    pub(crate) async fn probe_time(&self, timeout: Duration) -> Result<StoreTimeBounds> {
+        clock::probe(&self.transport, timeout).await
     }
 
-    /// Whether the ETag is weak. No `If-Match` matches such an ETag (RFC 9110, 13.1.1).
-    fn is_weak(&self) -> bool {
-        self.e_tag.as_ref().is_some_and(|e_tag| e_tag.starts_with("W/"))
+    // Latencies and delays. `Transport` has the details.
+
+    /// How long to wait for one response to a read that the caller retries: at most `timeout`.
+    pub(crate) fn read_attempt_timeout(&self, timeout: Duration) -> Duration {
+        self.transport.read_attempt_timeout(timeout)
     }
 
-    /// Whether both identify the same write. Some stores send the version in one kind of response only.
-    pub(crate) fn is(&self, other: &Self) -> bool {
-        let agree = |a: &Option<String>, b: &Option<String>| match (a, b) {
-            (Some(a), Some(b)) => Some(a == b),
-            _ => None,
-        };
-        let e_tags = agree(&self.e_tag, &other.e_tag);
-        let versions = agree(&self.version, &other.version);
-        e_tags.or(versions) == Some(true) && versions != Some(false)
+    /// How long a read usually takes. Zero before the first.
+    pub(crate) fn round_trip(&self) -> Duration {
+        self.transport.average_read_time()
     }
-}
 
-impl From<Version> for UpdateVersion {
-    fn from(version: Version) -> Self {
-        Self { e_tag: version.e_tag, version: version.version }
+    /// How long a write usually takes. Zero before the first.
+    pub(crate) fn write_time(&self) -> Duration {
+        self.transport.average_write_time()
     }
-}
 
-/// Refuses a counter past the last token. No process could read the record, and tokens never fall.
-///
-/// # Errors
-/// [`UnreadableRecord`](ErrorKind::UnreadableRecord), with a hint how to continue.
-pub(crate) fn check_counter(key: &Path, counter: FencingToken) -> Result<()> {
-    if counter <= FencingToken::LAST {
-        return Ok(());
+    /// The delays between the attempts of a request that failed.
+    pub(crate) fn backoff(&self) -> Backoff {
+        self.transport.backoff()
     }
-    let message = format!(
-        "{key} has no token left for another holder: its counter is at the end of the range, probably \
-         because another program changed the record"
-    );
-    Err(Error::new(ErrorKind::UnreadableRecord, message).with_hint(format!(
-        "use another name, or delete {key}: new tokens then start from the store's time, and storage refuses \
-         them if it has seen a larger one"
-    )))
-}
 
-/// Encodes the record. Never returns bytes that a reader would refuse: they would block the lock forever.
-fn encode(key: &Path, record: &Record) -> Result<Bytes> {
-    check_counter(key, record.token)?;
-    let readable = |body: Vec<u8>| match cfg!(debug_assertions) {
-        // This check takes as long as a write to memory, so release builds rely on tests, simulation and
-        // model.
-        true => Record::decode_of(key::kind_of(key), &body).map(|_| body),
-        false => Ok(body),
-    };
-    record.encode().and_then(readable).map(Bytes::from).map_err(|error| {
-        let message = format!("{key} was not changed: no process could read the new record");
-        Error::new(ErrorKind::InvalidOptions, message).caused_by(error)
-    })
-}
-
-/// When the object was written, or `None` if the store does not say. A missing header reads as the epoch, and
-/// the lease would seem to have expired half a century ago (hazard H23).
-fn last_modified(meta: &ObjectMeta) -> Option<WallTime> {
-    const YEAR_2000: WallTime = WallTime::from_micros(946_684_800_000_000);
-    let stamp = WallTime::from_micros(meta.last_modified.timestamp_micros());
-    (stamp > YEAR_2000).then_some(stamp)
+    /// Sleeps between two requests. It returns at once if the clock cannot sleep.
+    pub(crate) async fn pause_until(&self, resume: BootTime) {
+        self.transport.pause_until(resume).await;
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use chrono::DateTime;
+    use object_store::ObjectStoreExt;
+    use object_store::memory::InMemory;
 
     use super::*;
 
-    fn version(e_tag: Option<&str>, version: Option<&str>) -> Version {
-        Version { e_tag: e_tag.map(str::to_owned), version: version.map(str::to_owned) }
-    }
+    const TIMEOUT: Duration = Duration::from_secs(5);
 
-    #[test]
-    fn versions_are_compared_by_the_parts_that_both_have() {
-        let both = version(Some("a"), Some("1"));
-        for same in [both.clone(), version(Some("a"), None), version(None, Some("1"))] {
-            assert!(both.is(&same) && same.is(&both), "{same:?}");
-        }
-        for other in [
-            version(Some("b"), Some("1")),
-            version(Some("a"), Some("2")),
-            version(Some("b"), Some("2")),
-            version(Some("b"), None),
-            version(None, Some("2")),
-            // Two versions without a common part never match.
-            version(None, None),
-        ] {
-            assert!(!both.is(&other) && !other.is(&both), "{other:?}");
-        }
-        assert!(!version(Some("a"), None).is(&version(None, Some("1"))));
-    }
+    #[tokio::test]
+    async fn read_tells_absent_corrupt_and_unchanged_objects_apart() {
+        let objects = Arc::new(InMemory::new());
+        let (store, _) = open::object_store(objects.clone(), Default::default()).unwrap();
+        let key = Path::from("x.lock");
 
-    #[test]
-    fn time_margin_covers_whole_seconds_and_several_machines() {
-        let objects = Arc::new(object_store::memory::InMemory::new());
-        let (custom, _) = open::object_store(objects, Default::default()).unwrap();
-        assert_eq!(custom.time_margin(), Duration::from_secs(3));
-        let (memory, _) = open::url("memory:///", Default::default()).unwrap();
-        assert_eq!(memory.time_margin(), Duration::ZERO);
-    }
+        let absent = store.read(&key, None, false, TIMEOUT).await.unwrap();
+        assert!(absent.version.is_none() && absent.corruption.is_none());
 
-    #[test]
-    fn condition_has_the_e_tag_and_the_version() {
-        let condition = UpdateVersion::from(version(Some("a"), Some("1")));
-        assert_eq!(condition.e_tag.as_deref(), Some("a"));
-        assert_eq!(condition.version.as_deref(), Some("1"));
-    }
+        objects.put(&key, "not a record".into()).await.unwrap();
+        let corrupt = store.read(&key, None, false, TIMEOUT).await.unwrap();
+        assert!(corrupt.record.is_none() && corrupt.corruption.is_some());
 
-    #[test]
-    fn implausible_last_modified_is_ignored() {
-        let written_at = |seconds| {
-            last_modified(&ObjectMeta {
-                location: Path::from("x"),
-                last_modified: DateTime::from_timestamp(seconds, 0).unwrap(),
-                size: 0,
-                e_tag: None,
-                version: None,
-            })
-        };
-        assert_eq!(written_at(0), None);
-        assert_eq!(written_at(946_684_800), None);
-        assert_eq!(written_at(946_684_801), Some(WallTime::from_micros(946_684_801_000_000)));
-        assert_eq!(written_at(-1), None);
+        let again = store.read(&key, corrupt.version.as_ref(), true, TIMEOUT).await.unwrap();
+        assert!(again.is_unchanged);
     }
 }

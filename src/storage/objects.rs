@@ -1,4 +1,14 @@
-//! The user's own objects, which carry [`FenceMetadata`]: read whole, and written by compare-and-swap.
+//! Reads and writes the user's own objects, which a lock protects by fencing.
+//!
+//! Such an object carries [`FenceMetadata`] beside its content: the highest fencing token that has
+//! written it, and the random ids of its latest writes. `fencing/` decides whether a write is
+//! allowed. This file moves whole objects, and writes them by compare-and-swap, so that the
+//! decision still holds when the write is applied.
+//!
+//! On S3, the ETag is a digest of the body alone. A new holder that only raises the token in the
+//! metadata would leave the ETag as it is, and the former holder's `If-Match` would still succeed.
+//! On such stores we therefore append *padding*, blanks that encode the id of the write, and remove
+//! it again when we read (hazard H3).
 
 use std::time::Duration;
 
@@ -7,22 +17,219 @@ use object_store::path::Path;
 use object_store::{Attribute, Attributes};
 
 use crate::record::{FenceMetadata, WriteId, content_length, padding};
-use crate::storage::requests::FetchedObject;
-use crate::storage::requests::failure::Failure;
-use crate::storage::requests::retry::Retries;
-use crate::storage::{Backend, ConditionalWrite, RecordStore, RetryPolicy, Version, WriteOutcome};
+use crate::storage::backend::{Backend, Delivery};
+use crate::storage::capabilities::Capabilities;
+use crate::storage::conditional_write::ConditionalWrite;
+use crate::storage::outcome::{RetryPolicy, WriteOutcome};
+use crate::storage::retry::{Found, Retries};
+use crate::storage::transport::error::RequestError;
+use crate::storage::transport::{FetchedObject, Transport};
+use crate::storage::version::Version;
 use crate::types::error::{Error, ErrorKind, Result};
 
-/// The format of `content`, if its readers refuse a file with more bytes at its end.
-fn strict_format(content: &[u8]) -> Option<&'static str> {
-    const ENDS: [(&[u8], &str); 5] = [
+/// An object as it was read.
+#[derive(Clone, Debug)]
+pub(crate) struct FencedObject {
+    /// The body without padding.
+    pub(crate) content: Bytes,
+    /// The user's attributes, without the fence metadata.
+    pub(crate) attributes: Attributes,
+    /// The fence metadata. `None` if the object was written by another tool.
+    pub(crate) stamp: Option<FenceMetadata>,
+    pub(crate) version: Version,
+}
+
+impl FencedObject {
+    /// Separates what we have added to an object from what belongs to the user.
+    ///
+    /// # Errors
+    /// The fence metadata is corrupt. To treat it as absent would let any token write the object.
+    fn from_fetched(path: &Path, fetched: FetchedObject) -> Result<Self> {
+        let metadata = |name: &'static str| {
+            fetched.attributes.get(&Attribute::Metadata(name.into())).map(AsRef::as_ref)
+        };
+        let fence = FenceMetadata::decode(metadata).map_err(|error| {
+            let message = format!(
+                "the fencing metadata of {path} is corrupt; leaselock did not change the object"
+            );
+            let hint = "to start over, write the object without this metadata, using another tool";
+            Error::new(ErrorKind::UnreadableRecord, message).with_hint(hint).caused_by(error)
+        })?;
+
+        let attributes = fetched
+            .attributes
+            .iter()
+            .filter(|(attribute, _)| !is_fence_metadata(attribute))
+            .map(|(attribute, value)| (attribute.clone(), value.clone()))
+            .collect();
+
+        // Objects are read without a limit on their size, so the body is always there.
+        let body = fetched.body.unwrap_or_default();
+        let length = fence.as_ref().map_or(body.len(), |fence| content_length(&body, fence));
+        Ok(Self {
+            content: body.slice(..length),
+            attributes,
+            stamp: fence,
+            version: Version::from_meta(&fetched.meta),
+        })
+    }
+
+    /// The id of the write that made this version.
+    pub(crate) fn mark(&self) -> Option<WriteId> {
+        self.stamp.as_ref().and_then(FenceMetadata::last_write)
+    }
+}
+
+fn is_fence_metadata(attribute: &Attribute) -> bool {
+    matches!(attribute, Attribute::Metadata(name) if FenceMetadata::owns(name))
+}
+
+/// An object to write.
+#[derive(Clone, Debug)]
+pub(crate) struct NewObject {
+    pub(crate) content: Bytes,
+    /// The user's attributes.
+    pub(crate) attributes: Attributes,
+    /// The fence metadata, whose latest write id identifies this write.
+    pub(crate) stamp: FenceMetadata,
+}
+
+/// What we know after the write of an object has met another version than it expected.
+#[derive(Debug)]
+pub(crate) struct ConflictingObject {
+    /// The object that the store holds instead, if any.
+    pub(crate) now: Option<FencedObject>,
+    /// Whether our write was certainly never applied. If this is false, it may have been applied
+    /// and then overwritten, and the caller has to look for its id in the fence metadata.
+    pub(crate) refused: bool,
+}
+
+/// Reads a whole object, and retries transient errors as `policy` allows. `None` if it is absent.
+///
+/// # Errors
+/// The read failed, or the fence metadata is corrupt.
+pub(super) async fn read(
+    transport: &Transport,
+    path: &Path,
+    policy: RetryPolicy,
+) -> Result<Option<FencedObject>> {
+    let read = |timeout| read_once(transport, path, timeout);
+    Retries::new(transport, policy).read(read, |kind| kind == ErrorKind::Unavailable).await
+}
+
+async fn read_once(
+    transport: &Transport,
+    path: &Path,
+    timeout: Duration,
+) -> Result<Option<FencedObject>> {
+    match transport.get(path, None, usize::MAX, timeout).await {
+        Ok(fetched) => FencedObject::from_fetched(path, fetched).map(Some),
+        Err(RequestError::NotFound { .. }) => Ok(None),
+        Err(error) => Err(error.into_error(path)),
+    }
+}
+
+/// The conditional write of an object.
+pub(super) struct ObjectWrite<'a> {
+    pub(super) path: &'a Path,
+    /// The version that the object must have, or `None` if there must be no object.
+    pub(super) expected: Option<&'a Version>,
+    pub(super) new: &'a NewObject,
+    /// False if the caller needs no padding, such as for an object that is written only once.
+    pub(super) may_pad: bool,
+}
+
+impl ObjectWrite<'_> {
+    /// Sends the write, and reads the object back if the store does not acknowledge it.
+    pub(super) async fn compare_and_swap(
+        &self,
+        transport: &Transport,
+        capabilities: &Capabilities,
+        policy: RetryPolicy,
+    ) -> WriteOutcome<ConflictingObject> {
+        let body = match self.body(transport.backend()) {
+            Ok(body) => body,
+            Err(error) => return WriteOutcome::Failed(error),
+        };
+        let attributes = self.attributes();
+        let write = ConditionalWrite { key: self.path, expected: self.expected, body, attributes };
+
+        let error = match write.send(transport, capabilities, policy).await {
+            Ok(version) => return WriteOutcome::Applied(version),
+            Err(error) => error,
+        };
+
+        let our_id = self.new.stamp.last_write();
+        let read = |timeout| read_once(transport, self.path, timeout);
+        let mut retries = Retries::new(transport, policy);
+        let outcome = retries.resolve(capabilities, &write, error, read, |found| match found {
+            None => Found::Nothing,
+            // Two missing ids are no match, or another tool's write could pass for ours.
+            Some(object) if our_id.is_some() && object.mark() == our_id => {
+                Found::OurWrite(&object.version)
+            }
+            Some(object) => Found::OtherWrite(&object.version),
+        });
+
+        match outcome.await {
+            WriteOutcome::Applied(version) => WriteOutcome::Applied(version),
+            WriteOutcome::Unknown(error) => WriteOutcome::Unknown(error),
+            WriteOutcome::Failed(error) => WriteOutcome::Failed(error),
+            WriteOutcome::Conflict(now) => {
+                // Where requests can be duplicated, the rejection that we saw may be that of a
+                // duplicate, whose original was applied (hazard H1).
+                let refused =
+                    retries.were_all_rejected() && transport.delivery() == Delivery::AtMostOnce;
+                WriteOutcome::Conflict(ConflictingObject { now, refused })
+            }
+        }
+    }
+
+    /// The user's attributes together with the fence metadata.
+    fn attributes(&self) -> Attributes {
+        let mut attributes = self.new.attributes.clone();
+        for (name, value) in self.new.stamp.encode() {
+            attributes.insert(Attribute::Metadata(name.into()), value.into());
+        }
+        attributes
+    }
+
+    /// The content, with padding if the store might otherwise give it an ETag that it had before.
+    ///
+    /// # Errors
+    /// The content needs padding, but that would make it unreadable for other tools.
+    fn body(&self, backend: &Backend) -> Result<Bytes> {
+        let content = &self.new.content;
+        let needs_padding = self.may_pad && backend.may_repeat_versions();
+        let write_id = match self.new.stamp.last_write() {
+            Some(write_id) if needs_padding => write_id,
+            _ => return Ok(content.clone()),
+        };
+
+        if let Some(format) = format_that_forbids_padding(content) {
+            let message = format!(
+                "this store would add blanks to {}, and no tool reads {format} with blanks at its \
+                 end: write the file with `put_new` under a new name, and its name into a fenced \
+                 text object",
+                self.path
+            );
+            return Err(Error::new(ErrorKind::InvalidOptions, message));
+        }
+        Ok([&content[..], &padding(write_id)].concat().into())
+    }
+}
+
+/// The name of the format of `content`, if its readers refuse a file with extra bytes at the end.
+/// We recognise such formats by their magic numbers.
+fn format_that_forbids_padding(content: &[u8]) -> Option<&'static str> {
+    const BY_SUFFIX: [(&[u8], &str); 5] = [
         (b"PAR1", "Parquet"),
         (b"PARE", "Parquet"),
         (b"ARROW1", "Arrow"),
         (b"FEA1", "Feather"),
         (b"LANC", "Lance"),
     ];
-    const BEGINS: [(&[u8], &str); 8] = [
+    const BY_PREFIX: [(&[u8], &str); 8] = [
         (b"PK\x03\x04", "a zip file"),
         (b"PK\x05\x06", "a zip file"),
         (b"ORC", "ORC"),
@@ -32,143 +239,20 @@ fn strict_format(content: &[u8]) -> Option<&'static str> {
         (b"\xfd7zXZ", "xz"),
         (b"\x28\xb5\x2f\xfd", "Zstandard"),
     ];
-    let ends = ENDS.into_iter().find(|(magic, _)| content.ends_with(magic));
-    let begins = || BEGINS.into_iter().find(|(magic, _)| content.starts_with(magic));
-    ends.or_else(begins).map(|(_, format)| format)
+
+    let by_suffix = BY_SUFFIX.into_iter().filter(|(magic, _)| content.ends_with(magic));
+    let by_prefix = BY_PREFIX.into_iter().filter(|(magic, _)| content.starts_with(magic));
+    by_suffix.chain(by_prefix).next().map(|(_, format)| format)
 }
 
-/// An object as it was read.
-#[derive(Clone, Debug)]
-pub(crate) struct FencedObject {
-    /// The body without padding.
-    pub(crate) content: Bytes,
-    /// The attributes without the stamp.
-    pub(crate) attributes: Attributes,
-    pub(crate) stamp: Option<FenceMetadata>,
-    pub(crate) version: Version,
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// The result of a conflict: the object that the store holds instead of the new one.
-#[derive(Debug)]
-pub(crate) struct ConflictingObject {
-    pub(crate) now: Option<FencedObject>,
-    /// Whether the new object was certainly never written: the store refused it, and nothing between this
-    /// process and the store can have sent it twice.
-    pub(crate) refused: bool,
-}
-
-/// An object to write.
-#[derive(Clone, Debug)]
-pub(crate) struct NewObject {
-    pub(crate) content: Bytes,
-    pub(crate) attributes: Attributes,
-    pub(crate) stamp: FenceMetadata,
-}
-
-impl RecordStore {
-    /// Reads a whole object, and retries as `policy` allows. Returns `None` if there is no object.
-    ///
-    /// # Errors
-    /// The store did not respond, or the object's stamp is damaged.
-    pub(crate) async fn read_object(
-        &self,
-        path: &Path,
-        policy: RetryPolicy,
-    ) -> Result<Option<FencedObject>> {
-        let read = |limit| self.get_object(path, limit);
-        Retries::new(self, policy).read(read, |kind| kind == ErrorKind::Unavailable).await
+    #[test]
+    fn text_may_be_padded_but_binary_formats_may_not() {
+        assert_eq!(format_that_forbids_padding(br#"{"rows": 3}"#), None);
+        assert_eq!(format_that_forbids_padding(b"PAR1 rows PAR1"), Some("Parquet"));
+        assert_eq!(format_that_forbids_padding(b"\x1f\x8b\x08"), Some("gzip"));
     }
-
-    async fn get_object(&self, path: &Path, limit: Duration) -> Result<Option<FencedObject>> {
-        match self.get(path, None, usize::MAX, limit).await {
-            Ok(fetched) => fenced_object(path, fetched).map(Some),
-            Err(Failure::Absent { .. }) => Ok(None),
-            Err(failure) => Err(failure.into_error(path)),
-        }
-    }
-
-    /// Writes an object if the store still holds the `expected` version, or none.
-    pub(crate) async fn compare_and_swap_object(
-        &self,
-        path: &Path,
-        expected: Option<&Version>,
-        new: &NewObject,
-        pad: bool,
-        policy: RetryPolicy,
-    ) -> WriteOutcome<ConflictingObject> {
-        let mut attributes = new.attributes.clone();
-        for (name, value) in new.stamp.encode() {
-            attributes.insert(Attribute::Metadata(name.into()), value.into());
-        }
-        let mark = new.stamp.last_write();
-        let has_digests =
-            matches!(self.backend, Backend::Custom | Backend::Cloud { has_digests: true });
-        let body = match mark.filter(|_| pad && has_digests) {
-            Some(mark) => {
-                if let Some(format) = strict_format(&new.content) {
-                    let message = format!(
-                        "this store would add blanks to {path}, and no tool reads {format} with blanks at its end: \
-                         write the file with `put_new` under a new name, and its name into a fenced text object"
-                    );
-                    return WriteOutcome::Failed(Error::new(ErrorKind::InvalidOptions, message));
-                }
-                [&new.content[..], &padding(mark)].concat().into()
-            }
-            None => new.content.clone(),
-        };
-        let write = ConditionalWrite { key: path, expected, body, attributes };
-        let failure = match self.attempt(&write, policy).await {
-            Ok(version) => return WriteOutcome::Applied(version),
-            Err(failure) => failure,
-        };
-        let mut retries = Retries::new(self, policy);
-        let read = |limit| self.get_object(path, limit);
-        let outcome = retries.resolve(&write, failure, read, |found| {
-            found.as_ref().map(|object| (&object.version, mark.is_some() && object.mark() == mark))
-        });
-        match outcome.await {
-            WriteOutcome::Failed(error) => WriteOutcome::Failed(error),
-            WriteOutcome::Applied(version) => WriteOutcome::Applied(version),
-            WriteOutcome::Unknown(error) => WriteOutcome::Unknown(error),
-            WriteOutcome::Conflict(now) => {
-                let refused = retries.all_refused && self.is_direct;
-                WriteOutcome::Conflict(ConflictingObject { now, refused })
-            }
-        }
-    }
-}
-
-impl FencedObject {
-    pub(crate) fn mark(&self) -> Option<WriteId> {
-        self.stamp.as_ref().and_then(FenceMetadata::last_write)
-    }
-}
-
-fn fenced_object(path: &Path, fetched: FetchedObject) -> Result<FencedObject> {
-    let metadata = |name: &'static str| fetched.attributes.get(&Attribute::Metadata(name.into()));
-    let stamp =
-        FenceMetadata::decode(|name| metadata(name).map(AsRef::as_ref)).map_err(|error| {
-            let message = format!(
-                "the fencing metadata of {path} is damaged; leaselock did not change the object"
-            );
-            Error::new(ErrorKind::UnreadableRecord, message)
-                .with_hint(
-                    "to start over, write the object without this metadata, using another tool",
-                )
-                .caused_by(error)
-        })?;
-    let attributes = fetched
-        .attributes
-        .iter()
-        .filter(|entry| !matches!(entry.0, Attribute::Metadata(name) if FenceMetadata::owns(name)))
-        .map(|(attribute, value)| (attribute.clone(), value.clone()))
-        .collect();
-    let body = fetched.body.unwrap_or_default();
-    let length = stamp.as_ref().map_or(body.len(), |stamp| content_length(&body, stamp));
-    Ok(FencedObject {
-        content: body.slice(..length),
-        attributes,
-        stamp,
-        version: Version::of(&fetched.meta),
-    })
 }

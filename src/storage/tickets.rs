@@ -1,4 +1,13 @@
-//! Ticket objects. A waiter announces itself by creating one, which conflicts with no other write.
+//! Ticket objects, by which waiters join the queue of a busy lock.
+//!
+//! The queue itself is in the lock's record. But if every waiter wrote the record to join it, they
+//! would conflict with each other, and with the holder's renewals. So a waiter may instead create
+//! an empty object, whose name encodes its ticket, in a folder that belongs to the lock. That
+//! conflicts with no other write. A holder lists the folder and copies the tickets into the record,
+//! and the objects are deleted afterwards.
+//!
+//! These objects only affect the order of waiters, never who may hold the lock. They are not
+//! reliable: one may appear late, even after its deletion, and callers expect that (hazard H33).
 
 use std::time::Duration;
 
@@ -7,66 +16,79 @@ use object_store::path::Path;
 use object_store::{Attributes, PutMode};
 
 use crate::record::{Ticket, key};
-use crate::runtime::clock::timeout;
-use crate::storage::RecordStore;
-use crate::storage::requests::failure::Failure;
+use crate::runtime::clock;
+use crate::storage::transport::Transport;
+use crate::storage::transport::error::RequestError;
 use crate::types::error::Result;
 
-/// The largest number of objects to list: the length of one page.
-const PAGE: usize = 1000;
+/// The largest number of objects to list. It is the length of a page, and so needs one request.
+const MAX_LISTED: usize = 1000;
 
-impl RecordStore {
-    /// Creates the object of a `ticket` for the lock at `lock`, with one request. The object may appear
-    /// late, even after its deletion (hazard H33).
-    ///
-    /// # Errors
-    /// There is no such object, and never will be.
-    pub(crate) async fn create_ticket(
-        &self,
-        lock: &Path,
-        ticket: &Ticket,
-        limit: Duration,
-    ) -> Result<()> {
-        let key = self.ticket_key(lock, ticket);
-        match self.put(&key, "".into(), PutMode::Create, Attributes::new(), limit).await {
-            Err(failure) if !failure.may_have_been_applied() => Err(failure.into_error(&key)),
-            _ => Ok(()),
+/// Creates the object of a `ticket` for the lock whose record is at `lock`.
+///
+/// `Ok` means that the object exists or may yet appear. We do not read it back to find out, since
+/// a waiter has to cope with a ticket that no holder picks up anyway.
+///
+/// # Errors
+/// There is no such object, and there never will be.
+pub(super) async fn create(
+    transport: &Transport,
+    lock: &Path,
+    ticket: &Ticket,
+    timeout: Duration,
+) -> Result<()> {
+    let key = ticket_key(transport, lock, ticket);
+    match transport.put(&key, "".into(), PutMode::Create, Attributes::new(), timeout).await {
+        Err(error) if !error.may_have_been_applied() => Err(error.into_error(&key)),
+        _ => Ok(()),
+    }
+}
+
+/// Deletes the object of a ticket. An absent object is no error.
+///
+/// # Errors
+/// The object may still exist.
+pub(super) async fn delete(
+    transport: &Transport,
+    lock: &Path,
+    ticket: &Ticket,
+    timeout: Duration,
+) -> Result<()> {
+    transport.delete(&ticket_key(transport, lock, ticket), timeout).await
+}
+
+/// The tickets that have objects for the lock whose record is at `lock`, the oldest first. Objects
+/// whose names are not tickets are skipped.
+///
+/// # Errors
+/// The listing failed.
+pub(super) async fn list(
+    transport: &Transport,
+    lock: &Path,
+    timeout: Duration,
+) -> Result<Vec<Ticket>> {
+    let folder = key::ticket_folder(transport.prefix(), lock);
+    let listing = transport.list(&folder).take(MAX_LISTED).try_collect::<Vec<_>>();
+    let objects = match clock::timeout(&**transport.clock(), timeout, listing).await {
+        Ok(listed) => listed?,
+        Err(timed_out) => {
+            return Err(RequestError::Indeterminate(timed_out.into()).into_error(&folder));
+        }
+    };
+
+    let mut tickets = Vec::new();
+    for object in objects {
+        if let Some(ticket) = object.location.filename().and_then(Ticket::of_object_name) {
+            tickets.push((object.last_modified, ticket));
         }
     }
 
-    /// Deletes the object of a ticket. An absent object is no error.
-    ///
-    /// # Errors
-    /// The object may still exist.
-    pub(crate) async fn delete_ticket(
-        &self,
-        lock: &Path,
-        ticket: &Ticket,
-        limit: Duration,
-    ) -> Result<()> {
-        self.try_delete(&self.ticket_key(lock, ticket), limit).await
-    }
+    // The store's clock decides, so that a waiter whose own clock is behind cannot jump the queue.
+    // It may have whole seconds only, so the waiters' clocks and then their ids break ties.
+    tickets.sort_by_key(|(created, ticket)| (*created, ticket.since, ticket.id));
+    Ok(tickets.into_iter().map(|(_, ticket)| ticket).collect())
+}
 
-    /// The ticket objects of the lock at `lock`, the oldest first, with one request. Skips objects whose
-    /// names have another form.
-    ///
-    /// # Errors
-    /// The request failed.
-    pub(crate) async fn list_tickets(&self, lock: &Path, limit: Duration) -> Result<Vec<Ticket>> {
-        let folder = key::ticket_folder(&self.prefix, lock);
-        let objects = self.list(&folder).take(PAGE);
-        let listed = timeout(&*self.clock, limit, objects.try_collect::<Vec<_>>()).await;
-        let listed = listed.map_err(|late| Failure::Unclear(late.into()).into_error(&folder))?;
-        let mut tickets = Vec::new();
-        for object in listed? {
-            let ticket = object.location.filename().and_then(Ticket::of_object_name);
-            tickets.extend(ticket.map(|ticket| (object.last_modified, ticket)));
-        }
-        tickets.sort_by_key(|(created, ticket)| (*created, ticket.since, ticket.id));
-        Ok(tickets.into_iter().map(|(_, ticket)| ticket).collect())
-    }
-
-    fn ticket_key(&self, lock: &Path, ticket: &Ticket) -> Path {
-        key::ticket_folder(&self.prefix, lock).join(ticket.object_name())
-    }
+fn ticket_key(transport: &Transport, lock: &Path, ticket: &Ticket) -> Path {
+    key::ticket_folder(transport.prefix(), lock).join(ticket.object_name())
 }

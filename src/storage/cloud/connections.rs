@@ -1,7 +1,12 @@
-//! The connections to one server, which are replaced together when one of them fails.
+//! The pool of connections to one server, which we replace as a whole when one of them seems dead.
 //!
-//! A NAT, a VPN or a balancer forgets all connections at once, without a notice. Each would cost a whole
-//! timeout (hazard H50). A new client has no connections, and reads the certificates again (hazard H51).
+//! A NAT, a VPN or a load balancer may forget all connections at once, without telling us. The HTTP
+//! client would go on using one idle connection after the other, each would cost a whole timeout,
+//! and a few of them would cost the lease (hazard H50). The client has no way to drop its idle
+//! connections, so we make a new client.
+//!
+//! A new client also reads the trusted certificates again. That saves a long-running holder when
+//! the store gets a certificate from a new authority (hazard H51).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,75 +25,131 @@ use crate::runtime::clock::{BootTime, Clock};
 use crate::runtime::mutex::Mutex;
 use crate::types::error::with_causes;
 
-/// A request that is dropped sooner was cancelled. The shortest timeout is a sixth of a second.
-const SILENCE: Duration = Duration::from_millis(150);
-/// The largest body in bytes that is received together with its head. Records and listings are smaller.
-const LARGEST_BODY: usize = 8 << 20;
+/// After this long without a response, we suspect the connection. It is just below the shortest
+/// timeout, a sixth of a second, so a request that is dropped sooner was merely cancelled.
+const SUSPICIOUS_SILENCE: Duration = Duration::from_millis(150);
+/// The largest body in bytes that we receive together with its head. Records and listings are
+/// smaller.
+const MAX_BUFFERED_BODY: usize = 8 << 20;
 
 #[derive(Debug)]
 pub(super) struct Connections {
     options: ClientOptions,
     clock: Arc<dyn Clock>,
-    /// False while all requests may be plain HTTP.
-    uses_tls: AtomicBool,
-    /// The client, and whether it is to be replaced.
-    current: Mutex<(HttpClient, Arc<AtomicBool>)>,
+    /// False as long as all requests may be plain HTTP. It never becomes false again.
+    needs_tls: AtomicBool,
+    current: Mutex<Pool>,
+}
+
+/// One HTTP client with its connections.
+#[derive(Clone, Debug)]
+struct Pool {
+    client: HttpClient,
+    /// Whether the next request should make a new pool. Each pool has its own flag, so that the
+    /// late failures of an old one do not condemn its successor.
+    is_stale: Arc<AtomicBool>,
+}
+
+impl Pool {
+    fn new(options: &ClientOptions, certificates: Certificates) -> object_store::Result<Self> {
+        Ok(Self { client: new_client(options, certificates)?, is_stale: Arc::default() })
+    }
+
+    fn mark_stale(&self) {
+        self.is_stale.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Whether a client gets the system's trusted certificates. To read them takes longer than all the
+/// rest of making a client, so we skip it for plain HTTP.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Certificates {
+    Load,
+    Skip,
 }
 
 impl Connections {
     pub(super) fn new(options: ClientOptions, clock: Arc<dyn Clock>) -> object_store::Result<Self> {
-        let uses_tls =
-            options.get_config_value(&ClientConfigKey::AllowHttp).is_none_or(|it| it == "false");
-        let current = Mutex::new((client(&options, uses_tls)?, Arc::default()));
-        Ok(Self { options, clock, uses_tls: uses_tls.into(), current })
+        let allow_http = options.get_config_value(&ClientConfigKey::AllowHttp);
+        let needs_tls = allow_http.is_none_or(|allowed| allowed == "false");
+        let certificates = if needs_tls { Certificates::Load } else { Certificates::Skip };
+        let current = Mutex::new(Pool::new(&options, certificates)?);
+        Ok(Self { options, clock, needs_tls: needs_tls.into(), current })
     }
 
-    /// Sends the request at most once.
+    /// Sends the request, so that it reaches the server at most once.
     pub(super) async fn send(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
+        // To allow plain HTTP does not mean to use it.
         if request.uri().scheme_str() == Some("https") {
-            self.use_tls();
+            self.enable_tls();
         }
+
         match self.attempt(request.clone()).await {
-            Err(error) if is_untrusted(&error) => {
-                // A proxy or a redirect may lead from plain HTTP to TLS.
-                self.use_tls();
+            // The handshake has failed, so the request has not been sent, and we may try again.
+            // The second attempt has a new pool with fresh certificates. The first may have had
+            // none, because a proxy or a redirect can lead from plain HTTP to TLS.
+            Err(error) if is_untrusted_certificate(&error) => {
+                self.enable_tls();
                 self.attempt(request.clone()).await
             }
             result => result,
         }
     }
 
-    fn use_tls(&self) {
-        if !self.uses_tls.swap(true, Ordering::Relaxed) {
+    /// Makes the next request use a new pool, and so a new connection.
+    pub(super) fn replace(&self) {
+        self.current.lock().mark_stale();
+    }
+
+    fn enable_tls(&self) {
+        let was_enabled = self.needs_tls.swap(true, Ordering::Relaxed);
+        if !was_enabled {
             self.replace();
         }
     }
 
-    /// Lets the next request use a new connection.
-    pub(super) fn replace(&self) {
-        self.current.lock().1.store(true, Ordering::Relaxed);
-    }
-
+    /// Sends the request through the current pool, and marks the pool if it seems to be at fault.
     async fn attempt(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let (client, failed) = self.client();
+        let pool = self.usable_pool();
         let sent = self.clock.now().boot;
-        let mut unanswered = Unanswered { clock: &*self.clock, sent: Some(sent), failed: &failed };
-        let result = receive(&client, request).await;
-        unanswered.sent = None;
-        let affects_all = |error: &HttpError| match error.kind() {
-            HttpErrorKind::Connect => is_untrusted(error),
-            _ => !was_closed(error) || self.clock.now().boot.since(sent) >= SILENCE,
-        };
-        failed.fetch_or(result.as_ref().is_err_and(affects_all), Ordering::Relaxed);
+
+        let mut watch =
+            TimeoutWatch { clock: &*self.clock, pool: &pool, in_flight_since: Some(sent) };
+        let result = receive(&pool.client, request).await;
+        watch.disarm();
+
+        if let Err(error) = &result
+            && self.implicates_pool(error, sent)
+        {
+            pool.mark_stale();
+        }
         result
     }
 
-    fn client(&self) -> (HttpClient, Arc<AtomicBool>) {
+    /// Whether a new pool may help after this `error` of a request that was `sent` then.
+    fn implicates_pool(&self, error: &HttpError, sent: BootTime) -> bool {
+        // That was a new connection already, so all that a new pool can change is the certificates.
+        if error.kind() == HttpErrorKind::Connect {
+            return is_untrusted_certificate(error);
+        }
+        // Servers close single connections all the time, and we notice at once. To replace the pool
+        // for that would cost many handshakes. A close after a silence suggests a dead path.
+        if was_closed(error) {
+            return self.clock.now().boot.since(sent) >= SUSPICIOUS_SILENCE;
+        }
+        true
+    }
+
+    /// Returns the current pool, after replacing it if it is stale.
+    fn usable_pool(&self) -> Pool {
         let mut current = self.current.lock();
-        if current.1.load(Ordering::Relaxed) {
-            match client(&self.options, self.uses_tls.load(Ordering::Relaxed)) {
-                Ok(client) => *current = (client, Arc::default()),
-                // The file of certificates may be half written. The next request tries again.
+        if current.is_stale.load(Ordering::Relaxed) {
+            let needs_tls = self.needs_tls.load(Ordering::Relaxed);
+            let certificates = if needs_tls { Certificates::Load } else { Certificates::Skip };
+            match Pool::new(&self.options, certificates) {
+                Ok(pool) => *current = pool,
+                // The file of certificates may be half written. The old pool is better than none,
+                // and since it stays stale, the next request tries again.
                 Err(error) => tracing::debug!(%error, "keeping the old connections"),
             }
         }
@@ -96,49 +157,78 @@ impl Connections {
     }
 }
 
-/// Notices a timeout, which drops the request.
-struct Unanswered<'a> {
+/// Marks a pool as stale if a request times out.
+///
+/// Timeouts are applied further up, by dropping the request's future. No error passes through here
+/// then, so only a destructor can notice.
+struct TimeoutWatch<'a> {
     clock: &'a dyn Clock,
-    sent: Option<BootTime>,
-    failed: &'a AtomicBool,
+    pool: &'a Pool,
+    /// `None` once the request has a result.
+    in_flight_since: Option<BootTime>,
 }
 
-impl Drop for Unanswered<'_> {
+impl TimeoutWatch<'_> {
+    fn disarm(&mut self) {
+        self.in_flight_since = None;
+    }
+}
+
+impl Drop for TimeoutWatch<'_> {
     fn drop(&mut self) {
-        if self.sent.is_some_and(|sent| self.clock.now().boot.since(sent) >= SILENCE) {
-            self.failed.store(true, Ordering::Relaxed);
+        if let Some(sent) = self.in_flight_since
+            && self.clock.now().boot.since(sent) >= SUSPICIOUS_SILENCE
+        {
+            self.pool.mark_stale();
         }
     }
 }
 
-/// Also receives the body, if the caller needs it: a connection can die within that.
+/// Sends a request, and usually receives the whole body before it returns.
+///
+/// A connection can also die in the middle of a body. If we left that to the caller, we would
+/// neither notice it nor be able to repeat the request.
 async fn receive(client: &HttpClient, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let is_write = request.method() == Method::PUT;
     let response = client.execute(request).await?;
-    let is_large = response.body().size_hint().lower() > LARGEST_BODY as u64;
-    if is_large || is_write && response.status().is_success() {
+
+    // A large body is left as a stream, because the caller may not want it in memory. And the head
+    // alone acknowledges a write, which a body that breaks off must not turn into an error.
+    let is_large = response.body().size_hint().lower() > MAX_BUFFERED_BODY as u64;
+    let is_acknowledgement = is_write && response.status().is_success();
+    if is_large || is_acknowledgement {
         return Ok(response);
     }
+
     let (head, body) = response.into_parts();
-    let cut = |error| HttpError::new(HttpErrorKind::Interrupted, std::io::Error::other(error));
-    let body = Limited::new(body, LARGEST_BODY).collect().await.map_err(cut)?;
+    let interrupted =
+        |error| HttpError::new(HttpErrorKind::Interrupted, std::io::Error::other(error));
+    let body = Limited::new(body, MAX_BUFFERED_BODY).collect().await.map_err(interrupted)?;
     Ok(HttpResponse::from_parts(head, body.to_bytes().into()))
 }
 
-/// Makes the HTTP client of `object_store`. Reading the certificates for TLS takes longer than all the rest.
-pub(super) fn client(options: &ClientOptions, uses_tls: bool) -> object_store::Result<HttpClient> {
-    // This fails if the process already has a provider, which then stays.
+/// Makes the plain HTTP client of `object_store`, which has no connections yet.
+pub(super) fn new_client(
+    options: &ClientOptions,
+    certificates: Certificates,
+) -> object_store::Result<HttpClient> {
+    // rustls needs a provider of cryptography for the process. This fails if the program has chosen
+    // one already, which then stays.
     #[cfg(feature = "ring")]
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let plain = options.clone().with_no_system_certificates(true);
-    ReqwestConnector::default().connect(if uses_tls { options } else { &plain })
+
+    let connector = ReqwestConnector::default();
+    match certificates {
+        Certificates::Load => connector.connect(options),
+        Certificates::Skip => connector.connect(&options.clone().with_no_system_certificates(true)),
+    }
 }
 
-/// Whether the connection was closed before the whole response came.
+/// Whether the connection was closed before the whole response had come.
 pub(super) fn was_closed(error: &HttpError) -> bool {
     matches!(error.kind(), HttpErrorKind::Request | HttpErrorKind::Interrupted)
 }
 
-fn is_untrusted(error: &HttpError) -> bool {
+fn is_untrusted_certificate(error: &HttpError) -> bool {
     error.kind() == HttpErrorKind::Connect && with_causes(error).contains("certificate")
 }

@@ -1,13 +1,22 @@
-//! The HTTP connector of the stores that the library opens. It notes every response in its [`Exchange`],
-//! and its date in the [`StoreClock`].
+//! The HTTP clients that we give to `object_store`, one for the store and one for credentials.
+//!
+//! `object_store` reduces a response to a value or an error, and hides what the transport needs:
+//! whether the request was sent at all and how often, the status, the store's date, and whether the
+//! headers look like the store's. [`ObservingClient`] sits below it, and writes all that into the
+//! [`Exchange`] that the transport has attached to the request.
+//!
+//! It also repeats a request whose connection was closed under it. Servers close connections
+//! without notice: idle ones, and MinIO each one on which it has rejected a write. Such a server
+//! has usually not read the request. If it has, the duplicate does no harm, because our writes are
+//! conditional, and the count of sends tells the transport not to trust an error (hazard H1).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use http::header::{CONTENT_TYPE, SERVER};
-use http::{HeaderName, Method};
+use http::header::{AGE, CONTENT_TYPE, DATE, SERVER};
+use http::{HeaderMap, HeaderName, Method};
 use http_body::Body;
 use hyper_util::client::proxy::matcher::Matcher;
 use object_store::ClientOptions;
@@ -17,67 +26,83 @@ use object_store::client::{
 };
 
 use crate::runtime::clock::{BootTime, Clock, WallTime, timeout};
-use crate::storage::cloud::connections::{Connections, client, was_closed};
-use crate::storage::requests::cause::NoConnection;
-use crate::storage::requests::response::{
-    Exchange, ObservedResponse, ResponseShape, SharedExchange, UsualResponse,
+use crate::storage::cloud::connections::{Certificates, Connections, new_client, was_closed};
+use crate::storage::time_bounds::{DateMonitor, RESOLUTION};
+use crate::storage::transport::hints::NoConnection;
+use crate::storage::transport::response::{
+    Exchange, ObservedResponse, ResponseShape, SharedExchange, UsualShape,
 };
-use crate::storage::time::{RESOLUTION, StoreClock};
 use crate::types::error::with_causes;
 
-#[derive(Debug)]
-pub(super) struct Connector(pub(super) Arc<dyn Clock>);
-
-#[derive(Debug)]
-struct ObservedClient {
-    connections: Connections,
-    /// The proxy in the options. Without one, the environment's proxy applies.
-    proxy: Option<String>,
-    clock: Arc<dyn Clock>,
-    store_clock: StoreClock,
-    /// Whether the store has ever responded.
-    has_responded: AtomicBool,
-    /// The usual shapes of responses to reads, and to writes.
-    usual: [Arc<UsualResponse>; 2],
-}
-
-/// Whether this header carries the id by which a provider's support finds a request: `x-amz-request-id`,
-/// `x-ms-request-id`, `x-guploader-uploadid`.
-fn is_request_id(name: &HeaderName) -> bool {
-    ["request-id", "uploadid"].iter().any(|end| name.as_str().ends_with(end))
-}
-
-/// A request is sent again if the server closes its connection within this time. Servers close connections
-/// without a notice: idle ones, and MinIO each one on which it refused a write. Such a server has not read a
-/// request that was already on its way. If it has, the copy changes nothing: see [`Exchange::sends`].
+/// A request is only repeated this soon after it began. A connection that breaks later was not
+/// merely closed while idle, and the layers above decide what to do, with a backoff.
 const RESEND_WITHIN: Duration = Duration::from_secs(1);
-/// How often a read is sent in that time. A write is sent twice.
-const READS: u32 = 5;
+/// How often a `GET` is sent at most.
+const MAX_READ_SENDS: u32 = 5;
+/// How often any other request is sent at most.
+const MAX_WRITE_SENDS: u32 = 2;
+/// How long a metadata service may take to hand out credentials. It runs on this host or next to
+/// it. Where there is none, its address often swallows requests, and the user would wait for long
+/// to be told that there are no credentials.
+const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl HttpConnector for Connector {
+/// Makes the client for requests to the store.
+#[derive(Debug)]
+pub(super) struct StoreConnector {
+    clock: Arc<dyn Clock>,
+}
+
+impl StoreConnector {
+    pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
+        Self { clock }
+    }
+}
+
+impl HttpConnector for StoreConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(ObservedClient {
-            connections: Connections::new(options.clone(), Arc::clone(&self.0))?,
-            proxy: options.get_config_value(&ClientConfigKey::ProxyUrl),
-            clock: Arc::clone(&self.0),
-            store_clock: StoreClock::default(),
-            has_responded: false.into(),
-            usual: Default::default(),
+        Ok(HttpClient::new(ObservingClient {
+            connections: Connections::new(options.clone(), Arc::clone(&self.clock))?,
+            configured_proxy: options.get_config_value(&ClientConfigKey::ProxyUrl),
+            clock: Arc::clone(&self.clock),
+            dates: DateMonitor::default(),
+            has_responded: AtomicBool::new(false),
+            usual_for_reads: Arc::default(),
+            usual_for_writes: Arc::default(),
         }))
     }
 }
 
+#[derive(Debug)]
+struct ObservingClient {
+    connections: Connections,
+    /// The proxy in the options. Without one, that of the environment applies.
+    configured_proxy: Option<String>,
+    clock: Arc<dyn Clock>,
+    /// Withholds the store's time once its `Date` headers have contradicted each other.
+    dates: DateMonitor,
+    /// Whether any response has come so far, which proves that the address is right.
+    has_responded: AtomicBool,
+    usual_for_reads: Arc<UsualShape>,
+    usual_for_writes: Arc<UsualShape>,
+}
+
 #[async_trait]
-impl HttpService for ObservedClient {
+impl HttpService for ObservingClient {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let clock = &self.clock;
-        let end = clock.now().boot.plus(RESEND_WITHIN);
-        let mut result = self.send(&request).await;
-        for _ in 1..if request.method() == Method::GET { READS } else { 2 } {
-            if !result.as_ref().is_err_and(was_closed) || clock.now().boot >= end {
+        let max_sends =
+            if request.method() == Method::GET { MAX_READ_SENDS } else { MAX_WRITE_SENDS };
+        let resend_deadline = self.clock.now().boot.plus(RESEND_WITHIN);
+
+        let mut result = self.send_once(&request).await;
+        for _ in 1..max_sends {
+            let is_closed = result.as_ref().is_err_and(was_closed);
+            if !is_closed || self.clock.now().boot >= resend_deadline {
                 break;
             }
-            result = self.send(&request).await;
+
+            result = self.send_once(&request).await;
+            // One closed connection is normal. After two in a row, the other idle ones are likely
+            // to be closed as well, and would use up our attempts.
             if result.as_ref().is_err_and(was_closed) {
                 self.connections.replace();
             }
@@ -86,58 +111,84 @@ impl HttpService for ObservedClient {
     }
 }
 
-impl ObservedClient {
-    async fn send(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
-        // A listing carries none: nothing would read it.
+impl ObservingClient {
+    /// Sends the request once, and notes that and the response in its exchange.
+    async fn send_once(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
+        // Listings and deletions carry no exchange, so they get one that nobody reads.
         let exchange = request.extensions().get::<SharedExchange>().cloned().unwrap_or_default();
+
+        // We count before we send. A timeout drops this future, and a count of zero would then tell
+        // the transport that a write which is in flight had never left.
         let sends = exchange.lock().sends + 1;
         *exchange.lock() = Exchange { sends, response: None };
+
         let sent = self.clock.now().boot;
-        let response = self.connections.send(request).await.map_err(|error| {
-            let was_never_sent = error.kind() == HttpErrorKind::Connect
-                || with_causes(&error).contains("URL scheme is not allowed");
-            match was_never_sent {
-                true => HttpError::new(error.kind(), self.no_connection(request.uri(), error)),
-                false => error,
+        let response = match self.connections.send(request).await {
+            Ok(response) => response,
+            Err(error) if was_never_sent(&error) => {
+                return Err(HttpError::new(error.kind(), self.no_connection(request.uri(), error)));
             }
-        })?;
+            Err(error) => return Err(error),
+        };
+
         self.has_responded.store(true, Ordering::Relaxed);
-        exchange.lock().response = Some(self.observe(request, &response, sent));
+        let observed = self.observe(request, &response, sent);
+        exchange.lock().response = Some(observed);
         Ok(response)
     }
 
+    /// Describes a response for the transport, and shows its date to the monitor.
     fn observe(
         &self,
         request: &HttpRequest,
         response: &HttpResponse,
         sent: BootTime,
     ) -> ObservedResponse {
-        let (all, received) = (response.headers(), self.clock.now().boot);
-        let text = |name| all.get(name).and_then(|it| it.to_str().ok()).unwrap_or_default();
-        let is_html = text(CONTENT_TYPE).to_ascii_lowercase().starts_with("text/html");
+        let received = self.clock.now().boot;
+        let headers = response.headers();
+        let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
         let is_write = request.method() == Method::PUT;
         let has_body = !response.body().is_end_stream();
-        // The object's writer chose the other headers of a read.
-        let headers = all.keys().filter(|name| is_write || is_request_id(name)).cloned().collect();
+
+        let now = match date_of(headers) {
+            Some(date) => self.dates.observe(date, RESOLUTION, sent, received),
+            None => None,
+        };
+
+        // Most headers of a read depend on the object, or on whether there is one. If we learned
+        // those as usual, the store's response about another object would look suspect.
+        let telling_headers = headers.keys().filter(|name| is_write || is_request_id(name));
+        let shape = ResponseShape {
+            headers: telling_headers.cloned().collect(),
+            write_has_body: is_write && has_body,
+        };
+        let usual = if is_write { &self.usual_for_writes } else { &self.usual_for_reads };
+
+        // HTML alone does not make a login page (hazard H30). A user's object may be HTML, and some
+        // stores label empty responses so.
+        let content_type = text(CONTENT_TYPE).unwrap_or_default().to_ascii_lowercase();
+        let is_html_page =
+            content_type.starts_with("text/html") && has_body && !headers.keys().any(is_request_id);
+
         ObservedResponse {
             status: response.status().as_u16(),
-            now: date_of(all).and_then(|it| self.store_clock.note(it, RESOLUTION, sent, received)),
-            shape: ResponseShape { headers, write_has_body: is_write && has_body },
-            usual: Arc::clone(&self.usual[usize::from(is_write)]),
-            is_page: is_html && has_body && !all.keys().any(is_request_id),
-            server: text(SERVER).to_owned(),
+            now,
+            shape,
+            usual: Arc::clone(usual),
+            is_html_page,
+            server: text(SERVER).unwrap_or_default().to_owned(),
             uri: request.uri().clone(),
         }
     }
 
+    /// Adds to the `error` of a failed connection what is needed to explain it to a person.
     fn no_connection(&self, uri: &http::Uri, error: HttpError) -> NoConnection {
+        // The addresses go into messages, and may have a password before an `@`.
         let without_user = |text: &str| text.rsplit('@').next().unwrap_or_default().to_owned();
-        let proxy = self.proxy.clone().or_else(|| {
-            let proxy = Matcher::from_env().intercept(uri)?;
-            proxy.uri().authority().map(ToString::to_string)
-        });
+
+        let proxy = self.configured_proxy.clone().or_else(|| proxy_from_environment(uri));
         NoConnection {
-            store: uri.authority().map(|to| without_user(to.as_str())).unwrap_or_default(),
+            store: uri.authority().map(|store| without_user(store.as_str())).unwrap_or_default(),
             proxy: proxy.as_deref().map(without_user),
             responded_before: self.has_responded.load(Ordering::Relaxed),
             source: error.into(),
@@ -145,48 +196,97 @@ impl ObservedClient {
     }
 }
 
-/// The connector of the clients that fetch credentials. Their requests are rare, so each has a new client
-/// (hazards H50, H51).
-#[derive(Debug)]
-pub(super) struct CredentialConnector(pub(super) Arc<dyn Clock>);
+/// The proxy that variables such as `HTTPS_PROXY` choose for `uri`, by the client's own rules.
+fn proxy_from_environment(uri: &http::Uri) -> Option<String> {
+    let proxy = Matcher::from_env().intercept(uri)?;
+    proxy.uri().authority().map(ToString::to_string)
+}
 
-/// How long a metadata service may take. It runs on this machine or next to it, over plain HTTP. Without such
-/// a service, its address often swallows requests.
-const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
+/// Whether no byte of the request can have left: there was no connection, or the client refused to
+/// use plain HTTP.
+fn was_never_sent(error: &HttpError) -> bool {
+    error.kind() == HttpErrorKind::Connect
+        || with_causes(error).contains("URL scheme is not allowed")
+}
+
+/// Whether this header carries the id by which a provider's support finds a request, such as
+/// `x-amz-request-id`, `x-ms-request-id` or `x-guploader-uploadid`. Login pages have none.
+fn is_request_id(name: &HeaderName) -> bool {
+    ["request-id", "uploadid"].iter().any(|suffix| name.as_str().ends_with(suffix))
+}
+
+/// The `Date` of a response, if it tells the store's current time.
+///
+/// A response with an `Age` has come from a cache, and its date is that of an earlier request. It
+/// would break the upper bound of the store's time, from which new tokens start (hazard H24).
+pub fn date_of(headers: &HeaderMap) -> Option<WallTime> {
+    if headers.get(AGE).is_some_and(|age| age != "0") {
+        return None;
+    }
+    let text = headers.get(DATE)?.to_str().ok()?;
+    httpdate::parse_http_date(text).ok().map(WallTime::from)
+}
+
+/// Makes the client that fetches credentials.
+#[derive(Debug)]
+pub(super) struct CredentialConnector {
+    clock: Arc<dyn Clock>,
+}
+
+impl CredentialConnector {
+    pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
+        Self { clock }
+    }
+}
 
 impl HttpConnector for CredentialConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let (options, clock) = (options.clone(), Arc::clone(&self.0));
-        Ok(HttpClient::new(CredentialService { options, clock }))
+        let client = CredentialClient { options: options.clone(), clock: Arc::clone(&self.clock) };
+        Ok(HttpClient::new(client))
     }
 }
 
 #[derive(Debug)]
-struct CredentialService {
+struct CredentialClient {
     options: ClientOptions,
     clock: Arc<dyn Clock>,
 }
 
 #[async_trait]
-impl HttpService for CredentialService {
+impl HttpService for CredentialClient {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let is_plain = request.uri().scheme_str() == Some("http");
-        let client = client(&self.options, !is_plain)
-            .map_err(|it| HttpError::new(HttpErrorKind::Connect, it))?;
+        // Among the sources of credentials, it is the metadata services that speak plain HTTP.
+        let is_metadata_service = request.uri().scheme_str() == Some("http");
+
+        // These requests are rare, so each can have a new client. It then cannot meet a connection
+        // that a NAT has forgotten, or outdated certificates (hazards H50, H51).
+        let certificates =
+            if is_metadata_service { Certificates::Skip } else { Certificates::Load };
+        let client = new_client(&self.options, certificates)
+            .map_err(|error| HttpError::new(HttpErrorKind::Connect, error))?;
+
         let response = client.execute(request);
-        if !is_plain {
+        if !is_metadata_service {
             return response.await;
         }
-        let answer = timeout(&*self.clock, METADATA_TIMEOUT, response).await;
-        answer.map_err(|timed_out| HttpError::new(HttpErrorKind::Timeout, timed_out))?
+        match timeout(&*self.clock, METADATA_TIMEOUT, response).await {
+            Ok(result) => result,
+            Err(timed_out) => Err(HttpError::new(HttpErrorKind::Timeout, timed_out)),
+        }
     }
 }
 
-/// The `Date` of a response, unless a cache has stored it (hazard H24).
-pub fn date_of(headers: &http::HeaderMap) -> Option<WallTime> {
-    if headers.get(http::header::AGE).is_some_and(|age| age != "0") {
-        return None;
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn date_of_a_cached_response_is_ignored() {
+        let mut headers = HeaderMap::new();
+        headers.insert(DATE, "Thu, 01 Jan 1970 00:00:07 GMT".parse().unwrap());
+        assert_eq!(date_of(&headers), Some(WallTime::from_micros(7_000_000)));
+
+        headers.insert(AGE, "12".parse().unwrap());
+        assert_eq!(date_of(&headers), None);
     }
-    let text = headers.get(http::header::DATE)?.to_str().ok()?;
-    httpdate::parse_http_date(text).ok().map(WallTime::from)
 }

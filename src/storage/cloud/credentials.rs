@@ -1,4 +1,10 @@
 //! Credentials that survive a short outage of their source.
+//!
+//! `object_store` asks for credentials before each request. Its sources usually answer from memory,
+//! but some minutes before the credentials expire, they fetch new ones from a metadata service or a
+//! token service. If that fails or hangs, so does the request, although the old credentials still
+//! work. A holder would then lose its lease to an outage that has nothing to do with the store. So
+//! we remember the last credentials, and fall back to them (hazard H20).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,30 +16,36 @@ use object_store::CredentialProvider;
 
 use crate::runtime::clock::{BootTime, Clock, timeout};
 use crate::runtime::mutex::Mutex;
-use crate::storage::requests::failure::BoxError;
+use crate::storage::transport::error::BoxError;
 use crate::types::error::{Error, ErrorKind, with_causes};
 
 /// How long a request waits for new credentials while the last ones are still valid.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a source may take. It is long because some sources are programs that ask a person for a code.
+/// How long a source may take. Some sources are programs that ask a person for a code.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long credentials are valid after their source last returned them. Every source fetches new ones at
-/// least this long before the old ones expire.
+/// How long credentials are certainly valid after their source last returned them. Every source
+/// fetches new ones at least this long before the old ones expire.
 const VALID_FOR: Duration = Duration::from_secs(4 * 60);
 
-/// Credentials from a source. During an outage of the source, the last ones.
+/// Provides the credentials of a source, and during an outage of the source its last ones.
 #[derive(Debug)]
 pub(super) struct CachedCredentials<C> {
     source: Arc<dyn CredentialProvider<Credential = C>>,
-    /// The hint for a person without credentials: where the source reads them.
+    /// The hint for a person without credentials, which says where the source looks for them.
     help: &'static str,
     clock: Arc<dyn Clock>,
-    /// The last ones, and when the source returned them.
-    last: Mutex<Option<(Arc<C>, BootTime)>>,
+    last: Mutex<Option<LastCredentials<C>>>,
+    /// The latest fetch, which may have finished.
     fetch: Mutex<Option<SharedFetch<C>>>,
 }
 
-/// One fetch from the source, for which all requests wait together.
+#[derive(Debug)]
+struct LastCredentials<C> {
+    credentials: Arc<C>,
+    returned_at: BootTime,
+}
+
+/// One call of the source, for which all requests wait together.
 type SharedFetch<C> = Shared<BoxFuture<'static, Result<Arc<C>, Arc<object_store::Error>>>>;
 
 impl<C: Send + Sync + 'static> CachedCredentials<C> {
@@ -45,25 +57,56 @@ impl<C: Send + Sync + 'static> CachedCredentials<C> {
         Self { source, help, clock, last: Mutex::default(), fetch: Mutex::default() }
     }
 
-    /// Joins the running fetch, or starts one.
-    fn fetch(&self) -> SharedFetch<C> {
+    /// Asks the source for credentials. The error is the reason why there are none, as text.
+    async fn ask_source(&self) -> Result<Arc<C>, String> {
+        let fetch = self.join_or_start_fetch();
+
+        // The source nearly always has them in memory, and then we need no task and no timer.
+        if let Some(result) = fetch.clone().now_or_never() {
+            return result.map_err(|error| describe(&error));
+        }
+
+        // A task of its own keeps the fetch going when this request gives up. Otherwise a source
+        // that is slower than our requests are patient would make no progress between them.
+        tokio::spawn(fetch.clone());
+
+        let result = if self.has_valid_credentials() {
+            // We have something to fall back to, so a renewal must not wait for long.
+            let limited = timeout(&*self.clock, REFRESH_TIMEOUT, fetch).await;
+            limited.map_err(|timed_out| timed_out.to_string())?
+        } else {
+            // The request's own timeout ends this wait.
+            fetch.await
+        };
+        result.map_err(|error| describe(&error))
+    }
+
+    /// Returns the fetch that is in flight, or else a new one. Without the sharing, every request
+    /// during an outage would start another, and a person might be asked for many codes.
+    fn join_or_start_fetch(&self) -> SharedFetch<C> {
         let mut latest = self.fetch.lock();
-        if let Some(fetch) = latest.as_ref().filter(|fetch| fetch.peek().is_none()) {
+        if let Some(fetch) = &*latest
+            && fetch.peek().is_none()
+        {
             return fetch.clone();
         }
+
         let source = Arc::clone(&self.source);
         let clock = Arc::clone(&self.clock);
         let fetch = async move {
-            let result = timeout(&*clock, SOURCE_TIMEOUT, source.get_credential()).await;
-            result.unwrap_or_else(|timed_out| Err(failure(timed_out))).map_err(Arc::new)
+            // A fetch that hung for good would keep us from ever starting another.
+            match timeout(&*clock, SOURCE_TIMEOUT, source.get_credential()).await {
+                Ok(result) => result.map_err(Arc::new),
+                Err(timed_out) => Err(Arc::new(credential_error(timed_out))),
+            }
         };
         latest.insert(fetch.boxed().shared()).clone()
     }
 
     /// Whether the last credentials are certainly still valid.
-    fn are_valid(&self) -> bool {
+    fn has_valid_credentials(&self) -> bool {
         let now = self.clock.now().boot;
-        self.last.lock().as_ref().is_some_and(|(_, fetched)| now.since(*fetched) < VALID_FOR)
+        self.last.lock().as_ref().is_some_and(|last| now.since(last.returned_at) < VALID_FOR)
     }
 }
 
@@ -72,45 +115,41 @@ impl<C: std::fmt::Debug + Send + Sync + 'static> CredentialProvider for CachedCr
     type Credential = C;
 
     async fn get_credential(&self) -> object_store::Result<Arc<C>> {
-        let fetch = self.fetch();
-        // The source nearly always has them in memory.
-        let result = match fetch.clone().now_or_never() {
-            Some(result) => Ok(result),
-            None => {
-                // The fetch continues when this request times out: the next request may use its result.
-                drop(tokio::spawn(fetch.clone()));
-                if self.are_valid() {
-                    timeout(&*self.clock, REFRESH_TIMEOUT, fetch).await
-                } else {
-                    // The request's own timeout ends this wait.
-                    Ok(fetch.await)
-                }
-            }
-        };
-        let reason = match result {
-            Ok(Ok(credentials)) => {
-                *self.last.lock() = Some((Arc::clone(&credentials), self.clock.now().boot));
+        let reason = match self.ask_source().await {
+            Ok(credentials) => {
+                let returned_at = self.clock.now().boot;
+                let last = LastCredentials { credentials: Arc::clone(&credentials), returned_at };
+                *self.last.lock() = Some(last);
                 return Ok(credentials);
             }
-            Ok(Err(error)) => match &*error {
-                object_store::Error::Generic { source, .. } => with_causes(&**source),
-                other => with_causes(other),
-            },
-            Err(timed_out) => timed_out.to_string(),
+            Err(reason) => reason,
         };
-        if let Some((last, _)) = &*self.last.lock() {
+
+        // We use the last ones however old they are. They may well work, and if they do not, the
+        // store denies the request, which is no worse than failing it here.
+        if let Some(last) = &*self.last.lock() {
             tracing::warn!(%reason, "no new credentials: using the last ones");
-            return Ok(Arc::clone(last));
+            return Ok(Arc::clone(&last.credentials));
         }
+
         let error =
             Error::new(ErrorKind::MissingCredentials, "there are no credentials for the store")
                 .with_hint(self.help)
                 .caused_by(reason);
-        Err(failure(error))
+        Err(credential_error(error))
     }
 }
 
-pub(super) fn failure(source: impl Into<BoxError>) -> object_store::Error {
+/// The text of a source's error, without the "Generic … error" that `object_store` puts before it.
+fn describe(error: &object_store::Error) -> String {
+    match error {
+        object_store::Error::Generic { source, .. } => with_causes(&**source),
+        other => with_causes(other),
+    }
+}
+
+/// Wraps an error so that it can pass through `object_store`.
+pub(super) fn credential_error(source: impl Into<BoxError>) -> object_store::Error {
     object_store::Error::Generic { store: "credentials", source: source.into() }
 }
 
@@ -121,7 +160,9 @@ mod tests {
 
     /// A source that the test controls.
     #[derive(Debug)]
-    struct Source(Mutex<Next>);
+    struct Source {
+        next: Mutex<Next>,
+    }
 
     #[derive(Clone, Copy, Debug)]
     enum Next {
@@ -135,10 +176,10 @@ mod tests {
         type Credential = u32;
 
         async fn get_credential(&self) -> object_store::Result<Arc<u32>> {
-            let next = *self.0.lock();
+            let next = *self.next.lock();
             match next {
                 Next::Returns(credentials) => Ok(Arc::new(credentials)),
-                Next::Fails => Err(failure("is down")),
+                Next::Fails => Err(credential_error("is down")),
                 Next::Hangs => std::future::pending().await,
             }
         }
@@ -146,7 +187,7 @@ mod tests {
 
     #[tokio::test]
     async fn last_credentials_survive_an_outage_of_the_source() {
-        let source = Arc::new(Source(Mutex::new(Next::Fails)));
+        let source = Arc::new(Source { next: Mutex::new(Next::Fails) });
         let cached =
             CachedCredentials::new(Arc::clone(&source) as _, "a hint", Arc::new(SystemClock));
         let error = with_causes(&cached.get_credential().await.unwrap_err());
@@ -158,7 +199,7 @@ mod tests {
             (Next::Hangs, 2),
             (Next::Fails, 2),
         ] {
-            *source.0.lock() = next;
+            *source.next.lock() = next;
             assert_eq!(*cached.get_credential().await.unwrap(), expected, "{next:?}");
         }
     }

@@ -1,16 +1,22 @@
 //! Works out the server, the bucket and the prefix that a URL and its settings name.
 //!
-//! Two processes that spell one store differently must reach the same record, or both would hold the lock.
-//! `object_store` does not promise that. For example, it expects the endpoint to contain the bucket once
-//! virtual-hosted requests are on, and it guesses the prefix from the first letters of the host. So this module
-//! decides, and gives the builders only settings that cannot be misread. It refuses what could mean two places.
+//! Two processes that spell one store differently must reach the same record, or both would hold
+//! the lock. `object_store` does not promise that. For example, it expects the endpoint to contain
+//! the bucket once virtual-hosted requests are on, and it guesses the prefix from the first letters
+//! of the host. So this module decides, and gives the builders only settings that cannot be
+//! misread. It refuses whatever could mean two places.
+//!
+//! An *endpoint* is the address to which requests are sent, as the user has written it. A *server*
+//! is our normal form of it, which is equal for all spellings and is only used to compare stores.
+//! This file has what the providers share, and each has a file of its own below it.
 
 use object_store::path::Path;
 use percent_encoding::percent_decode_str;
 use url::Url;
 
 use crate::storage::cloud::settings::Settings;
-use crate::storage::open::{StoreIdentity, invalid_url, prefix_in};
+use crate::storage::identity::StoreIdentity;
+use crate::storage::urls::{invalid_url, prefix_in};
 use crate::types::error::{Error, Result};
 
 #[cfg(feature = "azure-base")]
@@ -31,11 +37,13 @@ pub(super) struct StoreAddress {
 }
 
 impl StoreAddress {
-    /// Reads a bucket's name and a prefix from these parts of the `url`.
+    /// Decodes and validates `bucket` and `path`, which are parts of `url`.
     ///
     /// # Errors
     /// The URL has a port, or one of the parts is invalid.
     fn new(url: &Url, server: String, bucket: &str, path: &str) -> Result<Self> {
+        // The author of s3://host:9000/bucket means a server, but we would take `host` for the
+        // bucket and send the requests elsewhere.
         if url.port().is_some() {
             let hint =
                 "name the server in an option, such as s3://BUCKET?aws_endpoint=https://HOST:PORT";
@@ -47,8 +55,8 @@ impl StoreAddress {
         if bucket.is_empty() {
             return Err(refusal(url, "it names no bucket", hint));
         }
-        // The name becomes a part of each request's URL, where a slash or a dot alone would lead elsewhere. Azure has
-        // names such as `$root`, and Ceph has `tenant:bucket`.
+        // The name becomes a part of each request's URL, where a slash or a dot alone would lead
+        // elsewhere. Azure has names such as `$root`, and Ceph has `tenant:bucket`.
         let is_legal = |letter: char| letter.is_ascii_alphanumeric() || "-_.$:".contains(letter);
         if !bucket.chars().all(is_legal) || bucket.chars().all(|letter| letter == '.') {
             return Err(refusal(url, "no bucket can have this name", hint));
@@ -57,14 +65,15 @@ impl StoreAddress {
         Ok(Self { server, bucket, prefix: prefix_in(url, path)? })
     }
 
-    /// The identity of the store. Some servers have a bucket of this name for each account, and any of the settings
-    /// or the `profile` may choose the account.
+    /// The identity of the store. Some servers have a bucket of this name for each account, and any
+    /// of the settings or the `profile` may choose the account, so all of them count.
     pub(super) fn identity<K>(
         &self,
         settings: &Settings<K>,
         profile: Option<&str>,
     ) -> StoreIdentity {
-        let values: Vec<_> = settings.iter().map(|(name, (_, value))| (name, value)).collect();
+        let values: Vec<_> =
+            settings.iter().map(|setting| (&setting.name, &setting.value)).collect();
         StoreIdentity::new((&self.server, &self.bucket), (values, profile))
     }
 }
@@ -76,17 +85,19 @@ fn split_path(url: &Url) -> (&str, &str) {
     path.split_at(path.find('/').unwrap_or(path.len()))
 }
 
+/// Parses an `endpoint`. The error is about the store at `url`.
 fn parse_endpoint(url: &Url, endpoint: &str) -> Result<Url> {
     let hint = "use an address such as https://store.example:9000";
     Url::parse(endpoint).map_err(|_| refusal(url, "its endpoint is not an address", hint))
 }
 
-/// An endpoint for a builder. The builders add a slash of their own, and two would be a part of each key.
+/// An endpoint in the form for a builder. The builders add a slash of their own, and a second one
+/// would become a part of each key, so that this spelling had other records than the rest.
 fn without_last_slash(endpoint: &Url) -> String {
     endpoint.as_str().trim_end_matches('/').to_owned()
 }
 
-/// The host, the port and the path of an endpoint, in one form for all their spellings.
+/// The server behind an endpoint: its host, port and path, in one form for all their spellings.
 fn server_of(endpoint: &Url) -> String {
     let host = match endpoint.host_str().unwrap_or_default() {
         "localhost" => "127.0.0.1",
@@ -96,7 +107,10 @@ fn server_of(endpoint: &Url) -> String {
     format!("{host}{port}{}", endpoint.path().trim_end_matches('/'))
 }
 
-/// Whether the last segment of the endpoint's path is the bucket. The consoles of some providers show such endpoints.
+/// Whether the last segment of the endpoint's path is the bucket.
+///
+/// The consoles of some providers show such endpoints. The builder would add the bucket again, and
+/// the records would end up in a folder of that name, where other processes do not look.
 fn ends_with_bucket(endpoint: &Url, bucket: &str) -> bool {
     endpoint.path().trim_end_matches('/').rsplit('/').next() == Some(bucket)
 }
@@ -106,8 +120,10 @@ fn bucket_twice(url: &Url) -> Error {
     refusal(url, fault, "remove the bucket from the endpoint")
 }
 
-/// For a URL with a host name, if a variable or a profile names another server. Processes without that setting would
-/// use other records. An option may name one, because its author has written it together with the URL.
+/// The error for a URL that names its server, while a variable or a profile names another.
+///
+/// Processes with the same URL but without that setting would use other records. An option may name
+/// another server, because its author has written it together with the URL.
 #[cfg(any(feature = "aws-base", feature = "azure-base"))]
 fn redirected(url: &Url) -> Error {
     let fault = "a variable or a profile sets the endpoint of another server than the URL names";
@@ -118,7 +134,29 @@ fn redirected(url: &Url) -> Error {
     )
 }
 
-/// The message never quotes an endpoint, which may contain a password.
+/// The error for a `url` that we refuse. `fault` must not quote an endpoint, which may contain a
+/// password.
 fn refusal(url: &Url, fault: &str, hint: &str) -> Error {
     invalid_url(url.as_str(), fault).with_hint(hint)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn url(text: &str) -> Url {
+        Url::parse(text).unwrap()
+    }
+
+    #[test]
+    fn spellings_of_an_endpoint_have_one_server() {
+        assert_eq!(server_of(&url("http://localhost:9000/")), "127.0.0.1:9000");
+        assert_eq!(server_of(&url("https://Store.example:443/s3/")), "store.example/s3");
+    }
+
+    #[test]
+    fn bucket_is_only_found_as_a_whole_segment() {
+        assert!(ends_with_bucket(&url("https://store.example/locks/"), "locks"));
+        assert!(!ends_with_bucket(&url("https://store.example/padlocks"), "locks"));
+    }
 }

@@ -1,115 +1,183 @@
-//! The settings of a cloud store: the provider's environment variables, and the options that override them.
+//! The settings of a cloud store: the provider's environment variables, and the options that
+//! override them.
 //!
-//! People paste these values, and scripts cut them out of files. White space around a value is removed. Other
-//! impossible values are refused here, with their names: the store would only report that access is denied.
+//! `object_store` accepts several names for most settings. We keep each under its *canonical name*,
+//! such as `aws_endpoint`, so that the rest of this folder has to know only that one.
+//!
+//! People paste these values, and scripts cut them out of files. So we remove white space around a
+//! value, and refuse an impossible one by name. Otherwise the user would only learn from the store
+//! that access is denied. Messages never show a value, because it may be a secret.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
-use crate::storage::open::option_name;
+use crate::storage::urls::option_name;
 use crate::types::error::{Error, ErrorKind, Result};
 
-/// One provider's environment variables.
+/// Describes the environment variables of one provider.
 pub(super) struct Variables {
     /// The beginning of their names.
     pub(super) prefix: &'static str,
-    /// Other names that the provider's own tools read, with `object_store`'s names for them.
+    /// Other variables that the provider's own tools read, each with its name in `object_store`.
     pub(super) synonyms: &'static [(&'static str, &'static str)],
 }
 
-/// The settings for a builder of `object_store`, by `object_store`'s names.
-pub(super) type Settings<K> = BTreeMap<String, (K, String)>;
-
-/// The settings from the environment and the options. Options win. An empty value counts as unset.
-///
-/// # Errors
-/// An option is unknown, or a value is invalid.
-pub(super) fn settings<K: FromStr + AsRef<str>>(
-    variables: &Variables,
-    options: &BTreeMap<String, String>,
-) -> Result<Settings<K>> {
-    let mut settings = BTreeMap::new();
-    // Sorted, so that the same one always wins if two variables mean the same setting.
-    let environment: BTreeMap<_, _> = std::env::vars_os().collect();
-    for (name, value) in &environment {
-        let Some((name, key)) = name.to_str().and_then(|name| Some((name, variables.key(name)?)))
-        else {
-            continue;
-        };
-        // Some variables are for the provider's other tools only.
-        let Ok(key) = key.parse::<K>() else { continue };
-        let origin = format!("the variable {name}");
-        // A value that is not UTF-8 gets replacement characters here, which are refused.
-        let value = clean_value(&origin, key.as_ref(), &value.to_string_lossy())?;
-        if !value.is_empty() {
-            settings.insert(key.as_ref().to_owned(), (key, value));
-        }
-    }
-    let mut locations = BTreeMap::new();
-    for (name, value) in options {
-        let key: K = name.to_ascii_lowercase().parse().map_err(|_| unknown(name, value))?;
-        let value = clean_value(&format!("the store option {name}"), key.as_ref(), value)?;
-        // Letting one of them win would silently choose between two servers.
-        if LOCATION_KEYS.contains(&key.as_ref())
-            && let Some((other_name, other_value)) =
-                locations.insert(key.as_ref().to_owned(), (name, value.clone()))
-            && other_value != value
-        {
-            let message =
-                format!("the store options {other_name} and {name} contradict each other");
-            return Err(Error::new(ErrorKind::InvalidUrl, message).with_hint("remove one of them"));
-        }
-        settings.insert(key.as_ref().to_owned(), (key, value));
-    }
-    settings.retain(|_, (_, value)| !value.is_empty());
-    Ok(settings)
-}
-
-/// Whether one of the options sets this key, by any of its names.
-#[cfg(any(feature = "aws-base", feature = "azure-base"))]
-pub(super) fn is_option<K: FromStr + AsRef<str>>(
-    options: &BTreeMap<String, String>,
-    key: &str,
-) -> bool {
-    options
-        .keys()
-        .any(|name| name.to_ascii_lowercase().parse::<K>().is_ok_and(|it| it.as_ref() == key))
-}
-
-/// Whether a switch is on, in any spelling that `object_store` accepts.
-pub(super) fn is_on<K>(settings: &Settings<K>, key: &str) -> bool {
-    let value = settings.get(key).map(|(_, value)| value.to_ascii_lowercase());
-    value.is_some_and(|on| ["1", "true", "on", "yes", "y"].contains(&&*on))
-}
-
 impl Variables {
-    /// `object_store`'s name for the variable, if it belongs to this provider.
-    fn key(&self, name: &str) -> Option<String> {
-        match self.synonyms.iter().find(|(synonym, _)| *synonym == name) {
-            Some((_, key)) => Some((*key).to_owned()),
-            None => name.starts_with(self.prefix).then(|| name.to_ascii_lowercase()),
+    /// The name under which `object_store` may know a variable, if it belongs to this provider.
+    fn setting_name(&self, variable: &str) -> Option<String> {
+        match self.synonyms.iter().find(|(synonym, _)| *synonym == variable) {
+            Some((_, name)) => Some((*name).to_owned()),
+            None if variable.starts_with(self.prefix) => Some(variable.to_ascii_lowercase()),
+            None => None,
         }
     }
 }
 
-fn unknown(name: &str, value: &str) -> Error {
+/// One setting. `K` is the type of the keys of a builder, such as `AmazonS3ConfigKey`.
+pub(super) struct Setting<K> {
+    /// The canonical name.
+    pub(super) name: String,
+    pub(super) key: K,
+    pub(super) value: String,
+}
+
+/// The settings for one builder of `object_store`. None has an empty value.
+pub(super) struct Settings<K> {
+    by_name: BTreeMap<String, Setting<K>>,
+    /// The canonical names that an option has set, if only to the empty value.
+    option_names: BTreeSet<String>,
+}
+
+impl<K: FromStr + AsRef<str>> Settings<K> {
+    /// Reads the environment, and then the `options`, which win. An empty value counts as unset, so
+    /// an empty option cancels a variable.
+    ///
+    /// # Errors
+    /// An option is unknown, two options name different servers, or a value is invalid.
+    pub(super) fn load(variables: &Variables, options: &BTreeMap<String, String>) -> Result<Self> {
+        let mut settings = Self { by_name: BTreeMap::new(), option_names: BTreeSet::new() };
+        settings.add_environment(variables)?;
+        settings.add_options(options)?;
+        settings.by_name.retain(|_, setting| !setting.value.is_empty());
+        Ok(settings)
+    }
+
+    fn add_environment(&mut self, variables: &Variables) -> Result<()> {
+        // Sorted, so that all processes choose the same one of two variables for one setting.
+        let environment: BTreeMap<_, _> = std::env::vars_os().collect();
+
+        for (variable, value) in &environment {
+            let Some(variable) = variable.to_str() else { continue };
+            let Some(name) = variables.setting_name(variable) else { continue };
+            // Unlike an unknown option, this is no mistake: it may be for the provider's own tools.
+            let Ok(key) = name.parse::<K>() else { continue };
+
+            // A value that is not UTF-8 gets replacement characters here, which are refused.
+            let origin = format!("the variable {variable}");
+            let value = clean_value(&origin, key.as_ref(), &value.to_string_lossy())?;
+            // An empty variable must not hide another one for the same setting.
+            if !value.is_empty() {
+                self.insert(key, value);
+            }
+        }
+        Ok(())
+    }
+
+    fn add_options(&mut self, options: &BTreeMap<String, String>) -> Result<()> {
+        // For each setting that chooses the server, the option that has set it, and its value.
+        let mut locations = BTreeMap::new();
+
+        for (option, value) in options {
+            let key: K =
+                option.to_ascii_lowercase().parse().map_err(|_| unknown_option(option, value))?;
+            let name = key.as_ref();
+            let value = clean_value(&format!("the store option {option}"), name, value)?;
+
+            // To let one of two spellings win would silently choose between two servers.
+            if LOCATION_KEYS.contains(&name) {
+                let earlier = locations.insert(name.to_owned(), (option, value.clone()));
+                if let Some((earlier_option, earlier_value)) = earlier
+                    && earlier_value != value
+                {
+                    return Err(contradiction(earlier_option, option));
+                }
+            }
+
+            self.option_names.insert(name.to_owned());
+            self.insert(key, value);
+        }
+        Ok(())
+    }
+
+    fn insert(&mut self, key: K, value: String) {
+        let name = key.as_ref().to_owned();
+        self.by_name.insert(name.clone(), Setting { name, key, value });
+    }
+}
+
+// All these methods take canonical names.
+impl<K> Settings<K> {
+    /// All settings, in the order of their names.
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Setting<K>> {
+        self.by_name.values()
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        self.by_name.get(name).map(|setting| setting.value.as_str())
+    }
+
+    #[cfg(feature = "aws-base")]
+    pub(super) fn contains(&self, name: &str) -> bool {
+        self.by_name.contains_key(name)
+    }
+
+    /// Whether a switch is on, in any spelling that `object_store` accepts.
+    pub(super) fn is_on(&self, name: &str) -> bool {
+        let Some(value) = self.get(name) else { return false };
+        ["1", "true", "on", "yes", "y"].iter().any(|on| value.eq_ignore_ascii_case(on))
+    }
+
+    /// Whether an option has set this, and not only the environment.
+    #[cfg(any(feature = "aws-base", feature = "azure-base"))]
+    pub(super) fn is_option(&self, name: &str) -> bool {
+        self.option_names.contains(name)
+    }
+
+    /// Removes a setting if it has come from the environment.
+    #[cfg(feature = "aws-base")]
+    pub(super) fn remove_variable(&mut self, name: &str) {
+        if !self.is_option(name) {
+            self.by_name.remove(name);
+        }
+    }
+}
+
+fn unknown_option(name: &str, value: &str) -> Error {
     Error::new(ErrorKind::InvalidUrl, format!("unknown store option: {}", option_name(name, value)))
         .with_hint("use the name of the provider's variable, such as aws_region")
 }
 
-/// A value without the white space around it.
+fn contradiction(one: &str, other: &str) -> Error {
+    let message = format!("the store options {one} and {other} contradict each other");
+    Error::new(ErrorKind::InvalidUrl, message).with_hint("remove one of them")
+}
+
+/// Trims and validates the `value` of the setting `name`.
 ///
 /// # Errors
-/// The value is invalid.
-fn clean_value(origin: &str, key: &str, value: &str) -> Result<String> {
+/// The value is invalid. The message begins with `origin`, which says where the user has set it.
+fn clean_value(origin: &str, name: &str, value: &str) -> Result<String> {
     let value = value.trim();
-    let fault = if value.is_empty() || FREE_TEXT.iter().any(|text| key.ends_with(text)) {
+    let is_free_text = FREE_TEXT.iter().any(|ending| name.ends_with(ending));
+
+    let fault = if value.is_empty() || is_free_text {
         None
-    } else if FILES.contains(&key) {
-        unreadable(value)
+    } else if FILES.contains(&name) {
+        why_unreadable(value)
     } else {
-        typing_error(value).or_else(|| malformed(key, value))
+        typing_error(value).or_else(|| why_malformed(name, value))
     };
+
     match fault {
         None => Ok(value.to_owned()),
         Some(fault) => {
@@ -119,7 +187,8 @@ fn clean_value(origin: &str, key: &str, value: &str) -> Result<String> {
     }
 }
 
-/// Endings of keys whose values may have several words or lines, and letters of any language.
+/// Endings of settings whose values may have several words or lines, and letters of any language.
+/// We cannot tell a typing error in those.
 const FREE_TEXT: [&str; 8] = [
     "_file",
     "service_account_key",
@@ -131,17 +200,18 @@ const FREE_TEXT: [&str; 8] = [
     "interval",
 ];
 
-/// Keys that choose the server, and have several names.
+/// Settings that choose the server, and have several names.
 const LOCATION_KEYS: [&str; 4] =
     ["aws_endpoint", "azure_storage_endpoint", "azure_storage_account_name", "google_base_url"];
 
-/// Keys whose values name a file that is read when the store is opened.
+/// Settings whose values name a file that is read when the store is opened.
 const FILES: [&str; 2] = ["google_service_account", "google_application_credentials"];
 
-/// Why a file cannot be read. A value that does not look like a path is not shown: it may be the secret
-/// itself.
-fn unreadable(path: &str) -> Option<String> {
+/// Why the file at `path` cannot be read, or `None` if it can.
+fn why_unreadable(path: &str) -> Option<String> {
     let error = std::fs::File::open(path).err()?;
+
+    // People put the key itself where its path belongs, so we only quote what looks like a path.
     if path.starts_with('/') && !path.contains(['{', '\n']) {
         return Some(format!("the file {path} cannot be read: {error}"));
     }
@@ -149,12 +219,14 @@ fn unreadable(path: &str) -> Option<String> {
     Some(format!("it does not name a readable file ({error}); {advice}"))
 }
 
-/// The typing error in a value that must be one printable word. The text does not show the value.
+/// Describes the typing error in a value that must be one word of printable ASCII, if it has one.
+/// The description gives a position instead of quoting the value, which may be a secret.
 fn typing_error(value: &str) -> Option<String> {
     let quotes = ['"', '\'', '`', '“', '”', '‘', '’'];
     if value.starts_with(quotes) || value.ends_with(quotes) {
         return Some("remove the quotes around it".to_owned());
     }
+
     let (before, odd) = value.chars().enumerate().find(|(_, letter)| !letter.is_ascii_graphic())?;
     let what = match odd {
         '\n' | '\r' => "a line break",
@@ -165,16 +237,18 @@ fn typing_error(value: &str) -> Option<String> {
     Some(format!("it has {what} after {before} characters: copy it again"))
 }
 
-/// Why a value is not an address or a region. `object_store` makes addresses from both, and panics if they
-/// are invalid.
-fn malformed(key: &str, value: &str) -> Option<String> {
+/// Why a setting that must be an address or a region is none. `object_store` makes the URLs of its
+/// requests from both, and panics if they are invalid.
+fn why_malformed(name: &str, value: &str) -> Option<String> {
+    // `azure_use_fabric_endpoint` is a switch.
     let is_address =
-        key == "google_base_url" || (key.contains("endpoint") && !key.starts_with("azure_use_"));
+        name == "google_base_url" || (name.contains("endpoint") && !name.starts_with("azure_use_"));
     if is_address && !is_http(value) {
         return Some("it must be an address such as https://store.example:9000".to_owned());
     }
-    let is_name = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
-    if key.ends_with("region") && !value.chars().all(is_name) {
+
+    let is_legal = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
+    if name.ends_with("region") && !value.chars().all(is_legal) {
         return Some("it must be a region such as eu-west-1".to_owned());
     }
     None
@@ -189,6 +263,19 @@ pub(super) fn is_http(address: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[cfg(feature = "aws-base")]
+    fn two_names_of_the_endpoint_must_agree() {
+        let load = |second: &str| {
+            let options = [("aws_endpoint", "https://a"), ("endpoint", second)];
+            let options = options.map(|(name, value)| (name.to_owned(), value.to_owned()));
+            let variables = Variables { prefix: "NO_SUCH_PROVIDER_", synonyms: &[] };
+            Settings::<object_store::aws::AmazonS3ConfigKey>::load(&variables, &options.into())
+        };
+        assert_eq!(load("https://a").unwrap().get("aws_endpoint"), Some("https://a"));
+        assert!(load("https://b").is_err());
+    }
 
     #[test]
     fn addresses_and_regions_are_checked() {

@@ -144,10 +144,10 @@ pub(crate) const ALL: &[Sabotage] = &[
         "a contender's timer starts when it sends the read",
         &[edit(
             "src/storage/mod.rs",
-            "        let answer = self.get(key, if_none_match, kind.max_bytes(), limit).await;
+            "let result = self.transport.get(key, if_none_match, max_bytes, timeout).await;
         let received = self.clock.now().boot;",
-            "        let received = self.clock.now().boot;
-        let answer = self.get(key, if_none_match, kind.max_bytes(), limit).await;",
+            "let received = self.clock.now().boot;
+        let result = self.transport.get(key, if_none_match, max_bytes, timeout).await;",
         )],
     ),
     library(
@@ -185,9 +185,9 @@ pub(crate) const ALL: &[Sabotage] = &[
         "no-store-clock-margin",
         "a contender trusts the store's clock to the second",
         &[edit(
-            "src/storage/time.rs",
-            "            Backend::Cloud { .. } | Backend::Custom => RESOLUTION + TOLERANCE,",
-            "            Backend::Cloud { .. } | Backend::Custom => Duration::ZERO * { let _ = TOLERANCE; 1 },",
+            "src/storage/clock.rs",
+            "=> RESOLUTION + TOLERANCE,",
+            "=> Duration::ZERO,",
         )],
     ),
     library(
@@ -304,8 +304,8 @@ pub(crate) const ALL: &[Sabotage] = &[
         "a claim changes only metadata although ETags are digests of bodies",
         &[edit(
             "src/storage/objects.rs",
-            "mark.filter(|_| pad && has_digests)",
-            "mark.filter(|_| false && pad && has_digests)",
+            "let needs_padding = self.may_pad",
+            "let needs_padding = false && self.may_pad",
         )],
     ),
     tested(

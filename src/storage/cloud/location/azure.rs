@@ -1,4 +1,15 @@
-//! Containers of Azure Blob Storage.
+//! Locates a container of Azure Blob Storage.
+//!
+//! A container belongs to an *account*, and each account has its own host. A URL has one of three
+//! forms, of which the first leaves the account to the settings:
+//!
+//! ```text
+//! az://CONTAINER/PREFIX
+//! abfss://CONTAINER@ACCOUNT.dfs.core.windows.net/PREFIX
+//! https://ACCOUNT.blob.core.windows.net/CONTAINER/PREFIX
+//! ```
+//!
+//! The hosts with `.dfs.` and with `.blob.` serve the same objects, so they count as one server.
 
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use url::Url;
@@ -7,8 +18,10 @@ use crate::storage::cloud::location::{
     StoreAddress, bucket_twice, ends_with_bucket, parse_endpoint, redirected, refusal, server_of,
     split_path, without_last_slash,
 };
-use crate::storage::cloud::settings::{Settings, is_on};
+use crate::storage::cloud::settings::Settings;
 use crate::types::error::Result;
+
+const ENDPOINT: &str = "azure_storage_endpoint";
 
 /// Gives the builder its URL and its endpoint. The builder already has the settings.
 ///
@@ -18,70 +31,100 @@ pub(in crate::storage::cloud) fn locate(
     url: &Url,
     mut builder: MicrosoftAzureBuilder,
     settings: &Settings<AzureConfigKey>,
-    endpoint_is_option: bool,
 ) -> Result<(MicrosoftAzureBuilder, StoreAddress)> {
-    let setting = |name: &str| settings.get(name).map(|(_, value)| value.as_str());
-    let host = url.host_str().unwrap_or_default();
-    let names_account = url.scheme() == "https" || !url.username().is_empty();
-    let (container, path) = match url.scheme() {
-        "https" if url.path() == "/" => (setting("azure_container_name").unwrap_or_default(), ""),
-        "https" => split_path(url),
-        _ if names_account => (url.username(), url.path()),
-        _ => (host, url.path()),
-    };
-    if container.contains('%') {
-        // The builder does not decode the name.
-        let hint = "write the container's name as it is";
-        return Err(refusal(url, "the container's name has a percent sign", hint));
-    }
-
-    let (account, server) = if names_account {
-        // The hosts for blobs and for files of one account have the same objects.
-        let server = host.to_ascii_lowercase().replace(".dfs.", ".blob.");
-        (host.split('.').next().unwrap_or_default(), server)
-    } else {
-        let account = setting("azure_storage_account_name").unwrap_or_default();
-        let is_fabric = is_on(settings, "azure_use_fabric_endpoint");
-        let domain = if is_fabric { "fabric.microsoft.com" } else { "core.windows.net" };
-        (account, format!("{account}.blob.{domain}"))
-    };
+    let (container, path) = container_and_path(url, settings)?;
+    let (account, server) = account_and_server(url, settings);
     let mut address = StoreAddress::new(url, server, container, path)?;
 
-    let endpoint = setting("azure_storage_endpoint");
-    let endpoint = endpoint.map(|endpoint| parse_endpoint(url, endpoint)).transpose()?;
-    if is_on(settings, "azure_storage_use_emulator") {
-        address.server = emulator(url, endpoint.as_ref(), account)?;
+    let endpoint = match settings.get(ENDPOINT) {
+        Some(endpoint) => Some(parse_endpoint(url, endpoint)?),
+        None => None,
+    };
+    if settings.is_on("azure_storage_use_emulator") {
+        address.server = emulator_server(url, endpoint.as_ref(), account)?;
     } else if let Some(endpoint) = endpoint {
-        // The path of an emulator's endpoint is the account, which may have the name of the container.
-        let is_account = endpoint.domain().is_none_or(|host| !host.contains(".blob."))
+        // The builder adds the container to each path. If the endpoint names it too, the records
+        // would end up in a folder of that name, where other processes do not look. But the path
+        // of an emulator's endpoint is the account, which may happen to have the same name.
+        let path_is_account = endpoint.domain().is_none_or(|host| !host.contains(".blob."))
             && endpoint.path().trim_matches('/') == account;
-        if ends_with_bucket(&endpoint, container) && !is_account {
+        if ends_with_bucket(&endpoint, container) && !path_is_account {
             return Err(bucket_twice(url));
         }
 
+        // A variable must not lead away from the server that the URL names, because processes with
+        // the same URL but without the variable would use other records.
         let server = server_of(&endpoint).replace(".dfs.", ".blob.");
-        if names_account && !endpoint_is_option && server != address.server {
+        if names_account(url) && !settings.is_option(ENDPOINT) && server != address.server {
             return Err(redirected(url));
         }
+
         address.server = server;
         builder = builder.with_endpoint(without_last_slash(&endpoint));
     }
     Ok((builder.with_url(url.as_str()), address))
 }
 
-/// The server that the builder uses for the emulator.
+/// Whether the host of the URL is that of an account. Otherwise it is the container.
+fn names_account(url: &Url) -> bool {
+    url.scheme() == "https" || !url.username().is_empty()
+}
+
+/// The name of the container, and the part of the URL's path that is the prefix.
+fn container_and_path<'a>(
+    url: &'a Url,
+    settings: &'a Settings<AzureConfigKey>,
+) -> Result<(&'a str, &'a str)> {
+    let (container, path) = match url.scheme() {
+        "https" if url.path() == "/" => {
+            (settings.get("azure_container_name").unwrap_or_default(), "")
+        }
+        "https" => split_path(url),
+        _ if names_account(url) => (url.username(), url.path()),
+        _ => (url.host_str().unwrap_or_default(), url.path()),
+    };
+
+    // We would decode the name and the builder would not, so we would disagree about the container.
+    if container.contains('%') {
+        let hint = "write the container's name as it is";
+        return Err(refusal(url, "the container's name has a percent sign", hint));
+    }
+    Ok((container, path))
+}
+
+/// The name of the account, and the server that it has unless an endpoint says otherwise.
+fn account_and_server<'a>(
+    url: &'a Url,
+    settings: &'a Settings<AzureConfigKey>,
+) -> (&'a str, String) {
+    if names_account(url) {
+        let host = url.host_str().unwrap_or_default();
+        let account = host.split('.').next().unwrap_or_default();
+        return (account, host.to_ascii_lowercase().replace(".dfs.", ".blob."));
+    }
+
+    let account = settings.get("azure_storage_account_name").unwrap_or_default();
+    let is_fabric = settings.is_on("azure_use_fabric_endpoint");
+    let domain = if is_fabric { "fabric.microsoft.com" } else { "core.windows.net" };
+    (account, format!("{account}.blob.{domain}"))
+}
+
+/// The server that the builder uses for the emulator Azurite. The defaults here are its own.
 ///
 /// # Errors
-/// The `endpoint` is another server. The builder would ignore it.
-fn emulator(url: &Url, endpoint: Option<&Url>, account: &str) -> Result<String> {
+/// The `endpoint` is another server. The builder would ignore it, and silently keep the locks in
+/// the emulator.
+fn emulator_server(url: &Url, endpoint: Option<&Url>, account: &str) -> Result<String> {
     let variable = std::env::var("AZURITE_BLOB_STORAGE_URL");
     let emulator = parse_endpoint(url, variable.as_deref().unwrap_or("http://127.0.0.1:10000"))?;
     let account = if account.is_empty() { "devstoreaccount1" } else { account };
     let server = format!("{}/{account}", server_of(&emulator));
 
-    let is_the_emulator =
-        |endpoint| [&server, &server_of(&emulator)].contains(&&server_of(endpoint));
-    if endpoint.is_none_or(is_the_emulator) {
+    // An endpoint may name the emulator with or without the account.
+    let agrees = endpoint
+        .map(server_of)
+        .is_none_or(|named| named == server || named == server_of(&emulator));
+    if agrees {
         return Ok(server);
     }
     let fault = "its settings name both the emulator and the endpoint of another server";

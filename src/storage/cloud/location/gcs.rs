@@ -1,4 +1,7 @@
-//! Buckets of Google Cloud Storage.
+//! Locates a bucket of Google Cloud Storage.
+//!
+//! The URL is always `gs://BUCKET/PREFIX`. The server is Google's, unless a setting or the key of
+//! the service account names another one, such as an emulator.
 
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use url::Url;
@@ -20,27 +23,36 @@ pub(in crate::storage::cloud) fn locate(
     mut builder: GoogleCloudStorageBuilder,
     settings: &Settings<GoogleConfigKey>,
 ) -> Result<(GoogleCloudStorageBuilder, StoreAddress)> {
-    let setting = |name: &str| settings.get(name).map(|(_, value)| value.clone());
     let host = url.host_str().unwrap_or_default();
     let mut address = StoreAddress::new(url, GOOGLE.to_owned(), host, url.path())?;
 
-    if let Some(endpoint) = setting("google_base_url") {
-        let endpoint = parse_endpoint(url, &endpoint)?;
+    if let Some(endpoint) = settings.get("google_base_url") {
+        let endpoint = parse_endpoint(url, endpoint)?;
         address.server = server_of(&endpoint);
-        let is_bucket = address.server == format!("{}.{GOOGLE}", address.bucket);
-        if is_bucket || ends_with_bucket(&endpoint, &address.bucket) {
+
+        // The builder adds the bucket to each path. If the endpoint names it too, the records would
+        // end up in a folder of that name, where other processes do not look.
+        let host_is_bucket = address.server == format!("{}.{GOOGLE}", address.bucket);
+        if host_is_bucket || ends_with_bucket(&endpoint, &address.bucket) {
             return Err(bucket_twice(url));
         }
         builder = builder.with_config(GoogleConfigKey::BaseUrl, without_last_slash(&endpoint));
-    } else {
-        // The key for an emulator names its server. Such a key stands for that server, so that two emulators are not
-        // taken for one store.
-        let file = setting("google_service_account");
-        let key = file.and_then(|file| std::fs::read_to_string(file).ok());
-        let key = key.or(setting("google_service_account_key"));
-        if let Some(key) = key.filter(|key| key.contains("gcs_base_url")) {
-            address.server = key;
-        }
+    } else if let Some(key) = service_account_key(settings)
+        && key.contains("gcs_base_url")
+    {
+        // The key for an emulator names its server. We let the whole key stand for that server, or
+        // two emulators would both count as Google's, and so as one store.
+        address.server = key;
     }
     Ok((builder.with_bucket_name(&address.bucket), address))
+}
+
+/// The JSON of the service account's key, from its file or else from the setting that holds it.
+fn service_account_key(settings: &Settings<GoogleConfigKey>) -> Option<String> {
+    if let Some(file) = settings.get("google_service_account")
+        && let Ok(key) = std::fs::read_to_string(file)
+    {
+        return Some(key);
+    }
+    settings.get("google_service_account_key").map(str::to_owned)
 }

@@ -1,8 +1,10 @@
-//! Buckets of Amazon, of Cloudflare, and of other servers with the protocol of S3.
+//! Locates a bucket of Amazon, of Cloudflare, or of another server with the protocol of S3.
 //!
-//! A request names its bucket in one of two styles: in the path (`https://server/bucket/key`), or in the host
-//! (`https://bucket.server/key`), which is called virtual-hosted. Both reach the same object, as long as the request
-//! names the bucket exactly once.
+//! A request names its bucket in one of two styles: in the path (`https://server/bucket/key`), or
+//! in the host (`https://bucket.server/key`), which is called *virtual-hosted*. Both reach the same
+//! object, as long as the request names the bucket exactly once. If it does so twice, the second
+//! becomes a part of the key, and if not at all, the first part of the key becomes the bucket.
+//! Either way, this process would use other records than the rest, and hold the lock beside them.
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use url::Url;
@@ -11,15 +13,22 @@ use crate::storage::cloud::location::{
     StoreAddress, bucket_twice, ends_with_bucket, parse_endpoint, redirected, refusal, server_of,
     split_path, without_last_slash,
 };
-use crate::storage::cloud::settings::{Settings, is_on};
+use crate::storage::cloud::settings::Settings;
 use crate::types::error::{Error, ErrorKind, Result};
 
 /// The server of all of Amazon's hosts. A bucket's name is unique across regions.
 const AMAZON: &str = "s3.amazonaws.com";
 const VIRTUAL_HOSTED: &str = "aws_virtual_hosted_style_request";
 
-/// Gives the builder its bucket, its endpoint and the style of its requests. The builder already has the settings
-/// and the profile.
+/// Where a request names its bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Style {
+    Path,
+    VirtualHosted,
+}
+
+/// Gives the builder its bucket, its endpoint and the style of its requests. The builder already
+/// has the settings and the profile.
 ///
 /// # Errors
 /// The URL and the endpoint could mean two places, or the server is known to ignore conditions.
@@ -27,58 +36,94 @@ pub(in crate::storage::cloud) fn locate(
     url: &Url,
     mut builder: AmazonS3Builder,
     settings: &Settings<AmazonS3ConfigKey>,
-    endpoint_is_option: bool,
 ) -> Result<(AmazonS3Builder, StoreAddress)> {
     let named = S3Url::parse(url)?;
     let mut address = StoreAddress::new(url, AMAZON.to_owned(), named.bucket, named.path)?;
-    let bucket = &address.bucket;
+    let bucket = address.bucket.as_str();
     builder = builder.with_bucket_name(bucket);
     if let Some(region) = named.region {
         builder = builder.with_region(region);
     }
 
-    let configured = builder.get_config_value(&AmazonS3ConfigKey::S3Endpoint);
-    let configured = configured.or(builder.get_config_value(&AmazonS3ConfigKey::Endpoint));
-    let style = settings.contains_key(VIRTUAL_HOSTED).then(|| is_on(settings, VIRTUAL_HOSTED));
-    let prefers_host = style == Some(true) || (named.is_virtual_hosted && configured.is_none());
-    let mut is_virtual_hosted = prefers_host && is_host_label(bucket);
+    // We ask the builder and not the settings, because the endpoint may come from the profile.
+    let configured_endpoint = builder
+        .get_config_value(&AmazonS3ConfigKey::S3Endpoint)
+        .or(builder.get_config_value(&AmazonS3ConfigKey::Endpoint));
+    let configured_style = configured_style(settings);
 
-    if let Some(endpoint) = configured.as_ref().or(named.endpoint.as_ref()) {
+    // The style of the URL only says something about the URL's own server.
+    let prefers_host = configured_style == Some(Style::VirtualHosted)
+        || (named.is_virtual_hosted && configured_endpoint.is_none());
+    let mut style =
+        if prefers_host && is_host_label(bucket) { Style::VirtualHosted } else { Style::Path };
+
+    if let Some(endpoint) = configured_endpoint.as_ref().or(named.endpoint.as_ref()) {
         let mut endpoint = parse_endpoint(url, endpoint)?;
         reject_google(&endpoint)?;
         if ends_with_bucket(&endpoint, bucket) {
             return Err(bucket_twice(url));
         }
 
-        let has_bucket = configured.is_some() && host_has_bucket(url, &endpoint, bucket, style)?;
+        // An endpoint that we have derived from the URL never has the bucket in it.
+        let has_bucket = configured_endpoint.is_some()
+            && host_has_bucket(url, &endpoint, bucket, configured_style)?;
         address.server = server(&endpoint, has_bucket.then_some(bucket));
+
+        // A variable or a profile must not lead away from the server that the URL names, because
+        // processes with the same URL but without that setting would use other records.
+        let endpoint_is_option =
+            settings.is_option("aws_endpoint") || settings.is_option("aws_endpoint_url_s3");
         if !endpoint_is_option && named.server.is_some_and(|server| server != address.server) {
             return Err(redirected(url));
         }
 
-        match endpoint.domain() {
-            _ if has_bucket => is_virtual_hosted = true,
-            Some(domain) if is_virtual_hosted => {
-                let host = format!("{bucket}.{domain}");
-                is_virtual_hosted = endpoint.set_host(Some(&host)).is_ok();
-            }
-            // An IP address has no subdomains.
-            _ => is_virtual_hosted = false,
+        // With an endpoint, the builder adds the bucket to the path or else nowhere. So the style
+        // must be virtual-hosted exactly if the endpoint's host has the bucket.
+        if has_bucket {
+            style = Style::VirtualHosted;
+        } else if style == Style::VirtualHosted {
+            style = move_bucket_into_host(&mut endpoint, bucket);
         }
         builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, without_last_slash(&endpoint));
     }
 
-    // Otherwise the setting stays as it is, so that the builder refuses a value that is neither on nor off.
-    if is_virtual_hosted != (style == Some(true)) {
-        builder = builder.with_virtual_hosted_style_request(is_virtual_hosted);
+    // We only override the setting where we differ from it. Otherwise it stays as the user wrote
+    // it, so that the builder refuses a value that is neither on nor off.
+    if style != configured_style.unwrap_or(Style::Path) {
+        builder = builder.with_virtual_hosted_style_request(style == Style::VirtualHosted);
     }
     Ok((builder, address))
+}
+
+/// The style that the user has asked for, if any.
+fn configured_style(settings: &Settings<AmazonS3ConfigKey>) -> Option<Style> {
+    if settings.is_on(VIRTUAL_HOSTED) {
+        Some(Style::VirtualHosted)
+    } else if settings.contains(VIRTUAL_HOSTED) {
+        Some(Style::Path)
+    } else {
+        None
+    }
+}
+
+/// Puts the bucket in front of the endpoint's host if that is possible, and returns the style that
+/// the endpoint then needs.
+fn move_bucket_into_host(endpoint: &mut Url, bucket: &str) -> Style {
+    // An IP address has no subdomains.
+    let Some(domain) = endpoint.domain() else { return Style::Path };
+
+    let host = format!("{bucket}.{domain}");
+    match endpoint.set_host(Some(&host)) {
+        Ok(()) => Style::VirtualHosted,
+        Err(_) => Style::Path,
+    }
 }
 
 /// What a URL says by itself. Only those with `https` say more than the bucket and the prefix.
 #[derive(Default)]
 struct S3Url<'a> {
     bucket: &'a str,
+    /// The part of the URL's path that is the prefix.
     path: &'a str,
     region: Option<&'a str>,
     server: Option<&'a str>,
@@ -88,6 +133,9 @@ struct S3Url<'a> {
 }
 
 impl<'a> S3Url<'a> {
+    /// # Errors
+    /// It is an `https` URL of another provider than Amazon or Cloudflare. We could only guess
+    /// whether its host or its path has the bucket.
     fn parse(url: &'a Url) -> Result<Self> {
         let host = url.host_str().unwrap_or_default();
         if url.scheme() != "https" {
@@ -99,6 +147,7 @@ impl<'a> S3Url<'a> {
                 Some(bucket) => (bucket, url.path()),
                 None => split_path(url),
             };
+            // The builder derives the usual host from the region, but not the one that has IPv6.
             let is_dual_stack = amazon.service.starts_with("s3.dualstack.");
             return Ok(Self {
                 bucket,
@@ -110,17 +159,7 @@ impl<'a> S3Url<'a> {
             });
         }
 
-        // `ACCOUNT.JURISDICTION` must not be mistaken for `BUCKET.ACCOUNT`, where the path has no bucket. An account
-        // has 32 digits.
-        let labels = host.strip_suffix(".r2.cloudflarestorage.com").map(|rest| rest.split('.'));
-        let labels: Vec<_> = labels.into_iter().flatten().collect();
-        let is_jurisdiction = |label: &str| label.chars().all(|it| it.is_ascii_lowercase());
-        let is_cloudflare = match labels[..] {
-            [_account] => true,
-            [_account, jurisdiction] => is_jurisdiction(jurisdiction),
-            _ => false,
-        };
-        if !is_cloudflare {
+        if !is_cloudflare_account(host) {
             let hint = "write s3://BUCKET/PREFIX, with the server in the option aws_endpoint";
             return Err(refusal(url, "its host does not show where the bucket's name is", hint));
         }
@@ -137,6 +176,18 @@ impl<'a> S3Url<'a> {
     }
 }
 
+/// Whether the host is `ACCOUNT[.JURISDICTION].r2.cloudflarestorage.com`, so that the bucket is in
+/// the path.
+fn is_cloudflare_account(host: &str) -> bool {
+    let Some(labels) = host.strip_suffix(".r2.cloudflarestorage.com") else { return false };
+    match labels.split_once('.') {
+        None => true,
+        // `BUCKET.ACCOUNT` has two labels as well, and its path has no bucket. We tell them apart
+        // by the second: a jurisdiction is a word such as `eu`, and an account has 32 hex digits.
+        Some((_account, rest)) => rest.chars().all(|letter| letter.is_ascii_lowercase()),
+    }
+}
+
 /// A host of the form `[BUCKET.]s3[.dualstack][.REGION].amazonaws.com`.
 struct AmazonHost<'a> {
     bucket: Option<&'a str>,
@@ -149,8 +200,10 @@ impl<'a> AmazonHost<'a> {
     /// Reads the host from its end, because a bucket's name may contain dots, and even `s3`.
     fn parse(host: &'a str) -> Option<Self> {
         let labels: Vec<_> = host.strip_suffix(".amazonaws.com")?.split('.').collect();
-        let (bucket, region) = match &labels[..] {
+        let (bucket_labels, region) = match &labels[..] {
             [bucket @ .., "s3"] => (bucket, None),
+            // No region begins with `s3`. Such a label is another service, such as `s3-accelerate`,
+            // and the `s3` before it belongs to the name of a bucket.
             [bucket @ .., "s3", "dualstack", region] | [bucket @ .., "s3", region]
                 if !region.starts_with("s3") =>
             {
@@ -159,50 +212,67 @@ impl<'a> AmazonHost<'a> {
             _ => return None,
         };
 
-        let (bucket, service) = host.split_at(bucket.iter().map(|label| label.len() + 1).sum());
+        // Each label is followed by a dot. Without a bucket, there is no dot to strip below.
+        let bucket_length = bucket_labels.iter().map(|label| label.len() + 1).sum();
+        let (bucket, service) = host.split_at(bucket_length);
         Some(Self { bucket: bucket.strip_suffix('.'), service, region })
     }
 }
 
-/// Whether the endpoint's host names the bucket already. `style` is the setting for virtual-hosted requests.
+/// Whether the endpoint's host names the bucket already.
 ///
 /// # Errors
-/// The host names another bucket, or it could be read in both ways.
-fn host_has_bucket(url: &Url, endpoint: &Url, bucket: &str, style: Option<bool>) -> Result<bool> {
+/// The host names another bucket, or it could be read in both ways and the user has not said which.
+fn host_has_bucket(
+    url: &Url,
+    endpoint: &Url,
+    bucket: &str,
+    configured_style: Option<Style>,
+) -> Result<bool> {
     let host = endpoint.domain().unwrap_or_default();
-    match AmazonHost::parse(host).map(|amazon| amazon.bucket) {
-        Some(Some(other)) if other != bucket => {
+
+    // We know the form of Amazon's hosts, so there is nothing to guess.
+    if let Some(amazon) = AmazonHost::parse(host) {
+        if amazon.bucket.is_some_and(|named| named != bucket) {
             let hint = "remove the bucket from the endpoint";
-            Err(refusal(url, "its endpoint names another bucket", hint))
+            return Err(refusal(url, "its endpoint names another bucket", hint));
         }
-        Some(named) => Ok(named.is_some()),
-        None if !host.starts_with(&format!("{bucket}.")) => Ok(false),
-        // `locks.example.com` may be the bucket `locks`, or a server that happens to have the same name.
-        None => style.ok_or_else(|| {
-            let fault = "the host of its endpoint begins with the bucket's name, and may or may not mean the bucket";
-            let hint = "set aws_virtual_hosted_style_request to true if that host is the bucket, and to false if \
-                        it is the server";
-            refusal(url, fault, hint)
-        }),
+        return Ok(amazon.bucket.is_some());
     }
+
+    if !host.starts_with(&format!("{bucket}.")) {
+        return Ok(false);
+    }
+    // `locks.example.com` may be the bucket `locks`, or a server that happens to have that name.
+    let Some(style) = configured_style else {
+        let fault = "the host of its endpoint begins with the bucket's name, and may or may not \
+                     mean the bucket";
+        let hint = "set aws_virtual_hosted_style_request to true if that host is the bucket, and \
+                    to false if it is the server";
+        return Err(refusal(url, fault, hint));
+    };
+    Ok(style == Style::VirtualHosted)
 }
 
-/// The server behind an endpoint, whose host may begin with a `bucket`.
-fn server(endpoint: &Url, bucket: Option<&String>) -> String {
+/// The server behind an endpoint. It leaves out `bucket_in_host`, so that both styles agree.
+fn server(endpoint: &Url, bucket_in_host: Option<&str>) -> String {
     if endpoint.domain().and_then(AmazonHost::parse).is_some() {
         return AMAZON.to_owned();
     }
     let server = server_of(endpoint);
-    let rest = bucket.and_then(|bucket| server.strip_prefix(&format!("{bucket}.")));
+    let rest = bucket_in_host.and_then(|bucket| server.strip_prefix(&format!("{bucket}.")));
     rest.unwrap_or(&server).to_owned()
 }
 
-/// Whether a bucket's name can go into a host. Capitals would be lost there, and certificates do not cover dots.
+/// Whether a bucket's name can go into a host. Capitals would be lost there, and a wildcard
+/// certificate does not cover a name with dots.
 fn is_host_label(bucket: &str) -> bool {
-    bucket.chars().all(|it| it.is_ascii_lowercase() || it.is_ascii_digit() || it == '-')
+    bucket
+        .chars()
+        .all(|letter| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '-')
 }
 
-/// Google's endpoint for S3 accepts `If-Match`, and ignores it.
+/// Refuses Google's endpoint for S3, which accepts `If-Match` and ignores it.
 fn reject_google(endpoint: &Url) -> Result<()> {
     if !endpoint.domain().is_some_and(|host| host.contains("storage.googleapis.com")) {
         return Ok(());
@@ -210,4 +280,35 @@ fn reject_google(endpoint: &Url) -> Result<()> {
     let message = "Google's S3 endpoint ignores conditions, so a lock could have two holders";
     Err(Error::new(ErrorKind::UnfitStore, message)
         .with_hint("use Google's own protocol: gs://BUCKET/PREFIX"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bucket_in_an_amazon_host_may_contain_dots_and_s3() {
+        let host = AmazonHost::parse("my.s3.lake.s3.eu-west-1.amazonaws.com").unwrap();
+        assert_eq!(host.bucket, Some("my.s3.lake"));
+        assert_eq!(host.region, Some("eu-west-1"));
+
+        assert_eq!(AmazonHost::parse("s3.amazonaws.com").unwrap().bucket, None);
+    }
+
+    #[test]
+    fn cloudflare_host_with_a_bucket_is_not_taken_for_an_account() {
+        assert!(is_cloudflare_account("0a1b.r2.cloudflarestorage.com"));
+        assert!(is_cloudflare_account("0a1b.eu.r2.cloudflarestorage.com"));
+        assert!(!is_cloudflare_account("lake.0a1b.r2.cloudflarestorage.com"));
+    }
+
+    #[test]
+    fn bucket_stays_in_the_path_of_an_ip_address() {
+        let mut endpoint = Url::parse("http://127.0.0.1:9000").unwrap();
+        assert_eq!(move_bucket_into_host(&mut endpoint, "lake"), Style::Path);
+
+        let mut endpoint = Url::parse("https://store.example").unwrap();
+        assert_eq!(move_bucket_into_host(&mut endpoint, "lake"), Style::VirtualHosted);
+        assert_eq!(endpoint.as_str(), "https://lake.store.example/");
+    }
 }

@@ -1,0 +1,78 @@
+//! The kinds of stores, and what we may assume about each.
+
+use std::sync::Arc;
+
+use leaselock_directory::DirectoryStore;
+use object_store::ObjectStore;
+use object_store::path::Path;
+
+use crate::storage::identity::StoreIdentity;
+
+/// The kind of a store.
+#[derive(Debug)]
+pub(super) enum Backend {
+    /// The memory of this process.
+    Memory,
+    /// A directory, on a local disk or on a network share.
+    Directory(DirectoryStore),
+    /// A bucket behind our own HTTP connector, which observes all requests and responses.
+    #[cfg_attr(not(feature = "__http"), allow(dead_code))]
+    Cloud {
+        /// Whether conditions compare a digest of the body, as on S3.
+        has_digest_etags: bool,
+    },
+    /// The caller's own [`ObjectStore`], about which we have to assume the worst.
+    Custom,
+}
+
+/// How often one request of ours can reach the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Delivery {
+    /// Nothing lies between us and the store, so an error describes the only delivery.
+    AtMostOnce,
+    /// A client, a proxy or a file server may send a duplicate. An error may then be about the
+    /// duplicate, while the original was applied (hazard H1).
+    MayDuplicate,
+}
+
+impl Backend {
+    pub(super) fn delivery(&self) -> Delivery {
+        if self.is_local() { Delivery::AtMostOnce } else { Delivery::MayDuplicate }
+    }
+
+    /// Whether no network is involved. Conditional writes are then atomic by construction.
+    ///
+    /// A directory on a share is not local: a network file system may send a request twice, and
+    /// may let two writers win.
+    pub(super) fn is_local(&self) -> bool {
+        match self {
+            Self::Memory => true,
+            Self::Directory(directory) => directory.share().is_none(),
+            Self::Cloud { .. } | Self::Custom => false,
+        }
+    }
+
+    /// Whether two writes of equal bodies may get the same version (hazard H3).
+    pub(super) fn may_repeat_versions(&self) -> bool {
+        match self {
+            Self::Memory | Self::Directory(_) => false,
+            Self::Cloud { has_digest_etags } => *has_digest_etags,
+            Self::Custom => true,
+        }
+    }
+}
+
+/// A client of a store, and where it leads.
+pub(super) struct OpenedStore {
+    pub(super) objects: Arc<dyn ObjectStore>,
+    pub(super) backend: Backend,
+    pub(super) prefix: Path,
+    pub(super) identity: Option<StoreIdentity>,
+}
+
+impl OpenedStore {
+    /// The caller's own store, whose location we do not know.
+    pub(super) fn custom(objects: Arc<dyn ObjectStore>, prefix: Path) -> Self {
+        Self { objects, backend: Backend::Custom, prefix, identity: None }
+    }
+}

@@ -1,0 +1,194 @@
+//! Tells the time by the store's clock.
+//!
+//! We need it for two things. A contender compares it with a record's `Last-Modified` time, to take
+//! over an abandoned lease without first watching it for a whole TTL. And the fencing tokens of a
+//! new record start from it, so that they keep rising after a deletion. The clock of this host can
+//! do neither, because hosts disagree with each other.
+//!
+//! Where the time comes from depends on the backend:
+//!
+//! | backend | source | cost |
+//! | --- | --- | --- |
+//! | cloud | the `Date` header, which our connector attaches to each result | none |
+//! | memory | our own wall clock, which also dates the objects | none |
+//! | directory | the time that the file system gives to a file | no request for an object |
+//! | custom | a *probe*: we write a scratch object and read its `Last-Modified` | three requests |
+
+use std::time::Duration;
+
+use leaselock_directory::DirectoryStore;
+use object_store::PutMode;
+
+use crate::runtime::clock::{self, ClockReading, WallTime};
+use crate::runtime::mutex::Mutex;
+use crate::storage::backend::Backend;
+use crate::storage::time_bounds::{DateMonitor, RESOLUTION, StoreTimeBounds};
+use crate::storage::transport::{Transport, uncached};
+use crate::storage::version::last_modified;
+use crate::types::error::{Error, ErrorKind, Result};
+
+/// How much the clocks of a store's front ends and of its storage may differ.
+const TOLERANCE: Duration = Duration::from_secs(2);
+/// The resolution of our own wall clock.
+const WALL_TICK: Duration = Duration::from_micros(1);
+/// The largest body in bytes that we download when we read a probe back.
+const MAX_PROBE_BYTES: usize = 1024;
+
+/// The clock of a store whose responses carry no dates.
+#[derive(Debug, Default)]
+pub(super) struct StoreClock {
+    /// Withholds the time for an hour once the store's dates have contradicted each other.
+    monitor: DateMonitor,
+    /// The last probe, if it showed that our wall clock is ahead of the store's.
+    ///
+    /// Contenders ask for the store's time when a lease looks expired by their wall clock. If that
+    /// clock is ahead, live leases look expired too, and without this cache every poll would cost
+    /// a probe. Otherwise probes are rare, and a fresh one is more exact than an extrapolation.
+    cached_probe: Mutex<Option<StoreTimeBounds>>,
+}
+
+impl StoreClock {
+    /// As [`fetch`](Self::fetch), but returns `None` where that would need a probe.
+    pub(super) async fn fetch_without_request(
+        &self,
+        transport: &Transport,
+        timeout: Duration,
+    ) -> Option<StoreTimeBounds> {
+        match transport.backend() {
+            Backend::Custom => None,
+            _ => self.fetch(transport, timeout).await,
+        }
+    }
+
+    /// Asks for the store's time.
+    ///
+    /// Returns `None` if that fails, if we distrust the store's clock, or if the time comes with
+    /// the store's responses instead. Contenders then go by their own timers, which is only slower.
+    pub(super) async fn fetch(
+        &self,
+        transport: &Transport,
+        timeout: Duration,
+    ) -> Option<StoreTimeBounds> {
+        let asked = transport.clock().now();
+        let (date, resolution) = match transport.backend() {
+            Backend::Cloud { .. } => return None,
+            Backend::Custom => return self.fetch_by_probe(transport, asked, timeout).await,
+            Backend::Memory => (asked.wall, WALL_TICK),
+            Backend::Directory(directory) => {
+                // The tick comes second, because asking for the time is what reveals it.
+                let date = directory_time(transport, directory, timeout).await?;
+                (date, directory.tick())
+            }
+        };
+
+        // We need a second timestamp even for memory. The thread may have been descheduled between
+        // reading its two clocks, and the monitor would take that gap for a jump of the store's.
+        self.monitor.observe(date, resolution, asked.boot, transport.now())
+    }
+
+    async fn fetch_by_probe(
+        &self,
+        transport: &Transport,
+        asked: ClockReading,
+        timeout: Duration,
+    ) -> Option<StoreTimeBounds> {
+        let cached = *self.cached_probe.lock();
+        if let Some(now) = cached.and_then(|cached| cached.extrapolate_to(asked.boot)) {
+            return Some(now);
+        }
+
+        let probed = Box::pin(probe(transport, timeout)).await.ok()?;
+        let now = self.monitor.observe(probed.at_least, RESOLUTION, asked.boot, probed.at);
+
+        let our_clock_is_ahead = now.is_some_and(|now| now.at_most.plus(TOLERANCE) < asked.wall);
+        *self.cached_probe.lock() = if our_clock_is_ahead { now } else { None };
+        now
+    }
+}
+
+/// By how much an age that was measured by the store's clock may be too large.
+///
+/// A `Last-Modified` time is rounded down, and may come from another of the store's hosts than the
+/// current time does. A contender waits this much longer, or it could end a lease early.
+pub(super) fn margin(backend: &Backend) -> Duration {
+    match backend {
+        Backend::Cloud { .. } | Backend::Custom => RESOLUTION + TOLERANCE,
+        Backend::Directory(directory) if directory.tick() >= RESOLUTION => directory.tick(),
+        // There is one clock, and times with fractions of a second are all rounded down alike, by
+        // a negligible amount.
+        Backend::Directory(_) | Backend::Memory => Duration::ZERO,
+    }
+}
+
+async fn directory_time(
+    transport: &Transport,
+    directory: &DirectoryStore,
+    timeout: Duration,
+) -> Option<WallTime> {
+    // A network file system may hang for good (hazard H32).
+    match clock::timeout(&**transport.clock(), timeout, directory.store_time()).await {
+        Ok(Ok(time)) => Some(WallTime::from_micros(time.timestamp_micros())),
+        Ok(Err(error)) => {
+            tracing::debug!(%error, "no time of the store");
+            None
+        }
+        Err(_timed_out) => None,
+    }
+}
+
+/// Writes a scratch object, and derives the store's time from its `Last-Modified`.
+///
+/// The object has a random name, so that no cache can answer with an old one. `timeout` applies to
+/// each of the three requests.
+///
+/// # Errors
+/// The object cannot be written or read, or has no `Last-Modified`.
+pub(super) async fn probe(transport: &Transport, timeout: Duration) -> Result<StoreTimeBounds> {
+    let key = transport.scratch_folder().join(format!("time-{:032x}", transport.rng().bits()));
+    let body = "what time is it?\n".into();
+
+    // We read even if the write reports an error, because it may have been applied all the same
+    // (hazard H1). Nobody else writes this object, so whatever we find is ours.
+    let sent = transport.now();
+    let written = transport.put(&key, body, PutMode::Create, uncached("text/plain"), timeout).await;
+    let read = transport.get(&key, None, MAX_PROBE_BYTES, timeout).await;
+    let received = transport.now();
+    transport.delete_best_effort(&key, timeout).await;
+
+    let object = match (written, read) {
+        (_, Ok(object)) => object,
+        // If both have failed, the write's error is the reason, and the read merely found nothing.
+        (Err(error), Err(_)) | (Ok(_), Err(error)) => return Err(error.into_error(&key)),
+    };
+    let written_at = last_modified(&object.meta).ok_or_else(|| {
+        Error::new(ErrorKind::Unavailable, "the store does not say when an object was written")
+    })?;
+
+    // The date is rounded down, and may have been taken as early as `sent`.
+    let at_most = written_at.plus(RESOLUTION).plus(received.since(sent));
+    Ok(StoreTimeBounds { at_least: written_at, at_most, at: received })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(5);
+
+    #[test]
+    fn time_margin_covers_whole_seconds_and_several_hosts() {
+        assert_eq!(margin(&Backend::Custom), Duration::from_secs(3));
+        assert_eq!(margin(&Backend::Memory), Duration::ZERO);
+    }
+
+    #[tokio::test]
+    async fn custom_store_tells_its_time_only_by_a_probe() {
+        let transport = Transport::in_memory(Backend::Custom);
+        let clock = StoreClock::default();
+
+        assert_eq!(clock.fetch_without_request(&transport, TIMEOUT).await, None);
+
+        let now = clock.fetch(&transport, TIMEOUT).await.unwrap();
+        assert!(now.at_least.plus(RESOLUTION) <= now.at_most);
+    }
+}

@@ -1,0 +1,143 @@
+//! The steps of building a client that all providers share.
+//!
+//! The three builders of `object_store` have the same methods but no common trait, so the steps
+//! that call them are macros.
+
+use std::cmp::Reverse;
+use std::error::Error as StdError;
+use std::sync::Arc;
+use std::time::Duration;
+
+use object_store::{ClientOptions, ObjectStore, RetryConfig};
+
+use crate::storage::cloud::settings::Settings;
+use crate::storage::transport::hints;
+use crate::types::error::{Error, ErrorKind, Result, with_causes};
+
+/// This is long, because a connection over a slow link takes several round trips. The timeout of
+/// the request usually ends an attempt to connect much sooner.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The hint if the program's own credentials fail.
+pub(super) const OWN_CREDENTIAL_HELP: &str = "check the credential provider of this program";
+
+/// Makes a builder of the given type, with our defaults and then the user's [`Settings`].
+macro_rules! configured_builder {
+    ($builder:ty, $settings:expr) => {{
+        use $crate::storage::cloud::build::{client_options, no_retries};
+
+        let mut builder =
+            <$builder>::new().with_retry(no_retries()).with_client_options(client_options());
+        for setting in $settings.iter() {
+            builder = builder.with_config(setting.key, &setting.value);
+        }
+        builder
+    }};
+}
+pub(super) use configured_builder;
+
+/// Builds a store with our connector, and with credentials that survive an outage of their source.
+///
+/// `$own` is the program's own provider of credentials, if any, which overrides all others. `$help`
+/// is the hint for a user who has none.
+macro_rules! build_store {
+    ($builder:expr, $own:expr, $help:expr, $clock:expr) => {{
+        use std::sync::Arc;
+
+        use $crate::storage::cloud::build::OWN_CREDENTIAL_HELP;
+        use $crate::storage::cloud::connector::{CredentialConnector, StoreConnector};
+        use $crate::storage::cloud::credentials::CachedCredentials;
+
+        let (builder, help) = match $own.clone() {
+            Some(own) => ($builder.with_credentials(own), OWN_CREDENTIAL_HELP),
+            None => ($builder, $help),
+        };
+
+        // A builder reveals which source of credentials it has chosen only through a finished
+        // store. So we build one just to take its source, wrap that, and build the real one. The
+        // source keeps the first connector, so its responses are never taken for the store's.
+        let connector = CredentialConnector::new($clock.clone());
+        builder.clone().with_http_connector(connector).build().and_then(|first| {
+            let cached = CachedCredentials::new(first.credentials().clone(), help, $clock.clone());
+            builder
+                .with_http_connector(StoreConnector::new($clock.clone()))
+                .with_credentials(Arc::new(cached))
+                .build()
+        })
+    }};
+}
+pub(super) use build_store;
+
+/// Turns the result of a builder into a usable store, or into an error that is safe to print.
+///
+/// # Errors
+/// The builder has failed, or the store that it has built could send no request.
+pub(super) fn finish<S: ObjectStore, K>(
+    built: object_store::Result<S>,
+    credential_help: &str,
+    settings: &Settings<K>,
+) -> Result<Arc<dyn ObjectStore>> {
+    reject_plain_http(settings)?;
+
+    let objects = built.map_err(|error| {
+        let fault = without_values(&error, settings);
+        // The other complaints of a builder are mostly about a missing account or a malformed key.
+        let is_about_an_option =
+            fault.contains("Config error") || fault.contains("HTTP client error");
+        let hint = if is_about_an_option {
+            "check the options in the URL and the provider's variables"
+        } else {
+            credential_help
+        };
+        Error::new(ErrorKind::InvalidUrl, "the store's URL or options are incomplete or wrong")
+            .with_hint(hint)
+            .caused_by(fault)
+    })?;
+    Ok(Arc::new(objects))
+}
+
+/// Refuses an endpoint with plain HTTP unless the settings allow it. The builders accept such an
+/// endpoint, but every request to it would fail.
+fn reject_plain_http<K>(settings: &Settings<K>) -> Result<()> {
+    // The builder for Azure allows plain HTTP by itself for the emulator.
+    if settings.is_on("allow_http") || settings.is_on("azure_storage_use_emulator") {
+        return Ok(());
+    }
+
+    // The endpoint for S3 comes first, because the builder prefers it to the general one.
+    let names =
+        ["aws_endpoint_url_s3", "aws_endpoint", "azure_storage_endpoint", "google_base_url"];
+    let endpoint = names.into_iter().find_map(|name| settings.get(name));
+    match endpoint.map(str::to_ascii_lowercase) {
+        Some(endpoint) if endpoint.starts_with("http:") => Err(hints::plain_http(&endpoint)),
+        _ => Ok(()),
+    }
+}
+
+/// The text of a builder's `error` without the values of the settings. `object_store` quotes a
+/// secret key that it cannot parse, and the message may end up in a log.
+fn without_values<K>(error: &dyn StdError, settings: &Settings<K>) -> String {
+    // Very short values are no secrets, and would match inside ordinary words.
+    let values = settings.iter().map(|setting| setting.value.as_str());
+    let mut values: Vec<_> = values.filter(|value| value.len() > 3).collect();
+    // If one value is a part of another, replacing it first would leave the rest of the other.
+    values.sort_by_key(|value| Reverse(value.len()));
+
+    let mut text = with_causes(error);
+    for value in values {
+        text = text.replace(value, "…");
+    }
+    text
+}
+
+/// The client has no timeout for requests, because the transport gives each its own, which follows
+/// the TTL and the store's latency.
+pub(super) fn client_options() -> ClientOptions {
+    ClientOptions::new().with_timeout_disabled().with_connect_timeout(CONNECT_TIMEOUT)
+}
+
+/// `object_store` would retry for three minutes, which is far longer than a lease, and report only
+/// the last attempt. We retry ourselves, and read back in between.
+pub(super) fn no_retries() -> RetryConfig {
+    RetryConfig { max_retries: 0, retry_timeout: Duration::ZERO, ..RetryConfig::default() }
+}

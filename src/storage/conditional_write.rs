@@ -1,0 +1,67 @@
+//! One attempt at a conditional write, of a record or of a user's object.
+//!
+//! `retry.rs` takes over if the attempt is not acknowledged.
+
+use bytes::Bytes;
+use object_store::Attributes;
+use object_store::path::Path;
+
+use crate::storage::capabilities::Capabilities;
+use crate::storage::outcome::RetryPolicy;
+use crate::storage::transport::Transport;
+use crate::storage::transport::error::RequestError;
+use crate::storage::version::Version;
+
+/// A write that may safely be sent any number of times.
+///
+/// The store applies it at most once, because applying it changes the version, after which the
+/// condition no longer holds.
+pub(super) struct ConditionalWrite<'a> {
+    pub(super) key: &'a Path,
+    /// The version that the object must have, or `None` if there must be no object.
+    pub(super) expected: Option<&'a Version>,
+    pub(super) body: Bytes,
+    pub(super) attributes: Attributes,
+}
+
+impl ConditionalWrite<'_> {
+    /// Sends the write once, and returns the version that it has created.
+    ///
+    /// If the store has lately throttled writes of this object, we first wait until the pacer
+    /// expects it to accept another.
+    pub(super) async fn send(
+        &self,
+        transport: &Transport,
+        capabilities: &Capabilities,
+        policy: RetryPolicy,
+    ) -> Result<Version, RequestError> {
+        let pacer = transport.pacer();
+        let mut sent = transport.now();
+
+        let earliest = pacer.earliest_write(self.key);
+        if let Some(earliest) = earliest {
+            // Pacing only saves requests. It gets a quarter of the remaining time at most, or a
+            // renewal could wait here until its lease has expired.
+            let latest = sent.plus(policy.until.since(sent) / 4);
+            let resume = earliest.min(latest);
+            if resume > sent {
+                transport.pause_until(resume).await;
+                sent = transport.now();
+            }
+        }
+
+        // `If-Match` with the ETag in the form that this store wants, or else `If-None-Match: *`.
+        let mode = capabilities.dialect().condition(self.expected.cloned().map(Into::into));
+        let attributes = self.attributes.clone();
+        let result =
+            transport.put(self.key, self.body.clone(), mode, attributes, policy.request).await;
+
+        match &result {
+            // Most objects are not paced, and their writes need not take the pacer's lock again.
+            Ok(_) if earliest.is_some() => pacer.on_accepted(self.key, sent),
+            Err(error) if error.is_throttled() => pacer.on_throttled(self.key, sent),
+            _ => {}
+        }
+        result
+    }
+}

@@ -1,0 +1,34 @@
+//! Tells whether two opened stores are the same one.
+//!
+//! A quorum needs this to refuse members that would fail together, and processes of one host need
+//! it to find others that wait for the same lock.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+/// Tells a store from the others that this host uses.
+///
+/// It is made from the settings that are in effect, whether they come from the URL, an option, a
+/// variable or a profile. Both parts are digests, because settings may be secret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct StoreIdentity {
+    /// The server and the bucket, or the directory. It is equal for all spellings of a store.
+    /// Prefixes do not count, because all prefixes of one bucket fail together.
+    pub(crate) address: u64,
+    /// Everything else that could make one address lead to different objects, such as the account.
+    /// A lease is only handed off to a process for which this is equal too, because otherwise that
+    /// process might work under a lease on another record than its own.
+    access: u64,
+}
+
+impl StoreIdentity {
+    pub(super) fn new(address: impl Hash, access: impl Hash) -> Self {
+        Self { address: digest(address), access: digest(access) }
+    }
+}
+
+fn digest(value: impl Hash) -> u64 {
+    // Unlike the hasher of a `HashMap`, this one has fixed keys, so that processes agree.
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}

@@ -1,0 +1,47 @@
+//! The options with which a store is opened.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::runtime::clock::{Clock, SystemClock};
+use crate::runtime::rng::{Randomness, SystemRandomness};
+
+/// What a [`StoreBuilder`](crate::StoreBuilder) has collected.
+#[derive(Debug)]
+pub(crate) struct OpenOptions {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) rng: Arc<dyn Randomness>,
+    /// Settings of the backend by name, such as `aws_region`.
+    pub(crate) store_options: BTreeMap<String, String>,
+    /// A path to append to the prefix in the URL.
+    pub(crate) prefix: Option<String>,
+    /// Whether to verify that the store honours conditional writes. If not, the user vouches for
+    /// it.
+    pub(crate) check: bool,
+    #[cfg_attr(not(feature = "__http"), allow(dead_code))]
+    pub(crate) credentials: OwnCredentials,
+}
+
+impl Default for OpenOptions {
+    fn default() -> Self {
+        Self {
+            clock: Arc::new(SystemClock),
+            rng: Arc::new(SystemRandomness),
+            store_options: BTreeMap::new(),
+            prefix: None,
+            check: true,
+            credentials: OwnCredentials::default(),
+        }
+    }
+}
+
+/// Credentials that the program provides itself, for each kind of store. They override all others.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct OwnCredentials {
+    #[cfg(feature = "aws-base")]
+    pub(crate) aws: Option<object_store::aws::AwsCredentialProvider>,
+    #[cfg(feature = "azure-base")]
+    pub(crate) azure: Option<object_store::azure::AzureCredentialProvider>,
+    #[cfg(feature = "gcp-base")]
+    pub(crate) gcp: Option<object_store::gcp::GcpCredentialProvider>,
+}

@@ -1,0 +1,195 @@
+//! Finds out what became of a conditional write that was not acknowledged.
+//!
+//! Most errors do not prove that a write has failed. After a timeout, the store may have applied
+//! it, or may still do so. Even "precondition failed" proves nothing: a client, a proxy or a load
+//! balancer may have sent the request twice, and report the fate of the duplicate, which ran into
+//! the original (hazards H1, H4, H5). So we *read the object back*, and go by what we find:
+//!
+//! | the store holds | which means | so |
+//! | --- | --- | --- |
+//! | our write | it was applied | [`WriteOutcome::Applied`] |
+//! | what the write expects | it may still be in flight | send the same bytes again |
+//! | anything else | it can no longer be applied | [`WriteOutcome::Conflict`] |
+//!
+//! Sending it again is safe, because all attempts have the same condition, and so the store applies
+//! at most one. If time runs out before we know, the outcome is [`WriteOutcome::Unknown`].
+
+use std::time::Duration;
+
+use crate::runtime::backoff::Backoff;
+use crate::storage::capabilities::Capabilities;
+use crate::storage::conditional_write::ConditionalWrite;
+use crate::storage::outcome::{RetryPolicy, WriteOutcome};
+use crate::storage::transport::Transport;
+use crate::storage::transport::error::RequestError;
+use crate::storage::transport::rtt::MIN_TIMEOUT;
+use crate::storage::version::Version;
+use crate::types::error::{Error, ErrorKind, Result};
+
+/// What a read-back has found in the store.
+pub(super) enum Found<'a> {
+    Nothing,
+    /// The very write whose outcome we want to know.
+    OurWrite(&'a Version),
+    /// Any other write, which may be the one that ours is meant to replace.
+    OtherWrite(&'a Version),
+}
+
+/// The attempts of one read or write, which share one backoff and one policy.
+pub(super) struct Retries<'a> {
+    transport: &'a Transport,
+    backoff: Backoff,
+    policy: RetryPolicy,
+    /// See [`Self::were_all_rejected`].
+    all_rejected: bool,
+}
+
+impl<'a> Retries<'a> {
+    pub(super) fn new(transport: &'a Transport, policy: RetryPolicy) -> Self {
+        Self { transport, backoff: transport.backoff(), policy, all_rejected: true }
+    }
+
+    /// Whether each attempt of the write was answered with "precondition failed", or certainly had
+    /// no effect. Where requests cannot be duplicated, this proves that it was never applied.
+    pub(super) fn were_all_rejected(&self) -> bool {
+        self.all_rejected
+    }
+
+    /// Finds the outcome of a `write` whose first attempt ended in `error`.
+    ///
+    /// `read` reads the object within the timeout that it is given, and `recognise` says whose
+    /// write it has returned.
+    pub(super) async fn resolve<T, F: Future<Output = Result<T>>>(
+        &mut self,
+        capabilities: &Capabilities,
+        write: &ConditionalWrite<'_>,
+        mut error: RequestError,
+        read: impl Fn(Duration) -> F,
+        recognise: impl Fn(&T) -> Found<'_>,
+    ) -> WriteOutcome<T> {
+        let key = write.key;
+
+        // Once set, this stays set. A later attempt that clearly fails says nothing about an
+        // earlier one, which may still be in flight.
+        let mut may_be_applied = false;
+
+        for attempt in 1.. {
+            tracing::debug!(%key, attempt, failure = ?error, "a write was not acknowledged");
+            if error.may_have_been_applied() {
+                may_be_applied = true;
+                if !error.is_precondition_failure() {
+                    self.all_rejected = false;
+                }
+            }
+
+            if may_be_applied {
+                // We want to know badly enough to retry even if access is denied, since expired
+                // credentials may be replaced. Only an unreadable object will stay as it is.
+                let can_retry = |kind| kind != ErrorKind::UnreadableRecord;
+                let current = match self.read(&read, can_retry).await {
+                    Ok(current) => current,
+                    Err(read_error) => return unknown(read_error.caused_by(error.into_error(key))),
+                };
+
+                let precondition_holds = match recognise(&current) {
+                    Found::OurWrite(version) => {
+                        count_ambiguous_write("won");
+                        return WriteOutcome::Applied(version.clone());
+                    }
+                    Found::OtherWrite(version) => {
+                        write.expected.is_some_and(|expected| version.is(expected))
+                    }
+                    Found::Nothing => write.expected.is_none(),
+                };
+                // While the precondition holds, we cannot report a conflict or a failure: the
+                // write could be applied right after the caller has heard of it (hazard H6).
+                if !precondition_holds {
+                    // An ordinary lost race is not worth counting as ambiguous.
+                    if matches!(error, RequestError::Indeterminate(_)) {
+                        count_ambiguous_write("lost");
+                    }
+                    self.transport.pacer().on_foreign_write(key);
+                    return WriteOutcome::Conflict(current);
+                }
+            }
+
+            // A permanent error ends the attempts, unless an earlier one may still be applied.
+            // Then only a change of the object can settle the matter, so we keep trying.
+            if !may_be_applied && !error.is_transient() {
+                break;
+            }
+            if self.back_off(attempt).await == NextAttempt::Forbidden {
+                break;
+            }
+            error = match write.send(self.transport, capabilities, self.policy).await {
+                Ok(version) => return WriteOutcome::Applied(version),
+                Err(error) => error,
+            };
+        }
+
+        let error = error.into_error(key);
+        if may_be_applied { unknown(error) } else { WriteOutcome::Failed(error) }
+    }
+
+    /// Calls `read` until it succeeds, `can_retry` rejects its error, or the policy allows no
+    /// further attempt. `read` is given its timeout.
+    pub(super) async fn read<T, F: Future<Output = Result<T>>>(
+        &mut self,
+        read: impl Fn(Duration) -> F,
+        can_retry: fn(ErrorKind) -> bool,
+    ) -> Result<T> {
+        let mut attempt = 0;
+        loop {
+            attempt += 1;
+
+            // A write that timed out may have used up all the time. Its read-back still gets a
+            // useful timeout, or it would fail at once and leave the outcome unknown.
+            let time_left = self.policy.until.since(self.transport.now()).max(MIN_TIMEOUT);
+            let error = match read(self.policy.request.min(time_left)).await {
+                Ok(value) => return Ok(value),
+                Err(error) => error,
+            };
+
+            if !can_retry(error.kind()) {
+                return Err(error);
+            }
+            if self.back_off(attempt).await == NextAttempt::Forbidden {
+                return Err(error);
+            }
+        }
+    }
+
+    /// Sleeps before the next attempt, unless the policy allows none after `attempts_made`.
+    async fn back_off(&mut self, attempts_made: u32) -> NextAttempt {
+        let resume = self.transport.now().plus(self.backoff.next());
+        if attempts_made >= self.policy.attempts || resume >= self.policy.until {
+            return NextAttempt::Forbidden;
+        }
+
+        self.transport.clock().sleep_until(resume).await;
+
+        // The process may have been frozen during the sleep. Without a second look at the clock, it
+        // could send a write long after the time for which the caller meant it (hazard H7).
+        if self.transport.now() < self.policy.until {
+            NextAttempt::Allowed
+        } else {
+            NextAttempt::Forbidden
+        }
+    }
+}
+
+#[derive(PartialEq, Eq)]
+enum NextAttempt {
+    Allowed,
+    Forbidden,
+}
+
+/// Gives up on learning the outcome of a write.
+fn unknown<T>(error: Error) -> WriteOutcome<T> {
+    count_ambiguous_write("unknown");
+    WriteOutcome::Unknown(error)
+}
+
+fn count_ambiguous_write(resolution: &'static str) {
+    metrics::counter!("leaselock_ambiguous_writes_total", "resolved" => resolution).increment(1);
+}

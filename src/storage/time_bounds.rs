@@ -1,0 +1,234 @@
+//! What a date from the store tells us about the store's clock, and whether to believe it.
+//!
+//! A contender may take over a lease without watching it for a whole TTL if the store's own clock
+//! shows that the last renewal is old enough. We never learn that clock exactly, because dates are
+//! rounded down and take time to reach us. So we work with a lower and an upper bound,
+//! [`StoreTimeBounds`].
+//!
+//! A store consists of many hosts, though. If the front end that answers us is ahead of the one
+//! that dated the renewal, a live lease looks expired. [`DateMonitor`] notices such disagreements.
+
+use std::time::Duration;
+
+use crate::runtime::clock::{BootTime, WallTime};
+use crate::runtime::mutex::Mutex;
+use crate::types::time::micros;
+
+/// The resolution of the headers `Date` and `Last-Modified`, which have whole seconds.
+pub(super) const RESOLUTION: Duration = Duration::from_secs(1);
+/// How long we ignore the store's clock after its dates have contradicted each other.
+const DISTRUST_FOR: Duration = Duration::from_secs(60 * 60);
+/// Our clock and the store's may drift apart by one part in this many without raising suspicion.
+const DRIFT_DIVISOR: u32 = 1000;
+/// How long bounds may be extrapolated. They get wider with every second.
+const MAX_EXTRAPOLATION: Duration = Duration::from_secs(30);
+
+/// Bounds of the store's time at one timestamp of our monotonic clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct StoreTimeBounds {
+    /// The store's time was at least this. Expiry goes by it, so that no lease ends early.
+    pub at_least: WallTime,
+    /// The store's time was at most this. First tokens go by it, so that they exceed earlier ones.
+    pub at_most: WallTime,
+    /// The timestamp of our clock at which the bounds held.
+    pub at: BootTime,
+}
+
+impl StoreTimeBounds {
+    /// Moves the bounds forward to `now` by our own clock. `None` if they are too old for that.
+    ///
+    /// The protocol assumes that the rates of two clocks differ by 13 % at most. So the lower bound
+    /// advances an eighth slower than our clock, and the upper bound a seventh faster. At our own
+    /// rate, the lower bound could get ahead of the store's time, and leases would end early.
+    pub fn extrapolate_to(self, now: BootTime) -> Option<Self> {
+        let elapsed = now.since(self.at);
+        if elapsed >= MAX_EXTRAPOLATION {
+            return None;
+        }
+        Some(Self {
+            at_least: self.at_least.plus(elapsed - elapsed / 8),
+            at_most: self.at_most.plus(elapsed + elapsed / 7),
+            // If `now` is earlier than `at`, the bounds have not moved, and hold at `at` only.
+            at: now.max(self.at),
+        })
+    }
+}
+
+/// Checks that all dates from one store could have come from a single clock (hazard H24).
+///
+/// Each date confines the offset between the store's clock and our monotonic clock to a range. With
+/// a single clock, all these ranges overlap, apart from a slow drift. If a new one does not, then
+/// the store's front ends disagree or its clock was set, and we ignore its time for an hour.
+/// Takeovers still work then, but contenders have to watch a lease for its whole TTL.
+#[derive(Debug, Default)]
+pub(super) struct DateMonitor {
+    state: Mutex<MonitorState>,
+}
+
+#[derive(Debug, Default)]
+struct MonitorState {
+    /// The offsets that agree with all dates since the last disagreement.
+    offset: Option<OffsetRange>,
+    last_disagreement: Option<BootTime>,
+}
+
+/// Bounds of the store's time minus our monotonic clock, in microseconds.
+#[derive(Clone, Copy, Debug)]
+struct OffsetRange {
+    low: i64,
+    high: i64,
+    /// When these bounds held.
+    at: BootTime,
+}
+
+impl DateMonitor {
+    /// Takes in a `date` that the store read from its clock between `sent` and `received`, and
+    /// rounded down to `resolution`. Returns the bounds that follow from it, or `None` while we
+    /// distrust the store's clock.
+    pub(super) fn observe(
+        &self,
+        date: WallTime,
+        resolution: Duration,
+        sent: BootTime,
+        received: BootTime,
+    ) -> Option<StoreTimeBounds> {
+        // The date may have been read as early as `sent`, and the clock has run on since.
+        let at_most = date.plus(resolution).plus(received.since(sent));
+        let bounds = StoreTimeBounds { at_least: date, at_most, at: received };
+
+        let mut state = self.state.lock();
+        let mut offset = OffsetRange::from_bounds(bounds);
+        if let Some(earlier) = state.offset {
+            let common = offset.intersect(earlier);
+            if common.low <= common.high {
+                offset = common;
+            } else {
+                // We start again from the new date alone. If the clock was only set once, later
+                // dates will agree with that, and our trust returns.
+                tracing::warn!(
+                    apart_us = common.low - common.high,
+                    "the store's front ends disagree about the time: ignoring the store's clock \
+                     for an hour"
+                );
+                state.last_disagreement = Some(received);
+            }
+        }
+        state.offset = Some(offset);
+
+        let is_trusted = state.last_disagreement.is_none_or(|at| received.since(at) > DISTRUST_FOR);
+        is_trusted.then_some(bounds)
+    }
+}
+
+impl OffsetRange {
+    fn from_bounds(bounds: StoreTimeBounds) -> Self {
+        let our_time = micros(bounds.at.since_origin());
+        // All these times were truncated to microseconds. Without one to spare on each side, that
+        // would look like a disagreement on a store whose dates are as fine as that.
+        Self {
+            low: bounds.at_least.micros().saturating_sub(our_time) - 1,
+            high: bounds.at_most.micros().saturating_sub(our_time) + 1,
+            at: bounds.at,
+        }
+    }
+
+    /// The offsets that agree with both ranges. If there are none, `low` is above `high`.
+    fn intersect(self, earlier: Self) -> Self {
+        // No two clocks run at the same rate. If the earlier range did not widen with its age,
+        // every long-running process would see a disagreement in the end.
+        let drift = micros(self.at.since(earlier.at) / DRIFT_DIVISOR);
+        Self {
+            low: self.low.max(earlier.low - drift),
+            high: self.high.min(earlier.high + drift),
+            at: self.at,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn boot(millis: u64) -> BootTime {
+        BootTime::new(Duration::from_millis(millis))
+    }
+
+    fn date(seconds: i64) -> WallTime {
+        WallTime::from_micros(seconds * 1_000_000)
+    }
+
+    #[test]
+    fn response_bounds_the_time_from_both_sides() {
+        let now =
+            DateMonitor::default().observe(date(1000), RESOLUTION, boot(500), boot(700)).unwrap();
+        assert_eq!(now.at_least, date(1000));
+        assert_eq!(now.at_most, WallTime::from_micros(1_001_200_000));
+        assert_eq!(now.at, boot(700));
+    }
+
+    #[test]
+    fn dates_from_one_clock_always_agree() {
+        let monitor = DateMonitor::default();
+        for step in 0..1000_u64 {
+            let at = step * 37;
+            // The store's clock is 5,000.4 s ahead of ours.
+            let sent_date = date((5_000_400 + at as i64) / 1000);
+            assert!(
+                monitor.observe(sent_date, RESOLUTION, boot(at), boot(at + 3)).is_some(),
+                "{step}"
+            );
+        }
+    }
+
+    #[test]
+    fn truncation_is_no_disagreement() {
+        for ahead in (0..1_000).step_by(100) {
+            let monitor = DateMonitor::default();
+            // A clock with microseconds, less than one of them ahead of ours, which is read
+            // between two of our timestamps.
+            for read in (1_000..50_000).step_by(370) {
+                let (sent, received) = (read - read % 7 * 60, read + read % 11 * 30);
+                let date = WallTime::from_micros((read + ahead) as i64 / 1_000);
+                let [sent, received] =
+                    [sent, received].map(|at| BootTime::new(Duration::from_nanos(at)));
+                let now = monitor.observe(date, Duration::from_micros(1), sent, received);
+                assert!(now.is_some(), "read at {read} ns, {ahead} ns ahead");
+            }
+        }
+    }
+
+    #[test]
+    fn store_clock_is_ignored_for_an_hour_after_a_disagreement() {
+        let monitor = DateMonitor::default();
+        assert!(monitor.observe(date(1000), RESOLUTION, boot(0), boot(10)).is_some());
+        assert!(monitor.observe(date(1009), RESOLUTION, boot(100), boot(110)).is_none());
+        assert!(monitor.observe(date(1009), RESOLUTION, boot(200), boot(210)).is_none());
+        let later = 2 * 60 * 60 * 1000;
+        assert!(
+            monitor.observe(date(1009 + 7200), RESOLUTION, boot(later), boot(later + 10)).is_some()
+        );
+    }
+
+    #[test]
+    fn slow_drift_is_no_disagreement() {
+        let monitor = DateMonitor::default();
+        assert!(monitor.observe(date(0), RESOLUTION, boot(0), boot(1)).is_some());
+        // Ten hours later, the store's clock is 20 s further ahead of ours.
+        let later = 36_000_000;
+        assert!(monitor.observe(date(36_020), RESOLUTION, boot(later), boot(later + 1)).is_some());
+    }
+
+    #[test]
+    fn extrapolation_bounds_a_clock_that_differs_by_13_percent() {
+        let start = date(1_795_000_000);
+        let probe = StoreTimeBounds { at_least: start, at_most: start, at: boot(30_000) };
+
+        let elapsed = MAX_EXTRAPOLATION - Duration::from_millis(1);
+        let now = probe.extrapolate_to(probe.at.plus(elapsed)).unwrap();
+        assert!(now.at_least <= start.plus(elapsed.mul_f64(0.9 / 1.02)), "{now:?}");
+        assert!(now.at_most >= start.plus(elapsed.mul_f64(1.02 / 0.9)), "{now:?}");
+
+        assert_eq!(probe.extrapolate_to(probe.at.plus(MAX_EXTRAPOLATION)), None);
+    }
+}

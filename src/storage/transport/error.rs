@@ -1,0 +1,350 @@
+//! What a failed request means: above all, whether the store may have applied it.
+//!
+//! The two possible mistakes are not alike. If we call a write indeterminate although it was not
+//! applied, we pay for a read-back. If we call it "not applied" although it was, its caller leaves
+//! an entry in the record that nobody releases. So every error is indeterminate unless we have
+//! proof of the opposite.
+//!
+//! That proof has to cover *duplicates*. A client or a proxy may send a request twice and report
+//! only the second response, so a clear rejection may hide an original that was applied (hazard
+//! H1). For cloud stores, the [`Exchange`] says how often our own connector has sent the request.
+
+use std::error::Error as StdError;
+
+use leaselock_directory::DirectoryError;
+use object_store::path::Path;
+
+use crate::runtime::clock::TimedOut;
+use crate::storage::backend::Delivery;
+use crate::storage::time_bounds::StoreTimeBounds;
+use crate::storage::transport::hints::{self, NoConnection, StoreFull};
+use crate::storage::transport::response::Exchange;
+use crate::types::error::ErrorKind::{
+    InvalidName, InvalidUrl, PermissionDenied, StoreAbsent, Unavailable, UnfitStore,
+};
+use crate::types::error::{Error, ErrorKind, Summary, chain, with_causes};
+
+pub(crate) type BoxError = Box<dyn StdError + Send + Sync>;
+
+/// Why a request did not succeed.
+#[derive(Debug)]
+pub(in crate::storage) enum RequestError {
+    /// 304: the object still has the version that a conditional read named.
+    NotModified { now: Option<StoreTimeBounds> },
+    /// 404: there is no such object.
+    NotFound {
+        now: Option<StoreTimeBounds>,
+        /// The response does not look like the store's, so a proxy may have sent it (hazard H30).
+        is_suspect: bool,
+        /// MinIO also says this of an object that too few of its drives have (hazard H40).
+        is_from_minio: bool,
+    },
+    /// 412 or 409: the condition of a write does not hold. This may be the response to a duplicate,
+    /// whose condition failed because the original was applied.
+    PreconditionFailed(BoxError),
+    /// There was no clear response. The request may have been applied, or may still be.
+    Indeterminate(BoxError),
+    /// 401 or 403: the store denies access.
+    Denied {
+        /// Whether this may be the response to a duplicate. The original may then have been
+        /// applied, just before the credentials expired.
+        may_be_duplicate: bool,
+        cause: BoxError,
+    },
+    /// The request was not applied, and never will be.
+    NotApplied {
+        /// [`Unavailable`](ErrorKind::Unavailable) if the error is transient.
+        kind: ErrorKind,
+        message: &'static str,
+        cause: BoxError,
+    },
+}
+
+/// A successful response names no version of the object. A proxy may have sent it.
+#[derive(Debug, thiserror::Error)]
+#[error("the store's response has no ETag")]
+pub(in crate::storage) struct MissingETag;
+
+impl RequestError {
+    /// The error for a response that came from something else than the store. The request may have
+    /// reached the store all the same.
+    pub(in crate::storage) fn not_from_the_store() -> Self {
+        let cause =
+            "the response is not from the store, but from something like a login page or a proxy";
+        Self::Indeterminate(cause.into())
+    }
+
+    /// Classifies an error of `object_store`. There is an `exchange` for cloud stores only.
+    pub(super) fn classify(
+        error: object_store::Error,
+        exchange: Option<Exchange>,
+        delivery: Delivery,
+    ) -> Self {
+        use object_store::Error as E;
+
+        let response = exchange.as_ref().and_then(|exchange| exchange.response.as_ref());
+        let now = response.and_then(|response| response.now);
+
+        // The arms that do not return describe a request that was certainly not applied.
+        let (kind, message) = match error {
+            E::NotModified { .. } => return Self::NotModified { now },
+
+            // A missing bucket is a 404 too, but must not make every lock in it look free.
+            E::NotFound { .. } if mentions(&error, hints::BUCKET_ABSENT) => {
+                (StoreAbsent, "the bucket or container does not exist")
+            }
+            E::NotFound { .. } => {
+                return Self::NotFound {
+                    now,
+                    is_suspect: response.is_some_and(|response| !response.looks_authentic()),
+                    is_from_minio: response.is_some_and(|response| response.server == "MinIO"),
+                };
+            }
+
+            // Azure answers 412 to every write of a blob on which another tool holds one of Azure's
+            // own leases. If we took that for a lost race, we would retry in vain.
+            E::Precondition { .. } if mentions(&error, hints::AZURE_LEASE) => {
+                (PermissionDenied, "another tool holds a lease on the blob")
+            }
+            E::AlreadyExists { .. } | E::Precondition { .. } => {
+                return Self::PreconditionFailed(error.into());
+            }
+
+            // The directory store refuses some things itself, such as a link that leads outside.
+            // Those are not a matter of permissions, and have kinds of their own.
+            E::PermissionDenied { .. } if is_caused_by::<DirectoryError>(&error) => {
+                (explained_kind(&error, PermissionDenied), "the store's directory cannot be used")
+            }
+            E::PermissionDenied { .. } | E::Unauthenticated { .. } => {
+                let may_be_duplicate = match exchange {
+                    Some(exchange) => exchange.sends > 1,
+                    None => delivery == Delivery::MayDuplicate,
+                };
+                return Self::Denied { may_be_duplicate, cause: error.into() };
+            }
+
+            E::NotImplemented { .. } | E::NotSupported { .. } => {
+                (UnfitStore, "the store cannot write conditionally")
+            }
+            E::InvalidPath { .. } => (InvalidName, "the store does not support such a key"),
+            E::UnknownConfigurationKey { .. } => (InvalidUrl, "the store does not know an option"),
+
+            // The check of a store takes `MissingETag` for a defect of the store. A login page has
+            // no ETag either, but the store is not to blame for that.
+            _ if mentions(&error, &["ETag Header missing"])
+                && response.is_none_or(|response| !response.is_html_page) =>
+            {
+                return Self::Indeterminate(MissingETag.into());
+            }
+            _ => return Self::classify_by_exchange(error.into(), exchange),
+        };
+        Self::NotApplied { kind, message, cause: error.into() }
+    }
+
+    /// Classifies a timeout, or an error for which `object_store` has no kind, by what the
+    /// connector has seen of the request.
+    pub(super) fn classify_by_exchange(cause: BoxError, exchange: Option<Exchange>) -> Self {
+        // Without our connector we know nothing. And if it has sent a duplicate, we only know what
+        // became of that, while the original may have been applied.
+        let exchange = match exchange {
+            Some(exchange) if exchange.sends <= 1 => exchange,
+            _ => return Self::Indeterminate(cause),
+        };
+
+        let (kind, message) = match exchange.response.map(|response| response.status) {
+            None if is_caused_by::<NoConnection>(&*cause) => {
+                (Unavailable, "no connection to the store")
+            }
+            // The request never reached the connector. All that comes before it is signing.
+            None if exchange.sends == 0 => {
+                (Unavailable, "getting credentials for the store took too long")
+            }
+
+            // With these statuses, a server refuses the request itself, and applies nothing.
+            Some(300..400) => {
+                (InvalidUrl, "the store redirects requests: region or endpoint are wrong")
+            }
+            Some(400) => (Unavailable, "the store rejected the request"),
+            Some(402 | 405..=407 | 410 | 411 | 413..=417 | 421 | 426 | 431) => {
+                (InvalidUrl, "no object store responds like this: the endpoint is wrong")
+            }
+            Some(501) => (UnfitStore, "the store does not know a request that locks need"),
+
+            // Silence proves nothing, and a status such as 500 or 503 may come after the commit.
+            _ => return Self::Indeterminate(cause),
+        };
+        Self::NotApplied { kind: explained_kind(&*cause, kind), message, cause }
+    }
+
+    /// Classifies the error of a listing. Listings carry no [`Exchange`], so the text of the error
+    /// is all that can tell a permanent failure from an outage.
+    pub(super) fn classify_listing(error: object_store::Error) -> Self {
+        let kind = explained_kind(&error, Unavailable);
+        if kind != Unavailable {
+            return Self::NotApplied {
+                kind,
+                message: "the store cannot list",
+                cause: error.into(),
+            };
+        }
+        // For listings, `object_store` reports a denial as a generic error.
+        if mentions(&error, hints::FORBIDDEN) {
+            return Self::Denied { may_be_duplicate: false, cause: error.into() };
+        }
+        // A listing changes nothing, so duplicates do not matter.
+        Self::classify(error, None, Delivery::AtMostOnce)
+    }
+
+    /// Whether a write that failed like this may have been applied, or may still be.
+    pub(in crate::storage) fn may_have_been_applied(&self) -> bool {
+        match self {
+            Self::NotApplied { .. } => false,
+            Self::Denied { may_be_duplicate, .. } => *may_be_duplicate,
+            Self::PreconditionFailed(_)
+            | Self::Indeterminate(_)
+            | Self::NotModified { .. }
+            | Self::NotFound { .. } => true,
+        }
+    }
+
+    pub(in crate::storage) fn is_precondition_failure(&self) -> bool {
+        matches!(self, Self::PreconditionFailed(_))
+    }
+
+    /// Whether the store has answered 429 or 503, which asks for fewer requests.
+    pub(in crate::storage) fn is_throttled(&self) -> bool {
+        matches!(self, Self::Indeterminate(cause) if mentions(&**cause, hints::THROTTLED))
+    }
+
+    /// Whether our own timeout has ended the request, before or after it was sent.
+    pub(super) fn is_timeout(&self) -> bool {
+        match self {
+            Self::Indeterminate(cause) | Self::NotApplied { cause, .. } => cause.is::<TimedOut>(),
+            _ => false,
+        }
+    }
+
+    /// Whether a retry may soon succeed without anybody changing a setting.
+    pub(in crate::storage) fn is_transient(&self) -> bool {
+        match self {
+            Self::NotApplied { kind, .. } => *kind == Unavailable,
+            Self::Denied { .. } => false,
+            _ => true,
+        }
+    }
+
+    /// The error to show to a caller, for a request about `key`.
+    ///
+    /// If we recognise the cause, that decides the message and the hint. It never changes the kind,
+    /// on which callers base their retries.
+    pub(in crate::storage) fn into_error(self, key: &Path) -> Error {
+        let (kind, message, cause) = match self {
+            Self::NotApplied { kind, message, cause } => (kind, message, cause),
+            Self::Denied { cause, .. } => (PermissionDenied, "the store denied access", cause),
+            Self::Indeterminate(cause) | Self::PreconditionFailed(cause) => {
+                (Unavailable, "no clear answer from the store", cause)
+            }
+            // Callers that expect these two have handled them before.
+            Self::NotModified { .. } | Self::NotFound { .. } => {
+                return Error::new(Unavailable, format!("the store has nothing at {key}"));
+            }
+        };
+
+        // The key is empty for a listing of the whole store.
+        let location = if key.as_ref().is_empty() { String::new() } else { format!(" ({key})") };
+        let Some(explanation) = hints::explain(&*cause) else {
+            return Error::new(kind, format!("{message}{location}")).caused_by(cause);
+        };
+
+        // A store's response is a page of XML. If the explanation has the gist of it, we show that,
+        // and keep the whole for `Error::find`.
+        let cause = match explanation.source().map(with_causes) {
+            Some(text) => Summary { text, whole: cause }.into(),
+            None => cause,
+        };
+        let error = Error::new(kind, format!("{explanation}{location}"))
+            .with_hint(explanation.hint().unwrap_or_default())
+            .caused_by(cause);
+
+        // Callers look for this marker in the error itself, to stop retrying.
+        match explanation.detail::<StoreFull>() {
+            Some(StoreFull) => error.with_detail(StoreFull),
+            None => error,
+        }
+    }
+
+    /// The label `outcome` of the metric `leaselock_store_requests_total`.
+    pub(super) fn metric_label(&self) -> &'static str {
+        match self {
+            Self::NotModified { .. } => "not_modified",
+            Self::NotFound { .. } => "absent",
+            Self::PreconditionFailed(_) => "refused",
+            Self::Indeterminate(_) => "unclear",
+            Self::Denied { .. } => "denied",
+            Self::NotApplied { .. } => "not_applied",
+        }
+    }
+}
+
+/// The kind that the cause of `error` calls for if we recognise it, and otherwise `fallback`.
+fn explained_kind(error: &(dyn StdError + 'static), fallback: ErrorKind) -> ErrorKind {
+    hints::explain(error).map_or(fallback, |explanation| explanation.kind())
+}
+
+fn is_caused_by<E: StdError + 'static>(error: &(dyn StdError + 'static)) -> bool {
+    chain(error).any(|cause| cause.is::<E>())
+}
+
+/// Whether the text of `error`, or of one of its causes, contains one of the `phrases`.
+fn mentions(error: &(dyn StdError + 'static), phrases: &[&str]) -> bool {
+    chain(error).any(|cause| hints::contains_any(&cause.to_string(), phrases))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::transport::response::ObservedResponse;
+
+    fn generic(text: &str) -> object_store::Error {
+        object_store::Error::Generic { store: "S3", source: text.into() }
+    }
+
+    /// The error of a request that was sent so often, and whose last response had this status.
+    fn answered(status: u16, sends: u32) -> RequestError {
+        let response = Some(ObservedResponse { status, ..ObservedResponse::default() });
+        let exchange = Exchange { sends, response };
+        RequestError::classify(generic("it failed"), Some(exchange), Delivery::MayDuplicate)
+    }
+
+    #[test]
+    fn rejection_is_proof_only_if_no_duplicate_was_sent() {
+        assert!(!answered(400, 1).may_have_been_applied());
+        assert!(answered(400, 2).may_have_been_applied());
+    }
+
+    #[test]
+    fn server_error_may_come_after_the_commit() {
+        assert!(answered(500, 1).may_have_been_applied());
+    }
+
+    #[test]
+    fn denial_by_a_custom_store_may_hide_an_applied_write() {
+        let denied = |delivery| {
+            let error =
+                object_store::Error::PermissionDenied { path: "x".into(), source: "403".into() };
+            RequestError::classify(error, None, delivery)
+        };
+        assert!(denied(Delivery::MayDuplicate).may_have_been_applied());
+        assert!(!denied(Delivery::AtMostOnce).may_have_been_applied());
+    }
+
+    #[test]
+    fn full_store_can_be_told_from_an_outage() {
+        let is_full = |text| {
+            let error = RequestError::classify(generic(text), None, Delivery::MayDuplicate);
+            hints::is_full(&error.into_error(&Path::from("x.lock")))
+        };
+        assert!(is_full("507: <Code>XMinioStorageFull</Code>"));
+        assert!(!is_full("503 Service Unavailable"));
+    }
+}

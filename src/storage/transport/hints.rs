@@ -1,0 +1,437 @@
+//! Explains why a request failed, and what a person can do about it.
+//!
+//! `object_store` tells errors apart only as far as programs act on them. A full disk, a wrong
+//! clock and a closed proxy are all "generic" there. [`explain`] looks at the causes behind such an
+//! error: at their types where it can, and otherwise at their text.
+//!
+//! Its result, an *explanation*, is an [`Error`] with a short message and a hint. Its kind matters
+//! too. [`Unavailable`](ErrorKind::Unavailable) means that the fault is transient and worth a
+//! retry, while any other kind lets the caller fail at once instead of waiting in vain.
+
+use std::error::Error as StdError;
+use std::io;
+
+use leaselock_directory::DirectoryError;
+
+use crate::types::error::{Error, ErrorKind, chain, with_causes};
+
+/// No connection to the store was made, so the request was certainly not applied. Our connector
+/// makes this error, because it knows more about the circumstances than `object_store` does.
+#[derive(Debug, thiserror::Error)]
+#[error("no connection to {store}: {source}")]
+pub(in crate::storage) struct NoConnection {
+    /// The store's host and port.
+    pub(in crate::storage) store: String,
+    /// The proxy that the connection would use.
+    pub(in crate::storage) proxy: Option<String>,
+    /// Whether the store has responded to this process before, which proves its address right.
+    pub(in crate::storage) responded_before: bool,
+    pub(in crate::storage) source: Box<dyn StdError + Send + Sync>,
+}
+
+/// The detail of an [`Error`] for which a server has said that it has no space left.
+#[derive(Debug)]
+pub(super) struct StoreFull;
+
+/// Explains a failed request, or returns `None` if we do not recognise the cause.
+///
+/// If the explanation has a source, that is the gist of `error`, and can be shown in its place.
+pub(in crate::storage) fn explain(error: &(dyn StdError + 'static)) -> Option<Error> {
+    // Types come first, because text can match by accident.
+    chain(error).find_map(explain_by_type).or_else(|| explain_response(&with_causes(error)))
+}
+
+/// Whether a request failed because the disk, the bucket or the quota is full.
+///
+/// Such errors have the kind of an outage, but seldom end by themselves, so that callers should not
+/// wait for it.
+pub(crate) fn is_full(error: &Error) -> bool {
+    let is_full_disk =
+        chain(error).filter_map(|cause| cause.downcast_ref::<io::Error>()).any(|cause| {
+            matches!(cause.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+        });
+    is_full_disk || error.detail::<StoreFull>().is_some()
+}
+
+/// Explains one link in a chain of causes, if it has a type that we know.
+fn explain_by_type(cause: &(dyn StdError + 'static)) -> Option<Error> {
+    if let Some(error) = cause.downcast_ref::<NoConnection>() {
+        return Some(explain_no_connection(error));
+    }
+    if let Some(error) = cause.downcast_ref::<DirectoryError>() {
+        return Some(explain_directory_error(error));
+    }
+    if let Some(error) = cause.downcast_ref::<io::Error>() {
+        return explain_io_error(error);
+    }
+    // Our own errors can pass through `object_store`, such as the one for missing credentials. One
+    // that has a hint is its own explanation.
+    cause.downcast_ref::<Error>().filter(|error| error.hint().is_some()).cloned()
+}
+
+/// Adds a kind and a hint to a refusal of the directory store, whose message is good as it is.
+fn explain_directory_error(error: &DirectoryError) -> Error {
+    use ErrorKind::{OutsideRoot, StoreAbsent, UnfitStore, UnreadableRecord};
+
+    let explained = |kind, hint: &str| Error::new(kind, error.to_string()).with_hint(hint);
+    match error {
+        DirectoryError::Absent(path) => {
+            // The hint is a command to paste, and a quote in the path would end its argument.
+            let url = url::Url::from_file_path(path);
+            let url = url.map_or("URL".into(), |url| url.as_str().replace('\'', "%27"));
+            let create =
+                format!("run `leaselock --store '{url}' init`, or set the option create=true");
+            let hint = format!("if it belongs to a share, mount that. To create it, {create}");
+            explained(StoreAbsent, &hint)
+        }
+        DirectoryError::MountedBucket(..) => {
+            explained(UnfitStore, "use the bucket directly, by its s3://, gs:// or az:// URL")
+        }
+        DirectoryError::OutsideRoot(_) => {
+            explained(OutsideRoot, "remove the link, or name the real directory")
+        }
+        DirectoryError::Obstacle(_) => {
+            explained(UnreadableRecord, "move it out of the store's directory")
+        }
+        DirectoryError::Damaged(..) => explained(
+            UnreadableRecord,
+            "stop all processes that use it before you change anything there",
+        ),
+    }
+}
+
+/// Explains those errors of a file system that an operator can repair.
+fn explain_io_error(error: &io::Error) -> Option<Error> {
+    use ErrorKind::{PermissionDenied, Unavailable};
+
+    // `io::ErrorKind` has no names for these. Linux and macOS use the same numbers.
+    const EIO: i32 = 5;
+    const ENFILE: i32 = 23;
+    const EMFILE: i32 = 24;
+
+    let (kind, message, hint) = match (error.kind(), error.raw_os_error()) {
+        (io::ErrorKind::StorageFull, _) => (
+            Unavailable,
+            "the disk is full",
+            "free some space or inodes; `df -h` and `df -i` show both",
+        ),
+        (io::ErrorKind::QuotaExceeded, _) => {
+            (Unavailable, "the disk quota is used up", "delete files, or ask for a larger quota")
+        }
+        (io::ErrorKind::ReadOnlyFilesystem, _) => (
+            PermissionDenied,
+            "the file system is read-only",
+            "mount it for writing; after disk errors, Linux makes a file system read-only: \
+             see `dmesg`",
+        ),
+        (io::ErrorKind::PermissionDenied, _) => (
+            PermissionDenied,
+            "this user has no permission in the store's directory",
+            "allow this user to read, write and search it and all directories in it; \
+             see `ls -la` and `id`",
+        ),
+        (io::ErrorKind::StaleNetworkFileHandle, _) => {
+            (Unavailable, "the network file system has lost the directory", "mount it again")
+        }
+        (_, Some(ENFILE | EMFILE)) => {
+            (Unavailable, "too many files are open", "raise the limit: `ulimit -n` shows it")
+        }
+        (_, Some(EIO)) => (Unavailable, "the disk reports an error", "see `dmesg` for its cause"),
+        _ => return None,
+    };
+    Some(Error::new(kind, message).with_hint(hint))
+}
+
+/// The error for an endpoint that uses plain HTTP without permission.
+pub(in crate::storage) fn plain_http(endpoint: &str) -> Error {
+    let hint = "use https://, or allow it with the option allow_http=true (AWS_ALLOW_HTTP=true)";
+    let message = format!("plain HTTP to {endpoint} is not allowed");
+    Error::new(ErrorKind::InvalidUrl, message).with_hint(hint)
+}
+
+/// Explains a failed connection by the text of its cause, since the libraries for HTTP, TLS and DNS
+/// do not expose their errors as types.
+///
+/// The order of the cases matters. `CaUsedAsEndEntity` is one special fault of a certificate. And
+/// with a proxy, a failed look-up or a refused connection is about the proxy, not about the store.
+fn explain_no_connection(error: &NoConnection) -> Error {
+    let NoConnection { store, proxy, responded_before, source } = error;
+    let text = with_causes(&**source);
+    let says = |phrases: &[&str]| contains_any(&text, phrases);
+
+    // At first, an unknown host or a bad certificate suggests a wrong URL, and we fail at once. But
+    // an address that has worked is right. The fault then lies in the network and is transient, and
+    // a holder must keep trying to renew.
+    let address_error =
+        if *responded_before { ErrorKind::Unavailable } else { ErrorKind::InvalidUrl };
+
+    let (kind, message, hint) = if says(&["URL scheme is not allowed"]) {
+        return plain_http(store);
+    } else if says(&["CaUsedAsEndEntity"]) {
+        let hint = "make one with `openssl req -x509 -addext basicConstraints=critical,CA:FALSE`";
+        (address_error, format!("the TLS certificate of {store} is that of an authority"), hint)
+    } else if says(&["certificate", "CertExpired", "UnknownIssuer"]) {
+        let hint = "check the store's host name and this host's clock; for a private store, set \
+                    SSL_CERT_FILE to the certificate of its authority";
+        (address_error, format!("the TLS certificate of {store} is not trusted"), hint)
+    } else if says(&["InvalidContentType", "corrupt message"]) {
+        let hint = "use http:// in the endpoint, with the option allow_http=true, or another port";
+        (address_error, format!("{store} does not speak TLS"), hint)
+    } else if let Some(proxy) = proxy {
+        let message = if says(&["tunnel error: unsuccessful"]) {
+            format!("the proxy {proxy} does not connect to {store}")
+        } else if says(&["proxy authorization required"]) {
+            format!("the proxy {proxy} requires a user and a password")
+        } else {
+            format!("the proxy {proxy} cannot be reached")
+        };
+        let hint = "check HTTP_PROXY, HTTPS_PROXY and the option proxy_url; list hosts without a \
+                    proxy in NO_PROXY";
+        (ErrorKind::Unavailable, message, hint)
+    } else if says(UNKNOWN_HOST) {
+        let hint = "check the endpoint, the region and the account name for typing errors";
+        (address_error, format!("the host {store} does not exist"), hint)
+    } else if says(&["failed to lookup address", "dns error"]) {
+        let hint = "is this host online? Its DNS servers are in /etc/resolv.conf";
+        (ErrorKind::Unavailable, format!("the host name of {store} cannot be resolved"), hint)
+    } else if says(&["Connection refused"]) {
+        let hint = "is the store running, and is the port right?";
+        (ErrorKind::Unavailable, format!("no connection to {store}: nothing listens there"), hint)
+    } else {
+        let hint = "can this host reach it? Check for a firewall, a VPN or a proxy in between";
+        (ErrorKind::Unavailable, format!("no connection to {store}"), hint)
+    };
+    Error::new(kind, message).with_hint(hint)
+}
+
+/// What resolvers say if a name does not exist. An outage of the resolver reads differently.
+const UNKNOWN_HOST: &[&str] =
+    &["Name or service not known", "Name does not resolve", "nodename nor servname"];
+
+/// An error response of a store that we can explain.
+struct KnownResponse {
+    /// Any one of these identifies it. Error codes include the brackets of their XML markup,
+    /// because the text also has the key, and a lock may well be called `ExpiredToken`.
+    phrases: &'static [&'static str],
+    kind: ErrorKind,
+    message: &'static str,
+    hint: &'static str,
+}
+
+/// Azure's response if another tool holds an Azure lease on the blob.
+pub(super) const AZURE_LEASE: &[&str] = &[">LeaseIdMissing<"];
+
+/// The responses of stores if the bucket is missing, and not only the object.
+pub(super) const BUCKET_ABSENT: &[&str] = &[">NoSuchBucket<", ">ContainerNotFound<"];
+
+/// How `object_store` names the responses to requests beyond a limit.
+pub(super) const THROTTLED: &[&str] = &["429 Too Many Requests", "503 Service Unavailable"];
+
+/// How `object_store` names the denial of a listing.
+pub(super) const FORBIDDEN: &[&str] = &["403 Forbidden"];
+
+/// The responses of S3 to a request that was sent to, or signed for, another region.
+const WRONG_REGION: &[&str] = &[
+    ">PermanentRedirect<",
+    ">AuthorizationHeaderMalformed<",
+    ">IllegalLocationConstraintException<",
+    "Received redirect without LOCATION",
+];
+
+/// The responses of servers whose disks or quotas are full.
+const NO_SPACE: &[&str] = &[
+    ">XMinioStorageFull<",
+    ">XMinioAdminBucketQuotaExceeded<",
+    ">QuotaExceeded<",
+    ">InsufficientStorage<",
+];
+
+/// The first one that matches applies.
+const KNOWN_RESPONSES: &[KnownResponse] = &[
+    KnownResponse {
+        phrases: BUCKET_ABSENT,
+        kind: ErrorKind::StoreAbsent,
+        message: "the bucket or container does not exist",
+        hint: "create it, or correct the store's URL",
+    },
+    KnownResponse {
+        phrases: AZURE_LEASE,
+        kind: ErrorKind::PermissionDenied,
+        message: "another tool holds an Azure lease on the blob, so nothing else can write it",
+        hint: "release it with that tool, or with `az storage blob lease break`",
+    },
+    KnownResponse {
+        phrases: &[">RequestTimeTooSkewed<", ">RequestExpired<", "Request date header too old"],
+        kind: ErrorKind::PermissionDenied,
+        message: "this host's clock is wrong: the store refuses its signatures",
+        hint: "correct the clock, for example with NTP; `date -u` shows it",
+    },
+    KnownResponse {
+        phrases: &[
+            ">ExpiredToken<",
+            ">TokenRefreshRequired<",
+            "Signature not valid in the specified time frame",
+        ],
+        kind: ErrorKind::PermissionDenied,
+        message: "the credentials have expired",
+        hint: "log in again, or set new ones",
+    },
+    KnownResponse {
+        phrases: &[">InvalidToken<"],
+        kind: ErrorKind::PermissionDenied,
+        message: "the session token does not belong to the access key",
+        hint: "set all of AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN from one \
+               login; long-lived keys have no token",
+    },
+    KnownResponse {
+        phrases: &[">InvalidAccessKeyId<"],
+        kind: ErrorKind::PermissionDenied,
+        message: "the store does not know the access key",
+        hint: "check AWS_ACCESS_KEY_ID and the endpoint; a key that begins with ASIA needs \
+               AWS_SESSION_TOKEN",
+    },
+    KnownResponse {
+        phrases: &[">SignatureDoesNotMatch<"],
+        kind: ErrorKind::PermissionDenied,
+        message: "the secret key is wrong",
+        hint: "copy the whole key again",
+    },
+    KnownResponse {
+        phrases: WRONG_REGION,
+        kind: ErrorKind::InvalidUrl,
+        message: "the bucket is in another region",
+        hint: "set AWS_REGION, or add ?aws_region=REGION to the URL",
+    },
+    KnownResponse {
+        phrases: &["Content-MD5 OR x-amz-checksum", ">MissingContentMD5<"],
+        kind: ErrorKind::InvalidUrl,
+        message: "the bucket requires a checksum with every write, as Object Lock does",
+        hint: "add ?aws_checksum_algorithm=sha256 to the URL",
+    },
+    KnownResponse {
+        phrases: &["<Code>KMS.", ">InvalidArgument<", ">InvalidRequest<"],
+        kind: ErrorKind::InvalidUrl,
+        message: "the store refuses an option of the request",
+        hint: "check the options of the store, such as encryption and checksums",
+    },
+    KnownResponse {
+        phrases: &[">InvalidBucketName<", ">InvalidResourceName<"],
+        kind: ErrorKind::InvalidUrl,
+        message: "the name of the bucket or container is invalid",
+        hint: "correct the URL: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX",
+    },
+    KnownResponse {
+        phrases: &["S3 API Requests must be made to API port"],
+        kind: ErrorKind::InvalidUrl,
+        message: "the endpoint is the store's web console",
+        hint: "use the port of its S3 API",
+    },
+    KnownResponse {
+        phrases: &["HTTP request to an HTTPS server", "plain HTTP request was sent to HTTPS port"],
+        kind: ErrorKind::InvalidUrl,
+        message: "the endpoint speaks TLS",
+        hint: "use https:// in the endpoint",
+    },
+    KnownResponse {
+        phrases: &["407 Proxy Authentication Required"],
+        kind: ErrorKind::InvalidUrl,
+        message: "the proxy requires a user and a password",
+        hint: "set them in HTTP_PROXY: http://USER:PASSWORD@HOST:PORT",
+    },
+    KnownResponse {
+        phrases: &[">NotImplemented<"],
+        kind: ErrorKind::UnfitStore,
+        message: "the store does not know a request that locks need",
+        hint: "`leaselock doctor` shows what a store can do",
+    },
+    KnownResponse {
+        phrases: NO_SPACE,
+        kind: ErrorKind::Unavailable,
+        message: "the store is full",
+        hint: "delete objects, or ask for a larger quota",
+    },
+];
+
+/// Explains an error whose `text` quotes the response of a store.
+fn explain_response(text: &str) -> Option<Error> {
+    let known = KNOWN_RESPONSES.iter().find(|known| contains_any(text, known.phrases))?;
+
+    // Other responses may name a region too, but only here is it the one that the user should set.
+    let message = match between(text, "<Region>", "</Region>") {
+        Some(region) if known.phrases == WRONG_REGION => format!("{}: {region}", known.message),
+        _ => known.message.to_owned(),
+    };
+    let mut explanation = Error::new(known.kind, message).with_hint(known.hint);
+
+    if known.phrases == NO_SPACE {
+        explanation = explanation.with_detail(StoreFull);
+    }
+    // The store's own words, on one line and without their markup, become the source.
+    if let Some(code) = between(text, "<Code>", "</Code>")
+        && let Some(message) = between(text, "<Message>", "</Message>")
+    {
+        explanation = explanation.caused_by(format!("{code}: {}", message.replace('\n', " ")));
+    }
+    Some(explanation)
+}
+
+pub(super) fn contains_any(text: &str, phrases: &[&str]) -> bool {
+    phrases.iter().any(|phrase| text.contains(phrase))
+}
+
+/// The part of `text` between the first `start` and the next `end`.
+fn between<'a>(text: &'a str, start: &str, end: &str) -> Option<&'a str> {
+    let (_, rest) = text.split_once(start)?;
+    rest.split_once(end).map(|(inside, _)| inside)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn disk_errors_have_causes_of_their_own() {
+        for (number, kind, message) in [
+            (28, ErrorKind::Unavailable, "the disk is full"),
+            (30, ErrorKind::PermissionDenied, "read-only"),
+            (13, ErrorKind::PermissionDenied, "no permission"),
+            (24, ErrorKind::Unavailable, "too many files"),
+            (5, ErrorKind::Unavailable, "the disk reports an error"),
+        ] {
+            let source = Box::new(io::Error::from_raw_os_error(number));
+            let cause =
+                explain(&object_store::Error::Generic { store: "a directory", source }).unwrap();
+            assert_eq!(cause.kind(), kind);
+            assert!(cause.to_string().contains(message), "{cause:?}");
+        }
+        let source = Box::new(io::Error::from_raw_os_error(11));
+        assert!(explain(&object_store::Error::Generic { store: "a directory", source }).is_none());
+    }
+
+    #[test]
+    fn url_is_not_blamed_once_the_store_has_responded() {
+        let failure = |responded_before| NoConnection {
+            store: "store.example".to_owned(),
+            proxy: None,
+            responded_before,
+            source: "dns error: Name or service not known".into(),
+        };
+        assert_eq!(explain(&failure(false)).unwrap().kind(), ErrorKind::InvalidUrl);
+        assert_eq!(explain(&failure(true)).unwrap().kind(), ErrorKind::Unavailable);
+    }
+
+    #[test]
+    fn azure_lease_of_another_tool_is_recognised() {
+        let response = "412 Precondition Failed: <Error><Code>LeaseIdMissing</Code></Error>";
+        let path = "x.lock".to_owned();
+        let error = object_store::Error::Precondition { path, source: response.into() };
+        assert!(explain(&error).unwrap().hint().unwrap().contains("lease break"));
+    }
+
+    #[test]
+    fn key_named_like_an_error_code_does_not_match() {
+        let path = "etl/ExpiredToken".to_owned();
+        let error = object_store::Error::PermissionDenied { path, source: "403".into() };
+        assert!(explain(&error).is_none());
+    }
+}

@@ -1,0 +1,549 @@
+//! Sends single requests to the object store: `GET`, `PUT`, `DELETE` and listings.
+//!
+//! [`Transport`] knows nothing about records. It adds three things to the client of `object_store`:
+//!
+//! - **Timeouts.** The caller says how long it can wait in all. One attempt may get less than that,
+//!   so that a lost packet leaves time for another. [`rtt`] adapts this to the store's latency.
+//! - **A meaning for each error.** [`RequestError`] says above all whether the request may have
+//!   been applied. [`hints`] adds what a person can do about it.
+//! - **Suspicion.** A login page or a proxy may answer in the store's place, and a write that it
+//!   seems to acknowledge was never made. [`response`] recognises responses that look unlike the
+//!   store's, and we then read the object back (hazard H30).
+//!
+//! It also holds the [`Pacer`], which conditional writes consult after the store has throttled one.
+//! Writes are never repeated here, because only the caller can recognise its write in the store.
+
+pub(super) mod error;
+pub(super) mod hints;
+mod pacer;
+pub(super) mod response;
+pub(super) mod rtt;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt, future};
+use http::Extensions;
+use object_store::path::Path;
+use object_store::{
+    Attribute, Attributes, GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions,
+};
+
+use crate::record::key::SCRATCH;
+use crate::runtime::backoff::{Backoff, RETRYING};
+use crate::runtime::clock::{self, BootTime, Clock};
+use crate::runtime::mutex::Mutex;
+use crate::runtime::rng::Randomness;
+use crate::storage::backend::{Backend, Delivery};
+use crate::storage::time_bounds::StoreTimeBounds;
+use crate::storage::transport::error::{MissingETag, RequestError};
+use crate::storage::transport::pacer::Pacer;
+use crate::storage::transport::response::{Exchange, ObservedResponse, SharedExchange};
+use crate::storage::transport::rtt::{MIN_TIMEOUT, RttEstimator};
+use crate::storage::version::Version;
+use crate::types::error::{ErrorKind, Result};
+
+/// The timeout of each request with which we check a store, or cache the result.
+pub(super) const CHECK_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Up to this timeout, the read after an unanswered write gets all of it at the first attempt.
+const MAX_READ_BACK_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a listing waits for its next object.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The way to one store, and what we have learned about its speed.
+#[derive(Debug)]
+pub(super) struct Transport {
+    objects: Arc<dyn ObjectStore>,
+    backend: Backend,
+    delivery: Delivery,
+    prefix: Path,
+    clock: Arc<dyn Clock>,
+    rng: Arc<dyn Randomness>,
+    timers: Timers,
+
+    /// Reads have their own estimate, since they may come from a cache while writes wait for a
+    /// disk.
+    read_rtt: Mutex<RttEstimator>,
+    write_rtt: Mutex<RttEstimator>,
+    pacer: Pacer,
+}
+
+/// Whether the sleeps of the clock end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Timers {
+    Fire,
+    /// The clock only tells the time. No request times out, and a pause would last forever.
+    NeverFire,
+}
+
+/// An object as it was read.
+#[derive(Debug)]
+pub(super) struct FetchedObject {
+    pub(super) meta: ObjectMeta,
+    pub(super) attributes: Attributes,
+    /// `None` if it is larger than the caller allowed.
+    pub(super) body: Option<Bytes>,
+    /// The HTTP response, if it came through our connector.
+    pub(super) response: Option<ObservedResponse>,
+    /// The store's time, if the response had a trustworthy date.
+    pub(super) now: Option<StoreTimeBounds>,
+}
+
+impl FetchedObject {
+    /// Whether the response looks as if something other than the store had sent it.
+    pub(super) fn is_suspect(&self) -> bool {
+        self.response.as_ref().is_some_and(|response| !response.looks_authentic())
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RequestKind {
+    Get,
+    /// A `GET` with `If-None-Match`.
+    Poll,
+    Create,
+    Update,
+    Delete,
+}
+
+impl RequestKind {
+    fn is_read(self) -> bool {
+        matches!(self, Self::Get | Self::Poll)
+    }
+
+    fn metric_label(self) -> &'static str {
+        match self {
+            Self::Get => "get",
+            Self::Poll => "poll",
+            Self::Create => "create",
+            Self::Update => "update",
+            Self::Delete => "delete",
+        }
+    }
+}
+
+impl Transport {
+    pub(super) fn new(
+        objects: Arc<dyn ObjectStore>,
+        backend: Backend,
+        prefix: Path,
+        clock: Arc<dyn Clock>,
+        rng: Arc<dyn Randomness>,
+        timers: Timers,
+    ) -> Self {
+        Self {
+            objects,
+            delivery: backend.delivery(),
+            backend,
+            prefix,
+            clock,
+            rng,
+            timers,
+            read_rtt: Mutex::default(),
+            write_rtt: Mutex::default(),
+            pacer: Pacer::default(),
+        }
+    }
+
+    pub(super) fn backend(&self) -> &Backend {
+        &self.backend
+    }
+
+    pub(super) fn delivery(&self) -> Delivery {
+        self.delivery
+    }
+
+    /// The prefix at which the store was opened. Keys that are passed in already begin with it.
+    pub(super) fn prefix(&self) -> &Path {
+        &self.prefix
+    }
+
+    /// The folder of the check cache, and of the objects with which we try out the store.
+    pub(super) fn scratch_folder(&self) -> Path {
+        self.prefix.clone().join(SCRATCH)
+    }
+
+    pub(super) fn clock(&self) -> &Arc<dyn Clock> {
+        &self.clock
+    }
+
+    /// A timestamp of this host's monotonic clock.
+    pub(super) fn now(&self) -> BootTime {
+        self.clock.now().boot
+    }
+
+    pub(super) fn rng(&self) -> &Arc<dyn Randomness> {
+        &self.rng
+    }
+
+    pub(super) fn pacer(&self) -> &Pacer {
+        &self.pacer
+    }
+
+    /// Sends one conditional write, and returns the version that it has created.
+    ///
+    /// It waits for the response as long as the store usually needs, and at most for `timeout`. A
+    /// suspect acknowledgement adds a read.
+    ///
+    /// # Errors
+    /// The write was not acknowledged. It may have been applied all the same: see
+    /// [`RequestError::may_have_been_applied`].
+    pub(super) async fn put(
+        &self,
+        key: &Path,
+        body: Bytes,
+        mode: PutMode,
+        attributes: Attributes,
+        timeout: Duration,
+    ) -> Result<Version, RequestError> {
+        let kind = if mode == PutMode::Create { RequestKind::Create } else { RequestKind::Update };
+        let options = PutOptions { attributes: attributes.clone(), ..mode.into() };
+        let request = |extensions| {
+            self.objects.put_opts(key, body.clone().into(), PutOptions { extensions, ..options })
+        };
+
+        let (result, response) = match self.send(kind, timeout, request).await {
+            Ok(acknowledged) => acknowledged,
+            // S3 answers 404 instead of 412 if the object to update was deleted (hazard H5).
+            Err(RequestError::NotFound { .. }) => {
+                return Err(RequestError::PreconditionFailed("nothing to update".into()));
+            }
+            Err(error) => {
+                if error.is_timeout() {
+                    self.extend_read_back_timeout(timeout);
+                }
+                return Err(error);
+            }
+        };
+
+        // Without a version, the caller could never replace what it has written. A web page has
+        // none either, but we let it through, to be reported below as what it is.
+        let mut version = Version::from_put_result(result);
+        let is_html_page = response.as_ref().is_some_and(|response| response.is_html_page);
+        if version.is_empty() && !is_html_page {
+            return Err(RequestError::Indeterminate(MissingETag.into()));
+        }
+
+        if let Some(response) = response {
+            // If we believed a login page, we would hold a lease that is not in the record (hazard
+            // H30). But the store itself may have changed its headers, so we look before we fail.
+            if !response.looks_authentic() {
+                let found = Box::pin(self.find_written(key, body, &attributes, timeout)).await;
+                version = found.ok_or_else(RequestError::not_from_the_store)?;
+            }
+            response.learn_as_authentic();
+        }
+        Ok(version)
+    }
+
+    /// Prepares for the read-back that follows a write which has timed out.
+    ///
+    /// The link may have become slow. Reads would find that out by timing out and doubling their
+    /// timeout, but a lease could expire meanwhile. So we raise it now to two thirds of `timeout`.
+    /// That is more than half, so [`attempt_timeout`](Self::attempt_timeout) grants the whole.
+    fn extend_read_back_timeout(&self, timeout: Duration) {
+        self.read_rtt.lock().on_timeout(timeout.min(MAX_READ_BACK_TIMEOUT) / 3);
+    }
+
+    /// Reads an object, and returns its version if it has this `body` and this metadata.
+    async fn find_written(
+        &self,
+        key: &Path,
+        body: Bytes,
+        attributes: &Attributes,
+        timeout: Duration,
+    ) -> Option<Version> {
+        // This read is part of one attempt at a write, and gets no more time than that had.
+        let timeout = self.attempt_timeout(RequestKind::Update, timeout);
+        let object = self.get(key, None, body.len(), timeout).await.ok()?;
+
+        // A fenced write may change nothing but metadata, so an equal body does not prove it.
+        let has_our_metadata = attributes
+            .iter()
+            .filter(|(attribute, _)| matches!(attribute, Attribute::Metadata(_)))
+            .all(|(attribute, value)| object.attributes.get(attribute) == Some(value));
+        if has_our_metadata && object.body == Some(body) {
+            Some(Version::from_meta(&object.meta))
+        } else {
+            None
+        }
+    }
+
+    /// Reads an object, unless its ETag is `if_none_match`.
+    ///
+    /// The body is left out if it has more than `max_bytes`, so that a huge object at the key of a
+    /// lock cannot exhaust our memory. Since a read changes nothing, we repeat one that takes
+    /// unusually long, until `timeout` has passed.
+    ///
+    /// # Errors
+    /// Besides real failures, [`RequestError::NotModified`] and [`RequestError::NotFound`].
+    pub(super) async fn get(
+        &self,
+        key: &Path,
+        if_none_match: Option<String>,
+        max_bytes: usize,
+        timeout: Duration,
+    ) -> Result<FetchedObject, RequestError> {
+        let kind = if if_none_match.is_some() { RequestKind::Poll } else { RequestKind::Get };
+        let options = &GetOptions { if_none_match, ..GetOptions::default() };
+        // The download is part of the request, so that the timeout covers a body that stalls.
+        let request = |extensions| async move {
+            let options = GetOptions { extensions, ..options.clone() };
+            let mut found = self.objects.get_opts(key, options).await?;
+            let meta = found.meta.clone();
+            let attributes = std::mem::take(&mut found.attributes);
+            let fits = meta.size <= max_bytes as u64;
+            let body = if fits { Some(found.bytes().await?) } else { None };
+            Ok((meta, attributes, body))
+        };
+
+        let deadline = self.now().plus(timeout);
+        let ((meta, attributes, body), response) = loop {
+            let time_left = deadline.since(self.now());
+            let error = match self.send(kind, time_left, request).await {
+                Ok(fetched) => break fetched,
+                Err(error) => error,
+            };
+            if error.is_timeout() && self.now() < deadline {
+                continue;
+            }
+
+            // While too few of its drives have an object, MinIO denies that it exists, and ignores
+            // the conditions of writes. A contender would create the record anew, over the entry of
+            // a live holder. A listing still shows the object (hazard H40).
+            if matches!(error, RequestError::NotFound { is_from_minio: true, .. })
+                && self.may_be_listed(key, time_left).await
+            {
+                let cause = "the store lists this object, but does not find it";
+                return Err(RequestError::Indeterminate(cause.into()));
+            }
+            return Err(match error {
+                // A read has no condition that could fail like this, so we learn nothing from it.
+                RequestError::PreconditionFailed(cause) => RequestError::Indeterminate(cause),
+                other => other,
+            });
+        };
+
+        // Without an ETag or a version, no conditional write could replace the object.
+        if meta.e_tag.is_none() && meta.version.is_none() {
+            return Err(RequestError::Indeterminate(MissingETag.into()));
+        }
+        let now = response.as_ref().and_then(|response| response.now);
+        Ok(FetchedObject { meta, attributes, body, response, now })
+    }
+
+    /// Whether a listing shows the object at `key`, or fails so that we cannot rule it out.
+    async fn may_be_listed(&self, key: &Path, timeout: Duration) -> bool {
+        // The folder may be large, so we start just before the key. A listing leaves out its offset
+        // itself, and the key without its last character sorts before the key.
+        let mut offset = key.to_string();
+        offset.pop();
+        let listing = self.objects.list_with_offset(key.parent().as_ref(), &Path::from(offset));
+        let mut from_key = listing.try_filter(|meta| future::ready(meta.location >= *key));
+
+        match clock::timeout(&*self.clock, timeout, from_key.try_next()).await {
+            Ok(Ok(first)) => first.is_some_and(|meta| meta.location == *key),
+            // A user who is not allowed to list has to believe the 404. Otherwise such a user could
+            // never acquire a new lock.
+            Ok(Err(error)) => {
+                let error = RequestError::classify_listing(error).into_error(key);
+                error.kind() != ErrorKind::PermissionDenied
+            }
+            Err(_timed_out) => true,
+        }
+    }
+
+    /// Deletes an object. An absent object is no error.
+    ///
+    /// # Errors
+    /// The object may still exist.
+    pub(super) async fn delete(&self, key: &Path, timeout: Duration) -> Result<()> {
+        // `object_store` takes no extensions for a deletion, so its exchange stays empty, and an
+        // error may claim that it was never sent. We treat all errors alike, so that does no harm.
+        match self.send(RequestKind::Delete, timeout, |_| self.objects.delete(key)).await {
+            Ok(_) | Err(RequestError::NotFound { .. }) => Ok(()),
+            Err(error) => Err(error.into_error(key)),
+        }
+    }
+
+    /// Tries to delete an object that does no harm if it stays. Locks work without the permission
+    /// to delete, so the result is only logged, and counts in no metric or estimate.
+    pub(super) async fn delete_best_effort(&self, key: &Path, timeout: Duration) {
+        let deleted = clock::timeout(&*self.clock, timeout, self.objects.delete(key)).await;
+        tracing::trace!(%key, ?deleted, "deleted an object");
+    }
+
+    /// Lists all objects below `folder`. An error is the last item.
+    ///
+    /// A listing may be of any length, so the timeout applies to each object and not to the whole.
+    pub(super) fn list(&self, folder: &Path) -> BoxStream<'static, Result<ObjectMeta>> {
+        let state = (self.objects.list(Some(folder)), Arc::clone(&self.clock));
+        let listing = stream::try_unfold(state, |(mut listing, clock)| async move {
+            match clock::timeout(&*clock, LISTING_TIMEOUT, listing.try_next()).await {
+                Ok(Ok(Some(meta))) => Ok(Some((meta, (listing, clock)))),
+                Ok(Ok(None)) => Ok(None),
+                Ok(Err(error)) => Err(RequestError::classify_listing(error)),
+                Err(timed_out) => Err(RequestError::Indeterminate(timed_out.into())),
+            }
+        });
+
+        let folder = folder.clone();
+        listing.map_err(move |error| error.into_error(&folder)).boxed()
+    }
+
+    /// Sends one request, counts it, and learns the store's latency from it.
+    ///
+    /// `request` should attach the extensions that it is given to its HTTP request. The result
+    /// comes with the HTTP response if our connector has observed one.
+    async fn send<T, F: Future<Output = object_store::Result<T>>>(
+        &self,
+        kind: RequestKind,
+        timeout: Duration,
+        request: impl FnOnce(Extensions) -> F,
+    ) -> Result<(T, Option<ObservedResponse>), RequestError> {
+        let timeout = self.attempt_timeout(kind, timeout);
+
+        // Only our connector fills in an exchange. With another backend it would stay empty, which
+        // would read as "never sent", and a write that was applied could be reported as failed.
+        let mut extensions = Extensions::new();
+        let shared_exchange = match self.backend {
+            Backend::Cloud { .. } => {
+                Some(Arc::clone(extensions.get_or_insert_default::<SharedExchange>()))
+            }
+            _ => None,
+        };
+
+        let sent = self.now();
+        let answer = clock::timeout(&*self.clock, timeout, request(extensions)).await;
+        // More than the timeout can only have passed if this process was suspended. That says
+        // nothing about the store, and must not inflate the timeouts of later requests.
+        let latency = self.now().since(sent).min(timeout);
+
+        let exchange: Option<Exchange> =
+            shared_exchange.map(|shared| std::mem::take(&mut *shared.lock()));
+        let result = match answer {
+            Ok(Ok(value)) => Ok((value, exchange.and_then(|exchange| exchange.response))),
+            Ok(Err(error)) => Err(RequestError::classify(error, exchange, self.delivery)),
+            Err(timed_out) => Err(RequestError::classify_by_exchange(timed_out.into(), exchange)),
+        };
+
+        let outcome = result.as_ref().map_or_else(RequestError::metric_label, |_| "ok");
+        metrics::counter!(
+            "leaselock_store_requests_total",
+            "kind" => kind.metric_label(),
+            "outcome" => outcome,
+        )
+        .increment(1);
+
+        let rtt = if kind.is_read() { &self.read_rtt } else { &self.write_rtt };
+        match &result {
+            Err(error) if error.is_timeout() => rtt.lock().on_timeout(timeout),
+            // A refused connection or a proxy's error comes back quickly without the store having
+            // done any work, and would make it seem faster than it is.
+            Err(RequestError::Indeterminate(_) | RequestError::NotApplied { .. }) => {}
+            _ => rtt.lock().on_response(latency),
+        }
+        result
+    }
+
+    /// The timeout of one attempt, for a caller that can wait for `available` in all.
+    fn attempt_timeout(&self, kind: RequestKind, available: Duration) -> Duration {
+        // A link that is slow for reads is also slow for writes, but not the other way round.
+        let for_writes = if kind.is_read() { MIN_TIMEOUT } else { self.write_rtt.lock().timeout() };
+        let estimate = self.read_rtt.lock().timeout().max(for_writes);
+
+        // To give up early only helps if there is time for a longer attempt afterwards. Otherwise a
+        // store that has slowed down would fail two short attempts where one long one succeeds.
+        if available <= estimate.saturating_mul(2) { available } else { estimate }
+    }
+
+    /// How long to wait for one response to a read that the caller retries: at most `available`.
+    pub(super) fn read_attempt_timeout(&self, available: Duration) -> Duration {
+        available.min(self.read_rtt.lock().timeout())
+    }
+
+    /// How long a read usually takes. Zero before the first.
+    pub(super) fn average_read_time(&self) -> Duration {
+        self.read_rtt.lock().average()
+    }
+
+    /// How long a write usually takes. Zero before the first.
+    pub(super) fn average_write_time(&self) -> Duration {
+        self.write_rtt.lock().average()
+    }
+
+    /// The delays between the attempts of a request that failed.
+    ///
+    /// The first may last up to a round trip, because high-latency stores limit the writes of an
+    /// object to a few in a second, and would only throttle a quicker retry.
+    pub(super) fn backoff(&self) -> Backoff {
+        Backoff::new(RETRYING.at_least(self.average_read_time()), Arc::clone(&self.rng))
+    }
+
+    /// Sleeps between two requests. Without timers we skip the pause, because it would never end.
+    pub(super) async fn pause_until(&self, resume: BootTime) {
+        if self.timers == Timers::Fire {
+            self.clock.sleep_until(resume).await;
+        }
+    }
+}
+
+/// The attributes of an object of ours. They forbid caching, because a cache that served an old
+/// record would hide renewals and releases from its readers.
+pub(super) fn uncached(content_type: &'static str) -> Attributes {
+    let pairs = [(Attribute::ContentType, content_type), (Attribute::CacheControl, "no-store")];
+    Attributes::from_iter(pairs)
+}
+
+#[cfg(test)]
+mod tests {
+    use object_store::memory::InMemory;
+
+    use super::*;
+    use crate::runtime::clock::SystemClock;
+    use crate::runtime::rng::SystemRandomness;
+
+    impl Transport {
+        /// A transport to an empty store in memory, which it treats as a `backend`.
+        pub(in crate::storage) fn in_memory(backend: Backend) -> Self {
+            Self::new(
+                Arc::new(InMemory::new()),
+                backend,
+                Path::default(),
+                Arc::new(SystemClock),
+                Arc::new(SystemRandomness),
+                Timers::Fire,
+            )
+        }
+    }
+
+    #[test]
+    fn attempt_is_cut_short_only_if_a_longer_one_can_follow() {
+        let transport = Transport::in_memory(Backend::Memory);
+        assert_eq!(transport.attempt_timeout(RequestKind::Get, MIN_TIMEOUT * 2), MIN_TIMEOUT * 2);
+        assert_eq!(transport.attempt_timeout(RequestKind::Get, MIN_TIMEOUT * 3), MIN_TIMEOUT);
+    }
+
+    #[test]
+    fn read_after_an_unanswered_write_gets_the_whole_timeout() {
+        let transport = Transport::in_memory(Backend::Memory);
+        let timeout = Duration::from_secs(45);
+
+        transport.extend_read_back_timeout(timeout);
+
+        assert_eq!(transport.attempt_timeout(RequestKind::Get, timeout), timeout);
+    }
+
+    #[tokio::test]
+    async fn body_above_the_limit_is_left_out() {
+        let transport = Transport::in_memory(Backend::Memory);
+        let key = Path::from("x");
+        let attributes = Attributes::new();
+        transport.put(&key, "four".into(), PutMode::Create, attributes, MIN_TIMEOUT).await.unwrap();
+
+        assert!(transport.get(&key, None, 4, MIN_TIMEOUT).await.unwrap().body.is_some());
+        assert!(transport.get(&key, None, 3, MIN_TIMEOUT).await.unwrap().body.is_none());
+    }
+}

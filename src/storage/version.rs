@@ -1,0 +1,151 @@
+//! What a store says about one write of an object: its version, and its `Last-Modified` time.
+
+use object_store::{ObjectMeta, PutResult, UpdateVersion};
+use serde::{Deserialize, Serialize};
+
+use crate::runtime::clock::WallTime;
+
+/// Identifies one write of an object. A conditional write names the version that it replaces.
+///
+/// Stores have two ways to identify a write. Google's compare a version number, and all others the
+/// ETag, so we keep both and send both. Compare versions with `is`, because `==` also tells apart
+/// two descriptions of one write if only one of them has the number.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct Version {
+    e_tag: Option<String>,
+    version: Option<String>,
+}
+
+impl Version {
+    pub(super) fn from_meta(meta: &ObjectMeta) -> Self {
+        Self { e_tag: meta.e_tag.clone(), version: meta.version.clone() }
+    }
+
+    pub(super) fn from_put_result(result: PutResult) -> Self {
+        Self { e_tag: result.e_tag, version: result.version }
+    }
+
+    pub(super) fn e_tag(&self) -> Option<&str> {
+        self.e_tag.as_deref()
+    }
+
+    /// Whether the store gave neither an ETag nor a number, so that no condition can name this
+    /// write.
+    pub(super) fn is_empty(&self) -> bool {
+        self.e_tag.is_none() && self.version.is_none()
+    }
+
+    /// Whether the write went to a bucket that keeps old versions. Google's always seem to.
+    pub(super) fn shows_versioning(&self) -> bool {
+        // S3 calls the version "null" if versioning is off.
+        self.version.as_ref().is_some_and(|version| version != "null")
+    }
+
+    /// Whether the ETag is weak. No `If-Match` matches such an ETag (RFC 9110, 13.1.1).
+    pub(super) fn is_weak(&self) -> bool {
+        self.e_tag.as_ref().is_some_and(|e_tag| e_tag.starts_with("W/"))
+    }
+
+    /// Whether both identify the same write.
+    ///
+    /// Some stores send the version number in one kind of response only, so we compare the parts
+    /// that both sides have. Otherwise a read of our own write could look like a foreign change.
+    pub(crate) fn is(&self, other: &Self) -> bool {
+        match (compare(&self.e_tag, &other.e_tag), compare(&self.version, &other.version)) {
+            (Part::Differs, _) | (_, Part::Differs) => false,
+            // Nothing shows that they are the same.
+            (Part::Missing, Part::Missing) => false,
+            (Part::Equal, _) | (_, Part::Equal) => true,
+        }
+    }
+}
+
+/// How the ETags, or the numbers, of two versions compare.
+enum Part {
+    Equal,
+    Differs,
+    /// At least one side lacks it.
+    Missing,
+}
+
+fn compare(ours: &Option<String>, theirs: &Option<String>) -> Part {
+    match (ours, theirs) {
+        (Some(ours), Some(theirs)) if ours == theirs => Part::Equal,
+        (Some(_), Some(_)) => Part::Differs,
+        _ => Part::Missing,
+    }
+}
+
+impl From<Version> for UpdateVersion {
+    fn from(version: Version) -> Self {
+        Self { e_tag: version.e_tag, version: version.version }
+    }
+}
+
+/// When the object was written by the store's clock, or `None` if the store does not say.
+///
+/// `object_store` reports a missing header as the year 1970. If we believed that, every lease would
+/// seem to have expired half a century ago, and be taken over at once (hazard H23).
+pub(super) fn last_modified(meta: &ObjectMeta) -> Option<WallTime> {
+    const YEAR_2000: WallTime = WallTime::from_micros(946_684_800_000_000);
+
+    let time = WallTime::from_micros(meta.last_modified.timestamp_micros());
+    (time > YEAR_2000).then_some(time)
+}
+
+#[cfg(test)]
+mod tests {
+    use chrono::DateTime;
+    use object_store::path::Path;
+
+    use super::*;
+
+    fn version(e_tag: Option<&str>, version: Option<&str>) -> Version {
+        Version { e_tag: e_tag.map(str::to_owned), version: version.map(str::to_owned) }
+    }
+
+    #[test]
+    fn versions_are_compared_by_the_parts_that_both_have() {
+        let both = version(Some("a"), Some("1"));
+        for same in [both.clone(), version(Some("a"), None), version(None, Some("1"))] {
+            assert!(both.is(&same) && same.is(&both), "{same:?}");
+        }
+        for other in [
+            version(Some("b"), Some("1")),
+            version(Some("a"), Some("2")),
+            version(Some("b"), Some("2")),
+            version(Some("b"), None),
+            version(None, Some("2")),
+            // Two versions without a common part never match.
+            version(None, None),
+        ] {
+            assert!(!both.is(&other) && !other.is(&both), "{other:?}");
+        }
+        assert!(!version(Some("a"), None).is(&version(None, Some("1"))));
+    }
+
+    #[test]
+    fn condition_has_the_e_tag_and_the_version() {
+        let condition = UpdateVersion::from(version(Some("a"), Some("1")));
+        assert_eq!(condition.e_tag.as_deref(), Some("a"));
+        assert_eq!(condition.version.as_deref(), Some("1"));
+    }
+
+    #[test]
+    fn implausible_last_modified_is_ignored() {
+        let written_at = |seconds| {
+            last_modified(&ObjectMeta {
+                location: Path::from("x"),
+                last_modified: DateTime::from_timestamp(seconds, 0).unwrap(),
+                size: 0,
+                e_tag: None,
+                version: None,
+            })
+        };
+        assert_eq!(written_at(0), None);
+        assert_eq!(written_at(946_684_800), None);
+        assert_eq!(written_at(946_684_801), Some(WallTime::from_micros(946_684_801_000_000)));
+        assert_eq!(written_at(-1), None);
+    }
+}
