@@ -22,7 +22,7 @@ pub(super) fn refused(path: &Path, ours: FencingToken, current: Option<&FencedOb
     let Some(object) = current else {
         return conflict(format!("{path} was deleted after it was claimed"));
     };
-    match fenced_by(object.stamp.as_ref(), ours) {
+    match fenced_by(object.fence_metadata.as_ref(), ours) {
         Some(by) => fenced(path, ours, by),
         None => conflict(format!("a writer without a fence changed {path}")),
     }

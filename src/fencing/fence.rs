@@ -103,7 +103,7 @@ impl Fence {
         let mut requests = self.objects.begin_write(&path).await?;
         let mut current = requests.read().await?;
         loop {
-            let old_metadata = current.as_ref().and_then(|object| object.stamp.as_ref());
+            let old_metadata = current.as_ref().and_then(|object| object.fence_metadata.as_ref());
             let metadata =
                 match claim(old_metadata, current.is_some(), self.token, requests.new_write_id()) {
                     Claim::Fenced(by) => return Err(fenced(&path, self.token, by)),
@@ -119,18 +119,23 @@ impl Fence {
                 Some(object) => (Some(object.version), object.content, object.attributes),
                 None => (None, Bytes::new(), self.attributes.clone()),
             };
-            let new = NewObject { content, attributes, stamp: metadata };
+            let new = NewObject { content, attributes, fence_metadata: metadata };
             match requests.compare_and_swap(version.as_ref(), new.clone()).await? {
                 WriteOutcome::Applied(version) => {
-                    let NewObject { content, attributes, stamp } = new;
-                    let stored = FencedObject { content, attributes, stamp: Some(stamp), version };
+                    let NewObject { content, attributes, fence_metadata } = new;
+                    let stored = FencedObject {
+                        content,
+                        attributes,
+                        fence_metadata: Some(fence_metadata),
+                        version,
+                    };
                     return Ok(self.claimed(path, stored));
                 }
                 // An unknown outcome is a plain error here: if the claim is applied later, only the
                 // token changes.
                 WriteOutcome::Unknown(error) | WriteOutcome::Failed(error) => return Err(error),
                 // If a duplicate of our own write was in the way, the next pass finds our token.
-                WriteOutcome::Conflict(conflict) => current = conflict.now,
+                WriteOutcome::Conflict(conflict) => current = conflict.current,
             }
             requests.back_off().await?;
         }
@@ -200,7 +205,11 @@ impl Claimed {
 
     /// The content at the claim or the last [`put`](Self::put); `None` if there was no object.
     pub fn bytes(&self) -> Option<&Bytes> {
-        if is_empty(self.stored.stamp.as_ref()) { None } else { Some(&self.stored.content) }
+        if is_empty(self.stored.fence_metadata.as_ref()) {
+            None
+        } else {
+            Some(&self.stored.content)
+        }
     }
 
     /// The version at the claim or the last [`put`](Self::put), for your own conditional requests.
@@ -239,11 +248,11 @@ impl Claimed {
         let mut requests = self.fence.objects.begin_write(&self.path).await?;
         loop {
             let write_id = requests.new_write_id();
-            let metadata = next(self.stored.stamp.as_ref(), token, write_id);
+            let metadata = next(self.stored.fence_metadata.as_ref(), token, write_id);
             let new = NewObject {
                 content: content.clone(),
                 attributes: self.stored.attributes.clone(),
-                stamp: metadata.clone(),
+                fence_metadata: metadata.clone(),
             };
 
             // The write counts as ambiguous from before it is sent, because this future may be
@@ -261,7 +270,7 @@ impl Claimed {
             match result? {
                 WriteResult::Written(version) => {
                     self.stored.content = content;
-                    self.stored.stamp = Some(metadata);
+                    self.stored.fence_metadata = Some(metadata);
                     // Without a version, another write has replaced ours already. We keep the
                     // outdated one, so that the next `put` fails as it should.
                     if let Some(version) = version {
@@ -274,8 +283,10 @@ impl Claimed {
                 }
                 // The last write was an earlier one of ours, so nobody has claimed the object
                 // since. We may write over it.
-                WriteResult::Refused(Some(current)) if current.mark().is_some_and(is_ours) => {
-                    self.stored.stamp = current.stamp;
+                WriteResult::Refused(Some(current))
+                    if current.last_write().is_some_and(is_ours) =>
+                {
+                    self.stored.fence_metadata = current.fence_metadata;
                     self.stored.version = current.version;
                 }
                 WriteResult::Refused(current) => {

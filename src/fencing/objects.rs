@@ -104,7 +104,7 @@ impl Objects {
     pub async fn read(&self, path: impl Into<Path>) -> Result<Option<Object>> {
         let current = ObjectRequests::for_reading(&self.access, &path.into()).read().await?;
         Ok(current
-            .filter(|stored| !is_empty(stored.stamp.as_ref()))
+            .filter(|stored| !is_empty(stored.fence_metadata.as_ref()))
             .map(|stored| Object { stored }))
     }
 
@@ -167,7 +167,7 @@ impl Objects {
         loop {
             // The write is conditional on the version that we check here, so a later holder cannot
             // claim the object in between.
-            let metadata = current.as_ref().and_then(|object| object.stamp.as_ref());
+            let metadata = current.as_ref().and_then(|object| object.fence_metadata.as_ref());
             if token != NO_TOKEN
                 && let Some(by) = fenced_by(metadata, token)
             {
@@ -185,7 +185,7 @@ impl Objects {
                     .as_ref()
                     .map_or(attributes, |object| &object.attributes)
                     .clone(),
-                stamp: next(metadata, token, requests.new_write_id()),
+                fence_metadata: next(metadata, token, requests.new_write_id()),
             };
 
             match requests.write(current.as_ref(), new).await? {
@@ -207,8 +207,8 @@ impl Objects {
         // The object is not meant to change, so its ETag need not be unique. Padding would ruin
         // formats that end in a footer.
         let requests = self.begin_write(&path).await?.without_padding();
-        let stamp = next(None, token, requests.new_write_id());
-        match requests.write(None, NewObject { content, attributes, stamp }).await? {
+        let fence_metadata = next(None, token, requests.new_write_id());
+        match requests.write(None, NewObject { content, attributes, fence_metadata }).await? {
             WriteResult::Written(_) => Ok(()),
             WriteResult::Refused(_) => {
                 Err(Error::new(ErrorKind::AlreadyExists, format!("{path} already exists")))
@@ -250,6 +250,10 @@ impl Object {
 
     /// The token of the last holder that claimed the object.
     pub fn token(&self) -> Option<FencingToken> {
-        self.stored.stamp.as_ref().map(|metadata| metadata.token).filter(|token| *token != NO_TOKEN)
+        self.stored
+            .fence_metadata
+            .as_ref()
+            .map(|metadata| metadata.token)
+            .filter(|token| *token != NO_TOKEN)
     }
 }

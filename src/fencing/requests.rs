@@ -154,7 +154,7 @@ impl<'a> ObjectRequests<'a> {
             Error::new(ErrorKind::Unconfirmed, message)
         };
 
-        let write_id = new.stamp.last_write();
+        let write_id = new.fence_metadata.last_write();
         let conflict = match self.compare_and_swap(old.map(|old| &old.version), new).await? {
             WriteOutcome::Applied(version) => return Ok(WriteResult::Written(Some(version))),
             WriteOutcome::Unknown(error) => return Err(unconfirmed().caused_by(error)),
@@ -162,16 +162,16 @@ impl<'a> ObjectRequests<'a> {
             WriteOutcome::Conflict(conflict) => conflict,
         };
 
-        let before = old.and_then(|old| old.stamp.as_ref());
-        let after = conflict.now.as_ref().and_then(|object| object.stamp.as_ref());
+        let before = old.and_then(|old| old.fence_metadata.as_ref());
+        let after = conflict.current.as_ref().and_then(|object| object.fence_metadata.as_ref());
         match write_id.map(|write_id| outcome(write_id, before, after)) {
             Some(FencedWrite::Landed) => Ok(WriteResult::Written(None)),
-            Some(FencedWrite::Refused) => Ok(WriteResult::Refused(conflict.now)),
+            Some(FencedWrite::Refused) => Ok(WriteResult::Refused(conflict.current)),
             // The list of write ids does not reach back to our write. We can then only rely on the
             // refusal if no duplicate can have been sent. Guessing could make the caller apply its
             // change twice.
-            Some(FencedWrite::Unknown) | None if conflict.refused => {
-                Ok(WriteResult::Refused(conflict.now))
+            Some(FencedWrite::Unknown) | None if conflict.never_applied => {
+                Ok(WriteResult::Refused(conflict.current))
             }
             Some(FencedWrite::Unknown) | None => Err(unconfirmed()),
         }

@@ -34,8 +34,8 @@ pub(crate) struct FencedObject {
     pub(crate) content: Bytes,
     /// The user's attributes, without the fence metadata.
     pub(crate) attributes: Attributes,
-    /// The fence metadata. `None` if the object was written by another tool.
-    pub(crate) stamp: Option<FenceMetadata>,
+    /// `None` if the object was written by another tool.
+    pub(crate) fence_metadata: Option<FenceMetadata>,
     pub(crate) version: Version,
 }
 
@@ -69,14 +69,14 @@ impl FencedObject {
         Ok(Self {
             content: body.slice(..length),
             attributes,
-            stamp: fence,
+            fence_metadata: fence,
             version: Version::from_meta(&fetched.meta),
         })
     }
 
     /// The id of the write that made this version.
-    pub(crate) fn mark(&self) -> Option<WriteId> {
-        self.stamp.as_ref().and_then(FenceMetadata::last_write)
+    pub(crate) fn last_write(&self) -> Option<WriteId> {
+        self.fence_metadata.as_ref().and_then(FenceMetadata::last_write)
     }
 }
 
@@ -90,18 +90,18 @@ pub(crate) struct NewObject {
     pub(crate) content: Bytes,
     /// The user's attributes.
     pub(crate) attributes: Attributes,
-    /// The fence metadata, whose latest write id identifies this write.
-    pub(crate) stamp: FenceMetadata,
+    /// Its latest write id identifies this write.
+    pub(crate) fence_metadata: FenceMetadata,
 }
 
 /// What we know after the write of an object has met another version than it expected.
 #[derive(Debug)]
 pub(crate) struct ConflictingObject {
     /// The object that the store holds instead, if any.
-    pub(crate) now: Option<FencedObject>,
+    pub(crate) current: Option<FencedObject>,
     /// Whether our write was certainly never applied. If this is false, it may have been applied
     /// and then overwritten, and the caller has to look for its id in the fence metadata.
-    pub(crate) refused: bool,
+    pub(crate) never_applied: bool,
 }
 
 /// Reads a whole object, and retries transient errors as `policy` allows. `None` if it is absent.
@@ -159,13 +159,13 @@ impl ObjectWrite<'_> {
             Err(error) => error,
         };
 
-        let our_id = self.new.stamp.last_write();
+        let our_id = self.new.fence_metadata.last_write();
         let read = |timeout| read_once(transport, self.path, timeout);
         let mut retries = Retries::new(transport, policy);
         let outcome = retries.resolve(capabilities, &write, error, read, |found| match found {
             None => Found::Nothing,
             // Two missing ids are no match, or another tool's write could pass for ours.
-            Some(object) if our_id.is_some() && object.mark() == our_id => {
+            Some(object) if our_id.is_some() && object.last_write() == our_id => {
                 Found::OurWrite(&object.version)
             }
             Some(object) => Found::OtherWrite(&object.version),
@@ -175,12 +175,12 @@ impl ObjectWrite<'_> {
             WriteOutcome::Applied(version) => WriteOutcome::Applied(version),
             WriteOutcome::Unknown(error) => WriteOutcome::Unknown(error),
             WriteOutcome::Failed(error) => WriteOutcome::Failed(error),
-            WriteOutcome::Conflict(now) => {
+            WriteOutcome::Conflict(current) => {
                 // Where requests can be duplicated, the rejection that we saw may be that of a
                 // duplicate, whose original was applied (hazard H1).
-                let refused =
+                let never_applied =
                     retries.were_all_rejected() && transport.delivery() == Delivery::AtMostOnce;
-                WriteOutcome::Conflict(ConflictingObject { now, refused })
+                WriteOutcome::Conflict(ConflictingObject { current, never_applied })
             }
         }
     }
@@ -188,7 +188,7 @@ impl ObjectWrite<'_> {
     /// The user's attributes together with the fence metadata.
     fn attributes(&self) -> Attributes {
         let mut attributes = self.new.attributes.clone();
-        for (name, value) in self.new.stamp.encode() {
+        for (name, value) in self.new.fence_metadata.encode() {
             attributes.insert(Attribute::Metadata(name.into()), value.into());
         }
         attributes
@@ -201,7 +201,7 @@ impl ObjectWrite<'_> {
     fn body(&self, backend: &Backend) -> Result<Bytes> {
         let content = &self.new.content;
         let needs_padding = self.may_pad && backend.may_repeat_versions();
-        let write_id = match self.new.stamp.last_write() {
+        let write_id = match self.new.fence_metadata.last_write() {
             Some(write_id) if needs_padding => write_id,
             _ => return Ok(content.clone()),
         };
