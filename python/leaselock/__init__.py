@@ -32,9 +32,9 @@ if TYPE_CHECKING:  # The import of typing would take longer than all others.
 
 from . import _leaselock
 
-# Temporal's sandbox, reloaders and test runners import a package again. The native classes exist only once in a
-# process, so a later import gets the modules of the first. Otherwise there would be two classes `Timeout`, and an
-# `except` clause would miss one of them.
+# Temporal's sandbox, reloaders and test runners import a package again. The native classes exist
+# only once in a process, so a later import gets the modules of the first. Otherwise there would be
+# two classes `Timeout`, and an `except` clause would miss one of them.
 _is_first_import = "modules" not in _leaselock.first_import
 sys.modules.update(_leaselock.first_import.get("modules", {}))
 
@@ -86,7 +86,7 @@ def open(  # noqa: A001 (leaselock.open)
 
     Credentials come from where the tools of the provider find them:
     environment variables, `AWS_PROFILE`, `~/.aws`, or the role of the
-    machine.
+    host.
 
     - storage_options: a mapping with the names of s3fs, deltalake, polars
       or PyIceberg.
@@ -97,23 +97,25 @@ def open(  # noqa: A001 (leaselock.open)
       mapping, as for polars and obstore.
     - prefix: a path that is added to the URL.
     - create: create a missing directory. Never do that for a network share:
-      if it is not mounted, each machine would get its own locks.
+      if it is not mounted, each host would get its own locks.
     - check: check once in 30 days that the store supports conditional
       writes. Without them, two holders could get the same lock.
-    - host_handoff: let processes of this machine hand a lock to each other
+    - host_handoff: let processes of this host hand a lock to each other
       without a request. Off unless `LEASELOCK_HOST_HANDOFF=true`. The record
       then names no process, so `dead_if` cannot end such a lease. A release
-      wakes the waiters of this machine without it too.
+      wakes the waiters of this host without it too.
 
     Raises `InvalidUrl`, `InvalidOptions` and `MissingCredentials`. For a
     directory, also `StoreAbsent` and `PermissionDenied`.
     """
-    from ._options import normalised, of_obstore
+    from ._options import from_obstore, normalised
 
     given = {**(storage_options or {}), **options}
     if not isinstance(url, str):
-        url, own, provider = of_obstore(url)
-        given, credential_provider = {**own, **given}, credential_provider or provider
+        # What the caller passes here wins over the settings of the obstore object.
+        url, obstore_options, obstore_provider = from_obstore(url)
+        given = {**obstore_options, **given}
+        credential_provider = credential_provider or obstore_provider
     if create:
         given["create"] = True
     return _leaselock.open(url, normalised(url, given), prefix, check, host_handoff, credential_provider)
@@ -131,8 +133,9 @@ def log_level(level: int) -> None:
 class _Exit:
     """Releases all locks after the last exit handler.
 
-    `atexit` calls the handlers that were registered earlier after this one.
-    It drops them only when all have run, and the interpreter still works then.
+    An ordinary handler would be too early. `atexit` calls its handlers in reverse order, so those
+    that were registered before our import would run without their locks. But it drops the handlers
+    only when all have run, and the interpreter still works then. So we release in `__del__`.
     """
 
     has_begun = False
@@ -141,18 +144,21 @@ class _Exit:
         self.has_begun = True
 
     def __del__(self) -> None:
+        # The handlers can also be dropped without an exit, by `atexit._clear()`. The program goes
+        # on then, and still needs its locks.
         if self.has_begun:
-            _leaselock.end()
+            _leaselock.shut_down_at_exit()
 
 
 # help() would show them as quoted texts.
 open.__annotations__ = log_level.__annotations__ = {}
 
+# A later import must not register the hooks again, or reset the level that the program has chosen.
 if _is_first_import:
     atexit.register(_Exit())
     if hasattr(os, "register_at_fork"):
-        os.register_at_fork(after_in_child=_leaselock.forked)
-    log_level(30)
+        os.register_at_fork(after_in_child=_leaselock.after_fork_in_child)
+    log_level(30)  # logging.WARNING, without the time that importing logging takes.
     _leaselock.first_import["modules"] = {
         name: sys.modules[name] for name in list(sys.modules) if name.partition(".")[0] == __name__
     }

@@ -1,4 +1,15 @@
-"""The coroutines of the package."""
+"""The coroutines of the package.
+
+A native `Call` runs on another thread. Its method `start` returns an `asyncio.Future`, and
+cancelling that future cancels the call. The coroutines here add what has to happen in the task
+itself: keeping a guard, and cancelling work whose lease has ended. `_methods.py` attaches them to
+the native classes.
+
+A task can be cancelled at every `await`. That must neither leave a lock held that nobody will
+release, nor release a lock while work is still running under it.
+
+Functions import asyncio themselves, so that programs without it do not pay for that import.
+"""
 
 from __future__ import annotations
 
@@ -14,20 +25,36 @@ if TYPE_CHECKING:
     T = TypeVar("T")
     L = TypeVar("L", bound=_leaselock.Leased)
 
+#: How long a task waits for a lock that it holds itself before it gets a warning, in seconds.
+SELF_WAIT_WARNING_DELAY = 1
 
-async def awaited(call: _leaselock.Call) -> Any:
+#: How long a coroutine of the option `dead_if` may run, in seconds.
+DEAD_IF_TIMEOUT = 30
+
+
+async def await_call(call: _leaselock.Call) -> Any:
     """Begin a native call, and await its result."""
     return await call.start()
 
 
-def deliver(future: asyncio.Future[Any], failed: bool, value: Any) -> None:
-    """Give a native call's result to its future, unless that was cancelled."""
-    if not future.done():
-        (future.set_exception if failed else future.set_result)(value)
+def complete_future(future: asyncio.Future[Any], failed: bool, value: Any) -> None:
+    """Give a native call's result, or its exception, to its future. This runs in the event loop."""
+    # The future can have been cancelled while the result was on its way. We drop the result then,
+    # which releases a guard in it.
+    if future.done():
+        return
+    if failed:
+        future.set_exception(value)
+    else:
+        future.set_result(value)
 
 
 def blocking_check(dead_if: Callable[[Any], Any]) -> Callable[[Any], Any]:
-    """`dead_if` for another thread. A coroutine runs for at most 30 s, in the present event loop if there is one."""
+    """Wrap the option `dead_if` in a plain function, which the native part calls on another thread.
+
+    A coroutine runs in the event loop that is running now, if there is one, because it may use
+    connections that belong to that loop.
+    """
     import asyncio
 
     loop = asyncio._get_running_loop()
@@ -36,35 +63,38 @@ def blocking_check(dead_if: Callable[[Any], Any]) -> Callable[[Any], Any]:
         answer = dead_if(holder)
         if not hasattr(answer, "__await__"):
             return answer
-        limited = asyncio.wait_for(answer, 30)
-        return asyncio.run_coroutine_threadsafe(limited, loop).result() if loop else asyncio.run(limited)
+        limited = asyncio.wait_for(answer, DEAD_IF_TIMEOUT)
+        if loop:
+            return asyncio.run_coroutine_threadsafe(limited, loop).result()
+        return asyncio.run(limited)
 
     return ask
 
 
-#: How long a task waits for a lock that it holds itself before it gets a warning, in seconds.
-OWN_WAIT = 1
+async def await_acquisition(lock: _leaselock.Lock, call: _leaselock.Call, *, in_block: bool = False) -> Any:
+    """Await the guard of an acquisition, and keep it in its lock.
 
+    With `in_block`, the end of `async with lock` releases the guard.
 
-# These must be coroutines, not functions that return a future. Otherwise a task could be cancelled after it has
-# acquired the lock, but before it keeps the guard. Nothing would release the lock then.
-async def acquired(lock: _leaselock.Lock, call: _leaselock.Call, in_block: bool = False) -> Any:
-    """Await the guard of an acquisition, and keep it in its lock."""
+    This must be a coroutine, and not a function that returns a future. It keeps the guard and
+    returns it without an `await` in between. A task that awaited a future could be cancelled after
+    the lock has kept the guard, and would never receive it. Nothing would release the lock then.
+    """
     import asyncio
 
     waiting = asyncio.current_task()
 
     def warn() -> None:
-        lock._warn_of_own_wait([id(task) for task in asyncio.all_tasks() if task is not waiting])
+        lock._warn_of_self_wait([id(task) for task in asyncio.all_tasks() if task is not waiting])
 
-    warning = asyncio.get_running_loop().call_later(OWN_WAIT, warn)
+    warning = asyncio.get_running_loop().call_later(SELF_WAIT_WARNING_DELAY, warn)
     guard = None
     try:
         try:
             guard = await call.start()
         finally:
             warning.cancel()
-        if guard:
+        if guard:  # A busy lock can also give False or None.
             lock._keep(guard, in_block)
         return guard
     except BaseException:
@@ -75,23 +105,27 @@ async def acquired(lock: _leaselock.Lock, call: _leaselock.Call, in_block: bool 
 
 
 async def enter_lock(self: _leaselock.Lock) -> Any:
-    return await acquired(self, self._acquire(), True)
+    return await await_acquisition(self, self._acquire(), in_block=True)
 
 
-async def next_shard(call: _leaselock.Call) -> Any:
-    """Await the next shard of a worker. One that a cancelled task never receives needs no release."""
+async def await_shard(call: _leaselock.Call) -> Any:
+    """Await the next shard of a worker.
+
+    Only a shard that reaches the task is marked. One that a cancelled task never receives is
+    dropped without a warning, and goes back to the group.
+    """
     shard = await call.start()
-    shard._deliver()
+    shard._mark_delivered()
     return shard
 
 
-async def enter(self: L) -> L:
-    self.check()
+async def enter_leased(self: L) -> L:
+    self.check()  # A block must not begin without its lease.
     return self
 
 
-def leave(self: Any, *exception: object) -> Awaitable[None]:
-    return awaited(self._leave(exception[0] is not None))
+def exit_leased(self: Any, *exception: object) -> Awaitable[None]:
+    return await_call(self._exit_block(raised=exception[0] is not None))
 
 
 async def run_async(self: _leaselock.Leased, work: Awaitable[T]) -> T:
@@ -104,6 +138,7 @@ async def run_async(self: _leaselock.Leased, work: Awaitable[T]) -> T:
 
     try:
         self.check()
+        # This also completes, with None, if the lease is released.
         lost = asyncio.ensure_future(self.lost_async())
     except BaseException:
         if asyncio.iscoroutine(work):
@@ -112,25 +147,32 @@ async def run_async(self: _leaselock.Leased, work: Awaitable[T]) -> T:
 
     async def checked() -> T:
         result = await work
-        if not getattr(self, "_is_given_up", False):  # Work that never awaits can outlive the lease.
+        # Work that does not await cannot be cancelled, and so can outlive the lease. We check here,
+        # at the moment when it ends. By the time our caller wakes, the lease may have been released
+        # in good order. A `Run` has no `_is_given_up`.
+        if not getattr(self, "_is_given_up", False):
             self.check()
         return result
 
     working = asyncio.ensure_future(checked())
     try:
         await asyncio.wait({working, lost}, return_when=asyncio.FIRST_COMPLETED)
+        # If the program has released or detached the guard itself, it wants the work to go on.
         if not working.done() and lost.result() is None and getattr(self, "_is_given_up", False):
             await asyncio.wait({working})
     except GeneratorExit:  # The event loop has ended, so nothing can be awaited.
         working.cancel()
         raise
     except BaseException:
-        await _cancel(working)
+        # Our caller is cancelled, and will release the lock. The work has to end before that.
+        await _cancel_and_wait(working)
         raise
     finally:
         lost.cancel()
+
+    # If the work is still running here, the lease has ended under it.
     if not working.done():
-        await _cancel(working)
+        await _cancel_and_wait(working)
         try:
             self.check()
         except Lost as reason:
@@ -138,8 +180,12 @@ async def run_async(self: _leaselock.Leased, work: Awaitable[T]) -> T:
     return working.result()
 
 
-async def _cancel(working: asyncio.Future[Any]) -> None:
-    """Cancel `working` and wait for its end, even if this task is cancelled again. Until then it needs the lock."""
+async def _cancel_and_wait(working: asyncio.Future[Any]) -> None:
+    """Cancel `working` and wait for its end, even if this task is cancelled meanwhile.
+
+    The work may still be cleaning up, and needs the lock until it has ended. So a cancellation of
+    this task is held back, and raised only then.
+    """
     import asyncio
 
     cancelled = None
@@ -165,16 +211,21 @@ async def lead_async(
     `Unavailable` if the store does not respond for 30 s during a campaign.
     """
     while True:
-        guard: _leaselock.Guard = await acquired(self, self._acquire(timeout=-1))
+        guard: _leaselock.Guard = await await_acquisition(self, self._acquire(timeout=-1))
         try:
             result = await run_async(guard, work(guard))
         except GeneratorExit:  # The event loop has ended, so nothing can be awaited.
             guard._abandon()
             raise
         except BaseException as error:
-            await guard._leave(True).start()
+            await guard._exit_block(raised=True).start()
+            # The work can also raise `Lost` for another lock. That is its own error, and must not
+            # start a new term.
             if isinstance(error, Lost) and guard.loss is not None:
                 continue
             raise
-        await guard._leave(True).start()  # The result matters more than an error here.
+
+        # The work was protected until its end, so an error of the release must not cost its result.
+        # `raised=True` suppresses that error.
+        await guard._exit_block(raised=True).start()
         return result

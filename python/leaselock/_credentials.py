@@ -1,4 +1,8 @@
-"""Credentials from a function of the program."""
+"""Calls the program's `credential_provider`, and brings its answer into one form.
+
+The function may have been written for boto3, polars or obstore, each of which has its own form. The
+native part calls `fetch` on a thread of its own, and caches the result for as long as we tell it.
+"""
 
 from __future__ import annotations
 
@@ -6,10 +10,11 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-#: New credentials are fetched this long before the old ones expire, and this often if they do not tell. Seconds.
+#: New credentials are fetched this many seconds before the old ones expire, so that no request is
+#: signed with credentials that expire on its way. Without an expiry, they are fetched this often.
 MARGIN = 300
 
-# Without underscores, in lower case, and without the provider: AccessKeyId is access_key_id is aws_access_key_id.
+#: Our name for each name that a function may return, as `_short_name` spells it.
 NAMES = {
     "accesskeyid": "access_key_id",
     "secretaccesskey": "secret_access_key",
@@ -25,41 +30,70 @@ NAMES = {
 
 
 def fetch(provider: Any) -> tuple[dict[str, str], list[tuple[str, str]], float]:
-    """Call `provider`. Returns values by name, a shared access signature, and for how many seconds to use them.
+    """Call `provider`, and return three things for the native part.
 
-    It can be a function for boto3, polars or obstore. So it returns an object of botocore, or a mapping, or a mapping
-    and its expiry.
+    They are the keys and tokens by our names, the query parameters of Azure's shared access
+    signature, and the number of seconds for which all of these may be used.
     """
-    import time
-    from datetime import datetime
     from urllib.parse import parse_qsl
 
-    given, expires = provider(), None
-    if hasattr(given, "__await__"):
-        import asyncio
-
-        given = asyncio.run(asyncio.wait_for(given, None))
-    if hasattr(given, "get_frozen_credentials"):
-        given = given.get_frozen_credentials()
-    if hasattr(given, "secret_key"):
-        given = {"access_key_id": given.access_key, "secret_access_key": given.secret_key, "token": given.token}
-    elif isinstance(given, tuple):
-        given, expires = given
+    given, expires = _call(provider)
     values: dict[str, Any] = {"expires": expires}
     for name, value in given.items():
-        short = name.lower().replace("_", "")
-        for prefix in ("aws", "azurestorage", "azure", "google"):
-            short = short[len(prefix) :] if short.startswith(prefix) else short
+        short = _short_name(name)
         if short not in NAMES:
             raise ValueError(f"the credential provider returned {name!r}, which is unknown")
         if value is not None:
             values[NAMES[short]] = value
-    expires = values.pop("expires")
-    if isinstance(expires, str):
-        expires = datetime.fromisoformat(expires.replace("Z", "+00:00"))
-    if isinstance(expires, datetime):
-        expires = expires.timestamp()
+
+    use_for = _seconds_to_use(values.pop("expires"))
     signature = values.pop("sas_token", "")
     if isinstance(signature, str):
         signature = parse_qsl(signature.lstrip("?"))
-    return values, list(signature), MARGIN if expires is None else max(0, expires - time.time() - MARGIN)
+    return values, list(signature), use_for
+
+
+def _call(provider: Any) -> tuple[Any, Any]:
+    """The credentials as a mapping, and their expiry if the function returns that beside them."""
+    given = provider()
+    if hasattr(given, "__await__"):
+        import asyncio
+
+        # `asyncio.run` takes only coroutines. `wait_for` makes one from any awaitable.
+        given = asyncio.run(asyncio.wait_for(given, None))
+
+    # botocore's credentials can refresh themselves between the reads of two attributes. The frozen
+    # form has a key and a secret that belong together.
+    if hasattr(given, "get_frozen_credentials"):
+        given = given.get_frozen_credentials()
+    # That form is a named tuple, so it has to be recognised before the tuple of polars.
+    if hasattr(given, "secret_key"):
+        return {"access_key_id": given.access_key, "secret_access_key": given.secret_key, "token": given.token}, None
+    if isinstance(given, tuple):
+        mapping, expires = given
+        return mapping, expires
+    return given, None
+
+
+def _short_name(name: str) -> str:
+    """One spelling for `AccessKeyId`, `access_key_id` and `aws_access_key_id`: `accesskeyid`."""
+    short: str = name.lower().replace("_", "")
+    for prefix in ("aws", "azurestorage", "azure", "google"):
+        short = short.removeprefix(prefix)
+    return short
+
+
+def _seconds_to_use(expires: Any) -> float:
+    """`expires` is None, seconds since 1970, a `datetime`, or its text in ISO 8601."""
+    import time
+    from datetime import datetime
+
+    if expires is None:
+        return MARGIN
+    if isinstance(expires, str):
+        # Before Python 3.11, `fromisoformat` does not know the Z.
+        expires = datetime.fromisoformat(expires.replace("Z", "+00:00"))
+    if isinstance(expires, datetime):
+        expires = expires.timestamp()
+    seconds: float = max(0, expires - time.time() - MARGIN)
+    return seconds

@@ -1,4 +1,9 @@
-"""The lock as a decorator, and what it shares with the decorator of `Once`."""
+"""The lock as a decorator, and what it shares with the decorator of `Once`.
+
+A decorator holds a lease while the function is called. That protects the function's body only if
+the body runs during the call, which is not so for a generator, or for a coroutine that nobody
+awaits. We refuse those, both when we decorate and when we see the result.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +19,11 @@ if TYPE_CHECKING:
 
 
 class Decorated:
-    """A function that runs under a lease. If it has an argument `guard`, it gets the lease there."""
+    """A function that runs under a lease.
+
+    If it has a parameter `guard`, it gets the lease there. Its callers see a signature without that
+    parameter, and their arguments are matched against that one.
+    """
 
     def __init__(self, work: Callable[..., Any]) -> None:
         import inspect
@@ -22,49 +31,53 @@ class Decorated:
         refuse_generator(work)
         self._work = work
         self._signature = inspect.signature(work)
-        # Airflow, Prefect, Dagster and FastAPI pass every argument that they find, so they must not find `guard`.
+        # Airflow, Prefect, Dagster and FastAPI pass every argument that they find, so they must not
+        # find `guard`.
         others = [each for name, each in self._signature.parameters.items() if name != "guard"]
-        self._shown = self._signature.replace(parameters=others)
+        self._public_signature = self._signature.replace(parameters=others)
         self._wants_guard = "guard" in self._signature.parameters
         self.is_async = inspect.iscoroutinefunction(work)
 
     def template(self, text: str) -> Template:
         """A name whose fields are arguments of this function."""
-        return Template(text, self._shown.parameters, getattr(self._work, "__name__", repr(self._work)))
+        return Template(text, self._public_signature.parameters, getattr(self._work, "__name__", repr(self._work)))
 
     def values(self, arguments: Any, named: Any) -> dict[str, Any]:
         """The arguments of a call by their names, with the defaults."""
-        bound = self._shown.bind(*arguments, **named)
+        bound = self._public_signature.bind(*arguments, **named)
         bound.apply_defaults()
         return bound.arguments
 
     def with_defaults(self, arguments: Any, named: Any) -> tuple[Any, Any]:
         """The arguments of a call, with those that it has left to their defaults."""
-        bound = self._shown.bind(*arguments, **named)
+        bound = self._public_signature.bind(*arguments, **named)
         bound.apply_defaults()
         return bound.args, bound.kwargs
 
     def call(self, guard: _leaselock.Leased, arguments: Any, named: Any) -> Any:
+        """Call the function with the caller's arguments, and with `guard` if it takes one."""
         import inspect
 
         if not self._wants_guard:
             return self._work(*arguments, **named)
+        # `guard` can stand anywhere among the parameters, so we place all arguments by name.
         bound = inspect.BoundArguments(self._signature, {**self.values(arguments, named), "guard": guard})
         return self._work(*bound.args, **bound.kwargs)
 
-    def disguise(self, wrapper: Any) -> Any:
-        """Give `wrapper` the name, the docstring and the signature of the function, without `guard`."""
+    def wrap(self, wrapper: Any) -> Any:
+        """Give `wrapper` the function's name, docstring and signature, without `guard`."""
         import functools
 
         functools.update_wrapper(wrapper, self._work)
         if self._wants_guard:
-            wrapper.__signature__ = self._shown
+            wrapper.__signature__ = self._public_signature
             annotations = getattr(self._work, "__annotations__", {})
             wrapper.__annotations__ = {name: kind for name, kind in annotations.items() if name != "guard"}
         return wrapper
 
 
 def refuse_generator(work: Callable[..., Any]) -> None:
+    """Refuse a generator function, whose call returns before its body has begun."""
     import inspect
 
     if inspect.isgeneratorfunction(work) or inspect.isasyncgenfunction(work):
@@ -72,10 +85,10 @@ def refuse_generator(work: Callable[..., Any]) -> None:
 
 
 def refuse_unfinished(result: T) -> T:
-    """Refuse a coroutine or a generator as the result of work, because its body would only run afterwards.
+    """Return the result of work, unless it is a coroutine or generator whose body has yet to run.
 
-    This happens if another decorator hides that a function is `async` or has a `yield`. The body would run without
-    the lock, or `Once` would record it as done although it never ran.
+    This happens if another decorator hides that a function is `async` or has a `yield`. The body
+    would run without the lock, or `Once` would record it as done although it never ran.
     """
     import inspect
 
@@ -88,7 +101,7 @@ def refuse_unfinished(result: T) -> T:
     if is_generator or inspect.isasyncgen(result):
         raise TypeError("the work returned a generator, which would run after the lease: use a with block in it")
     if inspect.iscoroutine(result):
-        result.close()
+        result.close()  # Otherwise Python also warns that it was never awaited.
         raise TypeError(
             "the work returned a coroutine, which would run after the lease: "
             "decorate the async function directly, or use the asyncio form"
@@ -122,5 +135,5 @@ def locked(self: _leaselock.Lock, work: Callable[..., Any]) -> Callable[..., Any
         async with lock_for(arguments, named) as guard:
             return await guard.run_async(decorated.call(guard, arguments, named))
 
-    wrapper: Callable[..., Any] = decorated.disguise(under_lock_async if decorated.is_async else under_lock)
+    wrapper: Callable[..., Any] = decorated.wrap(under_lock_async if decorated.is_async else under_lock)
     return wrapper

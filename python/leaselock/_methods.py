@@ -1,4 +1,13 @@
-"""Methods of the native classes that are written in Python."""
+"""Completes the native classes with the methods that are written in Python.
+
+Each method that waits is written once in Rust, where it checks its arguments and returns a `Call`
+that has not begun. Importing this module replaces that method with two *forms*: a blocking method
+of the same name, and one with the suffix `_async` that returns a coroutine.
+
+Ctrl-C, or the exception with which another thread cancels this one, can come at the start of any
+Python function and after any call. Its traceback keeps the variables of these functions alive, so
+we cannot rely on a guard being dropped. `tests/test_cancel.py` tries each of those points.
+"""
 
 from __future__ import annotations
 
@@ -12,8 +21,7 @@ if TYPE_CHECKING:
     #: A blocking method, and the one that returns a coroutine.
     Forms = tuple[Callable[..., Any], Callable[..., Any]]
 
-# These native methods return a Call that has not begun. Each becomes a blocking method, and a coroutine with the
-# suffix `_async`.
+#: The native methods that return a `Call`, by their class.
 CALLS = {
     native.Barrier: "wait",
     native.Claimed: "put",
@@ -31,17 +39,18 @@ CALLS = {
     native.Store: "session diagnose shutdown",
 }
 
-# The same, but the lock keeps the guard that these return.
+#: The methods of `Lock` whose `Call` returns a guard, which the lock then has to keep.
 ACQUISITIONS = "acquire try_acquire resume"
 
 
 def forms_of_call(begin: Callable[..., native.Call]) -> Forms:
     def blocking(self: Any, *arguments: Any, **options: Any) -> Any:
-        # No variable may name the call. A traceback would keep it alive, and with it a lease that it was to release.
+        # No variable may name the call. A traceback would keep it alive, and with it a lease that
+        # it was to release.
         return begin(self, *arguments, **options).wait()
 
     def coroutine(self: Any, *arguments: Any, **options: Any) -> Any:
-        return _asyncio.awaited(begin(self, *arguments, **options))
+        return _asyncio.await_call(begin(self, *arguments, **options))
 
     return blocking, coroutine
 
@@ -51,24 +60,26 @@ def forms_of_acquisition(begin: Callable[..., native.Call]) -> Forms:
         guard = None
         try:
             guard = self._wait(begin(self, *arguments, **options))
-            if guard:
-                self._keep(guard, False)
+            if guard:  # A busy lock can also give False or None.
+                self._keep(guard, in_block=False)
             return guard
         except BaseException:
-            # Ctrl-C, or the exception that cancels this thread, can come after any call. The caller does not get the
-            # guard then, so nothing else would release it.
+            # Ctrl-C, or the exception that cancels this thread, can come after any call. The caller
+            # does not get the guard then, so nothing else would release it.
             if guard:
                 self._abandon(guard)
             raise
 
     def coroutine(self: native.Lock, *arguments: Any, **options: Any) -> Any:
-        return _asyncio.acquired(self, begin(self, *arguments, **options))
+        return _asyncio.await_acquisition(self, begin(self, *arguments, **options))
 
     return blocking, coroutine
 
 
 def add_two_forms(kind: type, name: str, forms_of: Callable[[Any], Forms]) -> None:
-    # If this module runs again, the class already has the blocking form in place of the native method.
+    """Replace the native method `name` of the class `kind` with its two forms."""
+    # If this module runs again, the class already has the blocking form in place of the native
+    # method. That form returns no `Call`, so we must not wrap it a second time.
     method = getattr(kind, name)
     begin = getattr(method, "__wrapped__", method)
 
@@ -87,15 +98,17 @@ for kind, names in CALLS.items():
         add_two_forms(kind, name, forms_of_call)
 for name in ACQUISITIONS.split():
     add_two_forms(native.Lock, name, forms_of_acquisition)
+# `async with` and `lead_async` need the native method, because they await its `Call` themselves.
 native.Lock._acquire = vars(native.Lock.acquire)["__wrapped__"]  # type: ignore[method-assign]
 
+# These methods have no native counterpart.
 for kind, name, method in [
     (native.Guard, "run_async", _asyncio.run_async),
     (native.Election, "lead_async", _asyncio.lead_async),
     (native.Lock, "__aenter__", _asyncio.enter_lock),
     (native.Lock, "__call__", _decorators.locked),
-    (native.Leased, "__aenter__", _asyncio.enter),
-    (native.Leased, "__aexit__", _asyncio.leave),
+    (native.Leased, "__aenter__", _asyncio.enter_leased),
+    (native.Leased, "__aexit__", _asyncio.exit_leased),
 ]:
     method.__name__, method.__qualname__ = name, f"{kind.__name__}.{name}"
     method.__annotations__ = {}  # help() would show them as quoted texts.

@@ -1,4 +1,11 @@
-"""Names, keys and fingerprints that are made from the values of a program."""
+"""Makes the names of locks, and the keys and fingerprints of `Once`, from a program's values.
+
+A key decides whether work is skipped, so two mistakes are costly. If different calls get the same
+key, the second customer receives the receipt of the first and is never charged. If equal calls get
+different keys, a retry charges twice. Python turns any value into text without complaint, including
+`None` and objects that print their memory address. So this module accepts only values whose text
+identifies them, in every process, and refuses the others before any work runs.
+"""
 
 from __future__ import annotations
 
@@ -27,6 +34,7 @@ def escape(text: Union[str, bytes]) -> str:
     between two parts. In a decorator, write `{url:escape}`.
     """
     if isinstance(text, str):
+        # Python's text can contain lone surrogates, for example in file names.
         text = text.encode("utf-8", "surrogatepass")
     if not isinstance(text, bytes):
         raise TypeError(f"expected str or bytes, not {type(text).__name__}")
@@ -37,7 +45,11 @@ escape.__annotations__ = {}  # help() would show them as quoted texts.
 
 
 def check_key(key: str) -> None:
-    """Refuse a key into which the program has put a value that identifies nothing, or no value at all."""
+    """Refuse a key that the program has built wrongly.
+
+    We see only the finished text here, so we look for the traces of three mistakes: a field that
+    was never filled in, a missing value, and an object that has no text of its own.
+    """
     import re
 
     if re.search(r"\{[A-Za-z_][^{}]*\}", key):
@@ -52,18 +64,22 @@ def check_key(key: str) -> None:
 
 
 class Template:
-    """A name or key with fields such as `{order}`, which the arguments of a decorated function fill in.
+    """A name or key with fields such as `{order}`, filled from a decorated function's arguments.
 
-    It is stricter than `str.format`, because two different calls must never get the same key by accident.
+    It is stricter than `str.format`, because two different calls must never get the same key by
+    accident.
     """
 
     def __init__(self, text: str, parameters: Collection[str], function: str) -> None:
         import string
 
         self.text = text
+        # Each piece is a literal text, and the field after it with its format and conversion.
         self._pieces = list(string.Formatter().parse(text))
         fields = fields_of(text)
         self.has_fields = bool(fields)
+
+        # Both mistakes are reported when the function is decorated, and not at its first call.
         for name in fields:
             if name not in parameters:
                 raise ValueError(f"{text!r} names {name!r}, which is not an argument of {function}")
@@ -76,16 +92,17 @@ class Template:
         import string
 
         filled = ""
-        for place, (literal, field, spec, conversion) in enumerate(self._pieces):
+        for index, (literal, field, spec, conversion) in enumerate(self._pieces):
             filled += literal
             if field is None:
                 continue
             value, _ = string.Formatter().get_field(field, (), arguments)
             text = self._text_of(field, value, spec or "", conversion)
 
-            # In "{a}/{b}", the values ("x/y", "z") and ("x", "y/z") would give the same key. That cannot happen
-            # if each text ends where its separator first occurs. Numbers, dates and UUIDs end by their own form.
-            later = self._pieces[place + 1 :]
+            # In "{a}/{b}", the values ("x/y", "z") and ("x", "y/z") would give the same key. That
+            # cannot happen if each text ends where its separator first occurs. Numbers, dates and
+            # UUIDs end by their own form, and the last field ends with the key.
+            later = self._pieces[index + 1 :]
             is_free_text = conversion or spec == "escape" or not has_fixed_form(value)
             if is_free_text and any(piece[1] is not None for piece in later):
                 separator = later[0][0]
@@ -96,6 +113,7 @@ class Template:
         return filled
 
     def _text_of(self, field: str, value: Any, spec: str, conversion: Optional[str]) -> str:
+        """The text for one field, which is written `{field!conversion:spec}` in the template."""
         import datetime
         import enum
         import pathlib
@@ -113,11 +131,13 @@ class Template:
         if conversion:
             value = string.Formatter().convert_field(value, conversion)
         elif not (has_fixed_form(value) or isinstance(value, (str, pathlib.PurePath))):
-            # Such a text may differ for equal values, as with sets and floats, or be equal for different ones.
+            # The text of another type may differ for equal values, as with sets and floats, or be
+            # equal for different ones. With a conversion, the program has vouched for it.
             advice = f"name its id, as in {{{field}.id}}, or write {{{field}!s}} if its str() is its id"
             raise self._refusal(field, f"is a {type(value).__name__}, whose text may not identify it", advice)
 
         text = format(value, "" if spec == "escape" else spec)
+        # A missing value may have become text before it reached us.
         if text.strip() in ("", "None"):
             raise self._refusal(field, f"is {text!r}", "check for the missing value before the call")
         if re.search(MEMORY_ADDRESS, text):
@@ -137,7 +157,7 @@ def fields_of(text: str) -> list[str]:
 
 
 def has_fixed_form(value: Any) -> bool:
-    """Whether it is an integer, a date or a UUID."""
+    """Whether it is an integer, a date or a UUID, whose text is the same in every process."""
     import datetime
     import numbers
     import uuid
@@ -146,7 +166,11 @@ def has_fixed_form(value: Any) -> bool:
 
 
 def fingerprint_of(request: Any) -> bytes:
-    """The bytes that describe a request, equal in every process. Text and bytes stay as they are, as in Rust."""
+    """The bytes that describe a request, which are equal in every process.
+
+    Text and bytes stay as they are, so that a Rust program gets the same fingerprint for them.
+    Other values become JSON with sorted keys, because equal dicts can differ in their order.
+    """
     import json
 
     if isinstance(request, bytes):
@@ -157,7 +181,10 @@ def fingerprint_of(request: Any) -> bytes:
 
 
 def _plain(value: Any) -> Any:
-    """What stands in a fingerprint for a value that JSON lacks."""
+    """What stands in a fingerprint for a value that JSON lacks.
+
+    There is no fallback to `str` or `repr`, which could differ for equal requests.
+    """
     import dataclasses
     import decimal
     import enum

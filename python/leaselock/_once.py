@@ -1,4 +1,13 @@
-"""Work that runs once."""
+"""The class `Once`: work that runs once for each key.
+
+The native base class talks to the store. Its `start` returns either the recorded result, or a `Run`
+that holds the lease of the key. This module calls the program's work in between, by two rules:
+
+- Work that has returned is recorded as done, even if the caller is cancelled at that moment.
+  Otherwise the next caller would, for example, charge a card again.
+- Work that has raised, or has not really run, ends its run at once, so that the next caller need
+  not wait for the lease to expire.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +27,8 @@ if TYPE_CHECKING:
 
     T = TypeVar("T")
 
-#: The runs whose work has called the present code, each with the thread or task that does the work.
+#: The runs whose work has called the current code, each with the thread or task that does the work.
+#: We use them to notice work that calls its own key, and so would wait for itself forever.
 ENCLOSING_RUNS: ContextVar[tuple[tuple[Once, Run, object], ...]] = ContextVar("leaselock runs", default=())
 
 
@@ -31,6 +41,7 @@ class Once(NativeOnce):
     def __init__(self, store: Store, key: str, **options: Any) -> None:
         self._store = store
         self._options = options
+        # Whether the decorator has made the key from a template.
         self._is_filled_in = False
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -89,6 +100,7 @@ class Once(NativeOnce):
         decorated = Decorated(work)
         template = decorated.template(self.key)
         fingerprint = self._options.get("fingerprint")
+        # A fixed value would be the same for every call, and so could never tell two apart.
         if fingerprint is not None and not callable(fingerprint):
             raise TypeError(
                 "the fingerprint of a decorator is a function of the arguments, "
@@ -107,55 +119,64 @@ class Once(NativeOnce):
         async def once_async(*arguments: Any, **named: Any) -> Any:
             return await once_for(arguments, named)._run_async(lambda run: decorated.call(run, arguments, named))
 
-        wrapper: Callable[..., T] = decorated.disguise(once_async if decorated.is_async else once)
+        wrapper: Callable[..., T] = decorated.wrap(once_async if decorated.is_async else once)
         return wrapper
 
     def _for_call(self, key: str, arguments: Any, named: Any) -> Once:
-        """The same with this key, and with the fingerprint of these arguments."""
+        """A `Once` for one call, with this key and the fingerprint of these arguments."""
         options = dict(self._options)
         if callable(options.get("fingerprint")):
             request = options["fingerprint"](*arguments, **named)
-            # As an option, None would mean that there is no fingerprint, and match every request.
+            # As an option, None would mean "no fingerprint", and match every request.
             options["fingerprint"] = "null" if request is None else request
         return Once(self._store, key, **options)
 
     def _check_key(self) -> None:
-        """`start` calls this. The decorator has judged the values themselves, which is more exact."""
+        """Refuse a key that identifies nothing. The native `start` calls this."""
+        # The decorator has checked the values themselves, which is more exact. It allows an escaped
+        # user name "None", for example.
         if not self._is_filled_in:
             check_key(self.key)
 
-    def _check_for_own_wait(self) -> None:
+    def _check_for_self_wait(self) -> None:
+        """Raise `Deadlock`, or warn, if the call comes from the work of this same key."""
         import warnings
 
         for once, run, worker in ENCLOSING_RUNS.get():
+            # A task inherits the variable, and can outlive the run. That run is in nobody's way.
             if not (self._is_same_work(once) and run.is_held):
                 continue
-            if worker == present_worker():
+            if worker == current_caller():
                 raise Deadlock(
                     f"the work of {self.key!r} calls that key again, and would wait for itself: "
                     "give the inner work a key of its own"
                 )
+
             # The work has started this task or thread. We cannot know whether it also waits for it.
             message = f"a task that the work of {self.key!r} has started waits for that key, and so perhaps for itself"
             warnings.warn(message, RuntimeWarning, stacklevel=4)
 
     def _run(self, work: Callable[[Run], T]) -> T:
-        self._check_for_own_wait()
-        # Between `start` and the `with` block we call no function, not even `isinstance`. Python raises the exception
-        # that cancels a thread after a call, and its traceback would keep the run alive with nobody to end it.
+        self._check_for_self_wait()
+
+        # Between `start` and the `with` block we call no function, not even `isinstance`. Python
+        # raises the exception that cancels a thread after a call, and its traceback would keep the
+        # run alive with nobody to end it.
         started: Any = self.start()
         if started.__class__ is dict:
             recorded: T = started["result"]
             return recorded
 
         with started as run:
-            entered = ENCLOSING_RUNS.set((*ENCLOSING_RUNS.get(), (self, run, present_worker())))
+            entered = ENCLOSING_RUNS.set((*ENCLOSING_RUNS.get(), (self, run, current_caller())))
             try:
                 result = refuse_unfinished(work(run))
+                # A future may still fail, so its work must not be recorded as done.
                 if hasattr(type(result), "__await__"):
                     raise TypeError("the work returned something that has yet to be awaited: use run_async")
             except BaseException as error:
-                run._raised(type(error).__name__).wait()
+                # The history gets only the class, because a message can contain private data.
+                run._fail_with_exception(type(error).__name__).wait()
                 raise
             finally:
                 ENCLOSING_RUNS.reset(entered)
@@ -168,23 +189,29 @@ class Once(NativeOnce):
 
         from ._asyncio import run_async
 
-        self._check_for_own_wait()
+        self._check_for_self_wait()
         started = await self.start_async()
         if isinstance(started, dict):
             recorded: T = started["result"]
             return recorded
         run = started
+        # The result goes here, and is not returned, because `run_async` can raise after the work
+        # has returned. We still need the result then.
         results: list[T] = []
-        caller = present_worker()
+        caller = current_caller()
 
         async def working() -> None:
-            # This is a task of its own, so the variable ends with it. The caller waits for this task, so the runs
-            # whose work the caller does are now ours too.
-            task = present_worker()
-            enclosing = [(once, its, task if worker == caller else worker) for once, its, worker in ENCLOSING_RUNS.get()]
+            # This is a task of its own, so the variable ends with it. The caller waits for this
+            # task, so the runs whose work the caller does are now ours too.
+            task = current_caller()
+            enclosing = [
+                (once, outer_run, task if worker == caller else worker)
+                for once, outer_run, worker in ENCLOSING_RUNS.get()
+            ]
             ENCLOSING_RUNS.set((*enclosing, (self, run, task)))
-            # A plain function has done its work when it returns. If the work hands back a coroutine or a future
-            # instead of awaiting it, it is done only when that is.
+
+            # A plain function has done its work when it returns. If the work hands back a coroutine
+            # or a future instead of awaiting it, it is done only when that is.
             answer: Any = work(run)
             if hasattr(type(answer), "__await__"):
                 answer = await answer
@@ -198,10 +225,12 @@ class Once(NativeOnce):
             raise
         except BaseException as error:
             if not results:
-                await run._raised(type(error).__name__).start()
+                await run._fail_with_exception(type(error).__name__).start()
                 raise
-            # The work has returned although this task was cancelled or its lease has ended. It must not run again,
-            # so we record it if that is still possible. A cancellation goes on afterwards, whatever came of that.
+
+            # The work has returned although this task was cancelled or its lease has ended. It must
+            # not run again, so we record it if that is still possible. A cancellation goes on
+            # afterwards, whatever came of that. After `Lost`, the call below records it.
             if not isinstance(error, Exception):
                 try:
                     await run.finish_async(results[0])
@@ -212,7 +241,7 @@ class Once(NativeOnce):
         return results[0]
 
 
-def present_worker() -> object:
+def current_caller() -> object:
     """The asyncio task that is running, or else the thread."""
     import sys
     import threading

@@ -1,4 +1,10 @@
-"""Options of stores, by the names that other libraries use."""
+"""Translates the options of a store from the names that other libraries use.
+
+A program that works with object storage already has its settings in the form of s3fs, deltalake,
+polars, PyIceberg or obstore. `leaselock.open` accepts them as they are. This module turns them into
+the names of the Rust library object_store, with text as values. It passes on a name that it does
+not know, so that the native part can refuse it.
+"""
 
 from __future__ import annotations
 
@@ -9,8 +15,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Iterator
 
-# polars, deltalake and obstore use the names of the library object_store, as leaselock does. These are the names of
-# s3fs, gcsfs, adlfs and PyIceberg, without the beginnings in PREFIXES.
+#: Our name for each name of s3fs, gcsfs, adlfs and PyIceberg, after ICEBERG_PREFIXES are removed.
+#: polars, deltalake and obstore already use the names of object_store.
 NAMES = {
     "key": "aws_access_key_id",
     "secret": "aws_secret_access_key",
@@ -24,10 +30,10 @@ NAMES = {
     "oauth2.token": "google_bearer_token",
     "service.host": "google_base_url",
 }
-PREFIXES = ("s3.", "client.", "adls.", "gcs.")
+ICEBERG_PREFIXES = ("s3.", "client.", "adls.", "gcs.")
 
-#: With these options, or those in PREFIXES, the other library needs no permission for plain HTTP.
-OF_S3FS = ("key", "secret", "client_kwargs")
+#: Options that show that the settings were written for s3fs.
+S3FS_NAMES = ("key", "secret", "client_kwargs")
 
 #: Options of deltalake that do not concern locks.
 IGNORED = ("aws_s3_allow_unsafe_rename", "aws_s3_locking_provider", "delta_dynamo_table_name")
@@ -36,15 +42,21 @@ IGNORED = ("aws_s3_allow_unsafe_rename", "aws_s3_locking_provider", "delta_dynam
 def normalised(url: str, given: Mapping[str, object]) -> dict[str, str]:
     """The options with the names and texts that the native part knows."""
     options = dict(_renamed(given))
-    if url.startswith("gs:") and "token" in options:  # gcsfs means a file.
+
+    # To gcsfs, `token` is the path of a file with credentials, and not a token.
+    if url.startswith("gs:") and "token" in options:
         options["google_application_credentials"] = options.pop("token")
-    if any(name in OF_S3FS or name.startswith(PREFIXES) for name in given):
+
+    # s3fs and PyIceberg use an http:// endpoint without asking for permission. Their settings
+    # therefore never contain `allow_http`, and would be refused here.
+    if any(name in S3FS_NAMES or name.startswith(ICEBERG_PREFIXES) for name in given):
         options.setdefault("allow_http", "true")
     return options
 
 
 def _renamed(given: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     for name, value in given.items():
+        # Programs pass on options that are not set, which must not become the text "None".
         if value is None or name.lower() in IGNORED:
             continue
         if name == "client_kwargs":  # s3fs passes them to boto3.
@@ -52,7 +64,7 @@ def _renamed(given: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         elif name == "use_ssl":
             yield "allow_http", _text(not value)
         else:
-            for prefix in PREFIXES:
+            for prefix in ICEBERG_PREFIXES:
                 if name.startswith(prefix):
                     name = name[len(prefix) :].replace("-", "_")
             yield NAMES.get(name, name), _text(value)
@@ -62,19 +74,22 @@ def _text(value: object) -> str:
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
-def of_obstore(store: Any) -> tuple[str, dict[str, Any], Any]:
-    """The URL, the options and the credential provider of a store of obstore."""
+def from_obstore(store: Any) -> tuple[str, dict[str, Any], Any]:
+    """The URL, the options and the credential provider of a store of obstore.
+
+    We recognise it by the name of its class, so that we need not depend on obstore.
+    """
     kind = type(store).__name__
     config = dict(getattr(store, "config", None) or {})
-    place = {
+    location = {
         "S3Store": ("s3", config.pop("bucket", "")),
         "GCSStore": ("gs", config.pop("bucket", "")),
         "AzureStore": ("az", config.pop("container_name", "")),
     }.get(kind)
     if kind == "LocalStore" and store.prefix:
         return store.prefix.resolve().as_uri(), {}, None
-    if place is None:
+    if location is None:
         raise TypeError(f"expected a URL, or an S3Store, GCSStore, AzureStore or LocalStore of obstore, not {kind}")
-    scheme, bucket = place
+    scheme, bucket = location
     options = {**(store.client_options or {}), **config}
     return f"{scheme}://{bucket}/{quote(store.prefix or '')}", options, store.credential_provider

@@ -1,4 +1,9 @@
-"""Classes that stay the same when their module runs again."""
+"""Keeps the classes of a module the same when `importlib.reload` runs it again.
+
+A reload makes new classes, but the program and our other modules still have the old ones. An
+`except` clause or `isinstance` would then miss the objects of the new ones. So the first classes
+are kept in `first_import`, a dict of the native part that no import can replace.
+"""
 
 from __future__ import annotations
 
@@ -6,10 +11,9 @@ from ._leaselock import first_import
 
 
 def keep_first_classes(namespace: dict[str, object]) -> None:
-    """Replace the classes of a module by those of its first run. Call it at the end of the module, with `globals()`.
+    """Replace the classes that a module defines by those of its first run.
 
-    `importlib.reload` makes new classes, but the program and the other modules still have the old ones. An `except`
-    clause or `isinstance` would then miss the objects of the new ones.
+    Call it at the end of the module, with `globals()`.
     """
     module = namespace["__name__"]
     for name, value in list(namespace.items()):

@@ -100,7 +100,7 @@ class UnfitStore(LeaselockError):
 
 
 class UnreadableRecord(LeaselockError):
-    """A record is damaged, or has a newer version. It stays as it is."""
+    """A record is corrupt, or has a newer version. It stays as it is."""
 
 
 class WrongKind(LeaselockError, TypeError):

@@ -1,93 +1,73 @@
-//! The Python package: a thin layer over the library's public interface.
+//! The native part of the Python package `leaselock`.
 //!
-//! **Invariant.** No thread of the library waits for the GIL. Only the threads in [callbacks] do. A program
-//! that keeps the GIL for an hour keeps its leases.
+//! This crate uses only the library's public interface, and decides nothing about locks. Its job is
+//! to keep the library's guarantees in a Python process, where four things get in the way:
+//!
+//! - **The GIL.** A program can keep Python's global interpreter lock for minutes, for example in
+//!   one call of pandas. If a renewal needed the GIL, the lease would expire. So no thread of the
+//!   library ever waits for it. Whatever the library has for Python goes through the threads of
+//!   `interpreter/threads.rs`.
+//! - **Forks.** A forked child has copies of all objects, but none of the library's threads. It
+//!   must neither use nor release the leases of its parent (`interpreter/forks.rs`).
+//! - **Greenlets.** Under gevent and eventlet, many tasks share one thread. A wait that blocked the
+//!   thread would also block the holder for which it waits (`interpreter/greenlets.rs`).
+//! - **Cancellation.** Ctrl-C, or another thread, can raise an exception wherever Python code runs.
+//!   That exception must reach the program, and must not leave a lock held that nobody will release
+//!   (`calls/wait.rs`, and `leaselock/_methods.py`).
+//!
+//! Each folder uses only those below it in this list:
+//!
+//! | folder | role |
+//! | --- | --- |
+//! | `classes` | the classes that Python sees |
+//! | `state` | the library's stores, guards and sessions behind those classes |
+//! | `calls` | runs a future of the library for a thread, a greenlet or an asyncio task |
+//! | `convert` | arguments, results and exceptions |
+//! | `interpreter` | the GIL, forks, greenlets, threads and logging |
+//!
+//! The crate has no unit tests, because they could not link without an interpreter. Its tests are
+//! in `python/tests`.
 
-mod break_lease;
-mod call;
-mod callbacks;
+mod calls;
+mod classes;
 mod convert;
-mod credentials;
-mod errors;
-mod fence;
-mod forks;
-mod gil;
-mod greenlets;
-mod guard;
-mod held;
-mod items;
-mod kept;
-mod latch;
-mod lease;
-mod limit;
-mod lock;
-mod log;
-mod once;
-mod options;
-mod origin;
-mod pickle;
-mod request;
-mod session;
-mod shards;
-mod store;
-mod wait;
+mod interpreter;
+mod state;
 
-use std::sync::atomic::{AtomicI64, Ordering};
-
-use pyo3::exceptions::PyImportError;
-use pyo3::ffi;
 use pyo3::prelude::*;
-use pyo3::sync::PyOnceLock;
-use pyo3::types::PyDict;
-
-/// What the first import of the package has made, by name. The native classes exist once in a process, so a later
-/// import has to find the Python modules and classes that belong to them: see `leaselock/__init__.py`.
-static FIRST_IMPORT: PyOnceLock<Py<PyDict>> = PyOnceLock::new();
 
 /// The native part of `leaselock`.
 #[pymodule]
 mod _leaselock {
+    use pyo3::prelude::*;
+
+    use crate::interpreter::imports;
     #[pymodule_export]
     use crate::{
-        call::Call,
-        convert::escape,
-        fence::{Claimed, Fence, Objects},
-        forks::forked,
-        guard::Guard,
-        items::Items,
-        latch::{Barrier, Latch},
-        lease::Leased,
-        lock::{Election, Lock},
-        log::log_to_python,
-        once::{NativeOnce, Run},
-        options::Polling,
-        session::Session,
-        shards::{Shard, ShardWorker, Shards},
-        store::{Quorum, Store, end, open},
+        calls::{call::Call, items::Items},
+        classes::{
+            declarations::{Quorum, Store},
+            election::Election,
+            fence::{Claimed, Fence},
+            guard::Guard,
+            latch::{Barrier, Latch},
+            leased::Leased,
+            lock::Lock,
+            objects::Objects,
+            once::NativeOnce,
+            run::Run,
+            session::Session,
+            shards::{Shard, ShardWorker, Shards},
+            store::{open, shut_down_at_exit},
+        },
+        convert::{polling::Polling, values::escape},
+        interpreter::{forks::after_fork_in_child, log::log_to_python},
     };
 
     #[pymodule_init]
-    fn init(module: &pyo3::Bound<'_, pyo3::types::PyModule>) -> pyo3::PyResult<()> {
-        use pyo3::prelude::*;
-        crate::ensure_one_interpreter()?;
-        let py = module.py();
-        let first_import = crate::FIRST_IMPORT.get_or_init(py, || crate::PyDict::new(py).unbind());
-        module.add("first_import", first_import)?;
+    fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
+        imports::ensure_one_interpreter()?;
+        module.add("first_import", imports::first_import(module.py()))?;
         module.add("__version__", env!("CARGO_PKG_VERSION"))
-    }
-}
-
-/// # Errors
-/// Another interpreter of this process has loaded the module. Both would share its statics.
-fn ensure_one_interpreter() -> PyResult<()> {
-    static FIRST: AtomicI64 = AtomicI64::new(-1);
-    #[allow(unsafe_code, reason = "PyO3 has no safe function for it")]
-    // SAFETY: a thread that initialises a module is attached to its interpreter, as both functions require.
-    let present = unsafe { ffi::PyInterpreterState_GetID(ffi::PyInterpreterState_Get()) };
-    match FIRST.compare_exchange(-1, present, Ordering::SeqCst, Ordering::SeqCst) {
-        Err(first) if first != present => Err(PyImportError::new_err(
-            "leaselock cannot be used by several interpreters of one process (sub-interpreters)",
-        )),
-        _ => Ok(()),
     }
 }

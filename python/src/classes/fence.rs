@@ -1,0 +1,178 @@
+//! The classes `Fence` and `Claimed`, which write objects under the fencing token of a guard.
+//!
+//! Both belong to the process that holds the lease. A copy in another process would write with the
+//! same token, so the store could not tell the two writers apart. They therefore refuse to be
+//! pickled, and raise `Forked` in a forked child.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use leaselock::fencing;
+use object_store::{Attribute, Attributes};
+use pyo3::exceptions::{PyRuntimeError, PyTypeError, PyValueError};
+use pyo3::prelude::*;
+use pyo3::types::PyBytes;
+use tokio::sync::Mutex;
+
+use crate::calls::call::Call;
+use crate::convert::{errors, values};
+use crate::interpreter::forks::ForkLocal;
+
+/// The HTTP headers that an object can have.
+const HEADERS: [(&str, Attribute); 5] = [
+    ("Cache-Control", Attribute::CacheControl),
+    ("Content-Disposition", Attribute::ContentDisposition),
+    ("Content-Encoding", Attribute::ContentEncoding),
+    ("Content-Language", Attribute::ContentLanguage),
+    ("Content-Type", Attribute::ContentType),
+];
+
+/// Converts the arguments `headers` and `metadata` of `Guard.fence`.
+///
+/// # Errors
+/// A header is not one of [`HEADERS`].
+pub(super) fn object_attributes(
+    headers: BTreeMap<String, String>,
+    metadata: BTreeMap<String, String>,
+) -> PyResult<Attributes> {
+    let mut attributes = Attributes::new();
+    for (name, value) in headers {
+        attributes.insert(header_attribute(&name)?, value.into());
+    }
+    for (name, value) in metadata {
+        attributes.insert(Attribute::Metadata(name.into()), value.into());
+    }
+    Ok(attributes)
+}
+
+fn header_attribute(name: &str) -> PyResult<Attribute> {
+    for (header, attribute) in HEADERS {
+        if header.eq_ignore_ascii_case(name) {
+            return Ok(attribute);
+        }
+    }
+
+    let known = HEADERS.map(|(header, _)| header).join(", ");
+    let message = format!("objects have no header {name:?}, but {known}; use metadata for others");
+    Err(PyValueError::new_err(message))
+}
+
+/// Says why `what` cannot be pickled, and what to do instead.
+fn pickling_error(what: &str) -> PyErr {
+    PyTypeError::new_err(format!(
+        "{what} belongs to its process: let the tasks return their data and write it here, pass \
+         guard.token to them, or get a lease and a fence in each process"
+    ))
+}
+
+/// Writes objects with the token of a guard. The store then refuses late
+/// writes of earlier holders.
+#[pyclass(frozen, weakref, module = "leaselock")]
+#[derive(Debug)]
+pub(crate) struct Fence {
+    fence: ForkLocal<fencing::Fence>,
+}
+
+impl Fence {
+    pub(super) fn new(fence: fencing::Fence) -> Self {
+        Self { fence: ForkLocal::new(fence) }
+    }
+
+    /// # Errors
+    /// `Forked` in a forked child.
+    fn fence(&self) -> PyResult<fencing::Fence> {
+        self.fence.get().cloned().ok_or_else(|| errors::forked("the fence"))
+    }
+}
+
+#[pymethods]
+impl Fence {
+    /// The token that is written.
+    #[getter]
+    fn token(&self) -> PyResult<u64> {
+        Ok(self.fence()?.token().get())
+    }
+
+    /// Creates an object. Raises `AlreadyExists` if there is one.
+    fn put_new(&self, path: String, data: &Bound<'_, PyAny>) -> PyResult<Call> {
+        let fence = self.fence()?;
+        let bytes = values::to_bytes(data)?;
+        Ok(Call::returning_none(async move { fence.put_new(path, bytes).await }))
+    }
+
+    /// Writes an object, and replaces what earlier holders have written. Raises
+    /// `Fenced` if a later holder has written.
+    fn put_fenced(&self, path: String, data: &Bound<'_, PyAny>) -> PyResult<Call> {
+        let fence = self.fence()?;
+        let bytes = values::to_bytes(data)?;
+        Ok(Call::returning_none(async move { fence.put_fenced(path, bytes).await }))
+    }
+
+    /// Claims an object for this holder, and returns a `Claimed`. The store
+    /// then refuses writes of earlier holders.
+    fn claim(&self, path: String) -> PyResult<Call> {
+        let fence = self.fence()?;
+        let work = async move { fence.claim(path).await };
+        Ok(Call::new(work, |_, claimed| Ok(Claimed::new(claimed))))
+    }
+
+    fn __reduce__(_slf: &Bound<'_, Self>) -> PyResult<()> {
+        Err(pickling_error("a fence"))
+    }
+}
+
+/// An object that was claimed, with its content at that time.
+#[pyclass(frozen, weakref, module = "leaselock")]
+#[derive(Debug)]
+pub(crate) struct Claimed {
+    /// The path of the object.
+    #[pyo3(get)]
+    path: String,
+    /// The token that claimed it.
+    #[pyo3(get)]
+    token: u64,
+    /// Locked during a write, because each write builds on the version from the one before.
+    claimed: ForkLocal<Arc<Mutex<fencing::Claimed>>>,
+}
+
+impl Claimed {
+    fn new(claimed: fencing::Claimed) -> Self {
+        Self {
+            path: claimed.path().to_string(),
+            token: claimed.token().get(),
+            claimed: ForkLocal::new(Arc::new(Mutex::new(claimed))),
+        }
+    }
+
+    /// # Errors
+    /// `Forked` in a forked child.
+    fn claimed(&self) -> PyResult<&Arc<Mutex<fencing::Claimed>>> {
+        self.claimed.get().ok_or_else(|| errors::forked("the claimed object"))
+    }
+}
+
+#[pymethods]
+impl Claimed {
+    /// The content: bytes, or None before the first write. Raises
+    /// `RuntimeError` during a write.
+    #[getter]
+    fn data<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyBytes>>> {
+        // We have the GIL, so waiting for the write would stop every thread of the program.
+        let claimed = self.claimed()?.try_lock().map_err(|_| {
+            PyRuntimeError::new_err(format!("{} is being written: try again", self.path))
+        })?;
+        Ok(claimed.bytes().map(|bytes| PyBytes::new(py, bytes)))
+    }
+
+    /// Replaces the content. Raises `Fenced` if a later holder has claimed the
+    /// object.
+    fn put(&self, data: &Bound<'_, PyAny>) -> PyResult<Call> {
+        let claimed = Arc::clone(self.claimed()?);
+        let bytes = values::to_bytes(data)?;
+        Ok(Call::returning_none(async move { claimed.lock().await.put(bytes).await }))
+    }
+
+    fn __reduce__(&self) -> PyResult<()> {
+        Err(pickling_error(&format!("the claim of {}", self.path)))
+    }
+}

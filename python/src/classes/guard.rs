@@ -1,0 +1,476 @@
+//! The class `Guard`: one acquisition of a lock of any kind.
+//!
+//! A guard has two parts that can end independently. Its [`GuardSlot`] holds the library's guard
+//! until the program *gives it up*, by releasing, detaching or abandoning it. Its [`LeaseView`]
+//! shows what has become of the lease. Together they tell what has happened:
+//!
+//! | slot | lease | meaning |
+//! | --- | --- | --- |
+//! | full | held | the program holds the lock |
+//! | full | lost | the program has yet to release the guard, which raises `Lost` |
+//! | full | released | *ended early*: a shutdown or the end of its session has released the lock |
+//! | empty | any | the program has given the guard up, or this process is a forked child |
+
+use std::collections::BTreeMap;
+use std::ffi::CString;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::SystemTime;
+
+use futures::future::{self, FutureExt};
+use leaselock::{LeasePhase, PastHolder, ReleaseOutcome, Shard};
+use pyo3::exceptions::{
+    PyAttributeError, PyResourceWarning, PyRuntimeError, PyTypeError, PyValueError,
+};
+use pyo3::prelude::*;
+
+use crate::calls::call::Call;
+use crate::classes::fence::{self, Fence};
+use crate::classes::leased::{Leased, WorkOutcome, report_release};
+use crate::classes::objects::Objects;
+use crate::convert::values::{self, Json};
+use crate::convert::{dicts, errors};
+use crate::interpreter::caller::Caller;
+use crate::interpreter::gil;
+use crate::state::any_guard::{AnyGuard, GuardRef};
+use crate::state::guard_slot::{GuardOp, GuardSlot, TakeError};
+use crate::state::held_locks;
+use crate::state::lease_view::LeaseView;
+use crate::state::lock_spec::LockSpec;
+use crate::state::shared_store::SharedStore;
+
+/// A lock that was acquired. It is held as long as `is_held` is true.
+#[pyclass(frozen, extends = Leased, subclass, module = "leaselock")]
+#[derive(Debug)]
+pub(crate) struct Guard {
+    /// The name of the lock. Several names are separated by commas.
+    #[pyo3(get)]
+    name: String,
+    store: Arc<SharedStore>,
+    renewal: Renewal,
+    /// The fencing token of each lock, by name.
+    #[pyo3(get)]
+    tokens: BTreeMap<String, u64>,
+    /// The identity of this acquisition, a UUID. None for several locks.
+    #[pyo3(get)]
+    id: Option<String>,
+    previous: Option<PastHolder>,
+    lease: Arc<LeaseView>,
+    slot: GuardSlot,
+    /// Whether the guard has reached the program. A cancelled acquisition drops it before that.
+    is_delivered: AtomicBool,
+    /// Whether a writer has become a reader. The type of the library's guard does not show that.
+    is_downgraded: AtomicBool,
+}
+
+/// Who renews the lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Renewal {
+    Automatic,
+    /// The program does, because of `auto_renew=False`. Only plain locks have that option.
+    Manual,
+}
+
+impl Guard {
+    /// Wraps the guard from an acquisition of `spec`.
+    pub(super) fn for_lock(py: Python<'_>, spec: &LockSpec, guard: AnyGuard) -> PyResult<Py<Self>> {
+        let renewal = match spec.options().auto_renew {
+            Some(false) => Renewal::Manual,
+            Some(true) | None => Renewal::Automatic,
+        };
+        let store = Arc::clone(spec.store());
+        Py::new(py, Self::initializer(spec.name().to_owned(), store, renewal, guard))
+    }
+
+    /// Prepares the base of a Python `Shard`.
+    pub(super) fn for_shard(store: Arc<SharedStore>, shard: Shard) -> PyClassInitializer<Self> {
+        let name = shard.name().to_owned();
+        Self::initializer(name, store, Renewal::Automatic, AnyGuard::Shard(shard))
+    }
+
+    fn initializer(
+        name: String,
+        store: Arc<SharedStore>,
+        renewal: Renewal,
+        guard: AnyGuard,
+    ) -> PyClassInitializer<Self> {
+        let lease = LeaseView::new(format!("the lease of {name}"), guard.watch());
+        // We copy what describes the acquisition, because programs also read it after the release.
+        let this = Self {
+            name,
+            store,
+            renewal,
+            tokens: guard.tokens(),
+            id: guard.as_single().map(|guard| guard.id().to_string()),
+            previous: guard.previous(),
+            lease: Arc::clone(&lease),
+            slot: GuardSlot::new(guard),
+            is_delivered: AtomicBool::new(false),
+            is_downgraded: AtomicBool::new(false),
+        };
+        Leased::with_subclass(lease, this)
+    }
+
+    pub(super) fn lease(&self) -> &LeaseView {
+        &self.lease
+    }
+
+    /// Records that `caller` receives the guard. From now on, dropping it gives a warning, and so
+    /// does a wait of `caller` for the same lock.
+    pub(super) fn deliver_to(&self, caller: Caller) {
+        self._mark_delivered();
+        let names = self.tokens.keys().cloned().collect();
+        held_locks::register(caller, names, &self.store, &self.lease);
+    }
+
+    /// Whether neither the program nor a shutdown has released the guard. This is also true for a
+    /// lost lease, because its release is what tells the program of the loss.
+    pub(super) fn needs_release(&self) -> bool {
+        !self.slot.is_empty() && !matches!(self.lease.phase(), Some(LeasePhase::Released) | None)
+    }
+
+    /// Applies `read` to the shard, if this is the guard of one and has not been given up.
+    pub(super) fn read_shard<T>(&self, read: impl FnOnce(&Shard) -> T) -> Option<T> {
+        self.slot.read(|guard| guard.as_shard().map(read)).flatten()
+    }
+
+    /// Releases the lock at the end of a `with` block.
+    pub(super) fn release_after(&self, work: WorkOutcome) -> PyResult<Call> {
+        // A child that was forked inside the block leaves it too, usually by `sys.exit()`. The lock
+        // is not the child's to release, and `Forked` would replace its exit code.
+        if work == WorkOutcome::Raised && self.lease.belongs_to_parent() {
+            return Ok(Call::returning_none(async { Ok(()) }));
+        }
+        if work == WorkOutcome::Returned && self.has_ended_early() {
+            return Ok(Call::raising(self.lease.ended_early_error()));
+        }
+
+        Ok(Call::map_output(self.begin_release()?, move |py, release| {
+            report_release(release, work)?;
+            Ok(py.None())
+        }))
+    }
+
+    /// Gives the guard up now, and returns the future that releases the lock.
+    ///
+    /// # Errors
+    /// `Forked` in a forked child.
+    fn begin_release(
+        &self,
+    ) -> PyResult<impl Future<Output = leaselock::Result<ReleaseOutcome>> + use<>> {
+        let phase = self.lease.phase().ok_or_else(|| self.lease.not_held_error())?;
+        Ok(self.slot.release(phase))
+    }
+
+    /// Whether the lock was released under the program, so that part of its work was unprotected.
+    fn has_ended_early(&self) -> bool {
+        self.lease.is_released() && !self.slot.is_empty()
+    }
+
+    /// The library's guard.
+    ///
+    /// # Errors
+    /// The lease is not held, the program has given the guard up, or this is a forked child.
+    fn held_guard(&self) -> PyResult<Arc<AnyGuard>> {
+        self.lease.check()?;
+        // The lease can still be held while a release is about to be sent.
+        self.slot.share().ok_or_else(|| self.lease.not_held_error())
+    }
+
+    /// The library's guard, for a `method` that the guard of several locks does not have.
+    fn held_single_guard(&self, method: &str) -> PyResult<Arc<AnyGuard>> {
+        let guard = self.held_guard()?;
+        if guard.as_single().is_none() {
+            let message = format!("{method}() needs the guard of one lock, not of several");
+            return Err(PyTypeError::new_err(message));
+        }
+        Ok(guard)
+    }
+
+    /// A call that runs `operation` and returns `None`.
+    fn operation_call(&self, guard: &Arc<AnyGuard>, operation: GuardOp) -> Call {
+        let lease = Arc::clone(&self.lease);
+        Call::map_output(self.slot.execute(guard, operation), move |py, result| {
+            check_operation(&lease, result)?;
+            Ok(py.None())
+        })
+    }
+}
+
+/// Raises the error of an operation. `None` means that the guard was given up before it began.
+fn check_operation(lease: &LeaseView, result: Option<leaselock::Result<()>>) -> PyResult<()> {
+    match result {
+        Some(result) => result.map_err(errors::from_library),
+        None => Err(lease.not_held_error()),
+    }
+}
+
+#[pymethods]
+impl Guard {
+    /// The fencing token. It is larger than the token of each earlier
+    /// acquisition. Several locks have several `tokens`.
+    #[getter]
+    fn token(&self) -> PyResult<u64> {
+        // A guard from `lock_all` has no id. It has no `token` even if it holds only one lock.
+        match (&self.id, self.tokens.values().next()) {
+            (Some(_), Some(&token)) => Ok(token),
+            _ => Err(PyAttributeError::new_err(
+                "the guard of several locks has no token, but tokens",
+            )),
+        }
+    }
+
+    /// Whether half of the TTL has passed without a renewal. Do not start new
+    /// work then.
+    #[getter]
+    fn is_at_risk(&self) -> bool {
+        self.lease.phase() == Some(LeasePhase::AtRisk)
+    }
+
+    /// The seconds until the lease expires if nothing renews it. 0 if the lock
+    /// is not held.
+    #[getter]
+    fn remaining(&self) -> f64 {
+        self.slot.read(AnyGuard::remaining).unwrap_or_default().as_secs_f64()
+    }
+
+    /// Raises `Lost` unless the lock is held. Call it in loops.
+    fn check(&self) -> PyResult<()> {
+        self.held_guard()?;
+        Ok(())
+    }
+
+    /// Reports progress: see `heartbeat_every`.
+    fn heartbeat(&self) -> PyResult<()> {
+        if let Some(guard) = self.held_single_guard("heartbeat")?.as_single() {
+            guard.heartbeat();
+        }
+        Ok(())
+    }
+
+    /// Renews the lease now, with one write. Only locks with `auto_renew=False`
+    /// need it.
+    fn renew(&self) -> PyResult<Call> {
+        let guard = self.held_single_guard("renew")?;
+        Ok(self.operation_call(&guard, GuardOp::Renew))
+    }
+
+    /// Proves with one read that this guard is still in the lock's record. So
+    /// everything that was written before this call was written while the lock
+    /// was held. Call it before you acknowledge a write. Raises `Lost` if the
+    /// guard is not in the record. After any other exception, that is unknown.
+    fn confirm(&self) -> PyResult<Call> {
+        let guard = self.held_guard()?;
+        Ok(self.operation_call(&guard, GuardOp::Confirm))
+    }
+
+    /// The hold before this one: a dict like the entries of `history` in
+    /// `Lock.inspect`. None for the first holder. If `ended` is "expired" or
+    /// "broken", the last holder may have left work behind.
+    #[getter]
+    fn previous(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        values::to_python(py, &self.previous)
+    }
+
+    /// Since when another process has waited for the lock, by its wall clock: a
+    /// `datetime` in UTC. None if none is known to wait. The last renewal
+    /// showed it, so this sends no request.
+    #[getter]
+    fn wanted_since(&self) -> Option<SystemTime> {
+        self.slot.read(|guard| guard.watch().status().wanted_since).flatten()
+    }
+
+    /// Waits until another process waits for the lock, and returns
+    /// `wanted_since`. Returns None if the lease has ended.
+    fn wanted_async(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        // If the guard has been given up, only the end of the lease is left to wait for.
+        let wanted = self.slot.read(AnyGuard::wanted).unwrap_or_else(|| future::pending().boxed());
+        Call::map_output(self.lease.while_held(wanted)?, |_, since| Ok(since)).into_coroutine(py)
+    }
+
+    /// Publishes a JSON value in the record of the lock. The same write renews
+    /// the lease.
+    fn set_payload(&self, payload: Json) -> PyResult<Call> {
+        let guard = self.held_single_guard("set_payload")?;
+        Ok(self.operation_call(&guard, GuardOp::SetPayload(payload.into())))
+    }
+
+    /// Releases the lock, with one write. Returns whether the store has
+    /// confirmed it; otherwise the lease expires. Raises `Lost` if the lease
+    /// was lost before, or if a shutdown or the end of its session has released
+    /// it. A second release returns the same.
+    pub(super) fn release(&self) -> PyResult<Call> {
+        if self.has_ended_early() {
+            return Ok(Call::raising(self.lease.ended_early_error()));
+        }
+        Ok(Call::map_output(self.begin_release()?, |_, release| {
+            report_release(release, WorkOutcome::Returned)
+        }))
+    }
+
+    /// Waits until `is_at_risk` is true, and returns True. Returns False if the
+    /// lease has ended.
+    fn at_risk_async(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        Call::map_output(self.lease.at_risk()?, |_, is_at_risk| Ok(is_at_risk)).into_coroutine(py)
+    }
+
+    /// Returns a `Fence`, which writes objects with the token of this guard.
+    /// The store then refuses late writes of earlier holders. `objects` are
+    /// those of another store: `other.objects()`. The guard of several locks
+    /// needs the `name` of one of them. New objects get `headers`, such as
+    /// `{"Content-Type": "application/json"}`, and `metadata`. Existing objects
+    /// keep theirs.
+    #[pyo3(signature = (objects = None, *, name = None, headers = None, metadata = None))]
+    fn fence(
+        &self,
+        py: Python<'_>,
+        objects: Option<PyRef<'_, Objects>>,
+        name: Option<&str>,
+        headers: Option<BTreeMap<String, String>>,
+        metadata: Option<BTreeMap<String, String>>,
+    ) -> PyResult<Fence> {
+        let guard = self.held_guard()?;
+        let attributes =
+            fence::object_attributes(headers.unwrap_or_default(), metadata.unwrap_or_default())?;
+        let store = match &objects {
+            Some(objects) => objects.store(),
+            None => &self.store,
+        };
+        let objects = store.get_or_reopen(py)?.objects();
+
+        // Tokens of different locks cannot be compared, so we never guess which lock is meant.
+        let fence = match (guard.as_guard_ref(), name) {
+            (GuardRef::Single(guard), Some(name)) if name != guard.name() => None,
+            (GuardRef::Single(guard), _) => Some(guard.fence(&objects)),
+            (GuardRef::Multi(guard), Some(name)) => guard.fence(name, &objects),
+            (GuardRef::Multi(_), None) => None,
+        };
+        let Some(fence) = fence else {
+            let names: Vec<_> = self.tokens.keys().map(String::as_str).collect();
+            let message = format!("pass the name of a held lock: {}", names.join(", "));
+            return Err(PyValueError::new_err(message));
+        };
+        Ok(Fence::new(fence.attributes(attributes)))
+    }
+
+    /// Turns this writer into a reader, and returns the same guard. No other
+    /// writer can come in between, and its `with` block still releases it.
+    /// Raises `Lost` if the lease has ended. After any other exception, or a
+    /// cancellation, readers may hold the lock: do not write any more.
+    fn downgrade(slf: &Bound<'_, Self>) -> PyResult<Call> {
+        let this = slf.get();
+        let guard = this.held_single_guard("downgrade")?;
+        let is_writer =
+            matches!(*guard, AnyGuard::Write(_)) && !this.is_downgraded.load(Ordering::Relaxed);
+        if !is_writer {
+            return Err(PyTypeError::new_err("only a writer can become a reader"));
+        }
+
+        // We change the guard in place. The `with` block and the `Lock` refer to this object, and
+        // would not release a new one.
+        let work = this.slot.execute(&guard, GuardOp::Downgrade);
+        let slf = slf.clone().unbind();
+        Ok(Call::map_output(work, move |_, result| {
+            let this = slf.get();
+            check_operation(&this.lease, result)?;
+            this.is_downgraded.store(true, Ordering::Relaxed);
+            Ok(slf)
+        }))
+    }
+
+    /// Leaves the lease to another process, which calls `Lock.resume`. Returns
+    /// a dict: name, holder, token, ttl in seconds, and deadline in seconds
+    /// since 1970 by the wall clock of this host.
+    fn detach(&self) -> PyResult<Call> {
+        // All checks come before we take the guard. A refusal after that would drop it, and so
+        // release a lock that the program believes it still holds.
+        self.held_single_guard("detach")?;
+        if self.renewal != Renewal::Manual {
+            return Err(PyTypeError::new_err(
+                "only a lock without renewal can be detached: acquire it with auto_renew=False",
+            ));
+        }
+
+        match self.slot.try_take() {
+            Ok(AnyGuard::Lock(guard)) => Ok(Call::new(guard.detach(), dicts::detached_lease)),
+            Err(TakeError::InUse) => {
+                Err(PyRuntimeError::new_err(format!("{} is being renewed: try again", self.name)))
+            }
+            // Only plain locks are renewed manually, so no other kind of guard gets here.
+            Ok(_) | Err(TakeError::Empty) => Err(self.lease.not_held_error()),
+        }
+    }
+
+    fn __repr__(&self) -> String {
+        let token = match self.token() {
+            Ok(token) => token.to_string(),
+            Err(_) => format!("{:?}", self.tokens),
+        };
+        let phase = match self.lease.phase() {
+            None => "of the parent process".to_owned(),
+            Some(LeasePhase::Held) => "held".to_owned(),
+            Some(LeasePhase::AtRisk) => "held, at risk".to_owned(),
+            Some(LeasePhase::Released) => "released".to_owned(),
+            Some(LeasePhase::Lost(reason)) => format!("lost: {reason}"),
+            Some(_) => "ended".to_owned(),
+        };
+        format!("<leaselock.Guard {:?} token {token}, {phase}>", self.name)
+    }
+
+    /// Releases the lock at the end of a `with` block, which may have `raised`.
+    fn _exit_block(&self, raised: bool) -> PyResult<Call> {
+        self.release_after(WorkOutcome::from_raised(raised))
+    }
+
+    /// Records that the program receives the guard, so that dropping it gives a warning.
+    fn _mark_delivered(&self) {
+        self.is_delivered.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the program has ended the guard itself. A shutdown or a session does not count.
+    #[getter]
+    fn _is_given_up(&self) -> bool {
+        self.slot.is_empty()
+    }
+
+    /// Releases the lock in the background, without a warning. It neither waits nor raises.
+    pub(super) fn _abandon(&self) {
+        self.slot.abandon();
+    }
+}
+
+impl Drop for Guard {
+    fn drop(&mut self) {
+        // Dropping the slot releases the lock. A program that wrote `store.lock(name).acquire()`
+        // believes that it holds it, so we warn. A guard that never reached the program, or whose
+        // lease has ended anyway, is no mistake of the program's.
+        if *self.is_delivered.get_mut() && self.lease.is_held() && self.needs_release() {
+            gil::attach(|py| warn_of_drop(py, &self.name));
+        }
+    }
+}
+
+/// Warns that a held lock has lost its last reference.
+fn warn_of_drop(py: Python<'_>, name: &str) {
+    let message = format!(
+        "{name:?} is released, because the program has dropped it while it was held: keep the \
+         lock or the guard, or use a with block"
+    );
+    // Python ignores a `ResourceWarning` by default, but shows this line.
+    tracing::warn!(target: "leaselock", "{message}");
+
+    // A guard can be dropped while an exception unwinds the stack. Python code must not run while
+    // one is set, and could replace it, so we put it aside.
+    let unwinding = PyErr::take(py);
+
+    let text = CString::new(message).unwrap_or_default();
+    let category = py.get_type::<PyResourceWarning>();
+    // A program can turn warnings into exceptions, but a destructor cannot raise.
+    if let Err(error) = PyErr::warn(py, &category, &text, 1) {
+        error.write_unraisable(py, None);
+    }
+
+    if let Some(exception) = unwinding {
+        exception.restore(py);
+    }
+}

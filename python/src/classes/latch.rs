@@ -1,0 +1,112 @@
+//! The classes `Latch` and `Barrier`.
+//!
+//! Neither has a lease. They keep only their name and size, and build the library's object for each
+//! call, so they work in a forked child and can be pickled.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pyo3::prelude::*;
+
+use crate::calls::call::Call;
+use crate::classes::declarations::store_method;
+use crate::convert::pickle::{self, Recipe};
+use crate::convert::values::{self, Seconds};
+use crate::state::shared_store::SharedStore;
+
+/// Opens when `needed` different members have arrived, and stays open.
+#[pyclass(frozen, weakref, module = "leaselock")]
+#[derive(Debug)]
+pub(crate) struct Latch {
+    store: Arc<SharedStore>,
+    name: String,
+    needed: u32,
+}
+
+impl Latch {
+    pub(super) fn new(store: Arc<SharedStore>, name: String, needed: u32) -> Self {
+        Self { store, name, needed }
+    }
+
+    fn build(&self, py: Python<'_>) -> PyResult<leaselock::Latch> {
+        Ok(self.store.get_or_reopen(py)?.latch(&self.name, self.needed))
+    }
+}
+
+#[pymethods]
+impl Latch {
+    /// Notes the arrival of `member`, without waiting. It can be repeated.
+    /// Returns the same as `inspect`.
+    fn arrive(&self, py: Python<'_>, member: String) -> PyResult<Call> {
+        let latch = self.build(py)?;
+        Ok(Call::new(async move { latch.arrive(member).await }, values::to_python))
+    }
+
+    /// Waits until the latch is open. Raises `Timeout` after `timeout` seconds.
+    #[pyo3(signature = (timeout = None))]
+    fn wait(&self, py: Python<'_>, timeout: Option<Seconds>) -> PyResult<Call> {
+        let latch = self.build(py)?;
+        let timeout = timeout.map(Duration::from);
+        Ok(Call::returning_none(async move { latch.wait_timeout(timeout).await }))
+    }
+
+    /// Reads the latch. Returns a dict: name, arrived, needed, open, members.
+    fn inspect(&self, py: Python<'_>) -> PyResult<Call> {
+        let latch = self.build(py)?;
+        Ok(Call::new(async move { latch.inspect().await }, values::to_python))
+    }
+
+    fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<Recipe<'py>> {
+        let method = store_method(py, &self.store, "latch")?;
+        pickle::recipe(method, (&self.name, self.needed), None)
+    }
+}
+
+/// Members wait for each other, round after round. Each round is a `Latch`.
+#[pyclass(frozen, weakref, module = "leaselock")]
+#[derive(Debug)]
+pub(crate) struct Barrier {
+    store: Arc<SharedStore>,
+    name: String,
+    parties: u32,
+}
+
+impl Barrier {
+    pub(super) fn new(store: Arc<SharedStore>, name: String, parties: u32) -> Self {
+        Self { store, name, parties }
+    }
+}
+
+#[pymethods]
+impl Barrier {
+    /// The latch of a round.
+    fn round(&self, py: Python<'_>, round: u64) -> PyResult<Latch> {
+        // We ask the library for the name, so that all languages meet at the same latch.
+        let barrier = self.store.get_or_reopen(py)?.barrier(&self.name, self.parties);
+        let name = barrier.round(round).name().to_owned();
+        Ok(Latch::new(Arc::clone(&self.store), name, self.parties))
+    }
+
+    /// Notes the arrival of `member` in a round, and waits for all others.
+    /// Raises `Timeout` after `timeout` seconds. It can be repeated.
+    #[pyo3(signature = (round, member, timeout = None))]
+    fn wait(
+        &self,
+        py: Python<'_>,
+        round: u64,
+        member: String,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Call> {
+        let latch = self.round(py, round)?.build(py)?;
+        let timeout = timeout.map(Duration::from);
+        Ok(Call::returning_none(async move {
+            latch.arrive(member).await?;
+            latch.wait_timeout(timeout).await
+        }))
+    }
+
+    fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<Recipe<'py>> {
+        let method = store_method(py, &self.store, "barrier")?;
+        pickle::recipe(method, (&self.name, self.parties), None)
+    }
+}

@@ -1,0 +1,164 @@
+//! The base class of guards, sessions, runs and workers, and the rules for their `with` blocks.
+//!
+//! The base class observes the lease. How a lease is given up differs, so each subclass has a
+//! method `_exit_block(raised)`, which returns the `Call` that does it. `__exit__` waits for that
+//! call, and `__aexit__`, which is written in Python, awaits it.
+
+use std::sync::Arc;
+
+use leaselock::ReleaseOutcome;
+use pyo3::PyClass;
+use pyo3::exceptions::PyTypeError;
+use pyo3::prelude::*;
+use pyo3::types::PyTuple;
+
+use crate::calls::call::Call;
+use crate::convert::errors;
+use crate::interpreter::{gil, threads};
+use crate::state::lease_view::LeaseView;
+
+/// The base of everything that has a lease: guards, sessions, runs and workers.
+#[pyclass(frozen, subclass, weakref, module = "leaselock")]
+#[derive(Debug)]
+pub(crate) struct Leased {
+    lease: Arc<LeaseView>,
+}
+
+impl Leased {
+    /// Prepares a Python object of a subclass, whose base observes `lease`.
+    pub(super) fn with_subclass<T: PyClass<BaseType = Self>>(
+        lease: Arc<LeaseView>,
+        subclass: T,
+    ) -> PyClassInitializer<T> {
+        PyClassInitializer::from(Self { lease }).add_subclass(subclass)
+    }
+}
+
+#[pymethods]
+impl Leased {
+    /// Whether the lease is held now, by the clocks of this process. This sends
+    /// no request. False is final.
+    #[getter]
+    fn is_held(&self) -> bool {
+        self.lease.is_held()
+    }
+
+    /// Why the lease was lost. None while it is held, and after a release.
+    #[getter]
+    fn loss(&self) -> Option<String> {
+        self.lease.loss()
+    }
+
+    /// Raises `Lost` unless the lease is held. Call it in loops.
+    fn check(&self) -> PyResult<()> {
+        self.lease.check()
+    }
+
+    /// Calls `callback` with the reason if the lease is lost, on its own
+    /// thread. A release cancels that. The callback keeps alive what it refers
+    /// to, for example this object. Raises `Lost` if the lease has ended.
+    fn on_lost(&self, callback: &Bound<'_, PyAny>) -> PyResult<()> {
+        self.lease.check()?;
+        ensure_plain_function(callback)?;
+
+        let ended = self.lease.ended()?;
+        let callback = callback.clone().unbind();
+        // Waiting costs only a task. A thread is started only if the lease is lost.
+        threads::spawn_on_result_thread(async move {
+            let Some(reason) = ended.await else { return };
+            threads::spawn_callback(move || {
+                gil::attach(|py| {
+                    if let Err(error) = callback.call1(py, (reason,)) {
+                        error.write_unraisable(py, Some(callback.bind(py)));
+                    }
+                });
+            });
+        });
+        Ok(())
+    }
+
+    /// Waits until the lease is lost, and returns the reason. Returns None
+    /// after a release.
+    fn lost_async(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        Call::map_output(self.lease.ended()?, |_, reason| Ok(reason)).into_coroutine(py)
+    }
+
+    // A copy in another process would be a second holder, which nothing renews or tells of a loss.
+    fn __reduce__(&self) -> PyResult<()> {
+        Err(PyTypeError::new_err(format!(
+            "{} belongs to its process: pass guard.token to others, or get a lease in each process",
+            self.lease.description()
+        )))
+    }
+
+    fn __enter__(slf: Bound<'_, Self>) -> PyResult<Bound<'_, Self>> {
+        // A block must not begin without its lease. We call through Python because subclasses have
+        // stricter checks.
+        slf.call_method0("check")?;
+        Ok(slf)
+    }
+
+    /// Gives the lease up, and waits for that.
+    #[pyo3(signature = (*exception))]
+    fn __exit__(slf: &Bound<'_, Self>, exception: &Bound<'_, PyTuple>) -> PyResult<()> {
+        let call = slf.call_method1("_exit_block", (has_raised(exception),))?;
+        call.call_method0("wait")?;
+        Ok(())
+    }
+}
+
+/// Refuses a callback that could not work. At the loss it would be too late to find out.
+fn ensure_plain_function(callback: &Bound<'_, PyAny>) -> PyResult<()> {
+    if !callback.is_callable() {
+        return Err(PyTypeError::new_err("expected a function"));
+    }
+
+    // Calling it would only make a coroutine, which nobody awaits.
+    let inspect = callback.py().import("inspect")?;
+    if inspect.call_method1("iscoroutinefunction", (callback,))?.extract()? {
+        let message = "expected a function, not a coroutine function: await lost_async() in a task";
+        return Err(PyTypeError::new_err(message));
+    }
+    Ok(())
+}
+
+/// How the work under a lease has ended, which decides whether giving the lease up may raise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum WorkOutcome {
+    /// The block has reached its end, or the program has called a method such as `release()`. It
+    /// believes that its work was protected, so it has to be told of a loss.
+    Returned,
+    /// An exception is on its way out. An exception of ours would replace it, and hide from the
+    /// program what went wrong first.
+    Raised,
+}
+
+impl WorkOutcome {
+    pub(super) fn from_raised(raised: bool) -> Self {
+        if raised { Self::Raised } else { Self::Returned }
+    }
+}
+
+/// Whether a `with` block has raised. `exception` holds the arguments of `__exit__`, of which the
+/// first is the class of the exception or `None`.
+pub(super) fn has_raised(exception: &Bound<'_, PyTuple>) -> bool {
+    exception.get_item(0).is_ok_and(|class| !class.is_none())
+}
+
+/// Turns the result of a release into whether the store has confirmed it.
+///
+/// # Errors
+/// The lease had been lost, or the release has failed, unless the work has raised.
+pub(super) fn report_release(
+    release: leaselock::Result<ReleaseOutcome>,
+    work: WorkOutcome,
+) -> PyResult<bool> {
+    match release {
+        Ok(ReleaseOutcome::Released) => Ok(true),
+        // The work was protected until its end. Others merely have to wait for the lease to expire.
+        Ok(ReleaseOutcome::Unconfirmed) => Ok(false),
+        _ if work == WorkOutcome::Raised => Ok(false),
+        Ok(ReleaseOutcome::AlreadyLost(reason)) => Err(errors::lost(&reason)),
+        Err(error) => Err(errors::from_library(error)),
+    }
+}

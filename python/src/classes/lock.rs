@@ -1,0 +1,470 @@
+//! The class `Lock`, which stands for every kind of lock that Python can acquire.
+//!
+//! An acquisition has three steps. A method such as `acquire` makes a [`Call`]. Waiting for that
+//! call gives a [`Guard`]. Then `_keep` puts the guard into the lock's [`GuardRegistry`], so that
+//! it stays held even if the program does not keep it, and `release()` can find it. `__enter__`
+//! takes these steps here. For the other methods, `leaselock/_methods.py` and `_asyncio.py` do.
+//!
+//! Wherever Python code runs, it can raise a *cancellation*: `KeyboardInterrupt`, or the exception
+//! with which another thread cancels this one. The program then gets no guard and will release
+//! nothing, so every path has to give the lock up itself.
+
+use std::ffi::CString;
+use std::sync::Arc;
+use std::time::Duration;
+
+use leaselock::{ErrorKind, HolderId, LockState};
+use pyo3::IntoPyObjectExt;
+use pyo3::exceptions::{PyRuntimeError, PyRuntimeWarning, PyTypeError, PyValueError};
+use pyo3::prelude::*;
+use pyo3::types::PyTuple;
+
+use crate::calls::call::Call;
+use crate::classes::declarations::{quorum_method, store_method};
+use crate::classes::guard::Guard;
+use crate::classes::guard_registry::{GuardRegistry, ReleasedBy};
+use crate::classes::leased::{WorkOutcome, has_raised};
+use crate::convert::options::Keywords;
+use crate::convert::pickle::{self, Recipe};
+use crate::convert::timeout::{Blocking, Timeout, effective_timeout};
+use crate::convert::{breaks, dicts, errors, values};
+use crate::interpreter::caller::Caller;
+use crate::interpreter::forks::ProcessIdentity;
+use crate::state::any_guard::AnyGuard;
+use crate::state::held_locks;
+use crate::state::lock_spec::{AnyLock, LockKind, LockSpec};
+
+/// How long a thread waits for a lock that it holds itself before it gets a warning. It is not an
+/// error, because another thread may still release the lock.
+const SELF_WAIT_WARNING_DELAY: Duration = Duration::from_secs(1);
+
+/// The `stacklevel` of a warning that names the line which has called native code.
+const DIRECT_CALLER: i32 = 1;
+/// The `stacklevel` of a warning that skips our wrapper in `_methods.py` to name the program's
+/// line.
+const CALLER_OF_WRAPPER: i32 = 2;
+
+/// A lock of any kind. A `Store`, a `Session` or a `Quorum` makes it.
+///
+///     with store.lock("etl/nightly") as guard:
+///         print(guard.token)
+///
+///     lock = store.lock("etl/nightly")
+///     lock.acquire()
+///     lock.release()
+///
+///     @store.lock("etl/nightly")
+///     def nightly(day): ...
+///
+/// Nothing is written before the lock is acquired. `async with` also works.
+#[pyclass(frozen, subclass, weakref, module = "leaselock")]
+#[derive(Debug)]
+pub(crate) struct Lock {
+    spec: Arc<LockSpec>,
+    guards: GuardRegistry,
+    /// A lock with the option `identity` works only in this process.
+    created_in: ProcessIdentity,
+}
+
+/// What an acquisition does if the lock is still busy at its timeout.
+#[derive(Clone, Copy, Debug)]
+enum IfBusy {
+    RaiseTimeout,
+    ReturnFalse,
+    ReturnNone,
+}
+
+impl Lock {
+    pub(super) fn new(spec: LockSpec) -> Self {
+        Self {
+            spec: Arc::new(spec),
+            guards: GuardRegistry::default(),
+            created_in: ProcessIdentity::current(),
+        }
+    }
+
+    pub(super) fn spec(&self) -> &LockSpec {
+        &self.spec
+    }
+
+    /// A call that acquires the lock and returns a guard, which is not kept yet. Without a
+    /// `timeout`, it waits forever.
+    fn acquisition(
+        &self,
+        py: Python<'_>,
+        timeout: Option<Duration>,
+        if_busy: IfBusy,
+    ) -> PyResult<Call> {
+        if let Some(problem) = self.why_copies_are_unsafe()
+            && !self.created_in.is_current()
+        {
+            let message = format!("a forked child has inherited a lock: {problem}");
+            return Err(errors::named("Forked", &message));
+        }
+
+        let spec = Arc::clone(&self.spec);
+        let work = spec.build(py)?.acquire(timeout);
+        Ok(Call::map_output(work, move |py, acquired| match acquired {
+            Ok(guard) => Ok(Guard::for_lock(py, &spec, guard)?.into_any()),
+            Err(error) if error.kind() == ErrorKind::Busy => match if_busy {
+                IfBusy::RaiseTimeout => Err(errors::from_library(error)),
+                IfBusy::ReturnFalse => false.into_py_any(py),
+                IfBusy::ReturnNone => Ok(py.None()),
+            },
+            Err(error) => Err(errors::from_library(error)),
+        }))
+    }
+
+    /// Explains why no other process may use a copy of this lock, or returns `None` if it may.
+    ///
+    /// The option `identity` promises that only one process at a time has that name. A process that
+    /// finds its own identity in the record takes the holder for its dead predecessor, and takes
+    /// the lock over at once. So all processes with a copy would hold it together.
+    fn why_copies_are_unsafe(&self) -> Option<String> {
+        let identity = self.spec.options().identity.as_ref()?;
+        Some(format!(
+            "{:?} has the identity {identity:?}, and all processes with a copy of it could hold it \
+             at once: leave out the identity, or pass the store and make the lock in each process, \
+             with an identity of its own",
+            self.spec.name()
+        ))
+    }
+
+    /// Blocks until `acquisition` ends, and warns if this thread seems to wait for itself.
+    fn wait_for(
+        &self,
+        py: Python<'_>,
+        acquisition: &Call,
+        stack_level: i32,
+    ) -> PyResult<Py<PyAny>> {
+        let has_finished = acquisition.run_for(py, SELF_WAIT_WARNING_DELAY)?;
+        if !has_finished {
+            // We block the whole thread, so none of its asyncio tasks could release the lock
+            // either.
+            let warned = Caller::current(py).and_then(|current| {
+                self.warn_if_held_by(py, |holder| holder.is_on_thread_of(current), stack_level)
+            });
+            // The error is a cancellation, or the warning if the program turns those into
+            // exceptions. A traceback can keep the call alive, which would then go on and acquire
+            // the lock for nobody.
+            if let Err(error) = warned {
+                acquisition.cancel();
+                return Err(error);
+            }
+        }
+        acquisition.wait(py)
+    }
+
+    /// Gives a `RuntimeWarning` if a caller that `is_waiter` accepts holds the lock.
+    fn warn_if_held_by(
+        &self,
+        py: Python<'_>,
+        is_waiter: impl Fn(Caller) -> bool,
+        stack_level: i32,
+    ) -> PyResult<()> {
+        if !held_locks::is_held_by(is_waiter, &self.spec) {
+            return Ok(());
+        }
+
+        let message = format!(
+            "this thread waits for {:?}, which it has acquired itself: call release() of the \
+             earlier lock or guard, or restart the program (the kernel of a notebook)",
+            self.spec.name()
+        );
+        let category = py.get_type::<PyRuntimeWarning>();
+        PyErr::warn(py, &category, &CString::new(message).unwrap_or_default(), stack_level)
+    }
+
+    /// Keeps `guard` alive until it is released.
+    ///
+    /// # Errors
+    /// A cancellation, in which case nothing has been kept.
+    fn keep(&self, guard: &Bound<'_, Guard>, released_by: ReleasedBy) -> PyResult<()> {
+        let caller = Caller::current(guard.py())?;
+        guard.get().deliver_to(caller);
+        self.guards.insert(caller, guard.clone().unbind(), released_by);
+        Ok(())
+    }
+
+    /// The call that releases the guard of the `with` block that is ending. `exception` holds the
+    /// arguments of `__exit__`.
+    fn exit_block(&self, py: Python<'_>, exception: &Bound<'_, PyTuple>) -> PyResult<Call> {
+        let caller = match Caller::current(py) {
+            Ok(caller) => caller,
+            Err(cancellation) => {
+                // The block ends all the same, and nothing else would release its guard. Python
+                // raises a cancellation only once, so a second attempt finds the caller.
+                if let Some(guard) = self.guards.take_for_block_exit(Caller::current(py)?) {
+                    guard.get()._abandon();
+                }
+                return Err(cancellation);
+            }
+        };
+
+        let Some(guard) = self.guards.take_for_block_exit(caller) else {
+            return Err(PyRuntimeError::new_err("this block has not been entered"));
+        };
+        guard.get().release_after(WorkOutcome::from_raised(has_raised(exception)))
+    }
+
+    /// A lock of the library that serves only to read or break the record, which works the same for
+    /// all kinds. It has none of our options.
+    ///
+    /// # Errors
+    /// This lock has several records, so `method` would cover only a part of it.
+    fn single_record(&self, py: Python<'_>, method: &str) -> PyResult<leaselock::Lock> {
+        if let LockKind::Multi { .. } | LockKind::Quorum { .. } = self.spec.kind() {
+            let message = format!("{method}() needs one lock on one store: call it for each");
+            return Err(PyTypeError::new_err(message));
+        }
+        Ok(self.spec.store().get_or_reopen(py)?.lock(self.spec.name()))
+    }
+
+    /// The library's lock, for a `method` that only plain locks have.
+    fn plain_lock(&self, py: Python<'_>, method: &str) -> PyResult<leaselock::Lock> {
+        match self.spec.build(py)? {
+            AnyLock::Plain(lock) => Ok(lock),
+            _ => Err(PyTypeError::new_err(format!("{method}() needs a plain lock of one store"))),
+        }
+    }
+
+    /// The call of a `Store` or a `Quorum` that makes this lock again.
+    fn recipe<'py>(&self, py: Python<'py>) -> PyResult<Recipe<'py>> {
+        let keywords = self.spec.options().keywords(py)?;
+        let of_store = |method| store_method(py, self.spec.store(), method);
+        let name = self.spec.name();
+        let only_name = (name,).into_pyobject(py)?;
+
+        let (method, arguments) = match self.spec.kind() {
+            LockKind::Plain => (of_store("lock")?, only_name),
+            LockKind::Read => (of_store("read_lock")?, only_name),
+            LockKind::Write => (of_store("write_lock")?, only_name),
+            LockKind::Election => (of_store("election")?, only_name),
+            LockKind::Semaphore { limit } => {
+                (of_store("semaphore")?, (name, limit).into_pyobject(py)?)
+            }
+            LockKind::Multi { names } => (of_store("lock_all")?, (names,).into_pyobject(py)?),
+            LockKind::Quorum { stores } => (quorum_method(py, stores, "lock")?, only_name),
+        };
+        pickle::recipe(method, arguments, Some(&keywords))
+    }
+}
+
+#[pymethods]
+impl Lock {
+    /// The name of the lock. Several names are separated by commas.
+    #[getter]
+    fn name(&self) -> &str {
+        self.spec.name()
+    }
+
+    /// Whether a guard of this object is held now, by the clocks of this
+    /// process. This sends no request.
+    #[getter]
+    fn is_held(&self) -> bool {
+        self.guards.is_any_held()
+    }
+
+    /// Acquires the lock and returns a `Guard`, which is true. The lock stays
+    /// held until `release`, even if the guard is not kept.
+    ///
+    ///     if lock.acquire(blocking=False): ...  # False if the lock is busy
+    ///     with lock.acquire(timeout=5): ...     # or raises Timeout
+    ///
+    /// `timeout` is in seconds, and -1 waits without a limit. The default is
+    /// the timeout of the lock. Unlike `threading.Lock`, a wait that runs out
+    /// raises `Timeout` instead of returning False, so that no program goes on
+    /// without the lock by mistake.
+    ///
+    /// Ctrl-C or the cancellation of the thread ends the wait within about
+    /// 50 ms, and leaves no lock behind.
+    #[pyo3(
+        signature = (blocking = Blocking::Yes, timeout = None),
+        text_signature = "($self, blocking=True, timeout=None)",
+    )]
+    fn acquire(
+        &self,
+        py: Python<'_>,
+        blocking: Blocking,
+        timeout: Option<Timeout>,
+    ) -> PyResult<Call> {
+        let timeout = effective_timeout(blocking, timeout, self.spec.options().timeout)?;
+        let if_busy = match blocking {
+            Blocking::Yes => IfBusy::RaiseTimeout,
+            Blocking::No => IfBusy::ReturnFalse,
+        };
+        self.acquisition(py, timeout, if_busy)
+    }
+
+    /// Acquires the lock if it is free, and returns a `Guard`. Returns None
+    /// otherwise. The lock stays held until `release`.
+    fn try_acquire(&self, py: Python<'_>) -> PyResult<Call> {
+        self.acquisition(py, Some(Duration::ZERO), IfBusy::ReturnNone)
+    }
+
+    /// Releases the lock that this thread or asyncio task has acquired last
+    /// with this object. If it has acquired none, releases that of another one.
+    /// Returns whether the store has confirmed it; otherwise the lease expires.
+    /// Raises `Lost` if the lease was lost before, or if a shutdown or the end
+    /// of its session has released it. Raises `NotHeld` if there is nothing to
+    /// release.
+    fn release(&self, py: Python<'_>) -> PyResult<Call> {
+        let Some(guard) = self.guards.take_for_release(py, Caller::current(py)?) else {
+            let message = format!("this object does not hold {:?}", self.spec.name());
+            return Err(errors::named("NotHeld", &message));
+        };
+        guard.get().release()
+    }
+
+    /// Whether any process holds the lock. This reads its record.
+    fn locked(&self, py: Python<'_>) -> PyResult<Call> {
+        // We say "free" only if we know it. A corrupt record may hide a holder, and so may a quorum
+        // whose state is unknown.
+        let may_be_held = |state| matches!(state, LockState::Held | LockState::Unreadable);
+
+        if let AnyLock::Quorum(lock) = self.spec.build(py)? {
+            let work = async move { lock.inspect().await };
+            return Ok(Call::new(work, move |_, info| Ok(info.state.is_none_or(may_be_held))));
+        }
+        let lock = self.single_record(py, "locked")?;
+        let work = async move { lock.inspect().await };
+        Ok(Call::new(work, move |_, info| Ok(may_be_held(info.state))))
+    }
+
+    /// Reads the record of the lock. Returns a dict with the fields of
+    /// `leaselock show --json`. For a quorum: name, state, token, holder, and
+    /// the record of each store.
+    fn inspect(&self, py: Python<'_>) -> PyResult<Call> {
+        if let AnyLock::Quorum(lock) = self.spec.build(py)? {
+            return Ok(Call::new(async move { lock.inspect().await }, dicts::quorum_info));
+        }
+        let lock = self.single_record(py, "inspect")?;
+        Ok(Call::new(async move { lock.inspect().await }, values::to_python))
+    }
+
+    /// Changes the limit of a semaphore. Current holders keep their permits.
+    /// All users must pass the new limit from now on.
+    fn resize(&self, py: Python<'_>, limit: u32) -> PyResult<Call> {
+        let AnyLock::Semaphore { semaphore, .. } = self.spec.build(py)? else {
+            return Err(PyTypeError::new_err("resize() needs a semaphore"));
+        };
+        Ok(Call::returning_none(async move { semaphore.resize(limit).await }))
+    }
+
+    /// Continues a lease that another process has left with `Guard.detach`.
+    /// `holder` is the identity from there.
+    fn resume(&self, py: Python<'_>, holder: &str) -> PyResult<Call> {
+        let lock = self.plain_lock(py, "resume")?;
+        let holder = parse_holder(holder)?;
+        let spec = Arc::clone(&self.spec);
+        Ok(Call::new(async move { lock.resume(holder).await }, move |py, guard| {
+            Guard::for_lock(py, &spec, AnyGuard::Lock(guard))
+        }))
+    }
+
+    /// Releases a lease that another process has left with `Guard.detach`. It
+    /// can be repeated.
+    fn release_detached(&self, py: Python<'_>, holder: &str) -> PyResult<Call> {
+        let lock = self.plain_lock(py, "release_detached")?;
+        let holder = parse_holder(holder)?;
+        Ok(Call::returning_none(async move { lock.release_detached(holder).await }))
+    }
+
+    /// Tells the holder to stop, for operators. `expect` is its token; `force`
+    /// accepts any holder. The lock stays busy until the holder releases it, or
+    /// its time is over. `now` frees it at once: use that only for a dead
+    /// holder. The history keeps `reason` and `by`. Returns a dict: token, the
+    /// id and owner of the holder, and `pending`: its TTL in seconds if it has
+    /// yet to stop.
+    #[pyo3(
+        signature = (**options),
+        text_signature = "($self, *, expect=None, force=False, now=False, reason=None, by=None)",
+    )]
+    fn break_lease(&self, py: Python<'_>, options: Option<&Keywords<'_>>) -> PyResult<Call> {
+        let request = breaks::parse_break(options)?;
+        let lock = self.single_record(py, "break_lease")?;
+        Ok(Call::new(async move { lock.break_lease(request).await }, dicts::break_outcome))
+    }
+
+    fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<Recipe<'py>> {
+        if let Some(problem) = self.why_copies_are_unsafe() {
+            let message = format!("this lock cannot be pickled or copied: {problem}");
+            return Err(PyTypeError::new_err(message));
+        }
+        // The recipe names only the store, so the copy would silently get a lease of its own.
+        if self.spec.has_session() {
+            return Err(PyTypeError::new_err(
+                "a lock of a session belongs to its process: open a session in each process",
+            ));
+        }
+        self.recipe(py)
+    }
+
+    // This is native so that no Python code, and thus no cancellation, comes between keeping the
+    // guard and entering the block. An earlier error drops the guard, which releases the lock.
+    fn __enter__<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, Guard>> {
+        let acquisition = self.acquire(py, Blocking::Yes, None)?;
+        let guard = self.wait_for(py, &acquisition, DIRECT_CALLER)?;
+        let guard = guard.into_bound(py).cast_into::<Guard>()?;
+        self.keep(&guard, ReleasedBy::Block)?;
+        Ok(guard)
+    }
+
+    #[pyo3(signature = (*exception))]
+    fn __exit__(&self, py: Python<'_>, exception: &Bound<'_, PyTuple>) -> PyResult<Py<PyAny>> {
+        self.exit_block(py, exception)?.wait(py)
+    }
+
+    #[pyo3(signature = (*exception))]
+    fn __aexit__(&self, py: Python<'_>, exception: &Bound<'_, PyTuple>) -> PyResult<Py<PyAny>> {
+        self.exit_block(py, exception)?.into_coroutine(py)
+    }
+
+    fn __repr__(&self) -> String {
+        format!("<leaselock.Lock {:?}>", self.spec.name())
+    }
+
+    /// The name of each lock, in which the decorator fills in arguments.
+    fn _names(&self) -> Vec<String> {
+        self.spec.names().to_vec()
+    }
+
+    /// The same kind of lock with the same options, and with `names` in place of `_names`.
+    fn _renamed(&self, names: Vec<String>) -> Self {
+        // The decorator calls this in whichever process runs the function. If the new lock counted
+        // as made there, a forked child could acquire it under the identity of its parent.
+        Self { created_in: self.created_in, ..Self::new(self.spec.renamed(names)) }
+    }
+
+    /// Blocks until an acquisition ends, for the wrappers in `_methods.py`.
+    fn _wait(&self, py: Python<'_>, call: &Call) -> PyResult<Py<PyAny>> {
+        self.wait_for(py, call, CALLER_OF_WRAPPER)
+    }
+
+    /// Keeps a guard until it is released, or with `in_block` until the end of `async with lock`.
+    fn _keep(&self, guard: &Bound<'_, Guard>, in_block: bool) -> PyResult<()> {
+        self.keep(guard, if in_block { ReleasedBy::Block } else { ReleasedBy::Program })
+    }
+
+    /// Releases in the background a guard that a cancellation has kept from the program.
+    fn _abandon(&self, guard: &Bound<'_, Guard>) {
+        self.guards.remove(guard);
+        guard.get()._abandon();
+    }
+
+    /// Warns if an asyncio task seems to wait for itself. `other_tasks` has the `id` of every other
+    /// unfinished task of its event loop.
+    fn _warn_of_self_wait(&self, py: Python<'_>, other_tasks: Vec<usize>) -> PyResult<()> {
+        // Another task that is still running can release the lock. What remains on this thread is
+        // the waiting task, tasks that have finished, and code outside of the event loop.
+        let current = Caller::current(py)?;
+        let cannot_release = |holder: Caller| {
+            holder.is_on_thread_of(current) && !holder.is_one_of_tasks(&other_tasks)
+        };
+        self.warn_if_held_by(py, cannot_release, DIRECT_CALLER)
+    }
+}
+
+fn parse_holder(text: &str) -> PyResult<HolderId> {
+    text.parse::<HolderId>().map_err(|error| PyValueError::new_err(error.to_string()))
+}

@@ -1,0 +1,149 @@
+//! The native base of the class `Once`: work that runs once for each key.
+//!
+//! This part talks to the store. `start` either returns the recorded result, or takes the key's
+//! lease and returns a [`Run`]. The subclass in `leaselock/_once.py` calls the program's work in
+//! between, and provides the decorator.
+
+use std::sync::Arc;
+
+use leaselock::once::Start;
+use pyo3::IntoPyObjectExt;
+use pyo3::exceptions::PyTypeError;
+use pyo3::prelude::*;
+
+use crate::calls::call::Call;
+use crate::classes::declarations::Store;
+use crate::classes::run::Run;
+use crate::convert::options::{Keywords, Options, apply_options};
+use crate::convert::{breaks, dicts, once_result, values};
+use crate::state::shared_store::SharedStore;
+
+const ONCE_OPTIONS: &[&str] = &[
+    "ttl",
+    "timeout",
+    "fingerprint",
+    "encode",
+    "decode",
+    "retention",
+    "owner",
+    "note",
+    "max_hold",
+    "dead_if",
+];
+
+/// The native part of `leaselock.Once`.
+#[pyclass(frozen, subclass, module = "leaselock")]
+#[derive(Debug)]
+pub(crate) struct NativeOnce {
+    store: Arc<SharedStore>,
+    /// The key of the work.
+    #[pyo3(get)]
+    key: String,
+    options: Options,
+}
+
+impl NativeOnce {
+    /// Builds the library's object anew for each call, so that this one works in a forked child.
+    fn build(&self, py: Python<'_>) -> PyResult<leaselock::Once> {
+        let once = self.store.get_or_reopen(py)?.once(&self.key);
+        Ok(apply_options!(once, self.options, [ttl, max_hold, retention, owner, note], dead_if(py)))
+    }
+}
+
+#[pymethods]
+impl NativeOnce {
+    #[new]
+    #[pyo3(signature = (store, key, **options))]
+    fn new(
+        py: Python<'_>,
+        store: &Store,
+        key: String,
+        options: Option<&Keywords<'_>>,
+    ) -> PyResult<Self> {
+        let options = Options::parse(options, ONCE_OPTIONS)?;
+
+        // With only one of the two, results would not come back equal. The program would find that
+        // out only after its work has run.
+        let has_encode = options.python_object(py, "encode")?.is_some();
+        let has_decode = options.python_object(py, "decode")?.is_some();
+        if has_encode != has_decode {
+            let message = "pass both encode and decode, so that later callers get the same result";
+            return Err(PyTypeError::new_err(message));
+        }
+        Ok(Self { store: Arc::clone(&store.shared), key, options })
+    }
+
+    /// Starts the work and returns a `Run`. If it has run before, returns a
+    /// dict: result, token, at. Raises `Timeout` if another process runs it for
+    /// more than `timeout` seconds, `FingerprintMismatch` if it has run for
+    /// another request, and `ResultMissing` if its result was not stored.
+    fn start(slf: &Bound<'_, Self>) -> PyResult<Call> {
+        let py = slf.py();
+        let this = slf.get();
+
+        // The subclass refuses a key such as "pay/None", under which unrelated calls would share
+        // one result. That is checked only here, so operators can still inspect or forget one.
+        slf.call_method0("_check_key")?;
+
+        let names = py.import("leaselock._names")?;
+        let mut once = this.build(py)?;
+        if let Some(request) = this.options.python_object(py, "fingerprint")? {
+            let fingerprint = names.call_method1("fingerprint_of", (request,))?;
+            once = once.fingerprint(values::to_bytes(&fingerprint)?);
+        }
+
+        let key = this.key.clone();
+        let options = this.options.clone();
+        let timeout = options.timeout;
+        let work = async move { once.start_timeout(timeout).await };
+        Ok(Call::new(work, move |py, start| match start {
+            Start::Run(run) => Run::new(py, key, options, run)?.into_py_any(py),
+            Start::Done(completed) => {
+                once_result::completed_to_dict(py, &key, &completed, &options)
+            }
+        }))
+    }
+
+    /// Reads the record. Returns a dict with the fields of `leaselock show
+    /// --once --json`.
+    fn inspect(&self, py: Python<'_>) -> PyResult<Call> {
+        let once = self.build(py)?;
+        Ok(Call::new(async move { once.inspect().await }, values::to_python))
+    }
+
+    /// Stops a run that hangs, for operators. This never erases a success: it
+    /// raises `NotHeld` if the run has finished. The parameters are those of
+    /// `Lock.break_lease`.
+    #[pyo3(
+        signature = (**options),
+        text_signature = "($self, *, expect=None, force=False, now=False, reason=None, by=None)",
+    )]
+    fn break_lease(&self, py: Python<'_>, options: Option<&Keywords<'_>>) -> PyResult<Call> {
+        let once = self.build(py)?;
+        let request = breaks::parse_break(options)?;
+        Ok(Call::new(async move { once.break_lease(request).await }, dicts::break_outcome))
+    }
+
+    /// Erases the result, so that the next caller runs the work again. Pass the
+    /// token of the result as `expect`, or `force=True`. The history shows
+    /// `reason` and `by`. Returns what was erased, as `inspect()["done"]` has
+    /// it. This never stops a run: it raises `NotHeld` if there is no result.
+    #[pyo3(
+        signature = (**options),
+        text_signature = "($self, *, expect=None, force=False, reason=None, by=None)",
+    )]
+    fn forget(&self, py: Python<'_>, options: Option<&Keywords<'_>>) -> PyResult<Call> {
+        let once = self.build(py)?;
+        let request = breaks::parse_forget(options)?;
+        Ok(Call::new(async move { once.forget(request).await }, values::to_python))
+    }
+
+    fn __repr__(&self) -> String {
+        format!("<leaselock.Once {:?}>", self.key)
+    }
+
+    /// Whether both have the same key on the same store, so that one would wait for the other.
+    fn _is_same_work(&self, other: &Self) -> bool {
+        self.key == other.key && self.store.has_same_records(&other.store)
+    }
+}

@@ -1,0 +1,184 @@
+//! The class `Run`: one attempt at work that runs once.
+//!
+//! A run holds the lease of its key, and ends in one of three ways. `finish` records a success,
+//! after which the work never runs again. `fail` and `abandon` only release the lease, and so does
+//! dropping the run. Work that has returned has had its effects, such as a payment. So once
+//! `finish` is called, neither a result that cannot be stored nor a cancellation may keep the
+//! success out of the record.
+
+use std::sync::Arc;
+
+use futures::future::{self, FutureExt};
+use leaselock::ErrorKind;
+use pyo3::exceptions::PyException;
+use pyo3::prelude::*;
+
+use crate::calls::call::Call;
+use crate::classes::leased::{Leased, WorkOutcome};
+use crate::convert::options::Options;
+use crate::convert::{errors, once_result};
+use crate::interpreter::forks::ForkLocalSlot;
+use crate::state::lease_view::LeaseView;
+
+/// Work in progress. If the run is dropped, the work can run again.
+#[pyclass(frozen, extends = Leased, module = "leaselock")]
+#[derive(Debug)]
+pub(crate) struct Run {
+    /// The key of the work. It is the same in every attempt, so pass it to a
+    /// payment provider as the idempotency key.
+    #[pyo3(get)]
+    key: String,
+    /// The fencing token of the run. Every attempt has a new one.
+    #[pyo3(get)]
+    token: u64,
+    options: Options,
+    lease: Arc<LeaseView>,
+    /// Empty once the program has ended the run, and in a forked child.
+    run: ForkLocalSlot<leaselock::once::Run>,
+}
+
+impl Run {
+    pub(super) fn new(
+        py: Python<'_>,
+        key: String,
+        options: Options,
+        run: leaselock::once::Run,
+    ) -> PyResult<Py<Self>> {
+        let lease = LeaseView::new(format!("the run of {key}"), run.guard().watch());
+        let this = Self {
+            key,
+            token: run.guard().token().get(),
+            options,
+            lease: Arc::clone(&lease),
+            run: ForkLocalSlot::new(run),
+        };
+        Py::new(py, Leased::with_subclass(lease, this))
+    }
+
+    /// A call that releases the lease, so that the work can run again. With a `failure`, the
+    /// history shows the run as failed for that reason. It does nothing if the run has ended.
+    fn end_without_result(&self, failure: Option<String>, work: WorkOutcome) -> Call {
+        let run = self.run.take();
+        Call::returning_none(async move {
+            let Some(run) = run else { return Ok(()) };
+            let ended = match failure {
+                Some(reason) => run.fail(reason).await,
+                None => run.abandon().await,
+            };
+            match (work, ended) {
+                (WorkOutcome::Returned, Err(error)) => Err(error),
+                // Our error would replace the exception of the work.
+                (WorkOutcome::Raised, _) | (_, Ok(_)) => Ok(()),
+            }
+        })
+    }
+}
+
+#[pymethods]
+impl Run {
+    /// The key, as a `Guard` calls it.
+    #[getter]
+    fn name(&self) -> &str {
+        &self.key
+    }
+
+    /// Records that the work is done, with its result. Raises `ResultMissing`
+    /// if only the success could be recorded, `Lost` if the lease was lost and
+    /// another run came first, and `Unconfirmed` if the store has not answered.
+    /// Each of these exceptions has the value as its attribute `result`.
+    fn finish(&self, result: &Bound<'_, PyAny>) -> PyResult<Call> {
+        let py = result.py();
+
+        // We do not return an error of the encoding yet, not even Ctrl-C. The work is done, so we
+        // record the success all the same, with the reason why its result is missing.
+        let encoded = once_result::encode(result, &self.options);
+        let run = self.run.take().ok_or_else(|| self.lease.not_held_error())?;
+        let (storable, encoding_error) = match encoded {
+            Ok(value) => (Ok(value), None),
+            Err(error) => {
+                (Err(format!("{error} (encode= and decode= store other types)")), Some(error))
+            }
+        };
+
+        let mut recording =
+            async move { run.record(storable.as_ref().map_err(String::clone)).await.outcome }
+                .boxed();
+        // The first poll begins the write, and after that nothing stops it. So we poll now.
+        // Otherwise a task that is cancelled before it awaits the call would drop the run
+        // unrecorded, and the next caller would do the work again.
+        if let Some(outcome) = py.detach(|| recording.as_mut().now_or_never()) {
+            // A future that has completed must not be polled again.
+            recording = future::ready(outcome).boxed();
+        }
+
+        let result = result.clone().unbind();
+        Ok(Call::map_output(recording, move |py, outcome| match outcome {
+            Ok(()) => Ok(py.None()),
+            Err(error) => Err(finish_exception(py, error, result, encoding_error)?),
+        }))
+    }
+
+    /// Ends the run as failed, so that the work can run again at once. The
+    /// history shows `reason`. After the end of the run, this does nothing.
+    fn fail(&self, reason: String) -> Call {
+        self.end_without_result(Some(reason), WorkOutcome::Returned)
+    }
+
+    /// Ends the run without a result or a failure. The work can run again at
+    /// once. After the end of the run, this does nothing.
+    fn abandon(&self) -> Call {
+        self.end_without_result(None, WorkOutcome::Returned)
+    }
+
+    fn __repr__(&self) -> String {
+        format!("<leaselock.Run {:?} token {}>", self.key, self.token)
+    }
+
+    /// Fails a run whose work has raised an exception of the class `class_name`. It never raises an
+    /// error of the store.
+    fn _fail_with_exception(&self, class_name: String) -> Call {
+        self.end_without_result(Some(class_name), WorkOutcome::Raised)
+    }
+
+    /// Ends the run at the end of a `with` block, unless the block has already ended it.
+    fn _exit_block(&self, raised: bool) -> Call {
+        if raised {
+            return self.end_without_result(Some("an exception".to_owned()), WorkOutcome::Raised);
+        }
+
+        // If the lease is released although the program had not ended the run, a shutdown has done
+        // that, and another process may have run the work at the same time.
+        if !self.run.is_empty() && self.lease.is_released() {
+            return Call::raising(self.lease.ended_early_error());
+        }
+        self.end_without_result(None, WorkOutcome::Returned)
+    }
+}
+
+/// The exception to raise if recording `result` has ended with `error`.
+fn finish_exception(
+    py: Python<'_>,
+    error: leaselock::Error,
+    result: Py<PyAny>,
+    encoding_error: Option<PyErr>,
+) -> PyResult<PyErr> {
+    let is_result_missing = error.kind() == ErrorKind::ResultMissing;
+
+    // The exception carries the result, which may be the only copy of something like a receipt.
+    let exception = errors::from_library(error);
+    exception.value(py).setattr("result", result)?;
+    exception.value(py).setattr("has_result", true)?;
+
+    if let Some(encoding_error) = encoding_error {
+        // `KeyboardInterrupt` and `SystemExit` only had to wait until the success was recorded.
+        // Wrapped in one of our exceptions, they would no longer stop the program.
+        if !encoding_error.is_instance_of::<PyException>(py) {
+            return Ok(encoding_error);
+        }
+        // Other errors, such as `Lost`, have nothing to do with the encoding.
+        if is_result_missing {
+            exception.set_cause(py, Some(encoding_error));
+        }
+    }
+    Ok(exception)
+}

@@ -1,0 +1,141 @@
+//! The class `Session`: one lease under which a process holds many locks.
+//!
+//! Its locks are ordinary `Lock` objects that refer to the session. They accept no options about
+//! the lease, such as `ttl`, because they have none of their own.
+
+use std::sync::Arc;
+
+use leaselock::ReleaseOutcome;
+use pyo3::prelude::*;
+
+use crate::calls::call::Call;
+use crate::classes::leased::{Leased, WorkOutcome, report_release};
+use crate::classes::lock::Lock;
+use crate::convert::options::{Keywords, Options};
+use crate::state::lock_spec::{LockKind, LockSpec};
+use crate::state::shared_session::SharedSession;
+use crate::state::shared_store::SharedStore;
+
+/// The options of the locks of a session.
+const LOCK_OPTIONS: &[&str] = &["timeout", "owner", "note", "polling", "dead_if"];
+const SEMAPHORE_OPTIONS: &[&str] = &["permits", "timeout", "owner", "note", "polling", "dead_if"];
+
+/// One lease for any number of locks of this process. If it is lost, all of
+/// them are lost.
+#[pyclass(frozen, extends = Leased, module = "leaselock")]
+#[derive(Debug)]
+pub(crate) struct Session {
+    store: Arc<SharedStore>,
+    /// The identity of the lease, a UUID.
+    #[pyo3(get)]
+    id: String,
+    shared: Arc<SharedSession>,
+}
+
+impl Session {
+    pub(super) fn new(
+        py: Python<'_>,
+        store: Arc<SharedStore>,
+        session: leaselock::Session,
+    ) -> PyResult<Py<Self>> {
+        let id = session.id().to_string();
+        let shared = SharedSession::new(session);
+        let lease = Arc::clone(shared.lease());
+        Py::new(py, Leased::with_subclass(lease, Self { store, id, shared }))
+    }
+
+    fn new_lock(&self, name: String, kind: LockKind, options: Options) -> Lock {
+        let spec = LockSpec::new(Arc::clone(&self.store), name, kind, options);
+        Lock::new(spec.with_session(Arc::clone(&self.shared)))
+    }
+
+    /// A call that closes the session. A second call, or one in a forked child, does nothing.
+    fn close_after(&self, work: WorkOutcome) -> Call {
+        let session = self.shared.take();
+        let lease = Arc::clone(self.shared.lease());
+        // If the lease is released although the program had not closed the session, a shutdown has
+        // done that, and the program's work went on without its locks.
+        let has_ended_early = session.is_some() && lease.is_released();
+
+        let close = async move {
+            match session {
+                Some(session) => session.close().await,
+                None => Ok(ReleaseOutcome::Released),
+            }
+        };
+        Call::map_output(close, move |py, release| {
+            if has_ended_early && work == WorkOutcome::Returned {
+                return Err(lease.ended_early_error());
+            }
+            report_release(release, work)?;
+            Ok(py.None())
+        })
+    }
+}
+
+#[pymethods]
+impl Session {
+    /// The seconds until the lease expires if nothing renews it. 0 if the
+    /// session is lost or closed.
+    #[getter]
+    fn remaining(&self) -> f64 {
+        self.shared.remaining().as_secs_f64()
+    }
+
+    /// The lock `name` under this session.
+    #[pyo3(
+        signature = (name, **options),
+        text_signature = "($self, name, *, timeout=None, owner=None, note=None, polling=None, \
+            dead_if=None)",
+    )]
+    fn lock(&self, name: String, options: Option<&Keywords<'_>>) -> PyResult<Lock> {
+        Ok(self.new_lock(name, LockKind::Plain, Options::parse(options, LOCK_OPTIONS)?))
+    }
+
+    /// A read lock under this session.
+    #[pyo3(
+        signature = (name, **options),
+        text_signature = "($self, name, *, timeout=None, owner=None, note=None, polling=None, \
+            dead_if=None)",
+    )]
+    fn read_lock(&self, name: String, options: Option<&Keywords<'_>>) -> PyResult<Lock> {
+        Ok(self.new_lock(name, LockKind::Read, Options::parse(options, LOCK_OPTIONS)?))
+    }
+
+    /// A write lock under this session.
+    #[pyo3(
+        signature = (name, **options),
+        text_signature = "($self, name, *, timeout=None, owner=None, note=None, polling=None, \
+            dead_if=None)",
+    )]
+    fn write_lock(&self, name: String, options: Option<&Keywords<'_>>) -> PyResult<Lock> {
+        Ok(self.new_lock(name, LockKind::Write, Options::parse(options, LOCK_OPTIONS)?))
+    }
+
+    /// `permits` of a semaphore, under this session.
+    #[pyo3(
+        signature = (name, limit, **options),
+        text_signature = "($self, name, limit, *, permits=1, timeout=None, owner=None, note=None, \
+            polling=None, dead_if=None)",
+    )]
+    fn semaphore(
+        &self,
+        name: String,
+        limit: u32,
+        options: Option<&Keywords<'_>>,
+    ) -> PyResult<Lock> {
+        let options = Options::parse(options, SEMAPHORE_OPTIONS)?;
+        Ok(self.new_lock(name, LockKind::Semaphore { limit }, options))
+    }
+
+    /// Releases all locks of the session, and ends it. Raises `Lost` if the
+    /// lease was lost before, or if a shutdown has released it.
+    fn close(&self) -> Call {
+        self.close_after(WorkOutcome::Returned)
+    }
+
+    /// Closes the session at the end of a `with` block, which may have `raised`.
+    fn _exit_block(&self, raised: bool) -> Call {
+        self.close_after(WorkOutcome::from_raised(raised))
+    }
+}

@@ -1,0 +1,260 @@
+//! The classes for numbered shards of work that live workers share.
+//!
+//! `Shards` describes a group. Joining it gives a `ShardWorker`, which has one lease and is an
+//! iterator over the shards that it gets. Each `Shard` is a `Guard` under that lease. A shard that
+//! should move to another worker is *revoked*, but stays held until the program releases it.
+
+use std::sync::Arc;
+
+use futures::future::{self, FutureExt};
+use pyo3::exceptions::{PyStopAsyncIteration, PyStopIteration};
+use pyo3::prelude::*;
+
+use crate::calls::call::Call;
+use crate::classes::declarations::store_method;
+use crate::classes::guard::Guard;
+use crate::classes::leased::{Leased, WorkOutcome};
+use crate::convert::options::{Options, apply_options};
+use crate::convert::pickle::{self, Recipe};
+use crate::convert::values::Json;
+use crate::convert::{dicts, errors};
+use crate::interpreter::forks::ForkLocal;
+use crate::state::lease_view::LeaseView;
+use crate::state::shared_store::SharedStore;
+use crate::state::shared_worker::{LeaveWait, SharedWorker};
+
+/// Numbered shards of some work, spread over live workers. Each worker has its
+/// fair share. If one joins, leaves or dies, the others adapt. There is no
+/// coordinator.
+///
+///     def work(shard):
+///         with shard:  # another worker can get the shard after the block
+///             while not shard.is_revoked:
+///                 ingest(shard.number, token=shard.token)
+///
+///     with store.shards("ingest", 64).join() as worker:
+///         for shard in worker:
+///             threading.Thread(target=work, args=[shard]).start()
+#[pyclass(frozen, weakref, module = "leaselock")]
+#[derive(Debug)]
+pub(crate) struct Shards {
+    store: Arc<SharedStore>,
+    name: String,
+    count: u32,
+    options: Options,
+}
+
+impl Shards {
+    pub(super) fn new(store: Arc<SharedStore>, name: String, count: u32, options: Options) -> Self {
+        Self { store, name, count, options }
+    }
+
+    /// Builds the library's object anew for each call, so that this one works in a forked child.
+    fn build(&self, py: Python<'_>) -> PyResult<leaselock::Shards> {
+        let shards = self.store.get_or_reopen(py)?.shards(&self.name, self.count);
+        Ok(apply_options!(shards, self.options, [ttl, owner]))
+    }
+}
+
+#[pymethods]
+impl Shards {
+    /// Joins the group, and returns a `ShardWorker`. Raises `LimitMismatch` if
+    /// the group has another number of shards.
+    fn join(&self, py: Python<'_>) -> PyResult<Call> {
+        let shards = self.build(py)?;
+        let store = Arc::clone(&self.store);
+        Ok(Call::new(async move { shards.join().await }, |py, worker| {
+            ShardWorker::new(py, store, worker)
+        }))
+    }
+
+    /// Reads who the live workers are, the first to join first. Each is a dict:
+    /// id, owner, payload, shards, and since in seconds since 1970 by the wall
+    /// clock of the worker.
+    fn members(&self, py: Python<'_>) -> PyResult<Call> {
+        let shards = self.build(py)?;
+        Ok(Call::new(async move { shards.members().await }, |py, members| {
+            members
+                .into_iter()
+                .map(|member| dicts::member(py, member))
+                .collect::<PyResult<Vec<_>>>()
+        }))
+    }
+
+    fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<Recipe<'py>> {
+        let method = store_method(py, &self.store, "shards")?;
+        pickle::recipe(method, (&self.name, self.count), Some(&self.options.keywords(py)?))
+    }
+}
+
+/// A worker of a group, and an iterator over the shards that it gets, for `for`
+/// and `async for`. The loop waits for the next shard. It ends when the worker
+/// leaves, and raises `Lost` if the lease is lost. At the end of a `with`
+/// block, the worker leaves. After an exception, the block waits for that at
+/// most 2 s.
+#[pyclass(frozen, extends = Leased, module = "leaselock")]
+#[derive(Debug)]
+pub(crate) struct ShardWorker {
+    store: Arc<SharedStore>,
+    lease: Arc<LeaseView>,
+    worker: ForkLocal<Arc<SharedWorker>>,
+}
+
+impl ShardWorker {
+    fn new(
+        py: Python<'_>,
+        store: Arc<SharedStore>,
+        worker: leaselock::ShardWorker,
+    ) -> PyResult<Py<Self>> {
+        let lease = LeaseView::new("the worker".to_owned(), worker.watch());
+        let worker = ForkLocal::new(SharedWorker::new(worker));
+        Py::new(py, Leased::with_subclass(Arc::clone(&lease), Self { store, lease, worker }))
+    }
+
+    /// # Errors
+    /// `Forked` in a forked child.
+    fn worker(&self) -> PyResult<Arc<SharedWorker>> {
+        self.worker.get().cloned().ok_or_else(|| self.lease.not_held_error())
+    }
+
+    /// A call that returns the next shard. After the worker has left, it raises what `stop`
+    /// returns.
+    fn next_shard(&self, stop: fn() -> PyErr) -> PyResult<Call> {
+        let next = self.lease.while_held(self.worker()?.next_shard())?;
+        let store = Arc::clone(&self.store);
+        let lease = Arc::clone(&self.lease);
+
+        Ok(Call::map_output(next, move |py, shard| match shard.flatten() {
+            Some(shard) => {
+                let number = shard.number();
+                Py::new(py, Guard::for_shard(store, shard).add_subclass(Shard { number }))
+            }
+            // If the loop simply ended, the program would take the loss for an orderly leave.
+            None if lease.loss().is_some() => Err(lease.not_held_error()),
+            None => Err(stop()),
+        }))
+    }
+
+    /// A call that revokes all shards and leaves the group.
+    fn leave_after(&self, work: WorkOutcome) -> PyResult<Call> {
+        let worker = self.worker()?;
+        let lease = Arc::clone(&self.lease);
+        // If the lease is released although the program had not left, a shutdown has done that, and
+        // the program's work went on without its shards.
+        let has_ended_early = !worker.is_leaving() && lease.is_released();
+
+        let wait = match work {
+            WorkOutcome::Returned => LeaveWait::UntilReleased,
+            // The traceback can keep a shard alive until the exception has left the block. If we
+            // waited for that shard, it never would.
+            WorkOutcome::Raised => LeaveWait::Briefly,
+        };
+        Ok(Call::map_output(worker.leave(wait), move |py, left| {
+            // An error of ours would replace the exception of the block.
+            if work == WorkOutcome::Raised {
+                return Ok(py.None());
+            }
+            if has_ended_early {
+                return Err(lease.ended_early_error());
+            }
+            left.map_err(errors::from_library)?;
+            // Leaving can succeed after a loss, but the work on the shards was not protected then.
+            if lease.loss().is_some() {
+                return Err(lease.not_held_error());
+            }
+            Ok(py.None())
+        }))
+    }
+}
+
+#[pymethods]
+impl ShardWorker {
+    /// Whether the worker is a member of the group now, by the clocks of this
+    /// process. This sends no request.
+    #[getter]
+    fn is_member(&self) -> bool {
+        // A leaving worker keeps its lease until the program has released all shards.
+        self.lease.is_held() && self.worker.get().is_some_and(|worker| !worker.is_leaving())
+    }
+
+    /// Raises `Lost` unless the worker is a member.
+    fn check(&self) -> PyResult<()> {
+        if self.is_member() { Ok(()) } else { Err(self.lease.not_held_error()) }
+    }
+
+    /// Tells the others something about this worker, such as its address: a
+    /// JSON value. They find it in `Shards.members`.
+    fn set_payload(&self, payload: Json) -> PyResult<Call> {
+        match self.worker()?.set_payload(payload.into()) {
+            Some(write) => Ok(Call::returning_none(write)),
+            None => Err(self.lease.not_held_error()),
+        }
+    }
+
+    /// Revokes all shards of this worker, waits until the program has released
+    /// them, and leaves the group. Raises `Lost` if the lease was lost before,
+    /// or if a shutdown has released it.
+    fn leave(&self) -> PyResult<Call> {
+        self.leave_after(WorkOutcome::Returned)
+    }
+
+    fn __iter__(slf: Py<Self>) -> Py<Self> {
+        slf
+    }
+
+    fn __next__(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        let shard = self.next_shard(|| PyStopIteration::new_err(()))?.wait(py)?;
+        // From here on, dropping the shard is the program's mistake and gives a warning.
+        shard.call_method0(py, "_mark_delivered")?;
+        Ok(shard)
+    }
+
+    fn __aiter__(slf: Py<Self>) -> Py<Self> {
+        slf
+    }
+
+    fn __anext__(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        let call = self.next_shard(|| PyStopAsyncIteration::new_err(()))?;
+        Ok(py.import("leaselock._asyncio")?.call_method1("await_shard", (call,))?.unbind())
+    }
+
+    /// Leaves the group at the end of a `with` block, which may have `raised`.
+    fn _exit_block(&self, raised: bool) -> PyResult<Call> {
+        self.leave_after(WorkOutcome::from_raised(raised))
+    }
+}
+
+/// A shard that a worker has: a `Guard`. Its release gives the shard up, and so
+/// does the end of its `with` block. Then any worker can get it, also this one.
+/// The lease is that of the worker, so there is nothing to renew.
+#[pyclass(frozen, extends = Guard, module = "leaselock")]
+#[derive(Debug)]
+pub(crate) struct Shard {
+    /// The number of the shard, from 0.
+    #[pyo3(get)]
+    number: u32,
+}
+
+#[pymethods]
+impl Shard {
+    /// Whether to stop: another worker should get the shard, or it is not held
+    /// any more. Finish what you have begun, and release the shard.
+    #[getter]
+    fn is_revoked(slf: &Bound<'_, Self>) -> bool {
+        // Programs work `while not shard.is_revoked`, so this must also be true after a loss or a
+        // release.
+        let guard = slf.as_super().get();
+        !guard.lease().is_held() || guard.read_shard(leaselock::Shard::is_revoked).unwrap_or(true)
+    }
+
+    /// Waits until `is_revoked` is true.
+    fn revoked_async(slf: &Bound<'_, Self>) -> PyResult<Py<PyAny>> {
+        let guard = slf.as_super().get();
+        // If the shard has been given up, only the end of its lease is left to wait for.
+        let revoked = guard
+            .read_shard(|shard| shard.revoked().boxed())
+            .unwrap_or_else(|| future::pending().boxed());
+        let revoked_or_ended = guard.lease().while_held(revoked)?;
+        Call::map_output(revoked_or_ended, |py, _| Ok(py.None())).into_coroutine(slf.py())
+    }
+}

@@ -1,0 +1,81 @@
+//! Converts the result of work that runs once to and from the JSON in its record.
+//!
+//! The first caller gets the value that the work returned, and later callers get what comes back
+//! from the record. If the two differed, a program would behave differently on a retry. So we store
+//! a result only after we have tried the way back, and found it equal. The options `encode` and
+//! `decode` are the program's own conversions for types that JSON lacks.
+
+use leaselock::once::Completed;
+use pyo3::IntoPyObjectExt;
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use pyo3::types::{IntoPyDict, PyDict};
+use serde_json::Value;
+
+use crate::convert::options::Options;
+use crate::convert::{errors, values};
+
+/// Returns the JSON to record for `result`.
+///
+/// # Errors
+/// Later callers would not get an equal value. For example, JSON has no `Decimal`, and turns a
+/// tuple into a list. An exception of `encode` or `decode` is passed on.
+pub(crate) fn encode(result: &Bound<'_, PyAny>, options: &Options) -> PyResult<Value> {
+    let py = result.py();
+    let written = match options.python_object(py, "encode")? {
+        Some(encode) => values::to_json(&encode.call1((result,))?)?,
+        None => values::to_json(result)?,
+    };
+    let value: Value =
+        serde_json::from_str(&written).map_err(|error| PyValueError::new_err(error.to_string()))?;
+    let stored = value.to_string();
+
+    // A record holds integers of up to 64 bits, and reads a larger one as a float. The comparison
+    // below would miss that, because `2**70 == float(2**70)`. So we compare the texts as well.
+    if !canonical_json(py, &written)?.eq(canonical_json(py, &stored)?)? {
+        return Err(PyValueError::new_err("it has an integer of more than 64 bits"));
+    }
+
+    if !decode(py, &stored, options)?.eq(result)? {
+        return Err(PyValueError::new_err(
+            "it would not come back equal; for example, JSON turns tuples into lists, and keys \
+             into text",
+        ));
+    }
+    Ok(value)
+}
+
+/// The dict that `Once.start` returns for work that has run before.
+///
+/// # Errors
+/// `ResultMissing` if the record has only the success, or the exception of `decode`.
+pub(crate) fn completed_to_dict(
+    py: Python<'_>,
+    key: &str,
+    completed: &Completed,
+    options: &Options,
+) -> PyResult<Py<PyAny>> {
+    let result = completed.require_result(key).map_err(errors::from_library)?;
+
+    let dict = PyDict::new(py);
+    dict.set_item("result", decode(py, &result.to_json(), options)?)?;
+    dict.set_item("token", completed.token.get())?;
+    dict.set_item("at", completed.at)?;
+    dict.into_py_any(py)
+}
+
+/// The value that a later caller gets if the record holds `json`.
+fn decode<'py>(py: Python<'py>, json: &str, options: &Options) -> PyResult<Bound<'py, PyAny>> {
+    let plain = values::from_json(py, json)?.into_bound(py);
+    match options.python_object(py, "decode")? {
+        Some(decode) => decode.call1((plain,)),
+        None => Ok(plain),
+    }
+}
+
+/// Lets Python write `json` again, so that spacing, the order of keys and the spelling of floats no
+/// longer depend on who wrote it.
+fn canonical_json<'py>(py: Python<'py>, json: &str) -> PyResult<Bound<'py, PyAny>> {
+    let keywords = [("sort_keys", true)].into_py_dict(py)?;
+    py.import("json")?.call_method("dumps", (values::from_json(py, json)?,), Some(&keywords))
+}

@@ -1,0 +1,68 @@
+//! The class `Polling`, which is the value of the option `polling`.
+//!
+//! Its `///` comments are Python's docstrings, and have to fit into a terminal.
+
+use leaselock::PollPolicy;
+use pyo3::prelude::*;
+use pyo3::types::{PyDict, PyType};
+
+use crate::convert::pickle::{self, Recipe};
+use crate::convert::values::Seconds;
+
+/// How often a waiter polls a lock. A poll is one conditional read. Pauses
+/// grow from `shortest` to `longest` seconds. `reads_in_first_minute`
+/// limits the reads in the first minute of a wait; None removes the limit.
+#[pyclass(frozen, from_py_object, weakref, module = "leaselock")]
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Polling {
+    policy: PollPolicy,
+}
+
+impl From<Polling> for PollPolicy {
+    fn from(polling: Polling) -> Self {
+        polling.policy
+    }
+}
+
+#[pymethods]
+impl Polling {
+    #[new]
+    #[pyo3(
+        signature = (*, shortest = None, longest = None, reads_in_first_minute = Some(30)),
+        text_signature = "(*, shortest=None, longest=None, reads_in_first_minute=30)",
+    )]
+    fn new(
+        shortest: Option<Seconds>,
+        longest: Option<Seconds>,
+        reads_in_first_minute: Option<u32>,
+    ) -> Self {
+        let mut policy = PollPolicy::new().reads_in_first_minute(reads_in_first_minute);
+        if let Some(shortest) = shortest {
+            policy = policy.shortest(shortest.into());
+        }
+        if let Some(longest) = longest {
+            policy = policy.longest(longest.into());
+        }
+        Self { policy }
+    }
+
+    /// For locks that are held for milliseconds. A waiter notices a release
+    /// within about 3 ms, at the cost of about 200 reads a second.
+    #[classmethod]
+    fn fast(_class: &Bound<'_, PyType>) -> Self {
+        Self { policy: PollPolicy::fast() }
+    }
+
+    fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<Recipe<'py>> {
+        let (shortest, longest, reads_in_first_minute) = self.policy.bounds();
+        let keywords = PyDict::new(py);
+        keywords.set_item("shortest", shortest.as_secs_f64())?;
+        keywords.set_item("longest", longest.as_secs_f64())?;
+        keywords.set_item("reads_in_first_minute", reads_in_first_minute)?;
+        pickle::recipe(py.get_type::<Self>().into_any(), (), Some(&keywords))
+    }
+
+    fn __repr__(&self) -> String {
+        format!("leaselock.{:?}", self.policy).replace("PollPolicy", "Polling")
+    }
+}

@@ -1,0 +1,107 @@
+//! Forwards the library's `tracing` events to Python's logger `leaselock`.
+//!
+//! An event is often emitted by a thread that renews leases, which must not wait for the GIL. That
+//! thread therefore only formats the text. The log thread then takes the GIL and runs the handlers.
+
+use std::fmt::Debug;
+use std::sync::atomic::{AtomicU8, Ordering};
+
+use pyo3::prelude::*;
+use tracing::field::Field;
+use tracing::span::{Attributes, Id, Record};
+use tracing::{Event, Level, Metadata, Subscriber};
+
+use crate::interpreter::greenlets::{are_locks_patched, get_if_imported};
+use crate::interpreter::{gil, threads};
+
+const STDERR: i32 = 2;
+
+/// Events below this level of `logging` are not forwarded.
+static MIN_LEVEL: AtomicU8 = AtomicU8::new(python_level(Level::WARN));
+
+/// Forwards the library's messages from `level` on, which is a level of `logging`.
+#[pyfunction]
+pub(crate) fn log_to_python(level: u8) {
+    // Only the first call can install the subscriber. Even that one fails if a program that embeds
+    // Python has its own, which then gets the events.
+    let _ = tracing::subscriber::set_global_default(PythonSubscriber);
+
+    MIN_LEVEL.store(level, Ordering::Relaxed);
+    // `tracing` remembers for each call site whether it was enabled, by the previous level.
+    tracing::callsite::rebuild_interest_cache();
+}
+
+struct PythonSubscriber;
+
+impl Subscriber for PythonSubscriber {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        // `logging` has no spans, and the events of our dependencies are not ours to report.
+        metadata.is_event()
+            && metadata.target().starts_with("leaselock")
+            && python_level(*metadata.level()) >= MIN_LEVEL.load(Ordering::Relaxed)
+    }
+
+    fn event(&self, event: &Event<'_>) {
+        let level = python_level(*event.metadata().level());
+        let text = format_event(event);
+        threads::spawn_on_log_thread(move || {
+            gil::attach(|py| {
+                // Nothing cancels the log thread, and nobody could catch its errors.
+                let _ = emit(py, level, &text);
+            });
+        });
+    }
+
+    // No span is ever enabled, so the remaining methods have nothing to do.
+    fn new_span(&self, _: &Attributes<'_>) -> Id {
+        Id::from_u64(1)
+    }
+
+    fn record(&self, _: &Id, _: &Record<'_>) {}
+    fn record_follows_from(&self, _: &Id, _: &Id) {}
+    fn enter(&self, _: &Id) {}
+    fn exit(&self, _: &Id) {}
+}
+
+/// The message of the event, followed by its other fields as ` name=value`.
+fn format_event(event: &Event<'_>) -> String {
+    let mut text = String::new();
+    event.record(&mut |field: &Field, value: &dyn Debug| match field.name() {
+        "message" => text.insert_str(0, &format!("{value:?}")),
+        name => text.push_str(&format!(" {name}={value:?}")),
+    });
+    text
+}
+
+fn emit(py: Python<'_>, level: u8, text: &str) -> PyResult<()> {
+    // `logging` takes locks. If gevent or eventlet has patched them, a greenlet that wants one
+    // while this native thread holds it may never be woken. If we cannot tell, we stay away too.
+    if are_locks_patched(py).unwrap_or(true) {
+        return write_to_stderr(py, text);
+    }
+
+    let logger = py.import("logging")?.call_method1("getLogger", ("leaselock",))?;
+    logger.call_method1("log", (level, "%s", text))?;
+    Ok(())
+}
+
+/// Writes one line with one system call. Rust's `stderr` has a lock, and a child that is forked
+/// during the write would inherit it locked.
+fn write_to_stderr(py: Python<'_>, text: &str) -> PyResult<()> {
+    let line = format!("leaselock: {text}\n").into_bytes();
+    if let Some(write) = get_if_imported(py, "posix", "write")? {
+        write.call1((STDERR, line))?;
+    }
+    Ok(())
+}
+
+/// The number that `logging` has for a level. It has none for `TRACE`, which goes below `DEBUG`.
+const fn python_level(level: Level) -> u8 {
+    match level {
+        Level::ERROR => 40,
+        Level::WARN => 30,
+        Level::INFO => 20,
+        Level::DEBUG => 10,
+        Level::TRACE => 5,
+    }
+}

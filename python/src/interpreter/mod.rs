@@ -1,0 +1,10 @@
+//! What native code has to know about the Python process around it: the GIL, the exit of the
+//! interpreter, forks, greenlets and repeated imports. Nothing here knows about locks.
+
+pub(crate) mod caller;
+pub(crate) mod forks;
+pub(crate) mod gil;
+pub(crate) mod greenlets;
+pub(crate) mod imports;
+pub(crate) mod log;
+pub(crate) mod threads;

@@ -1,0 +1,151 @@
+//! Observes a lease, and makes the exceptions for one that is not held.
+//!
+//! A Python guard, session, run or worker outlives the library's object, which a release consumes.
+//! It must still answer `is_held` and `loss` afterwards, so it keeps a [`LeaseView`] beside that
+//! object. A view cannot change the lease, and does not keep it alive.
+//!
+//! A lease has *ended early* if it was released without the program having asked for that, by a
+//! shutdown of the store or by the end of its session. To the library, that is an ordinary release.
+//! But the program's `with` block went on without the lock, so we report it as `Lost`.
+
+use std::sync::Arc;
+
+use leaselock::{LeasePhase, LeaseWatch};
+use pyo3::prelude::*;
+
+use crate::convert::errors;
+use crate::interpreter::forks::ForkLocal;
+
+#[derive(Debug)]
+pub(crate) struct LeaseView {
+    /// What error messages call the lease, such as "the session".
+    description: String,
+    /// A forked child must not read this. Its copy would say "held" until the lease expires, even
+    /// after the parent has released it.
+    watch: ForkLocal<LeaseWatch>,
+}
+
+impl LeaseView {
+    pub(crate) fn new(description: String, watch: LeaseWatch) -> Arc<Self> {
+        Arc::new(Self { description, watch: ForkLocal::new(watch) })
+    }
+
+    pub(crate) fn description(&self) -> &str {
+        &self.description
+    }
+
+    /// Returns `None` in a forked child.
+    pub(crate) fn phase(&self) -> Option<LeasePhase> {
+        self.watch.get().map(|watch| watch.status().phase)
+    }
+
+    /// Whether this process is a forked child of the one that has the lease.
+    pub(crate) fn belongs_to_parent(&self) -> bool {
+        self.watch.get().is_none()
+    }
+
+    pub(crate) fn is_held(&self) -> bool {
+        self.phase().is_some_and(|phase| is_held(&phase))
+    }
+
+    /// Whether the lease has ended without being lost, at the program's request or not.
+    pub(crate) fn is_released(&self) -> bool {
+        self.phase() == Some(LeasePhase::Released)
+    }
+
+    /// Why the lease was lost, if it was.
+    pub(crate) fn loss(&self) -> Option<String> {
+        loss(self.phase()?)
+    }
+
+    /// # Errors
+    /// [`not_held_error`](Self::not_held_error) unless the lease is held.
+    pub(crate) fn check(&self) -> PyResult<()> {
+        if self.is_held() { Ok(()) } else { Err(self.not_held_error()) }
+    }
+
+    /// The exception for an attempt to use the lease after its end, or in a forked child.
+    pub(crate) fn not_held_error(&self) -> PyErr {
+        match self.phase() {
+            Some(LeasePhase::Lost(reason)) => errors::lost(&reason),
+            // The phase can still be `Held` here, while the program's release is in flight.
+            Some(_) => errors::named("Lost", &format!("{} has ended", self.description)),
+            None => errors::forked(&self.description),
+        }
+    }
+
+    /// The exception for a program that finishes its work after the lease has ended early. Others
+    /// may have held the lock during that work.
+    pub(crate) fn ended_early_error(&self) -> PyErr {
+        let message = format!(
+            "{} has ended while it was in use, by a shutdown of the store or the end of its \
+             session: finish the work first",
+            self.description
+        );
+        errors::named("Lost", &message)
+    }
+
+    /// Completes when the lease ends: with the reason if it was lost, and `None` if it was
+    /// released.
+    ///
+    /// # Errors
+    /// `Forked` in a forked child.
+    pub(crate) fn ended(&self) -> PyResult<impl Future<Output = Option<String>> + Send + use<>> {
+        let watch = self.watch()?;
+        Ok(async move { loss(wait_while(watch, is_held).await) })
+    }
+
+    /// Completes with `true` when the lease is at risk, or with `false` when it has ended.
+    ///
+    /// # Errors
+    /// `Forked` in a forked child.
+    pub(crate) fn at_risk(&self) -> PyResult<impl Future<Output = bool> + Send + use<>> {
+        let watch = self.watch()?;
+        let is_healthy = |phase: &LeasePhase| *phase == LeasePhase::Held;
+        Ok(async move { wait_while(watch, is_healthy).await == LeasePhase::AtRisk })
+    }
+
+    /// Completes with the output of `work`, or with `None` as soon as the lease ends.
+    ///
+    /// # Errors
+    /// `Forked` in a forked child.
+    pub(crate) fn while_held<W: Future + Send + 'static>(
+        &self,
+        work: W,
+    ) -> PyResult<impl Future<Output = Option<W::Output>> + Send + use<W>> {
+        let ended = self.ended()?;
+        Ok(async move {
+            tokio::select! {
+                // If both are ready, the end wins. An output such as a new shard is worthless then.
+                biased;
+                _ = ended => None,
+                output = work => Some(output),
+            }
+        })
+    }
+
+    fn watch(&self) -> PyResult<LeaseWatch> {
+        self.watch.get().cloned().ok_or_else(|| self.not_held_error())
+    }
+}
+
+/// A lease that is at risk has missed renewals, but is still valid.
+pub(super) fn is_held(phase: &LeasePhase) -> bool {
+    matches!(phase, LeasePhase::Held | LeasePhase::AtRisk)
+}
+
+fn loss(phase: LeasePhase) -> Option<String> {
+    match phase {
+        LeasePhase::Lost(reason) => Some(reason.to_string()),
+        _ => None,
+    }
+}
+
+/// Returns the first phase, beginning with the current one, that does not meet `condition`.
+async fn wait_while(mut watch: LeaseWatch, condition: fn(&LeasePhase) -> bool) -> LeasePhase {
+    let mut phase = watch.status().phase;
+    while condition(&phase) {
+        phase = watch.changed().await.phase;
+    }
+    phase
+}

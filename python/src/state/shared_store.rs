@@ -1,0 +1,126 @@
+//! The library's store, shared by a Python `Store` and everything that it has made.
+//!
+//! Programs open a store at import time and fork their workers later. A forked child cannot use the
+//! library's store of its parent, because the connections and the threads that renew leases stay
+//! there. So a [`SharedStore`] remembers how it was opened, and opens the store again when a child
+//! first uses it.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use pyo3::prelude::*;
+
+use crate::calls::wait;
+use crate::convert::errors;
+use crate::interpreter::forks::ForkLocalSlot;
+use crate::state::credentials;
+
+/// All stores, so that the exit of the interpreter can release their locks. Only threads with the
+/// GIL lock the list, so it is never locked when Python forks.
+static STORES: Mutex<Vec<Weak<SharedStore>>> = Mutex::new(Vec::new());
+
+/// The arguments of `leaselock.open`, whose docstring says what they mean.
+#[derive(Debug)]
+pub(crate) struct StoreConfig {
+    pub(crate) url: String,
+    pub(crate) options: BTreeMap<String, String>,
+    pub(crate) prefix: Option<String>,
+    pub(crate) check: bool,
+    /// `None` leaves the choice to the environment variable.
+    pub(crate) host_handoff: Option<bool>,
+    pub(crate) credential_provider: Option<Arc<Py<PyAny>>>,
+}
+
+impl StoreConfig {
+    fn to_builder(&self) -> leaselock::StoreBuilder {
+        let mut builder = leaselock::Store::builder(&self.url)
+            .options(self.options.iter().map(|(key, value)| (key.as_str(), value.as_str())))
+            .check_preconditions(self.check);
+        if let Some(prefix) = &self.prefix {
+            builder = builder.prefix(prefix);
+        }
+        if let Some(is_enabled) = self.host_handoff {
+            builder = builder.host_handoff(is_enabled);
+        }
+        if let Some(provider) = &self.credential_provider {
+            builder = credentials::add_provider(builder, provider);
+        }
+        builder
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct SharedStore {
+    config: StoreConfig,
+    /// Empty in a forked child until it uses the store.
+    store: ForkLocalSlot<leaselock::Store>,
+}
+
+impl SharedStore {
+    /// Opens the store now, so that a wrong URL or option raises here and not at the first lock.
+    pub(crate) fn open(py: Python<'_>, config: StoreConfig) -> PyResult<Arc<Self>> {
+        let shared = Self { config, store: ForkLocalSlot::empty() };
+        shared.get_or_reopen(py)?;
+        let shared = Arc::new(shared);
+
+        let mut stores = lock_stores();
+        stores.retain(|store| store.strong_count() > 0);
+        stores.push(Arc::downgrade(&shared));
+        Ok(shared)
+    }
+
+    /// The library's stores that are open in this process.
+    pub(crate) fn all_open() -> Vec<leaselock::Store> {
+        let stores: Vec<_> = lock_stores().iter().filter_map(Weak::upgrade).collect();
+        stores.iter().filter_map(|store| store.get()).collect()
+    }
+
+    pub(crate) fn config(&self) -> &StoreConfig {
+        &self.config
+    }
+
+    /// The library's store. Returns `None` in a forked child that has not used it yet.
+    pub(crate) fn get(&self) -> Option<leaselock::Store> {
+        self.store.cloned()
+    }
+
+    /// The library's store, which is opened first if this process has none.
+    ///
+    /// # Errors
+    /// The store cannot be opened, or an exception interrupts the wait for that.
+    pub(crate) fn get_or_reopen(&self, py: Python<'_>) -> PyResult<leaselock::Store> {
+        if let Some(store) = self.get() {
+            return Ok(store);
+        }
+
+        let opening = self.config.to_builder().open();
+        let opened = wait::wait(py, opening)?.map_err(errors::from_library)?;
+
+        // The wait has released the GIL, so another thread may have opened the store meanwhile. All
+        // must use the same one, or a shutdown would miss the locks that are held on the other.
+        if let Some(store) = self.get() {
+            return Ok(store);
+        }
+        self.store.fill(opened.clone());
+        Ok(opened)
+    }
+
+    /// Whether both were opened with the same URL, prefix and options. This does not recognise two
+    /// spellings of one location.
+    pub(super) fn has_same_location(&self, other: &Self) -> bool {
+        self.config.url == other.config.url
+            && self.config.prefix == other.config.prefix
+            && self.config.options == other.config.options
+    }
+
+    /// Whether a name certainly means the same record on both.
+    pub(crate) fn has_same_records(&self, other: &Self) -> bool {
+        // Each store in memory is a new one, whatever its URL.
+        let is_in_memory = self.config.url.starts_with("memory:");
+        std::ptr::eq(self, other) || (self.has_same_location(other) && !is_in_memory)
+    }
+}
+
+fn lock_stores() -> MutexGuard<'static, Vec<Weak<SharedStore>>> {
+    STORES.lock().unwrap_or_else(PoisonError::into_inner)
+}
