@@ -165,7 +165,7 @@ impl<'a> ObjectRequests<'a> {
         let before = old.and_then(|old| old.fence_metadata.as_ref());
         let after = conflict.current.as_ref().and_then(|object| object.fence_metadata.as_ref());
         match write_id.map(|write_id| outcome(write_id, before, after)) {
-            Some(FencedWrite::Landed) => Ok(WriteResult::Written(None)),
+            Some(FencedWrite::Applied) => Ok(WriteResult::Written(None)),
             Some(FencedWrite::Refused) => Ok(WriteResult::Refused(conflict.current)),
             // The list of write ids does not reach back to our write. We can then only rely on the
             // refusal if no duplicate can have been sent. Guessing could make the caller apply its

@@ -81,7 +81,7 @@ fn write_ids(metadata: Option<&FenceMetadata>) -> &[WriteId] {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FencedWrite {
     /// It was applied. Later writes may have replaced it.
-    Landed,
+    Applied,
     /// It was not applied, and never will be.
     Refused,
     /// We cannot tell, because too many writes have followed, or one without a fence.
@@ -100,7 +100,7 @@ pub fn outcome(
 ) -> FencedWrite {
     let listed = write_ids(current);
     if listed.contains(&write_id) {
-        return FencedWrite::Landed;
+        return FencedWrite::Applied;
     }
 
     // Each write puts its id in front of those that it found, and the oldest drop out. So a missing
@@ -183,7 +183,7 @@ mod tests {
                     if applied || later > 0 {
                         let told = outcome(ours, base.as_ref(), current.as_ref());
                         let truth =
-                            if applied { FencedWrite::Landed } else { FencedWrite::Refused };
+                            if applied { FencedWrite::Applied } else { FencedWrite::Refused };
                         assert!(
                             told == truth || (told == FencedWrite::Unknown && later >= 24),
                             "{later}"

@@ -83,7 +83,7 @@ impl Assignment {
 
     /// The assignment in a group's record. Returns `None` if the payload is absent or is no
     /// assignment.
-    pub fn on_record(record: &Record) -> Option<Self> {
+    pub fn from_record(record: &Record) -> Option<Self> {
         record.payload.as_ref()?.deserialize().ok()
     }
 

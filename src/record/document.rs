@@ -187,7 +187,7 @@ impl Record {
     /// Contenders tell the age of an entry from that time. If it were not saved, each write of a
     /// waiter would make the entry of a dead holder look fresh again (hazard H45). Entries that
     /// only end with their session are skipped, because their age does not matter.
-    pub(crate) fn keep_stamp(&mut self, last_modified: WallTime) {
+    pub(crate) fn save_last_modified(&mut self, last_modified: WallTime) {
         for entry in &mut self.holders {
             if entry.own_ttl().is_some() {
                 entry.save_last_modified(last_modified);

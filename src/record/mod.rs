@@ -39,9 +39,7 @@ pub use crate::record::document::Record;
 pub use crate::record::error::RecordError;
 pub use crate::record::fence_metadata::{FenceMetadata, MAX_WRITE_IDS, WriteId};
 pub(crate) use crate::record::fence_metadata::{content_length, padding};
-pub use crate::record::history::{
-    EndReason, Explanation, HistoryEntry, PastHolder, SharedHistoryEntry,
-};
+pub use crate::record::history::{EndReason, Explanation, PastHolder, SharedHistoryEntry};
 pub(crate) use crate::record::history::{cut_to_fit, hold_times};
 pub use crate::record::holder::HolderEntry;
 pub(crate) use crate::record::json::{ms, rfc3339_or_null, to_pretty_json};
@@ -49,12 +47,18 @@ pub use crate::record::kind::{Kind, Mode};
 pub(crate) use crate::record::limits::{
     MAX_HISTORY, MAX_RETENTION, MAX_TEXT, MAX_TTL, MIN_RETENTION, MIN_TTL,
 };
-pub use crate::record::limits::{MAX_HOLDERS, MAX_MEMBER, MAX_MEMBERS, MAX_PERMITS, MAX_WAITERS};
+pub use crate::record::limits::{MAX_MEMBERS, MAX_PERMITS, MAX_WAITERS};
 pub use crate::record::once_result::{OnceResult, StoredResult};
-pub use crate::record::owner::OwnerEntry;
 pub use crate::record::payload::Payload;
 pub use crate::record::pending_break::PendingBreak;
 pub(crate) use crate::record::salvage::SalvagedFields;
 pub(crate) use crate::record::ticket::RecentHolds;
 pub use crate::record::ticket::Ticket;
+
+// Only tests and verifiers need to name these through this module.
+#[cfg(any(test, feature = "__internals"))]
+pub use crate::record::limits::MAX_HOLDERS;
+#[cfg(feature = "__internals")]
+pub use crate::record::{history::HistoryEntry, limits::MAX_MEMBER, owner::OwnerEntry};
+#[cfg(feature = "__internals")]
 pub use crate::types::holder::{Identity, Nonce};

@@ -183,7 +183,7 @@ impl Ticket {
     }
 
     /// Parses the name of a ticket object. Returns `None` if another version or program named it.
-    pub(crate) fn of_object_name(name: &str) -> Option<Self> {
+    pub(crate) fn from_object_name(name: &str) -> Option<Self> {
         let parts: Vec<_> = name.split('.').collect();
         let [id, session, ttl, since, token, pid, host, label] = parts[..] else {
             return None;
@@ -257,9 +257,9 @@ mod tests {
     #[test]
     fn name_has_the_whole_ticket() {
         let mut ticket = ticket("nightly etl", "worker-7.example");
-        assert_eq!(Ticket::of_object_name(&ticket.object_name()), Some(ticket.clone()));
+        assert_eq!(Ticket::from_object_name(&ticket.object_name()), Some(ticket.clone()));
         ticket.owner.known = Owner::default();
-        assert_eq!(Ticket::of_object_name(&ticket.object_name()), Some(ticket));
+        assert_eq!(Ticket::from_object_name(&ticket.object_name()), Some(ticket));
     }
 
     #[test]
@@ -269,7 +269,7 @@ mod tests {
             long.ttl = MAX_TTL;
             let name = long.object_name();
             assert!(name.len() <= 250, "{} bytes: {name}", name.len());
-            let read = Ticket::of_object_name(&name).unwrap();
+            let read = Ticket::from_object_name(&name).unwrap();
             assert_eq!((read.id, read.session, read.ttl), (long.id, long.session, long.ttl));
             assert_eq!(read.object_name(), name);
             assert!(long.owner.label.starts_with(read.owner.label.strip_suffix('…').unwrap()));
@@ -290,7 +290,7 @@ mod tests {
             name.replacen("-4000-", "-", 1),
         ];
         for other in others {
-            assert_eq!(Ticket::of_object_name(&other), None, "{other}");
+            assert_eq!(Ticket::from_object_name(&other), None, "{other}");
         }
     }
 

@@ -194,7 +194,7 @@ impl RecordStore {
                 // a waiter. The entries keep the old one, or a dead holder's lease would seem to
                 // have been renewed by every such write (hazard H45).
                 if let Some(last_modified) = last_modified {
-                    record.keep_stamp(last_modified);
+                    record.save_last_modified(last_modified);
                 }
                 Ok(Read { record: Some(Arc::new(record)), ..read })
             }

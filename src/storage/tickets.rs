@@ -78,7 +78,7 @@ pub(super) async fn list(
 
     let mut tickets = Vec::new();
     for object in objects {
-        if let Some(ticket) = object.location.filename().and_then(Ticket::of_object_name) {
+        if let Some(ticket) = object.location.filename().and_then(Ticket::from_object_name) {
             tickets.push((object.last_modified, ticket));
         }
     }

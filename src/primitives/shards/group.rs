@@ -24,7 +24,7 @@ pub(super) struct GroupView {
 impl GroupView {
     /// A view of `record`, for a worker that expects `count` shards.
     pub(super) fn new(record: Option<Record>, count: u32, now: BootTime) -> Self {
-        let stored = record.as_ref().and_then(Assignment::on_record);
+        let stored = record.as_ref().and_then(Assignment::from_record);
         let assignment = stored.unwrap_or_else(|| Assignment::new(count));
         Self { record, assignment, seen_at: now }
     }
@@ -102,7 +102,7 @@ impl Rebalance {
 
         // Workers that disagree about the number would not mean the same work by one shard.
         let assignment =
-            Assignment::on_record(record).unwrap_or_else(|| Assignment::new(self.count));
+            Assignment::from_record(record).unwrap_or_else(|| Assignment::new(self.count));
         if assignment.count != self.count {
             let stored = assignment.count;
             let message =

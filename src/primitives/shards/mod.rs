@@ -145,7 +145,7 @@ impl Shards {
         let work = async move {
             let snapshot = client.record(Kind::Semaphore, &name)?.read_once().await?;
             let Some(group) = snapshot.readable(&name)? else { return Ok(Vec::new()) };
-            let assignment = Assignment::on_record(group).unwrap_or_default();
+            let assignment = Assignment::from_record(group).unwrap_or_default();
 
             let reads = group.holders.iter().map(|entry| read_member(&client, entry, &assignment));
             Ok(try_join_all(reads).await?.into_iter().flatten().collect())

@@ -236,7 +236,7 @@ impl FenceWorld {
             outcome => outcome,
         };
         match outcome {
-            FencedWrite::Landed => {
+            FencedWrite::Applied => {
                 state.superseded = true;
                 state.acknowledged.insert(write.tag);
             }
