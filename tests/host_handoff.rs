@@ -153,10 +153,11 @@ fn holders_exclude_each_other_despite_faults() {
 #[test]
 fn machines_take_turns() {
     let folder = folder();
-    let variables = [(SECONDS, "10")];
+    // The run is long, so that a stall during the turn of one host changes its share only a little.
+    let variables = [(SECONDS, "25")];
     let start = |host| Contender::start(folder.path(), host, &variables);
     let counts = [0, 0, 0, 1, 1, 1, 2].map(start).map(Contender::acquisitions);
     let (one, other) = (counts[..3].iter().sum::<u64>(), counts[3..6].iter().sum::<u64>());
     assert!(one.min(other) * 3 > one.max(other), "{counts:?}");
-    assert!(counts[6] >= 5, "{counts:?}");
+    assert!(counts[6] >= 10, "{counts:?}");
 }

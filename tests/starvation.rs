@@ -2,13 +2,9 @@
 //!
 //! This test has its own process, because it would starve other tests.
 
-use std::time::Duration;
-
 use leaselock::ReleaseOutcome;
 use leaselock_test_support::busy::BusyResult;
-use leaselock_test_support::load::fitted;
-
-const TTL: Duration = Duration::from_secs(2);
+use leaselock_test_support::timing::SHORT_TTL;
 
 #[test]
 #[allow(clippy::disallowed_methods, reason = "blocks threads on purpose")]
@@ -20,13 +16,12 @@ fn lease_survives_a_runtime_that_is_blocked_for_three_ttls() {
         .enable_all()
         .build()
         .expect("starts");
-    let acquiring =
-        async { leaselock::open(&url).await?.lock("x").ttl(fitted(TTL)).acquire().await };
+    let acquiring = async { leaselock::open(&url).await?.lock("x").ttl(SHORT_TTL).acquire().await };
     let guard = runtime.block_on(acquiring).expect("acquires");
     for _ in 0..8 {
-        runtime.spawn(async { std::thread::sleep(fitted(TTL) * 3) });
+        runtime.spawn(async { std::thread::sleep(SHORT_TTL * 3) });
     }
-    std::thread::sleep(fitted(TTL) * 3);
+    std::thread::sleep(SHORT_TTL * 3);
     assert!(guard.is_held());
     assert!(guard.watch().status().renewals >= 3);
     // A second store acts like another process. It cannot acquire the lock.
@@ -34,6 +29,8 @@ fn lease_survives_a_runtime_that_is_blocked_for_three_ttls() {
     let trying = async { leaselock::open(&url).await?.lock("x").try_acquire().await };
     assert!(other.block_on(trying).is_busy());
     assert_eq!(other.block_on(guard.release()).expect("releases"), ReleaseOutcome::Released);
+    // Dropping the runtime would wait for the sleeps that have not begun yet.
+    runtime.shutdown_background();
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use leaselock::{Break, Store};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::counting::{CountingStore, FailKind};
-use leaselock_test_support::load::fitted_seconds;
+use leaselock_test_support::timing::{FAST_RENEWAL, SHORT_TTL};
 use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshotter};
 
 /// The value of each counter and the number of samples of each histogram, by name and labels.
@@ -28,7 +28,7 @@ async fn every_step_of_a_lock_is_counted() {
     recorder.install().expect("is the first");
     let objects = CountingStore::in_memory();
     let store = Store::from_object_store(objects.as_store()).open().await.expect("opens");
-    let lock = store.lock("x").ttl(fitted_seconds(1)).store_clock(false);
+    let lock = store.lock("x").renew_every(FAST_RENEWAL).store_clock(false);
 
     let guard = lock.acquire().await.expect("acquires");
     assert!(lock.try_acquire().await.is_busy());
@@ -37,7 +37,7 @@ async fn every_step_of_a_lock_is_counted() {
     lock.break_lease(Break::force().now()).await.expect("breaks");
     tokio::time::timeout(Duration::from_secs(60), guard.lost()).await.expect("is notified");
 
-    let crashed = lock.clone().auto_renew(false).acquire().await.expect("acquires");
+    let crashed = lock.clone().ttl(SHORT_TTL).auto_renew(false).acquire().await.expect("acquires");
     tokio::time::timeout(Duration::from_secs(60), crashed.at_risk()).await.expect("is at risk");
     std::mem::forget(crashed);
     let waited = lock.acquire_timeout(Duration::from_secs(60)).await;

@@ -7,22 +7,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt;
+use futures::future::join_all;
 use leaselock::once::{Outcome, Start};
 use leaselock::{ErrorKind, LossReason, ReleaseOutcome, Store, StoreBuilder};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::counting::CountingStore;
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::exclusion::ExclusionChecker;
-use leaselock_test_support::load::fitted_seconds;
 use leaselock_test_support::on_every_http_store;
 use leaselock_test_support::proxy::{Fault, FaultProxy};
 use leaselock_test_support::test_store::TestStore;
+use leaselock_test_support::timing::{EXPIRING_TTL, PATIENT_TTL, SHORT_TTL};
 use object_store::path::Path;
 
-const TTL: Duration = Duration::from_secs(6);
+const TTL: Duration = PATIENT_TTL;
+/// Longer than the timeout of a request under [`TTL`], which is a sixth of it.
+const TOO_LATE: Duration = Duration::from_secs(TTL.as_secs() / 6 + 1);
 const LONG: Duration = Duration::from_secs(60);
 
-on_every_http_store!(test_store => &ProxiedStore::new(test_store);
+on_every_http_store!(test_store => &ProxiedStore::new(Arc::new(test_store));
     lock_survives_every_fault_of_a_write,
     fenced_write_survives_every_fault,
     once_result_survives_every_fault_of_its_write,
@@ -40,13 +43,13 @@ on_every_http_store!(test_store => &ProxiedStore::new(test_store);
 
 /// A store that is reached through the proxy.
 struct ProxiedStore {
-    direct: TestStore,
+    direct: Arc<TestStore>,
     proxy: FaultProxy,
     url: String,
 }
 
 impl ProxiedStore {
-    fn new(direct: TestStore) -> Self {
+    fn new(direct: Arc<TestStore>) -> Self {
         let (proxy, url) = direct.url().expect("an HTTP store has a URL").proxied();
         Self { direct, proxy, url }
     }
@@ -72,22 +75,22 @@ async fn is_free(store: &Store, name: &str) -> bool {
     true
 }
 
-/// Every fault that one write can meet.
-fn faults_of_a_write() -> Vec<Fault> {
+/// Every fault that one write can meet. Two of them hold it up for `delay`.
+fn faults_of_a_write(delay: Duration) -> Vec<Fault> {
     vec![
         Fault::CommitThenStatus(500),
         Fault::CommitThenStatus(503),
         Fault::CommitThenClose,
         Fault::CommitThenReset,
         Fault::CommitThenHalfHead,
-        Fault::CommitThenDelay(Duration::from_secs(3)),
+        Fault::CommitThenDelay(delay),
         Fault::Status(500),
         Fault::Status(503),
         Fault::Status(429),
         Fault::Status(409),
         Fault::CloseBefore,
         Fault::ResetBefore,
-        Fault::DelayBefore(Duration::from_secs(3)),
+        Fault::DelayBefore(delay),
         Fault::Twice,
         Fault::StripResponseHeader("etag"),
         Fault::Page(200),
@@ -96,7 +99,9 @@ fn faults_of_a_write() -> Vec<Fault> {
 
 async fn lock_survives_every_fault_of_a_write(proxied: &ProxiedStore) {
     let observer = proxied.observer().await;
-    for (number, fault) in faults_of_a_write().into_iter().enumerate() {
+    let check = async |(number, fault): (usize, Fault)| {
+        // Each fault has its own proxy, so that the waits for timeouts can overlap.
+        let proxied = ProxiedStore::new(Arc::clone(&proxied.direct));
         let name = format!("fault/{number}");
         let context = format!("{fault:?}");
         let store = proxied.open().await;
@@ -115,7 +120,8 @@ async fn lock_survives_every_fault_of_a_write(proxied: &ProxiedStore) {
             proxied.proxy.pass();
             assert!(is_free(&observer, &name).await, "{context} {round}: never released");
         }
-    }
+    };
+    join_all(faults_of_a_write(TOO_LATE).into_iter().enumerate().map(check)).await;
 }
 
 async fn fenced_write_survives_every_fault(proxied: &ProxiedStore) {
@@ -126,7 +132,7 @@ async fn fenced_write_survives_every_fault(proxied: &ProxiedStore) {
     let fence = guard.fence(&objects);
     // The first write checks that the store keeps metadata. The faults below must not hit that check.
     fence.put_new("warm", "").await.expect("is written");
-    for (number, fault) in faults_of_a_write().into_iter().enumerate() {
+    for (number, fault) in faults_of_a_write(Duration::from_secs(3)).into_iter().enumerate() {
         let (path, context) = (Path::from(format!("fenced/{number}")), format!("{fault:?}"));
         let new = Path::from(format!("new/{number}"));
         let fail_next_write = || proxied.proxy.on_put(1, fault.clone());
@@ -157,7 +163,7 @@ async fn fenced_write_survives_every_fault(proxied: &ProxiedStore) {
 
 async fn once_result_survives_every_fault_of_its_write(proxied: &ProxiedStore) {
     let observer = proxied.observer().await;
-    for (number, fault) in faults_of_a_write().into_iter().enumerate() {
+    for (number, fault) in faults_of_a_write(TOO_LATE).into_iter().enumerate() {
         let key = format!("recording/{number}");
         let context = format!("{fault:?}");
         let once = proxied.open().await.once(&key).ttl(TTL);
@@ -173,7 +179,7 @@ async fn once_result_survives_every_fault_of_its_write(proxied: &ProxiedStore) {
 
 async fn exclusion_holds_under_random_faults(proxied: &ProxiedStore) {
     // Faults with long delays would only make the test slower.
-    let faults: Vec<_> = faults_of_a_write()
+    let faults: Vec<_> = faults_of_a_write(TOO_LATE)
         .into_iter()
         .filter(|fault| !matches!(fault, Fault::CommitThenDelay(_) | Fault::DelayBefore(_)))
         .collect();
@@ -206,7 +212,7 @@ async fn exclusion_holds_under_random_faults(proxied: &ProxiedStore) {
 
 async fn release_without_a_response_is_unconfirmed(proxied: &ProxiedStore) {
     let store = proxied.open().await;
-    let guard = store.lock("x").ttl(TTL).acquire().await.expect("acquires");
+    let guard = store.lock("x").ttl(SHORT_TTL).acquire().await.expect("acquires");
     // The store is unreachable for longer than the lease.
     proxied.proxy.refuse(true);
     assert_eq!(guard.release().await.expect("is answered"), ReleaseOutcome::Unconfirmed);
@@ -242,11 +248,10 @@ async fn read_without_an_etag_is_repeated(proxied: &ProxiedStore) {
 
 async fn lease_survives_a_shorter_outage(proxied: &ProxiedStore) {
     let store = proxied.open().await;
-    let guard = store.lock("x").ttl(TTL).acquire().await.expect("acquires");
-    guard.renew().await.expect("renews");
+    let guard = store.lock("x").ttl(SHORT_TTL).acquire().await.expect("acquires");
     let renewals = guard.watch().status().renewals;
     proxied.proxy.refuse(true);
-    pause(TTL / 2).await;
+    pause(SHORT_TTL / 2).await;
     assert!(guard.is_held());
     proxied.proxy.refuse(false);
     let mut watch = guard.watch();
@@ -274,7 +279,10 @@ async fn web_page_confirms_no_write(proxied: &ProxiedStore) {
         proxied.proxy.pass();
         guard.renew().await.expect("the store is back");
     }
+    assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
+
     // There would be two holders at once if the page confirmed a renewal.
+    let guard = store.lock("x").ttl(EXPIRING_TTL).acquire().await.expect("acquires");
     proxied.proxy.plan(|_| Fault::Page(200));
     tokio::time::timeout(LONG, guard.lost()).await.expect("ends after its last real renewal");
     let next = observer.lock("x").ttl(TTL).acquire_timeout(LONG).await.acquired();
@@ -314,7 +322,7 @@ async fn missing_header_costs_no_extra_reads(proxied: &ProxiedStore) {
 
 async fn denied_access_is_the_reason_of_the_loss(proxied: &ProxiedStore) {
     let store = proxied.open().await;
-    let guard = store.lock("x").ttl(fitted_seconds(2)).acquire().await.expect("acquires");
+    let guard = store.lock("x").ttl(SHORT_TTL).acquire().await.expect("acquires");
     proxied.proxy.plan(|_| Fault::Status(403));
     let reason = tokio::time::timeout(LONG, guard.lost()).await.expect("ends");
     assert!(matches!(reason, LossReason::Denied { .. }), "{reason}");
@@ -326,7 +334,7 @@ async fn denied_access_is_the_reason_of_the_loss(proxied: &ProxiedStore) {
 #[tokio::test]
 async fn missing_record_that_minio_lists_is_not_created_again() {
     let Some(test_store) = TestStore::on(Backend::Minio) else { return };
-    let proxied = ProxiedStore::new(test_store);
+    let proxied = ProxiedStore::new(Arc::new(test_store));
     let _held = proxied.open().await.lock("x").acquire().await.expect("acquires");
     let reads_record = |path: &str| path.ends_with("/x.lock");
     proxied.proxy.plan(move |request| match request.is_get() && reads_record(&request.path) {
@@ -351,7 +359,7 @@ async fn takeover_without_store_dates_is_only_slower(proxied: &ProxiedStore) {
         proxied.proxy.plan(move |_| Fault::StripResponseHeader(header));
         let name = format!("without-{header}");
         let store = proxied.open().await;
-        let lock = store.lock(&name).ttl(fitted_seconds(1)).auto_renew(false);
+        let lock = store.lock(&name).ttl(EXPIRING_TTL).auto_renew(false);
         let crashed = lock.acquire().await.expect("acquires");
         let token = crashed.token();
         std::mem::forget(crashed);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use leaselock::once::Outcome;
 use leaselock::{Break, ErrorKind, LossReason, ReleaseOutcome, Store, block_on};
-use leaselock_test_support::load::fitted_seconds;
+use leaselock_test_support::timing::FAST_RENEWAL;
 
 struct Directory {
     _files: tempfile::TempDir,
@@ -54,7 +54,7 @@ fn blocking_threads_lose_no_increment() {
 fn check_returns_the_reason_of_the_loss() {
     let directory = Directory::new();
     let (store, operator) = (directory.open(), directory.open());
-    let lock = store.lock("x").ttl(fitted_seconds(2));
+    let lock = store.lock("x").renew_every(FAST_RENEWAL);
     let guard = block_on(lock.acquire()).expect("acquires");
     guard.check().expect("is held");
     block_on(operator.lock("x").break_lease(Break::force())).expect("breaks");

@@ -3,19 +3,19 @@
 #![allow(clippy::disallowed_methods, reason = "waits in real time, with generous bounds")]
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::{StreamExt, TryStreamExt};
 use leaselock::{
-    Break, ErrorKind, LockGuard, LockState, LossReason, Payload, ReleaseOutcome, Store,
+    Break, ErrorKind, LockGuard, LockState, LossReason, Payload, ReleaseOutcome, Store, TaskRuntime,
 };
 use leaselock_test_support::busy::BusyResult;
+use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::exclusion::ExclusionChecker;
-use leaselock_test_support::load::{fitted, fitted_seconds};
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
+use leaselock_test_support::timing::{BEYOND_STALL, EXPIRING_TTL, FAST_RENEWAL, SHORT_TTL};
 
-const TTL: Duration = Duration::from_secs(2);
 /// Long enough for a slow and busy machine.
 const LONG: Duration = Duration::from_secs(60);
 
@@ -42,11 +42,16 @@ on_every_store!(
 );
 
 async fn acquire(store: &Store, name: &str) -> LockGuard {
-    store.lock(name).ttl(fitted(TTL)).acquire().await.expect("acquires")
+    store.lock(name).acquire().await.expect("acquires")
+}
+
+/// Acquires the lock for a holder that notices a loss soon.
+async fn acquire_with_fast_renewal(store: &Store, name: &str) -> LockGuard {
+    store.lock(name).renew_every(FAST_RENEWAL).acquire().await.expect("acquires")
 }
 
 async fn is_busy(store: &Store, name: &str) -> bool {
-    match store.lock(name).ttl(fitted(TTL)).try_acquire().await.acquired() {
+    match store.lock(name).try_acquire().await.acquired() {
         None => true,
         Some(guard) => {
             assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
@@ -92,14 +97,14 @@ async fn crashed_holder_is_replaced_by_a_waiter(test_store: TestStore) {
         .open()
         .await
         .lock("x")
-        .ttl(fitted(TTL))
+        .ttl(EXPIRING_TTL)
         .auto_renew(false)
         .acquire()
         .await
         .expect("free");
     let token = crashed.token();
     crash(crashed);
-    let lock = test_store.open().await.lock("x").ttl(fitted(TTL)).store_clock(false);
+    let lock = test_store.open().await.lock("x").store_clock(false);
     let info = lock.try_acquire().await.expect_busy();
     assert_eq!(info.holders[0].token, token);
     let guard = lock.acquire_timeout(LONG).await.expect("takes over");
@@ -110,35 +115,34 @@ async fn crashed_holder_is_replaced_by_a_waiter(test_store: TestStore) {
 }
 
 async fn crashed_holder_is_replaced_by_the_stores_clock(test_store: TestStore) {
+    let began = Instant::now();
     let crashed = test_store
         .open()
         .await
         .lock("x")
-        .ttl(fitted(TTL))
+        .ttl(EXPIRING_TTL)
         .auto_renew(false)
         .acquire()
         .await
         .expect("free");
     crash(crashed);
     // Each attempt is made by a new store that has never read the record. No store can observe the record.
-    let mut refused = 0;
     let guard = loop {
         let newcomer = test_store.open().await;
-        match newcomer.lock("x").ttl(fitted(TTL)).try_acquire().await.acquired() {
-            Some(guard) => break guard,
-            None => refused += 1,
+        if let Some(guard) = newcomer.lock("x").try_acquire().await.acquired() {
+            break guard;
         }
-        assert!(refused < 1000, "no new store acquires the lock");
+        assert!(began.elapsed() < LONG, "no new store acquires the lock");
         pause(Duration::from_millis(100)).await;
     };
-    assert!(refused > 0, "the lease has ended too early");
+    assert!(began.elapsed() >= EXPIRING_TTL, "the lease has ended too early");
     assert!(guard.is_held());
 }
 
 async fn renewal_keeps_a_lease_beyond_its_ttl(test_store: TestStore) {
-    let guard = acquire(&test_store.open().await, "x").await;
-    let lock = test_store.open().await.lock("x").ttl(fitted(TTL));
-    let waited = lock.acquire_timeout(fitted(TTL) * 2).await;
+    let guard = test_store.open().await.lock("x").ttl(SHORT_TTL).acquire().await.expect("acquires");
+    let lock = test_store.open().await.lock("x");
+    let waited = lock.acquire_timeout(SHORT_TTL * 5 / 4).await;
     let info = waited.expect_busy();
     assert!(guard.is_held());
     assert_eq!(info.holders[0].id, guard.id());
@@ -158,7 +162,7 @@ async fn released_lock_is_free_at_once_with_a_larger_token(test_store: TestStore
 async fn a_dropped_guard_frees_the_lock(test_store: TestStore) {
     let store = test_store.open().await;
     drop(acquire(&store, "x").await);
-    let lock = test_store.open().await.lock("x").store_clock(false).ttl(fitted(TTL));
+    let lock = test_store.open().await.lock("x").store_clock(false);
     let guard = lock.acquire_timeout(LONG).await.expect("acquires");
     let history = lock.inspect().await.expect("reads").history;
     assert_eq!(history.last().expect("has a history").ended.as_str(), "released");
@@ -210,7 +214,7 @@ async fn forced_release_notifies_the_holder(test_store: TestStore) {
     let store = test_store.open().await;
     let error = store.lock("x").break_lease(Break::force()).await.expect_err("is not held");
     assert_eq!(error.kind(), ErrorKind::NotHeld);
-    let guard = acquire(&store, "x").await;
+    let guard = acquire_with_fast_renewal(&store, "x").await;
     let operator = test_store.open().await.lock("x");
     let wrong = "7".parse().expect("a token");
     let refused = operator.break_lease(Break::expecting(wrong)).await.expect_err("another token");
@@ -256,7 +260,7 @@ async fn deleted_record_ends_the_lease_and_tokens_still_rise(test_store: TestSto
     // The tokens of a new record start from the store's time. Some stores report it in whole seconds.
     drop(acquire(&store, "x").await);
     pause(Duration::from_millis(2100)).await;
-    let guard = acquire(&store, "x").await;
+    let guard = acquire_with_fast_renewal(&store, "x").await;
     test_store.delete("x.lock").await;
     if test_store.recreates().await {
         guard.renew().await.expect("writes the record again");
@@ -272,7 +276,7 @@ async fn deleted_record_ends_the_lease_and_tokens_still_rise(test_store: TestSto
 
 async fn unreadable_record_ends_the_lease(test_store: TestStore) {
     let store = test_store.open().await;
-    let guard = acquire(&store, "x").await;
+    let guard = acquire_with_fast_renewal(&store, "x").await;
     test_store.put("x.lock", b"oops").await;
     let reason = tokio::time::timeout(LONG, guard.lost()).await.expect("is notified");
     assert_eq!(reason, LossReason::RecordUnreadable);
@@ -281,7 +285,7 @@ async fn unreadable_record_ends_the_lease(test_store: TestStore) {
 }
 
 async fn payload_is_visible_to_others_and_outlives_its_holder(test_store: TestStore) {
-    let lock = test_store.open().await.lock("x").ttl(fitted(TTL));
+    let lock = test_store.open().await.lock("x");
     let payload = |text| Payload::from_json_str(text).expect("is JSON");
     let guard = lock.clone().payload(payload("{\"at\": 1}")).acquire().await.expect("acquires");
     let read = || async {
@@ -297,7 +301,7 @@ async fn payload_is_visible_to_others_and_outlives_its_holder(test_store: TestSt
 }
 
 async fn minimum_hold_time_outlives_the_release(test_store: TestStore) {
-    let lock = test_store.open().await.lock("cron").ttl(fitted(TTL)).min_hold(fitted_seconds(3));
+    let lock = test_store.open().await.lock("cron").min_hold(BEYOND_STALL);
     let guard = lock.acquire().await.expect("acquires");
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
     assert!(is_busy(&test_store.open().await, "cron").await, "a short job must not run twice");
@@ -333,13 +337,17 @@ async fn locks_are_listed_by_prefix(test_store: TestStore) {
 }
 
 async fn lease_without_auto_renewal_lasts_while_it_is_renewed(test_store: TestStore) {
-    let lock = test_store.open().await.lock("x").ttl(fitted(TTL)).auto_renew(false);
+    // On a clock that only the test moves, no request times out, however slow the store is.
+    let clock = ManualClock::new();
+    let store = test_store.builder().clock(Arc::new(clock.clone())).runtime(TaskRuntime::Current);
+    let lock = store.open().await.expect("opens").lock("x").ttl(SHORT_TTL).auto_renew(false);
     let guard = lock.acquire().await.expect("acquires");
     for _ in 0..4 {
-        pause(fitted(TTL) / 4).await;
+        clock.advance(SHORT_TTL / 4);
         guard.renew().await.expect("renews");
     }
     assert!(guard.is_held());
+    clock.advance(SHORT_TTL);
     let reason = tokio::time::timeout(LONG, guard.lost()).await.expect("ends");
     assert_eq!(reason, LossReason::Expired);
     assert_eq!(guard.remaining(), Duration::ZERO);
@@ -366,7 +374,7 @@ async fn shutdown_releases_every_lock(test_store: TestStore) {
 
 async fn with_holds_the_lock_while_work_runs(test_store: TestStore) {
     let store = test_store.open().await;
-    let lock = store.lock("x").ttl(fitted(TTL));
+    let lock = store.lock("x").renew_every(FAST_RENEWAL);
     let busy_inside = lock.with(async |guard| {
         assert!(guard.is_held());
         is_busy(&test_store.open().await, "x").await

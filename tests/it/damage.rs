@@ -9,9 +9,9 @@ use leaselock::{
     TaskRuntime,
 };
 use leaselock_test_support::clock::eventually_async;
-use leaselock_test_support::load::fitted;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
+use leaselock_test_support::timing::{FAST_RENEWAL, SHORT_TTL};
 
 on_every_store!(
     locks_of_a_damaged_session_are_taken_over,
@@ -24,8 +24,6 @@ on_every_store!(
     no_token_follows_the_last_one,
 );
 
-/// Short, so that tests wait little for a lease to end.
-const TTL: Duration = Duration::from_secs(2);
 /// Long enough for a slow machine.
 const LONG: Duration = Duration::from_secs(60);
 /// A record in the format of a later version.
@@ -47,19 +45,26 @@ async fn acquire_at_once(store: &Store, name: &str) -> LockGuard {
 
 async fn locks_of_a_damaged_session_are_taken_over(test_store: TestStore) {
     let (store, other) = (test_store.open().await, test_store.open().await);
-    for damage in [&b"{\"format\": 1, \"kind\": \"sess"[..], b"", b"<html>"] {
-        let session = store.session().ttl(fitted(TTL)).open().await.expect("opens");
-        let first = session.lock("a").acquire().await.expect("acquires");
-        let second = session.lock("b").acquire().await.expect("acquires");
+    let check = async |folder: &str, damage: &[u8]| {
+        let (a, b) = (format!("{folder}/a"), format!("{folder}/b"));
+        let session = store.session().ttl(SHORT_TTL).open().await.expect("opens");
+        let first = session.lock(&a).acquire().await.expect("acquires");
+        let second = session.lock(&b).acquire().await.expect("acquires");
         test_store.put(&key_of(session.id()), damage).await;
-        let next = tokio::time::timeout(LONG, other.lock("a").acquire()).await.expect("in time");
+        let next = tokio::time::timeout(LONG, other.lock(&a).acquire()).await.expect("in time");
         let next = next.expect("acquires");
         assert!(!first.is_held() && !second.is_held(), "two holders");
         assert!(next.token() > first.token());
         // The first takeover has ended the session, so the second lock is free without a wait.
-        release(acquire_at_once(&other, "b").await).await;
+        release(acquire_at_once(&other, &b).await).await;
         release(next).await;
-    }
+    };
+    // The checks run at the same time, because each waits for a lease to expire.
+    tokio::join!(
+        check("torn", b"{\"format\": 1, \"kind\": \"sess"),
+        check("empty", b""),
+        check("page", b"<html>"),
+    );
 }
 
 /// Adds a ticket of a crashed process to the queue of "x", and returns its session.
@@ -68,8 +73,7 @@ async fn add_abandoned_ticket(test_store: &TestStore) -> HolderId {
     let crashing = builder.worker_threads(1).enable_all().build().expect("starts");
     let opening = test_store.builder().runtime(TaskRuntime::Current).open();
     let store = crashing.spawn(opening).await.expect("no panic").expect("opens");
-    crashing
-        .spawn(async move { store.lock("x").fair().ttl(fitted(TTL)).acquire().await.map(drop) });
+    crashing.spawn(async move { store.lock("x").fair().ttl(SHORT_TTL).acquire().await.map(drop) });
     let lock = test_store.open().await.lock("x");
     let waits = async || !lock.inspect().await.expect("reads").waiters.is_empty();
     eventually_async("it waits in the queue", waits).await;
@@ -82,7 +86,7 @@ async fn damaged_session_of_a_waiter_does_not_block_the_queue(test_store: TestSt
     let holder = store.lock("x").acquire().await.expect("acquires");
     test_store.put(&key_of(add_abandoned_ticket(&test_store).await), b"\0\0\0\0").await;
     let next = tokio::spawn({
-        let lock = test_store.open().await.lock("x").fair().ttl(fitted(TTL));
+        let lock = test_store.open().await.lock("x").fair();
         async move { lock.acquire().await.expect("acquires") }
     });
     release(holder).await;
@@ -122,7 +126,7 @@ async fn forced_release_replaces_damaged_sessions_of_waiters(test_store: TestSto
     assert_eq!(attempt.expect_err("is unreadable").kind(), ErrorKind::UnreadableRecord);
     assert!(store.lock("x").break_lease(Break::force().now()).await.expect("repairs").repaired);
     // The break may have admitted the failed acquisition, which removes its entry in the background.
-    let next = test_store.open().await.lock("x").acquire_timeout(fitted(TTL) * 5).await;
+    let next = test_store.open().await.lock("x").acquire_timeout(SHORT_TTL * 2).await;
     release(next.expect("is free")).await;
     drop(holder);
 }
@@ -131,7 +135,7 @@ async fn forced_release_replaces_damaged_sessions_of_waiters(test_store: TestSto
 /// session.
 async fn forced_release_of_a_damaged_lock_ends_a_lease_under_a_session(test_store: TestStore) {
     let (store, other) = (test_store.open().await, test_store.open().await);
-    let session = store.session().ttl(fitted(TTL)).open().await.expect("opens");
+    let session = store.session().renew_every(FAST_RENEWAL).open().await.expect("opens");
     let guard = session.lock("x").acquire().await.expect("acquires");
     let mut damaged = test_store.get("x.lock").await;
     damaged.truncate(damaged.len() - 1);

@@ -15,6 +15,7 @@ use leaselock_test_support::counting::{CountingStore, Counts, FailKind};
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::record::record_in;
 use leaselock_test_support::test_store::TestStore;
+use leaselock_test_support::timing::SHORT_TTL;
 use object_store::ObjectStoreExt;
 use object_store::memory::InMemory;
 
@@ -52,14 +53,13 @@ async fn detached_lease_passes_from_process_to_process(test_store: TestStore) {
 }
 
 async fn resumed_lease_excludes_others_beyond_its_first_ttl(test_store: TestStore) {
-    let ttl = 2 * SECOND;
-    let lock = test_store.open().await.lock("x").ttl(ttl).auto_renew(false);
+    let lock = test_store.open().await.lock("x").ttl(SHORT_TTL).auto_renew(false);
     let detached = lock.acquire().await.expect("free").detach().await.expect("is held");
     let guard =
         test_store.open().await.lock("x").resume(detached.holder).await.expect("is on record");
-    let other = test_store.open().await.lock("x").ttl(ttl);
-    // The wait is twice the TTL. The renewal task renews a resumed lease.
-    let waited = other.acquire_timeout(2 * ttl).await;
+    let other = test_store.open().await.lock("x");
+    // The wait is longer than the TTL. The renewal task renews a resumed lease.
+    let waited = other.acquire_timeout(SHORT_TTL * 5 / 4).await;
     assert!(waited.is_busy(), "two holders");
     assert!(guard.is_held());
     guard.release().await.expect("releases");

@@ -17,12 +17,11 @@ use leaselock_test_support::clock::{ManualClock, eventually, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::exclusion::ExclusionChecker;
-use leaselock_test_support::load::fitted;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
+use leaselock_test_support::timing::{FAST_RENEWAL, SHORT_TTL};
 use tokio::sync::mpsc;
 
-const TTL: Duration = Duration::from_secs(2);
 const SECOND: Duration = Duration::from_secs(1);
 /// Long enough for a slow and busy machine.
 const LONG: Duration = Duration::from_secs(60);
@@ -40,7 +39,7 @@ on_every_store!(
 );
 
 async fn election(test_store: &TestStore) -> Election {
-    test_store.open().await.election("x").ttl(fitted(TTL))
+    test_store.open().await.election("x")
 }
 
 async fn with_timeout<T>(what: &str, work: impl Future<Output = T>) -> T {
@@ -148,7 +147,7 @@ async fn crashed_leader_is_replaced(test_store: TestStore) {
 
 /// The term of a leader that crashed: its lease is neither renewed nor released.
 async fn crashed_leader(test_store: &TestStore) -> FencingToken {
-    let lock = test_store.open().await.lock("x").ttl(fitted(TTL)).auto_renew(false);
+    let lock = test_store.open().await.lock("x").ttl(SHORT_TTL).auto_renew(false);
     let guard = lock.acquire().await.expect("is free");
     let term = guard.token();
     std::mem::forget(guard);
@@ -189,7 +188,7 @@ async fn observer_sees_a_crash_by_the_stores_clock(test_store: TestStore) {
     assert_eq!(next_leader(&mut observer).await.expect("is on record").term, term);
     if test_store.backend() == Backend::Memory {
         // A store in memory has no clock, so only a successor ends this leadership.
-        assert!(tokio::time::timeout(fitted(TTL) * 2, observer.next()).await.is_err());
+        assert!(tokio::time::timeout(SHORT_TTL * 3 / 2, observer.next()).await.is_err());
         return;
     }
     assert_eq!(next_leader(&mut observer).await, None);
@@ -197,7 +196,7 @@ async fn observer_sees_a_crash_by_the_stores_clock(test_store: TestStore) {
 }
 
 async fn work_is_dropped_after_a_loss_and_starts_again(test_store: TestStore) {
-    let election = election(&test_store).await;
+    let election = election(&test_store).await.renew_every(FAST_RENEWAL);
     let (started, mut terms) = mpsc::unbounded_channel();
     let dropped = Arc::new(AtomicBool::new(false));
     let leading = tokio::spawn({
@@ -267,8 +266,7 @@ async fn shutdown_resigns_and_ends_campaigns_and_observers(test_store: TestStore
     // Observers can see the leader a moment before its work starts.
     eventually("the work starts", || leads.load(Ordering::SeqCst)).await;
     let following = tokio::spawn({
-        let (election, follower_runs) =
-            (follower.election("x").ttl(fitted(TTL)), Arc::clone(&follower_runs));
+        let (election, follower_runs) = (follower.election("x"), Arc::clone(&follower_runs));
         async move {
             let work = async move |_: &Leadership| follower_runs.fetch_add(1, Ordering::SeqCst);
             election.lead(work).await
@@ -295,7 +293,7 @@ async fn shutdown_resigns_and_ends_campaigns_and_observers(test_store: TestStore
 
 async fn election_uses_the_lock_of_its_name(test_store: TestStore) {
     let store = test_store.open().await;
-    let election = store.election("x").ttl(fitted(TTL));
+    let election = store.election("x");
     assert_eq!(election.name(), "x");
     let leading = win_election(&election).await;
     let info = test_store.open().await.lock("x").inspect().await.expect("reads");

@@ -16,11 +16,9 @@ use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually};
 use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::exclusion::ExclusionChecker;
-use leaselock_test_support::load::fitted;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
 
-const TTL: Duration = Duration::from_secs(2);
 const SECOND: Duration = Duration::from_secs(1);
 /// Generous, because machines are slow and busy.
 const LONG: Duration = Duration::from_secs(60);
@@ -35,7 +33,7 @@ on_every_store!(
 );
 
 async fn acquire(store: &Store, names: &[&str]) -> MultiLockGuard {
-    store.lock_all(names.iter().copied()).ttl(fitted(TTL)).acquire().await.expect("acquires")
+    store.lock_all(names.iter().copied()).acquire().await.expect("acquires")
 }
 
 async fn state(store: &Store, name: &str) -> LockState {
@@ -105,6 +103,7 @@ async fn loss_of_one_lock_ends_the_whole_guard(test_store: TestStore) {
     let lost = tokio::spawn(guard.lost());
     let order = Break::expecting(guard.token("b").expect("is among them")).by("ops");
     elsewhere.lock("b").break_lease(order).await.expect("breaks");
+    guard.confirm().await.expect_err("finds the break");
     let reason = tokio::time::timeout(LONG, lost).await.expect("in time").expect("no panic");
     assert_eq!(reason, LossReason::Broken { by: Some("ops".into()), reason: None });
     assert!(!guard.is_held());
@@ -127,6 +126,7 @@ async fn fence_of_one_lock_fails_after_the_loss_of_another(test_store: TestStore
     assert_eq!(Some(fence.token()), guard.token("a"));
     fence.put_fenced("table", "one").await.expect("writes");
     elsewhere.lock("b").break_lease(Break::force()).await.expect("breaks");
+    guard.confirm().await.expect_err("finds the break");
     tokio::time::timeout(LONG, guard.lost()).await.expect("in time");
     let refused = fence.claim("other").await.expect_err("the other lock is lost");
     assert_eq!(refused.kind(), ErrorKind::Lost);
@@ -137,7 +137,7 @@ async fn waiter_acquires_all_locks(test_store: TestStore) {
     let tokens: Vec<_> = holder.tokens().into_values().collect();
     let store = test_store.open().await;
     let waiter = tokio::spawn(async move {
-        let guard = store.lock_all(["b", "a"]).ttl(fitted(TTL)).acquire().await.expect("waits");
+        let guard = store.lock_all(["b", "a"]).acquire().await.expect("waits");
         guard.tokens().into_values().collect::<Vec<_>>()
     });
     tokio::time::sleep(SECOND / 5).await;

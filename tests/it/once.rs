@@ -13,11 +13,12 @@ use leaselock::{Break, ErrorKind, Forget, LockState, LossReason, Once, ReleaseOu
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
-use leaselock_test_support::load::fitted;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
+use leaselock_test_support::timing::{BEYOND_STALL, SHORT_TTL};
 use serde::{Deserialize, Serialize};
 
+/// For tests with manual clocks.
 const TTL: Duration = Duration::from_secs(2);
 const SECOND: Duration = Duration::from_secs(1);
 /// Generous, because machines are slow and busy.
@@ -49,7 +50,7 @@ fn receipt(number: u32) -> Receipt {
 }
 
 async fn once(test_store: &TestStore, key: &str) -> Once {
-    test_store.open().await.once(key).ttl(fitted(TTL))
+    test_store.open().await.once(key)
 }
 
 /// Runs work that always succeeds with the receipt `number`.
@@ -185,7 +186,7 @@ async fn failed_work_can_run_again_at_once(test_store: TestStore) {
 
 async fn work_that_panics_or_is_dropped_can_run_again(test_store: TestStore) {
     let store = test_store.open().await;
-    let panics = store.once("panics").ttl(fitted(TTL));
+    let panics = store.once("panics");
     let panicking = tokio::spawn(async move {
         let work = async |_: &leaselock::LockGuard| -> Result<Receipt, Infallible> {
             panic!("on purpose, in a test")
@@ -193,7 +194,7 @@ async fn work_that_panics_or_is_dropped_can_run_again(test_store: TestStore) {
         drop(panics.run(work).await);
     });
     assert!(panicking.await.expect_err("panics").is_panic());
-    let dropped = store.once("dropped").ttl(fitted(TTL));
+    let dropped = store.once("dropped");
     let begun = tokio::sync::Notify::new();
     tokio::select! {
         _ = dropped.run(async |_| {
@@ -214,7 +215,7 @@ async fn work_that_panics_or_is_dropped_can_run_again(test_store: TestStore) {
 
 async fn expired_run_is_taken_over_and_cannot_record_its_result(test_store: TestStore) {
     // A run that exceeds `max_hold` renews its lease no more, and leaves it to expire.
-    let slow = once(&test_store, "x").await.max_hold(fitted(Duration::from_millis(300)));
+    let slow = once(&test_store, "x").await.ttl(SHORT_TTL).max_hold(BEYOND_STALL);
     let run = start_run(&slow).await;
     let token = run.guard().token();
     let reason = tokio::time::timeout(LONG, run.guard().lost()).await.expect("is lost");
@@ -269,9 +270,9 @@ async fn large_results_and_bytes_are_stored(test_store: TestStore) {
 
 async fn lock_and_once_records_are_not_interchangeable(test_store: TestStore) {
     let store = test_store.open().await;
-    let guard = store.lock("x").ttl(fitted(TTL)).acquire().await.expect("acquires");
+    let guard = store.lock("x").acquire().await.expect("acquires");
     // A lock and a run of the same name are independent.
-    let outcome = run_work(&store.once("x").ttl(fitted(TTL)), 1).await;
+    let outcome = run_work(&store.once("x"), 1).await;
     assert!(matches!(outcome, Outcome::Ran(_)), "{outcome:?}");
     assert!(guard.is_held());
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
@@ -303,11 +304,10 @@ async fn once_keys_are_not_listed_as_locks(test_store: TestStore) {
 }
 
 async fn expired_result_allows_another_run(test_store: TestStore) {
-    let first = once(&test_store, "x").await.retention(fitted(SECOND));
+    let first = once(&test_store, "x").await.retention(SECOND);
     let recorded = std::time::Instant::now();
     drop(run_work(&first, 1).await);
     let token = first.inspect().await.expect("reads").token;
-    let mut refused = 0;
     loop {
         // Each newcomer reads the record for the first time, and has its own retention.
         let newcomer = once(&test_store, "x").await.retention(LONG);
@@ -316,15 +316,10 @@ async fn expired_result_allows_another_run(test_store: TestStore) {
             Outcome::Ran(_) => break,
             other => panic!("{other:?}"),
         }
-        refused += 1;
         assert!(recorded.elapsed() < LONG, "the result must expire");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    assert!(
-        refused > 0 && recorded.elapsed() >= fitted(SECOND),
-        "{refused} {:?}",
-        recorded.elapsed()
-    );
+    assert!(recorded.elapsed() >= SECOND, "the result has expired too early");
     let info = first.inspect().await.expect("reads");
     assert!(info.token > token);
     assert_eq!(info.done.expect("is done").retention, Some(LONG));

@@ -17,9 +17,9 @@ use leaselock::{
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::eventually_async;
 use leaselock_test_support::counting::CountingStore;
-use leaselock_test_support::load::fitted;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
+use leaselock_test_support::timing::{FAST_RENEWAL, SHORT_TTL};
 use object_store::ObjectStoreExt;
 use object_store::memory::InMemory;
 
@@ -45,8 +45,6 @@ on_every_store!(
     shutdown_releases_everything,
 );
 
-/// Short, so that tests wait little for a lease to end.
-const TTL: Duration = Duration::from_secs(2);
 /// Long enough for a slow machine.
 const LONG: Duration = Duration::from_secs(60);
 
@@ -394,7 +392,7 @@ async fn session_holds_many_locks(test_store: TestStore) {
     drop(guards);
     let again = other.lock("shards/4").acquire_timeout(LONG).await;
     release(again.expect("was dropped")).await;
-    let another = session.lock("x").ttl(fitted(TTL)).acquire().await.expect_err("has another TTL");
+    let another = session.lock("x").ttl(SHORT_TTL).acquire().await.expect_err("has another TTL");
     assert_eq!(another.kind(), ErrorKind::InvalidOptions);
 }
 
@@ -422,7 +420,7 @@ async fn closed_session_releases_everything(test_store: TestStore) {
 
 async fn break_of_a_lock_under_a_session_leaves_the_others_held(test_store: TestStore) {
     let (store, operator) = (test_store.open().await, test_store.open().await);
-    let session = store.session().ttl(fitted(TTL)).open().await.expect("opens");
+    let session = store.session().renew_every(FAST_RENEWAL).open().await.expect("opens");
     let broken = session.lock("a").acquire().await.expect("acquires");
     let second = session.lock("b").acquire().await.expect("acquires");
     let order = Break::expecting(broken.token());
@@ -464,7 +462,7 @@ async fn locks_of_a_crashed_session_are_taken_over(test_store: TestStore) {
     let process = CrashingProcess::new();
     process
         .run(&test_store, async |store| {
-            let session = store.session().ttl(fitted(TTL)).open().await.expect("opens");
+            let session = store.session().ttl(SHORT_TTL).open().await.expect("opens");
             for name in ["a", "b"] {
                 std::mem::forget(session.lock(name).acquire().await.expect("acquires"));
             }
@@ -486,13 +484,13 @@ async fn crashed_waiter_does_not_block_the_queue(test_store: TestStore) {
     process
         .run(&test_store, async |store| {
             drop(tokio::spawn(
-                async move { store.lock("x").fair().ttl(fitted(TTL)).acquire().await },
+                async move { store.lock("x").fair().ttl(SHORT_TTL).acquire().await },
             ));
         })
         .await;
     wait_for_queue(&store, "x", 1).await;
     let next = tokio::spawn({
-        let lock = test_store.open().await.lock("x").fair().ttl(fitted(TTL));
+        let lock = test_store.open().await.lock("x").fair();
         async move { lock.acquire().await.expect("acquires") }
     });
     wait_for_queue(&store, "x", 2).await;

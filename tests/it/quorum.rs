@@ -20,10 +20,10 @@ use leaselock_test_support::clock::{ManualClock, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::exclusion::ExclusionChecker;
-use leaselock_test_support::load::fitted_seconds;
 use leaselock_test_support::record::record_in;
 use leaselock_test_support::remote::{Line, RemoteStore};
 use leaselock_test_support::test_store::TestStore;
+use leaselock_test_support::timing::SHORT_TTL;
 use object_store::ObjectStoreExt;
 use object_store::memory::InMemory;
 
@@ -773,9 +773,9 @@ async fn lock_works_over_different_servers() {
     assert_mutual_exclusion(join_all((0..3).map(|_| open())).await, 2).await;
 
     let quorum = Quorum::new(open().await).expect("odd");
-    let lock = quorum.lock("x").ttl(fitted_seconds(2));
+    let lock = quorum.lock("x").ttl(SHORT_TTL);
     let guard = lock.acquire().await.expect("acquires");
-    tokio::time::sleep(fitted_seconds(3)).await;
+    tokio::time::sleep(SHORT_TTL).await;
     assert!(guard.is_held());
     let info = lock.inspect().await.expect("reads");
     // A member that has joined late starts its counter later, so the highest token may be above the holder's.

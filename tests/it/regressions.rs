@@ -16,7 +16,7 @@ use leaselock::{
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually, eventually_async};
 use leaselock_test_support::counting::{CountingStore, FailKind};
-use leaselock_test_support::load::fitted_seconds;
+use leaselock_test_support::timing::{BEYOND_STALL, EXPIRING_TTL, SHORT_TTL};
 use object_store::ObjectStoreExt;
 use object_store::memory::InMemory;
 
@@ -34,7 +34,7 @@ async fn open(objects: &CountingStore) -> Store {
 #[tokio::test]
 async fn hanging_renewal_does_not_block_other_locks() {
     let (stuck, fine) = (CountingStore::in_memory(), CountingStore::in_memory());
-    let lock = open(&stuck).await.lock("x").ttl(fitted_seconds(1));
+    let lock = open(&stuck).await.lock("x").ttl(EXPIRING_TTL);
     let guard = lock.acquire().await.expect("acquires");
     stuck.hold_puts();
     stuck.fail_gets(true);
@@ -129,7 +129,7 @@ async fn watch_of_a_lock_reports_the_loss_of_its_session() {
 async fn failed_release_under_a_session_is_retried() {
     let objects = CountingStore::in_memory().ignoring(".session");
     let (store, other) = (open(&objects).await, open(&objects).await);
-    let session = store.session().ttl(fitted_seconds(1)).open().await.expect("opens");
+    let session = store.session().ttl(SHORT_TTL).open().await.expect("opens");
     let guard = session.lock("x").acquire().await.expect("acquires");
     objects.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
     assert_eq!(guard.release().await.expect("is answered"), ReleaseOutcome::Unconfirmed);
@@ -143,7 +143,7 @@ async fn failed_release_under_a_session_is_retried() {
 
 #[tokio::test]
 async fn ticket_of_a_cancelled_waiter_is_withdrawn_after_an_outage() {
-    let ttl = fitted_seconds(1);
+    let ttl = SHORT_TTL;
     let objects = CountingStore::in_memory().ignoring(".session");
     let (store, other) = (open(&objects).await, open(&objects).await);
     let guard = other.lock("x").ttl(ttl * 30).acquire().await.expect("acquires");
@@ -156,7 +156,7 @@ async fn ticket_of_a_cancelled_waiter_is_withdrawn_after_an_outage() {
     objects.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
     waiting.abort();
     // This is longer than an unrenewed lease lasts.
-    tokio::time::sleep(ttl * 3).await;
+    tokio::time::sleep(ttl * 5 / 4).await;
     assert!(session.is_held());
     objects.fail_next_puts(0, FailKind::BeforeGeneric);
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
@@ -169,13 +169,15 @@ async fn ticket_of_a_cancelled_waiter_is_withdrawn_after_an_outage() {
 
 #[tokio::test]
 async fn waiter_for_a_lock_under_a_session_does_not_probe_the_store_clock() {
-    let ttl = fitted_seconds(1);
-    let objects = CountingStore::in_memory().ignoring(".session");
-    let (store, other) = (open(&objects).await, open(&objects).await);
+    let ttl = Duration::from_secs(2);
+    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory().ignoring(".session"));
+    objects.stamp_by(&clock);
+    let store = clock.process(objects.as_store()).open().await.expect("opens");
+    let other = clock.process(objects.as_store()).open().await.expect("opens");
     let _held = store.rwlock("x").ttl(ttl).write().await.expect("writes");
-    tokio::time::sleep(ttl * 5).await;
+    clock.pass(ttl * 5).await;
     objects.reset();
-    let waited = other.rwlock("x").ttl(ttl).write_timeout(ttl * 2).await;
+    let waited = clock.passing(other.rwlock("x").ttl(ttl).write_timeout(ttl * 2)).await;
     assert!(waited.is_busy());
     let counts = objects.counts();
     assert_eq!((counts.creates, counts.deletes), (0, 0), "probes: {counts:?}");
@@ -222,10 +224,11 @@ async fn loss_watcher_under_a_slowly_renewed_session_sleeps() {
     let clock = Arc::new(CountedClock::default());
     let objects = CountingStore::in_memory();
     let store = on(&objects).clock(Arc::clone(&clock) as _).open().await.expect("opens");
-    let (ttl, every) = (Duration::from_secs(3), Duration::from_millis(1900));
+    // Despite its jitter, the renewal comes after half of the TTL, and a stall before the deadline.
+    let (ttl, every) = (Duration::from_secs(14), Duration::from_millis(8200));
     let session = store.session().ttl(ttl).renew_every(every).open().await.expect("opens");
     let guard = session.lock("x").acquire().await.expect("acquires");
-    let _lost = tokio::time::timeout(ttl, guard.lost()).await.expect_err("is kept");
+    let _lost = tokio::time::timeout(every * 6 / 5, guard.lost()).await.expect_err("is kept");
     let reads = clock.0.load(Ordering::Relaxed);
     assert!(reads < 5_000, "{reads} reads of the clock");
 }
@@ -301,13 +304,13 @@ async fn wait_for_a_ticket(lock: &Lock) {
     .await;
 }
 
-/// Waits for `lock` in its queue for longer than a second.
+/// Waits for `lock` in its queue for longer than [`BEYOND_STALL`].
 async fn acquired_after_a_wait(store: &Store, lock: Lock) -> LockGuard {
     let plain = store.lock(lock.name());
     let first = plain.acquire().await.expect("acquires");
     let waiting = tokio::spawn(async move { lock.acquire().await.expect("acquires") });
     wait_for_a_ticket(&plain).await;
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    tokio::time::sleep(BEYOND_STALL).await;
     assert_eq!(first.release().await.expect("releases"), ReleaseOutcome::Released);
     tokio::time::timeout(LONG, waiting).await.expect("in time").expect("no panic")
 }
@@ -315,7 +318,7 @@ async fn acquired_after_a_wait(store: &Store, lock: Lock) -> LockGuard {
 #[tokio::test]
 async fn maximum_hold_does_not_start_in_the_queue() {
     let store = open(&CountingStore::in_memory()).await;
-    let lock = store.lock("x").fair().max_hold(Duration::from_millis(900));
+    let lock = store.lock("x").fair().max_hold(BEYOND_STALL);
     let guard = acquired_after_a_wait(&store, lock).await;
     assert!(guard.is_held(), "{:?}", guard.watch().status());
     assert_eq!(guard.lost().await, LossReason::MaxHold);
@@ -324,11 +327,11 @@ async fn maximum_hold_does_not_start_in_the_queue() {
 #[tokio::test]
 async fn minimum_hold_does_not_start_in_the_queue() {
     let store = open(&CountingStore::in_memory()).await;
-    let lock = store.lock("x").fair().min_hold(Duration::from_secs(1));
+    let lock = store.lock("x").fair().min_hold(BEYOND_STALL);
     let guard = acquired_after_a_wait(&store, lock).await;
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
     let tried = store.lock("x").try_acquire().await;
-    assert!(tried.is_busy(), "it stays for a second");
+    assert!(tried.is_busy(), "it stays for its minimum hold");
 }
 
 #[tokio::test]
@@ -355,7 +358,7 @@ async fn semaphore_can_be_acquired_after_a_resize() {
 async fn session_closes_although_a_record_cannot_be_read() {
     let objects = CountingStore::in_memory();
     let store = open(&objects).await;
-    let session = store.session().ttl(fitted_seconds(2)).open().await.expect("opens");
+    let session = store.session().ttl(SHORT_TTL).open().await.expect("opens");
     // The record is too large for the cache.
     let payload = Payload::from_serialize(&"x".repeat(4000)).expect("is small");
     let guard = session.lock("x").payload(payload).acquire().await.expect("acquires");

@@ -13,6 +13,7 @@ use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually, run_ready_tasks};
 use leaselock_test_support::counting::{CountingStore, FailKind};
 use leaselock_test_support::record::record_in;
+use leaselock_test_support::timing::SHORT_TTL;
 use object_store::ObjectStoreExt;
 use object_store::memory::InMemory;
 
@@ -724,7 +725,7 @@ async fn release_waits_until_the_store_is_back() {
 async fn release_to_an_unreachable_store_is_unconfirmed() {
     let port = Port::new();
     let serving = port.serve();
-    let guard = acquire_at(&port, SECOND).await;
+    let guard = acquire_at(&port, SHORT_TTL).await;
     stop(serving).await;
     assert_eq!(guard.release().await.expect("gives up"), ReleaseOutcome::Unconfirmed);
 }

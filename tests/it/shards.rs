@@ -12,6 +12,7 @@ use leaselock_test_support::clock::{ManualClock, eventually_async};
 use leaselock_test_support::counting::CountingStore;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
+use leaselock_test_support::timing::PATIENT_TTL;
 use object_store::ObjectStoreExt;
 
 const TTL: Duration = Duration::from_secs(30);
@@ -24,8 +25,7 @@ on_every_store!(shards_move_to_a_new_worker_and_back);
 async fn shards_move_to_a_new_worker_and_back(test_store: TestStore) {
     let join = async |label: &str| {
         let store = test_store.open().await;
-        let ttl = Duration::from_secs(2);
-        store.shards("ingest", 5).ttl(ttl).owner(label).join().await.expect("joins")
+        store.shards("ingest", 5).ttl(PATIENT_TTL).owner(label).join().await.expect("joins")
     };
     let mut first = join("first").await;
     let mut own = BTreeMap::new();

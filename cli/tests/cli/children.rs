@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Stdio;
 
-use leaselock_test_support::load::fitted_text;
+use leaselock_test_support::timing::{BEYOND_STALL_ARG, SHORT_TTL_ARG};
 
 use crate::support::{
     Sandbox, assert_code, finish, lives, pid_in, report, status, stderr, stdout, wait_for,
@@ -31,9 +31,10 @@ fn status_file_is_private_current_and_removed() {
     let sandbox = Sandbox::new();
     let script = "echo $LEASELOCK_STATUS_FILE > path
         cp $LEASELOCK_STATUS_FILE first; stat -c %a $LEASELOCK_STATUS_FILE > mode
-        while cmp -s first $LEASELOCK_STATUS_FILE; do sleep 0.02; done
+        deadline() { grep -o 'boot_deadline[^,}]*' $1; }
+        while [ \"$(deadline first)\" = \"$(deadline $LEASELOCK_STATUS_FILE)\" ]; do sleep 0.02; done
         cp $LEASELOCK_STATUS_FILE second";
-    let output = sandbox.output(&["run", "--ttl", fitted_text(1), "a", "--", "sh", "-c", script]);
+    let output = sandbox.output(&["run", "--ttl", SHORT_TTL_ARG, "a", "--", "sh", "-c", script]);
     assert_code(&output, 0);
     let read = |name: &str| status(&sandbox.file(name)).unwrap();
     let (first, second) = (read("first"), read("second"));
@@ -134,10 +135,10 @@ fn watchdog_ends_and_the_status_file_is_deleted() {
 #[test]
 fn max_hold_stops_cmd_and_min_hold_keeps_the_lock() {
     let sandbox = Sandbox::new();
-    let output = sandbox.output(&["run", "--max-hold", fitted_text(1), "a", "--", "sleep", "1000"]);
+    let output = sandbox.output(&["run", "--max-hold", "1s", "a", "--", "sleep", "1000"]);
     assert_code(&output, 120);
     let output =
-        sandbox.output(&["run", "--min-hold", fitted_text(3), "--json", "b", "--", "true"]);
+        sandbox.output(&["run", "--min-hold", BEYOND_STALL_ARG, "--json", "b", "--", "true"]);
     assert_code(&output, 0);
     assert_code(&sandbox.output(&["run", "-n", "b", "--", "true"]), 75);
     let next = sandbox.output(&["run", "-w", "30s", "--json", "b", "--", "true"]);

@@ -2,19 +2,20 @@
 
 use std::fs;
 use std::thread;
-
-use leaselock_test_support::load::{fitted_seconds, fitted_text};
+use std::time::Duration;
 
 use crate::support::{
     KINDS, Running, Sandbox, assert_code, boot, line_of, lives, pid_in, stderr, wait_for,
 };
 
-/// The TTL in seconds, before it is fitted to the machine.
-const TTL: u64 = 12;
+/// The first renewal comes within 6.6 s, and the second one after 10.8 s at the earliest.
+const TTL: &str = "18s";
+/// Enough for one renewal and a stall, but not for two renewals.
+const ONE_RENEWAL: Duration = Duration::from_millis(10_800);
 const JOB: &str = "echo $$ > pid; exec sleep 1000";
 
 fn start(sandbox: &Sandbox, command: &str, kind: &[&str], script: &str) -> Running {
-    let words = [&[command, "--ttl", fitted_text(TTL)], kind, &["a", "--", "sh", "-c", script]];
+    let words = [&[command, "--ttl", TTL], kind, &["a", "--", "sh", "-c", script]];
     Running::start(&mut sandbox.leaselock(&words.concat()))
 }
 
@@ -25,10 +26,8 @@ fn assert_noticed(sandbox: &Sandbox, kind: &[&str], damage: impl FnOnce()) {
     damage();
     let damaged = boot();
 
-    // Renewals come after a third of the TTL. The rest is time for a busy machine.
-    let limit = fitted_seconds(TTL) * 6 / 10;
     wait_for("the end of the job", || {
-        assert!(boot() - damaged < limit, "{kind:?}: the job still runs");
+        assert!(boot() - damaged < ONE_RENEWAL, "{kind:?}: the job still runs");
         (!lives(job)).then_some(())
     });
 }

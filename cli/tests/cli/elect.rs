@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use leaselock_test_support::load::fitted_text;
+use leaselock_test_support::timing::SHORT_TTL_ARG;
 use nix::sys::signal::{Signal, kill};
 
 use crate::support::{
@@ -70,10 +70,10 @@ fn run_sets_no_term() {
 #[test]
 fn candidate_takes_over_after_the_leader_is_killed() {
     let sandbox = Sandbox::new();
-    let first = elect(&sandbox, &["--ttl", fitted_text(2)], LEAD);
+    let first = elect(&sandbox, &["--ttl", SHORT_TTL_ARG], LEAD);
     let before = term(&sandbox, 0);
     let old = leader(&sandbox, before);
-    let second = elect(&sandbox, &["--ttl", fitted_text(2)], LEAD);
+    let second = elect(&sandbox, &["--ttl", SHORT_TTL_ARG], LEAD);
     first.signal(Signal::SIGKILL);
     let after = term(&sandbox, 1);
     assert!(!lives(old), "the first CMD is gone before the second runs");
@@ -93,7 +93,7 @@ fn broken_leader_stops_cmd_and_campaigns_again() {
         let sandbox = Sandbox::new();
         // CMD ignores TERM, so only the watchdog can end it after the death of the wrapper.
         let deaf = format!("trap '' TERM; {LEAD}");
-        let candidate = elect(&sandbox, &["--ttl", fitted_text(2), "--on-lost", on_lost], &deaf);
+        let candidate = elect(&sandbox, &["--ttl", SHORT_TTL_ARG, "--on-lost", on_lost], &deaf);
         let first = term(&sandbox, 0);
         let watchdog = watchdog_of(candidate.pid());
         let old = leader(&sandbox, first);
@@ -129,7 +129,7 @@ fn loss_is_reported_and_a_later_exit_code_returned() {
     let script =
         "echo $LEASELOCK_TERM >> terms; echo $LEASELOCK_STATUS_FILE > status.$LEASELOCK_TERM
         [ $(wc -l < terms) = 2 ] && exit 5; while :; do sleep 0.02; done";
-    let candidate = elect(&sandbox, &["--ttl", fitted_text(1)], script);
+    let candidate = elect(&sandbox, &["--ttl", SHORT_TTL_ARG], script);
     let first = term(&sandbox, 0);
     assert_code(&sandbox.output(&["break", "a", "--force", "--reason", "stuck"]), 0);
     let output = candidate.output();
@@ -151,12 +151,12 @@ fn loss_is_reported_and_a_later_exit_code_returned() {
 #[test]
 fn frozen_leader_is_replaced_and_campaigns_again() {
     let sandbox = Sandbox::new();
-    let frozen = elect(&sandbox, &["--ttl", fitted_text(2)], LEAD);
+    let frozen = elect(&sandbox, &["--ttl", SHORT_TTL_ARG], LEAD);
     let first = term(&sandbox, 0);
     let old = leader(&sandbox, first);
     frozen.signal(Signal::SIGSTOP);
     wait_for("the end of its CMD, by the watchdog", || (!lives(old)).then_some(()));
-    let other = elect(&sandbox, &["--ttl", fitted_text(2)], LEAD);
+    let other = elect(&sandbox, &["--ttl", SHORT_TTL_ARG], LEAD);
     let second = term(&sandbox, 1);
     frozen.signal(Signal::SIGCONT);
     other.signal(Signal::SIGTERM);
@@ -193,7 +193,7 @@ fn signal_ends_a_campaign() {
 fn term_prevents_another_campaign() {
     let sandbox = Sandbox::new();
     let deaf = format!("trap '' TERM; {LEAD}");
-    let candidate = elect(&sandbox, &["--ttl", fitted_text(2)], &deaf);
+    let candidate = elect(&sandbox, &["--ttl", SHORT_TTL_ARG], &deaf);
     let child = leader(&sandbox, term(&sandbox, 0));
     candidate.signal(Signal::SIGTERM);
     assert_code(&sandbox.output(&["break", "a", "--force"]), 0);
@@ -207,7 +207,7 @@ fn term_prevents_another_campaign() {
 #[test]
 fn dead_watchdog_prevents_another_campaign() {
     let sandbox = Sandbox::new();
-    let candidate = elect(&sandbox, &["--ttl", fitted_text(2)], LEAD);
+    let candidate = elect(&sandbox, &["--ttl", SHORT_TTL_ARG], LEAD);
     let first = term(&sandbox, 0);
     kill(watchdog_of(candidate.pid()), Signal::SIGKILL).unwrap();
     let output = candidate.output();

@@ -13,8 +13,8 @@ use std::thread;
 use std::time::Duration;
 
 use leaselock_test_support::emulators::Backend;
-use leaselock_test_support::load::fitted;
 use leaselock_test_support::proxy::Fault;
+use leaselock_test_support::timing::{EXPIRING_TTL, PATIENT_TTL};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
@@ -47,7 +47,6 @@ mv "next.$$" ledger
 rm -f inside
 "#;
 
-const TTL: Duration = Duration::from_secs(2);
 /// How many shells take the lock again and again.
 const LOOPS: usize = 8;
 /// The loops run at least this long, and until enough has happened, up to the second limit.
@@ -123,8 +122,10 @@ impl Contest<'_> {
     fn once(&self, round: usize) {
         // Long enough for the lease of a killed or frozen wrapper to expire.
         let long = self.trouble != Trouble::None && round.is_multiple_of(4);
-        let sleep = if long { fitted(TTL) * 5 / 4 } else { Duration::from_millis(20) };
-        let ttl = humantime::format_duration(fitted(TTL)).to_string();
+        let sleep = if long { EXPIRING_TTL * 5 / 4 } else { Duration::from_millis(20) };
+        // Without trouble every run has to succeed, so a stall must not end its lease.
+        let ttl = if self.trouble == Trouble::None { PATIENT_TTL } else { EXPIRING_TTL };
+        let ttl = humantime::format_duration(ttl).to_string();
         let mut command = leaselock(self.url, self.files.path());
         command.args(["run", "--quiet", "--json", "--no-check", "--ttl", &ttl, "counter", "--"]);
         command.args(["sh", "increment", &sleep.as_secs_f64().to_string()]);
@@ -167,14 +168,14 @@ impl Contest<'_> {
         let mut turn = 0;
         let kills = matches!(self.trouble, Trouble::Killer | Trouble::Freezer);
         while kills && !self.over.load(Ordering::Acquire) {
-            thread::sleep(fitted(TTL) / 4);
+            thread::sleep(EXPIRING_TTL / 4);
             turn += 1;
             match self.trouble {
                 Trouble::None | Trouble::Storm => {}
                 Trouble::Killer => drop(self.victim(turn, Signal::SIGKILL)),
                 Trouble::Freezer => {
                     if let Some(victim) = self.victim(turn, Signal::SIGSTOP) {
-                        thread::sleep(fitted(TTL) * 6 / 5);
+                        thread::sleep(EXPIRING_TTL * 6 / 5);
                         self.signal(victim, Signal::SIGCONT);
                     }
                 }
@@ -184,7 +185,7 @@ impl Contest<'_> {
 
     /// Every second time the wrapper of the active increment, otherwise any.
     fn victim(&self, turn: usize, signal: Signal) -> Option<i32> {
-        let end = boot() + fitted(TTL) / 4;
+        let end = boot() + EXPIRING_TTL / 4;
         while turn.is_multiple_of(2) && boot() < end {
             let wrappers = self.wrappers.lock().unwrap();
             if let Some(inside) = self.inside().filter(|pid| wrappers.contains(pid)) {

@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::process::{Child, ChildStdin, Stdio};
 use std::thread;
 
-use leaselock_test_support::load::fitted_text;
+use leaselock_test_support::timing::SHORT_TTL_ARG;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::SndBuf;
@@ -272,7 +272,7 @@ fn broken_lease_is_freed_by_release() {
 #[test]
 fn broken_hold_ends_with_its_lease() {
     let sandbox = Sandbox::new();
-    let mut hold = Hold::held(&sandbox, &["--ttl", fitted_text(2)]);
+    let mut hold = Hold::held(&sandbox, &["--ttl", SHORT_TTL_ARG]);
     assert_code(&sandbox.output(&["break", "--force", "a"]), 0);
     assert_eq!(hold.expect("lost")["reason"], "broken");
     assert_eq!(hold.code(), 120);
@@ -295,7 +295,7 @@ fn other_locks_are_freed_after_the_loss_of_one() {
 fn deleted_record_is_a_loss_even_after_a_waiter_was_reported() {
     let check = |kind: &[&str]| {
         let sandbox = Sandbox::new();
-        let options = [kind, &["--ttl", fitted_text(2)]].concat();
+        let options = [kind, &["--ttl", SHORT_TTL_ARG]].concat();
         let mut hold = Hold::held(&sandbox, &options);
         // Until then, `hold` reads the record anyway, to find waiters.
         let mut waiter = Hold::start(&sandbox, &options);
@@ -376,7 +376,7 @@ fn dead_if_frees_the_lock_of_a_crashed_program() {
 #[test]
 fn deadlines_move_with_each_renewal() {
     let sandbox = Sandbox::new();
-    let mut hold = Hold::start(&sandbox, &["--deadlines", "--ttl", fitted_text(2)]);
+    let mut hold = Hold::start(&sandbox, &["--deadlines", "--ttl", SHORT_TTL_ARG]);
     let held = hold.expect("held");
     let renewed = hold.expect("renewed");
     assert!(held["deadline"].as_str().unwrap() < renewed["deadline"].as_str().unwrap());
@@ -459,7 +459,7 @@ fn failed_work_runs_again() {
 #[test]
 fn end_of_input_records_nothing() {
     let sandbox = Sandbox::new();
-    let mut hold = Hold::held(&sandbox, &["--once", "--ttl", fitted_text(1)]);
+    let mut hold = Hold::held(&sandbox, &["--once", "--ttl", SHORT_TTL_ARG]);
     hold.input = None;
     assert_eq!(hold.expect("lost")["reason"], "abandoned");
     assert_eq!(hold.code(), 120);

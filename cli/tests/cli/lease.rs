@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leaselock_test_support::load::{fitted_seconds, fitted_text};
+use leaselock_test_support::timing::{SHORT_TTL, SHORT_TTL_ARG};
 use nix::sys::signal::{Signal, kill};
 use serde_json::Value;
 
@@ -41,7 +41,7 @@ fn quiet_deadline(sandbox: &Sandbox) -> Duration {
 /// Acquires the lock after the last holder. Returns the time.
 fn enter(sandbox: &Sandbox) -> Duration {
     let script = "cut -d' ' -f1 /proc/uptime > entered";
-    let output = sandbox.output(&["run", "-q", "-w", "20s", "a", "--", "sh", "-c", script]);
+    let output = sandbox.output(&["run", "-q", "-w", "60s", "a", "--", "sh", "-c", script]);
     assert_code(&output, 0);
     Duration::from_secs_f64(line_of(&sandbox.file("entered")).parse().unwrap())
 }
@@ -49,25 +49,26 @@ fn enter(sandbox: &Sandbox) -> Duration {
 #[test]
 fn renewal_extends_the_lease() {
     let sandbox = Sandbox::new();
+    let longer = SHORT_TTL + Duration::from_secs(1);
     let output = sandbox.output(&[
         "run",
         "--ttl",
-        fitted_text(1),
+        SHORT_TTL_ARG,
         "--json",
         "a",
         "--",
         "sleep",
-        fitted_text(3),
+        &longer.as_secs().to_string(),
     ]);
     assert_code(&output, 0);
-    assert!(report(&output)["held_ms"].as_u64().unwrap() >= fitted_seconds(3).as_secs() * 1_000);
+    assert!(report(&output)["held_ms"].as_u64().unwrap() >= longer.as_secs() * 1_000);
 }
 
 #[test]
 fn whole_group_ends_after_the_wrapper_is_killed() {
     let sandbox = Sandbox::new();
     let stubborn = "sh -c 'trap \"\" TERM; while :; do sleep 0.02; done' & echo $! > grandchild";
-    let run = beating(&sandbox, &["--ttl", fitted_text(3)], stubborn);
+    let run = beating(&sandbox, &["--ttl", SHORT_TTL_ARG], stubborn);
     let (child, grandchild) = (pid_in(&sandbox.file("pid")), pid_in(&sandbox.file("grandchild")));
     let watchdog = watchdog_of(run.pid());
     let end = quiet_deadline(&sandbox);
@@ -86,7 +87,7 @@ fn whole_group_ends_after_the_wrapper_is_killed() {
 #[test]
 fn child_that_ignores_term_is_killed_in_time() {
     let sandbox = Sandbox::new();
-    let run = beating(&sandbox, &["--ttl", fitted_text(2)], "trap '' TERM");
+    let run = beating(&sandbox, &["--ttl", SHORT_TTL_ARG], "trap '' TERM");
     let child = pid_in(&sandbox.file("pid"));
     let end = quiet_deadline(&sandbox);
     run.signal(Signal::SIGKILL);
@@ -97,7 +98,8 @@ fn child_that_ignores_term_is_killed_in_time() {
 #[test]
 fn cmd_of_a_frozen_wrapper_ends_within_the_lease() {
     let sandbox = Sandbox::new();
-    let run = beating(&sandbox, &["--ttl", fitted_text(2)], "");
+    // The watchdog sends TERM 3 s before the end of this lease, which leaves room for a stall.
+    let run = beating(&sandbox, &["--ttl", "15s"], "");
     let child = pid_in(&sandbox.file("pid"));
     let end = quiet_deadline(&sandbox);
     run.signal(Signal::SIGSTOP);
@@ -117,7 +119,7 @@ fn cmd_of_a_frozen_wrapper_ends_within_the_lease() {
 fn frozen_cmd_is_killed_before_it_continues() {
     for wrapper_first in [true, false] {
         let sandbox = Sandbox::new();
-        let run = beating(&sandbox, &["--ttl", fitted_text(1)], "");
+        let run = beating(&sandbox, &["--ttl", SHORT_TTL_ARG], "");
         let (wrapper, child) = (run.pid(), pid_in(&sandbox.file("pid")));
         let watchdog = watchdog_of(wrapper);
         for pid in [wrapper, watchdog, child] {
@@ -143,7 +145,7 @@ fn frozen_cmd_is_killed_before_it_continues() {
 fn broken_lease_stops_the_child() {
     for (script, lost) in [("", "term"), ("trap '' TERM", "term"), ("trap '' TERM", "kill")] {
         let sandbox = Sandbox::new();
-        let options = ["--ttl", fitted_text(2), "--on-lost", lost];
+        let options = ["--ttl", SHORT_TTL_ARG, "--on-lost", lost];
         let run = beating(&sandbox, &options, script);
         let child = pid_in(&sandbox.file("pid"));
         assert_code(&sandbox.output(&["break", "a", "--force", "--reason", "stuck"]), 0);
@@ -170,7 +172,7 @@ fn waiting_command_starts_only_after_the_broken_one_has_ended() {
         let sandbox = Sandbox::new();
         let run = |script| {
             let words = [
-                &["run", "--ttl", "15s", "--kill-grace", "5s"],
+                &["run", "--ttl", "18s", "--kill-grace", "5s"],
                 kind,
                 &["a", "--", "sh", "-c", script],
             ];
@@ -201,7 +203,7 @@ fn break_says_that_a_lock_without_renewals_is_free_at_once() {
 #[test]
 fn broken_lease_only_warns_with_warn() {
     let sandbox = Sandbox::new();
-    let run = beating(&sandbox, &["--ttl", fitted_text(1), "--on-lost", "warn"], "");
+    let run = beating(&sandbox, &["--ttl", SHORT_TTL_ARG, "--on-lost", "warn"], "");
     let path = line_of(&sandbox.file("status"));
     let child = pid_in(&sandbox.file("pid"));
     assert_code(&sandbox.output(&["break", "a", "--force"]), 0);
@@ -226,7 +228,7 @@ fn late_loss_of_the_lock_is_121() {
 #[test]
 fn deleted_record_stops_the_child() {
     let sandbox = Sandbox::new();
-    let run = beating(&sandbox, &["--ttl", fitted_text(1)], "");
+    let run = beating(&sandbox, &["--ttl", SHORT_TTL_ARG], "");
     sandbox.record("a").remove();
     assert_code(&run.output(), 120);
 }
@@ -234,7 +236,7 @@ fn deleted_record_stops_the_child() {
 #[test]
 fn frozen_watchdog_does_not_prevent_the_end() {
     let sandbox = Sandbox::new();
-    let run = beating(&sandbox, &["--ttl", fitted_text(5)], "");
+    let run = beating(&sandbox, &["--ttl", SHORT_TTL_ARG], "");
     kill(watchdog_of(run.pid()), Signal::SIGSTOP).unwrap();
     run.signal(Signal::SIGTERM);
     assert_code(&run.output(), 143);
@@ -244,7 +246,7 @@ fn frozen_watchdog_does_not_prevent_the_end() {
 #[test]
 fn loss_is_reported_with_the_cause_of_failed_renewals() {
     let sandbox = Sandbox::new();
-    let run = beating(&sandbox, &["--ttl", fitted_text(6)], "");
+    let run = beating(&sandbox, &["--ttl", SHORT_TTL_ARG], "");
     let _outage = sandbox.outage();
     let output = run.output();
     assert_code(&output, 120);

@@ -7,7 +7,7 @@ use std::process::{Child, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use leaselock_test_support::load::fitted_text;
+use leaselock_test_support::timing::SHORT_TTL_ARG;
 use nix::pty::openpty;
 
 use crate::screen::{Terminal, hold};
@@ -29,7 +29,7 @@ fn ls_filters_by_state_and_holder() {
     let sandbox = Sandbox::new();
     let mut holders = Vec::new();
     for (lock, owner, ttl) in
-        [("a", "crew one", "30s"), ("b", "crew two", fitted_text(1)), ("c", "bob", fitted_text(1))]
+        [("a", "crew one", "30s"), ("b", "crew two", SHORT_TTL_ARG), ("c", "bob", SHORT_TTL_ARG)]
     {
         let mut command = sandbox.leaselock(&["run", "--owner", owner, "--ttl", ttl, lock, "--"]);
         let script = format!("echo > ready-{lock}; sleep 1000");

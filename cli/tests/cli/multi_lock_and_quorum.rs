@@ -3,10 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Output;
-use std::time::Duration;
 
 use leaselock_test_support::emulators::{Backend, TestUrl};
-use leaselock_test_support::load::{fitted_seconds, fitted_text};
+use leaselock_test_support::timing::{BEYOND_STALL_ARG, SHORT_TTL, SHORT_TTL_ARG};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -155,33 +154,30 @@ fn wait_names_the_busy_lock_and_a_signal_releases_the_others() {
     let site = Site::at(Backend::File).unwrap();
     let other = site.run(&["--owner", "other", "b"], STAY);
     site.stays();
-    let waiting = || {
-        let waiting = site.run(&["b", "a"], "touch ran");
-        wait_for("the first to be taken", || site.is_held("a").then_some(()));
-        waiting
-    };
-    let interrupted = waiting();
+    let interrupted = site.run(&["b", "a"], "touch ran");
+    wait_for("the first to be taken", || site.is_held("a").then_some(()));
     interrupted.signal(Signal::SIGTERM);
     let output = interrupted.output();
     assert_code(&output, 143);
     assert_eq!(report(&output)["outcome"], "interrupted");
     assert_eq!(site.show("a")["state"], "free");
-    let patient = waiting();
-    // The first message comes after half a second.
-    std::thread::sleep(Duration::from_millis(1500));
+    let mut command = leaselock(site.url.as_str(), site.files.path());
+    command.args(["run", "--no-check", "b", "a", "--", "touch", "ran"]);
+    let patient = Running::logging_to(&mut command, &site.file("log"));
+    wait_for("a message that names the busy lock", || {
+        let log = fs::read_to_string(site.file("log")).ok()?;
+        log.contains("waiting: b is held by other (").then_some(())
+    });
     assert!(!site.file("ran").exists());
     site.ends(other);
-    let output = patient.output();
-    assert_code(&output, 0);
-    let message = stderr(&output);
-    assert!(message.contains("waiting: b is held by other ("), "{message}");
+    assert_code(&patient.output(), 0);
     assert!(site.file("ran").exists());
 }
 
 #[test]
 fn loss_of_one_lock_is_the_loss_of_all() {
     let site = Site::at(Backend::File).unwrap();
-    let running = site.run(&["--ttl", fitted_text(2), "a", "b", "c"], STAY);
+    let running = site.run(&["--ttl", SHORT_TTL_ARG, "a", "b", "c"], STAY);
     site.stays();
     let worker = pid_in(&site.file("pid"));
     assert_code(&site.start(&["break", "b", "--force", "--reason", "enough"]).output(), 0);
@@ -300,7 +296,7 @@ fn majority_of_stores_holds_the_lock() {
     assert_code(&busy, 75);
     assert_eq!(report(&busy)["outcome"], "busy");
     assert!(stderr(&busy).contains("lock is held by holder ("), "{}", stderr(&busy));
-    let late = sites.start(&others, &["--wait", "1500ms"], &["touch", "ran"]).output();
+    let late = sites.start(&others, &["--wait", BEYOND_STALL_ARG], &["touch", "ran"]).output();
     assert_code(&late, 75);
     let text = stderr(&late);
     assert!(text.contains("waiting: lock is held by holder ("), "{text}");
@@ -365,15 +361,14 @@ fn two_unreachable_stores_of_three_are_69() {
 #[test]
 fn lease_survives_the_failure_of_one_store_but_not_of_two() {
     let sites = Sites::new(3);
-    let ttl = fitted_seconds(2);
-    let running = sites.stay(&sites.urls(), &["--ttl", fitted_text(2), "--max-pause", "1s"]);
+    let running = sites.stay(&sites.urls(), &["--ttl", SHORT_TTL_ARG, "--max-pause", "1s"]);
     let worker = pid_in(&sites.file("pid"));
     let path = PathBuf::from(line_of(&sites.file("status")));
     sites.destroy(0);
     let began = deadline(&status(&path).unwrap());
     wait_for("renewals at the two that are left", || {
         let status = status(&path)?;
-        (status["state"] == "held" && deadline(&status) >= began + ttl * 2).then_some(())
+        (status["state"] == "held" && deadline(&status) >= began + SHORT_TTL).then_some(())
     });
     assert!(lives(worker));
     sites.destroy(2);
@@ -390,7 +385,7 @@ fn lease_survives_a_break_at_one_store_but_not_at_two() {
         let mut command = leaselock(&sites.url(number), sites.files.path());
         finish(command.args(["break", "lock", "--force"]))
     };
-    let running = sites.stay(&sites.urls(), &["--ttl", fitted_text(2)]);
+    let running = sites.stay(&sites.urls(), &["--ttl", SHORT_TTL_ARG]);
     let worker = pid_in(&sites.file("pid"));
     let entered = |number: usize| (sites.show(number)["state"] == "held").then_some(());
     (0..3).for_each(|number| wait_for("every store", || entered(number)));

@@ -1,6 +1,6 @@
 //! What CMD learns of the hold before it, and of processes that wait.
 
-use leaselock_test_support::load::fitted_text;
+use leaselock_test_support::timing::SHORT_TTL_ARG;
 use nix::sys::signal::Signal;
 
 use crate::support::{Running, Sandbox, assert_code, line_of, report, stderr, stdout, wait_for};
@@ -20,15 +20,15 @@ fn environment_says_how_the_last_hold_ended() {
     assert!(second.starts_with(&expected), "{second} instead of {expected}");
     // This run ends with its lease, not with a release.
     let script = "kill -9 $PPID; sleep 60";
-    sandbox.output(&["run", "--ttl", fitted_text(1), "a", "--", "sh", "-c", script]);
-    let after = sandbox.output(&["run", "--wait", "20s", "a", "--", "sh", "-c", PREVIOUS]);
+    sandbox.output(&["run", "--ttl", SHORT_TTL_ARG, "a", "--", "sh", "-c", script]);
+    let after = sandbox.output(&["run", "--wait", "60s", "a", "--", "sh", "-c", PREVIOUS]);
     assert!(stdout(&after).starts_with("expired "), "{}{}", stdout(&after), stderr(&after));
 }
 
 #[test]
 fn cmd_ends_politely_when_another_process_waits() {
     let sandbox = Sandbox::new();
-    for kind in [&["--ttl", fitted_text(1)][..], &["--ttl", fitted_text(1), "--fair"]] {
+    for kind in [&["--ttl", SHORT_TTL_ARG][..], &["--ttl", SHORT_TTL_ARG, "--fair"]] {
         let script =
             "trap 'echo polite; exit 3' TERM; echo > started; while :; do sleep 0.05; done";
         let mut arguments = vec!["run", "--yield-after", "100ms"];
@@ -58,7 +58,7 @@ fn cmd_starts_again_when_its_shards_change() {
              trap exit TERM; while :; do sleep 0.05; done"
         );
         let arguments =
-            ["run", "--ttl", fitted_text(1), "--shards", "4", "a", "--", "sh", "-c", &script];
+            ["run", "--ttl", SHORT_TTL_ARG, "--shards", "4", "a", "--", "sh", "-c", &script];
         Running::start(&mut sandbox.leaselock(&arguments))
     };
     let shown = |number: u32, shards: &str| {

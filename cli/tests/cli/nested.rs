@@ -2,7 +2,7 @@
 
 use std::process::Output;
 
-use leaselock_test_support::load::fitted_text;
+use leaselock_test_support::timing::{BEYOND_STALL_ARG, SHORT_TTL_ARG};
 use nix::sys::signal::{Signal, kill};
 
 use crate::support::{
@@ -130,7 +130,7 @@ fn reader_does_not_wait_behind_a_writer_that_waits_for_it() {
 fn inner_lease_ends_with_the_outer_one() {
     let sandbox = Sandbox::new();
     let worker = "trap '' TERM; echo $$ > pid; while :; do sleep 0.02; done";
-    let outer = ["run", "--max-hold", fitted_text(4), "outer", "--"];
+    let outer = ["run", "--max-hold", BEYOND_STALL_ARG, "outer", "--"];
     let inner = [LEASELOCK, "run", "--ttl", "1h", "--kill-grace", "10m", "inner", "--"];
     let arguments: Vec<_> = outer.into_iter().chain(inner).chain(["sh", "-c", worker]).collect();
     let run = Running::start(&mut sandbox.leaselock(&arguments));
@@ -145,7 +145,7 @@ fn inner_lease_ends_with_the_outer_one() {
 fn inner_command_ends_with_the_outer_lease_after_all_wrappers_died() {
     let sandbox = Sandbox::new();
     let worker = format!("trap '' TERM; {HEART}");
-    let outer = ["run", "--ttl", fitted_text(2), "outer", "--"];
+    let outer = ["run", "--ttl", SHORT_TTL_ARG, "outer", "--"];
     let inner =
         [LEASELOCK, "run", "--ttl", "1h", "inner", "--", "setsid", "-w", "sh", "-c", &worker];
     let arguments: Vec<_> = outer.into_iter().chain(inner).collect();

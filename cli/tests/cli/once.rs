@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Output;
 
-use leaselock_test_support::load::fitted_text;
+use leaselock_test_support::timing::BEYOND_STALL_ARG;
 use nix::sys::signal::Signal;
 
 use crate::support::{
@@ -14,7 +14,7 @@ use crate::support::{
 const JOB: &str = "echo ran >> runs";
 
 fn once(sandbox: &Sandbox, options: &[&str], script: &str) -> Running {
-    let mut arguments = vec!["run", "--once", "--json", "--ttl", fitted_text(2)];
+    let mut arguments = vec!["run", "--once", "--json"];
     arguments.extend(options);
     arguments.extend(["a", "--", "sh", "-c", script]);
     Running::start(&mut sandbox.leaselock(&arguments))
@@ -120,7 +120,7 @@ fn lost_run_is_stopped_and_not_recorded() {
     let sandbox = Sandbox::new();
     // Its exit code is 0 only because it was printed to end.
     let script = format!("trap 'exit 0' TERM; {JOB}; while :; do sleep 0.02; done");
-    let lost = run_once(&sandbox, &["--max-hold", fitted_text(1)], &script);
+    let lost = run_once(&sandbox, &["--max-hold", BEYOND_STALL_ARG], &script);
     assert_ended(&lost, "lost", 120);
     assert_ended(&run_once(&sandbox, &[], JOB), "completed", 0);
     assert_eq!(runs(&sandbox), 2);
@@ -255,7 +255,7 @@ fn job_that_succeeds_after_its_lease_has_ended_is_done() {
     let sandbox = Sandbox::new();
     let script =
         format!("{JOB}; until grep -q lost \"$LEASELOCK_STATUS_FILE\"; do sleep 0.05; done");
-    let options = ["--on-lost", "warn", "--max-hold", fitted_text(1)];
+    let options = ["--on-lost", "warn", "--max-hold", BEYOND_STALL_ARG];
     assert_ended(&run_once(&sandbox, &options, &script), "overrun", 121);
     assert_ended(&run_once(&sandbox, &[], JOB), "already_done", 0);
 }

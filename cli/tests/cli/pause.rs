@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
-use leaselock_test_support::load::fitted_text;
+use leaselock_test_support::timing::{BEYOND_STALL_ARG, SHORT_TTL_ARG};
 use nix::sys::signal::{Signal, kill};
 
 use crate::support::{
@@ -18,9 +18,8 @@ mkfifo go; echo $LEASELOCK_STATUS_FILE > status; echo $LEASELOCK_TOKEN > token
 exec 3<> go; echo $$ > pid; until read line <&3; do :; done";
 
 fn start(sandbox: &Sandbox, options: &[&str]) -> Running {
-    let all =
-        [&["run", "--json", "--ttl", fitted_text(3)], options, &["a", "--", "sh", "-c", WORK]]
-            .concat();
+    let all = [&["run", "--json", "--ttl", SHORT_TTL_ARG], options, &["a", "--", "sh", "-c", WORK]]
+        .concat();
     let running = Running::start(&mut sandbox.leaselock(&all));
     pid_in(&sandbox.file("pid"));
     running
@@ -80,7 +79,7 @@ fn job_never_continues_after_another_holder() {
         let run = start(sandbox, kind);
         run.signal(Signal::SIGSTOP);
         wait_for_pause(sandbox);
-        let other = [&["run", "--ttl", fitted_text(3)], kind, &["a", "--", "true"]].concat();
+        let other = [&["run", "--ttl", SHORT_TTL_ARG], kind, &["a", "--", "true"]].concat();
         assert_code(&sandbox.output(&other), 0);
         let cmd = pid_in(&sandbox.file("pid"));
         run.signal(Signal::SIGCONT);
@@ -130,7 +129,7 @@ fn job_keeps_its_token_over_a_sleep_and_an_outage() {
 
 #[test]
 fn pause_ends_at_its_limit_and_on_request() {
-    for limit in ["3s", "1h"] {
+    for limit in [BEYOND_STALL_ARG, "1h"] {
         let sandbox = Sandbox::new();
         let run = start(&sandbox, &["--max-pause", limit]);
         let _outage = sandbox.outage();
@@ -150,7 +149,9 @@ fn program_that_must_not_be_paused_gets_term_instead() {
         let client = "trap 'echo > asked; exit' TERM; echo > ready; sleep 600 & wait";
         fs::write(sandbox.file("run"), client).unwrap();
         symlink("/bin/sh", sandbox.file(program)).unwrap();
-        let run = ["run", "--ttl", fitted_text(6), "--max-pause", "1h", "a", "--", program, "run"];
+        // The grace outlasts a stall, so that the trap runs before KILL.
+        let run =
+            ["run", "--ttl=12s", "--kill-grace=4s", "--max-pause=1h", "a", "--", program, "run"];
         let run = Running::start(&mut sandbox.leaselock(&run));
         line_of(&sandbox.file("ready"));
         let _outage = sandbox.outage();
@@ -164,7 +165,7 @@ fn inner_job_continues_only_under_its_own_lease() {
     for is_taken in [false, true] {
         let sandbox = Sandbox::new();
         let inner = env!("CARGO_BIN_EXE_leaselock");
-        let run = start(&sandbox, &["outer", "--", inner, "run", "--ttl", fitted_text(3)]);
+        let run = start(&sandbox, &["outer", "--", inner, "run", "--ttl", SHORT_TTL_ARG]);
         run.signal(Signal::SIGSTOP);
         wait_for_pause(&sandbox);
         if is_taken {
@@ -188,7 +189,7 @@ fn parents_that_watch_their_children_continue_too() {
         fs::write(sandbox.file("work"), WORK).unwrap();
         let script =
             format!("sleep 600 & kill -STOP $!; echo $! > stopped; {parent} && kill -9 $!");
-        let run = ["run", "--json", "--ttl", fitted_text(3), "a", "--", "sh", "-c", &script];
+        let run = ["run", "--json", "--ttl", SHORT_TTL_ARG, "a", "--", "sh", "-c", &script];
         let run = Running::start(&mut sandbox.leaselock(&run));
         pid_in(&sandbox.file("pid"));
         run.signal(Signal::SIGSTOP);

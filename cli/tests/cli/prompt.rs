@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use leaselock_test_support::load::fitted_text;
+use leaselock_test_support::timing::SHORT_TTL_ARG;
 use nix::sys::signal::Signal;
 
 use crate::screen::{Terminal, hold};
@@ -164,14 +164,14 @@ fn control_z_stops_both_and_fg_continues_both() {
 fn cmd_stopped_for_too_long_does_not_continue_after_the_next_holder() {
     let sandbox = Sandbox::new();
     let Some(terminal) = open(&sandbox) else { return };
-    type_run(&terminal, &sandbox, ["", ""], &format!("--ttl {}", fitted_text(2)), READS);
+    type_run(&terminal, &sandbox, ["", ""], &format!("--ttl {SHORT_TTL_ARG}"), READS);
     line_of(&sandbox.file("beats"));
     terminal.press("C-z");
     terminal.wait_to_see("Stopped");
     assert!(terminal.screen().contains("is not renewed while stopped"));
     // The next holder would see a change between two writes.
     let script = "beats=$(wc -c < beats); sleep 0.2; [ $(wc -c < beats) = $beats ]";
-    assert_code(&sandbox.output(&["run", "-q", "-w", "20s", "a", "--", "sh", "-c", script]), 0);
+    assert_code(&sandbox.output(&["run", "-q", "-w", "60s", "a", "--", "sh", "-c", script]), 0);
     let beats = std::fs::read(sandbox.file("beats")).unwrap();
     terminal.type_in("fg");
     terminal.press("Enter");

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Output;
 use std::thread;
 
-use leaselock_test_support::load::fitted_text;
+use leaselock_test_support::timing::{BEYOND_STALL_ARG, SHORT_TTL_ARG};
 use nix::sys::signal::{Signal, kill};
 
 use crate::support::{
@@ -31,10 +31,13 @@ fn assert_one_line(output: &Output, cause: &str) {
 
 #[test]
 fn max_hold_is_named_in_the_line_and_in_the_history() {
+    // The reason is recorded only if the release comes between TERM and the end of the hold. The
+    // grace sets that time, so it has to outlast a stall.
+    let (limit, grace) = ("12s", "--kill-grace=4s");
     let check = |kind: &[&str]| {
         let sandbox = Sandbox::new();
-        let limit = fitted_text(2);
-        let output = start(&sandbox, &[kind, &["--max-hold", limit]].concat(), FOREVER).output();
+        let output =
+            start(&sandbox, &[kind, &["--max-hold", limit, grace]].concat(), FOREVER).output();
         assert_code(&output, 120);
         assert_one_line(&output, &format!("--max-hold {limit}"));
 
@@ -50,7 +53,7 @@ fn max_hold_is_named_in_the_line_and_in_the_history() {
         }
 
         let sandbox = Sandbox::new();
-        let mut options = vec!["--max-hold", fitted_text(2), "--store", &sandbox.url];
+        let mut options = vec!["--max-hold", limit, grace, "--store", &sandbox.url];
         options.extend(others.iter().flat_map(|other| ["--store", &other.url]));
         assert_one_line(&start(&sandbox, &options, FOREVER).output(), "--max-hold");
         let is_named = |store: &&Sandbox| store.show("a").to_string().contains("--max-hold");
@@ -61,7 +64,7 @@ fn max_hold_is_named_in_the_line_and_in_the_history() {
 #[test]
 fn break_is_named() {
     let sandbox = Sandbox::new();
-    let run = start(&sandbox, &["--ttl", fitted_text(2)], FOREVER);
+    let run = start(&sandbox, &["--ttl", SHORT_TTL_ARG], FOREVER);
     assert_code(&sandbox.output(&["break", "a", "--force", "--reason", "stuck"]), 0);
 
     let output = run.output();
@@ -73,7 +76,7 @@ fn break_is_named() {
 fn outage_is_named() {
     for pause in ["0s", "1s"] {
         let sandbox = Sandbox::new();
-        let run = start(&sandbox, &["--ttl", fitted_text(2), "--max-pause", pause], FOREVER);
+        let run = start(&sandbox, &["--ttl", SHORT_TTL_ARG, "--max-pause", pause], FOREVER);
         let _outage = sandbox.outage();
 
         let output = run.output();
@@ -98,7 +101,7 @@ fn loss_that_only_the_release_finds_is_named() {
 fn loss_that_stops_nothing_is_named_once() {
     let sandbox = Sandbox::new();
     let script = "until grep -q lost \"$LEASELOCK_STATUS_FILE\"; do sleep 0.05; done";
-    let options = ["--on-lost", "warn", "--max-hold", fitted_text(1)];
+    let options = ["--on-lost", "warn", "--max-hold", BEYOND_STALL_ARG];
 
     let output = start(&sandbox, &options, script).output();
     assert_code(&output, 121);
@@ -108,7 +111,7 @@ fn loss_that_stops_nothing_is_named_once() {
 #[test]
 fn yield_is_named() {
     let sandbox = Sandbox::new();
-    let options = ["--fair", "--ttl", fitted_text(2), "--yield-after", "0s"];
+    let options = ["--fair", "--ttl", SHORT_TTL_ARG, "--yield-after", "0s"];
     let run = start(&sandbox, &options, FOREVER);
     assert_code(&sandbox.output(&["run", "--fair", "a", "--", "true"]), 0);
 
@@ -140,7 +143,7 @@ fn watchdog_names_the_death_of_leaselock() {
 fn leader_names_each_loss() {
     let sandbox = Sandbox::new();
     let script = "[ -e pid ] && exit; echo $$ > pid; exec sleep 1000";
-    let words = ["-q", "elect", "--ttl", fitted_text(2), "a", "--", "sh", "-c", script];
+    let words = ["-q", "elect", "--ttl", SHORT_TTL_ARG, "a", "--", "sh", "-c", script];
     let leader = Running::start(&mut sandbox.leaselock(&words));
     let job = pid_in(&sandbox.file("pid"));
     assert_code(&sandbox.output(&["break", "a", "--force", "--reason", "stuck"]), 0);

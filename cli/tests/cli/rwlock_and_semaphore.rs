@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 
 use leaselock_test_support::emulators::{Backend, TestUrl};
-use leaselock_test_support::load::{fitted_seconds, fitted_text};
+use leaselock_test_support::timing::SHORT_TTL_ARG;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -178,7 +178,7 @@ fn fair_lock_keeps_the_order(backend: Backend) {
 
 fn permit_of_a_killed_holder_becomes_free(backend: Backend) {
     let Some(hall) = Hall::at(backend) else { return };
-    let limit = ["--ttl", fitted_text(2), "--limit", "2"];
+    let limit = ["--ttl", SHORT_TTL_ARG, "--limit", "2"];
     let killed = hall.start("killed", &limit);
     let (token, _) = hall.enters("killed");
     let worker = pid_in(&hall.file("pid.killed"));
@@ -259,12 +259,13 @@ fn wait_shows_the_place_in_the_queue() {
     let hall = Hall::new();
     let one = hall.start("one", &["--limit", "3", "--permits", "2"]);
     hall.enters("one");
-    // The first message comes after half a second. A slow clock leaves the time to join the queue before.
-    let slow_clock = format!("0 -{}", 1_000_000 - 500_000 / fitted_seconds(1).as_secs());
+    // The first message comes after half a second. On a clock at a tenth of the speed, the waiter
+    // has joined the queue by then, despite a stall.
+    let slow_clock = "0 -900000";
     let waiters = [("2", 1), ("1", 2)].map(|(permits, place)| {
         let log = hall.file(&format!("log.{place}"));
         let mut command = hall.command(&["run", "--limit", "3", "--permits", permits]);
-        command.args(["a", "--", "true"]).env("LEASELOCK_TEST_CLOCK", &slow_clock);
+        command.args(["a", "--", "true"]).env("LEASELOCK_TEST_CLOCK", slow_clock);
         let waiter = Running::logging_to(&mut command, &log);
         let message = line_of(&log);
         assert!(message.contains("waiting: a is held by one ("), "{message}");
@@ -351,7 +352,7 @@ fn readers_writers_and_queues_are_listed_and_shown() {
 #[test]
 fn break_with_a_token_releases_one_of_several_holders() {
     let hall = Hall::new();
-    let options = ["--ttl", fitted_text(2), "--shared"];
+    let options = ["--ttl", SHORT_TTL_ARG, "--shared"];
     let one = hall.start("one", &options);
     let (token, _) = hall.enters("one");
     let other = hall.start("other", &options);

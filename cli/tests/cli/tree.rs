@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
-use leaselock_test_support::load::{fitted_seconds, fitted_text};
+use leaselock_test_support::timing::{BEYOND_STALL_ARG, SHORT_TTL, SHORT_TTL_ARG};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -24,6 +24,9 @@ enum End {
     /// CMD ends, and leaves the worker behind.
     Itself,
 }
+
+/// The workers ignore TERM, so the default grace would only make the tests slower.
+const SHORT_GRACE: &str = "--kill-grace=300ms";
 
 /// Writes the boot clock to `beat` until KILL.
 const WORKER: &str = "\
@@ -91,7 +94,8 @@ fn ends(program: &str, start: &str, end: End) {
     let mut command = sandbox.leaselock(&[
         "run",
         "--ttl",
-        fitted_text(2),
+        SHORT_TTL_ARG,
+        SHORT_GRACE,
         "--json",
         "a",
         "--",
@@ -116,7 +120,7 @@ fn ends(program: &str, start: &str, end: End) {
         End::Break | End::LostRecord => {
             let path = line_of(&sandbox.file("status"));
             let end_of_lease = || deadline(&status(path.as_ref()).unwrap());
-            let latest = end_of_lease() + fitted_seconds(2);
+            let latest = end_of_lease() + SHORT_TTL;
             match end {
                 End::Break => assert_code(&sandbox.output(&["break", "a", "--force"]), 0),
                 _ => sandbox.record("a").remove(),
@@ -153,7 +157,7 @@ fn chain_of_short_processes_is_stopped() {
         let hydra = "cut -d' ' -f1 /proc/uptime > beat.$$; mv beat.$$ beat\nsetsid sh hydra &";
         fs::write(sandbox.file("hydra"), hydra).unwrap();
         let script = "sh hydra >/dev/null 2>&1 & while ! [ -e done ]; do sleep 0.02; done; exit 5";
-        let arguments = ["run", "--ttl", fitted_text(2), "a", "--", "sh", "-c", script];
+        let arguments = ["run", "--ttl", SHORT_TTL_ARG, "a", "--", "sh", "-c", script];
         let run = Running::start(&mut sandbox.leaselock(&arguments));
         line_of(&sandbox.file("beat"));
         let over = if end == End::Itself {
@@ -266,8 +270,8 @@ fn each_process_gets_one_term() {
         fs::write(sandbox.file("polite"), polite).unwrap();
         let script = "sh polite near & setsid sh polite far &
             while ! [ -e done ]; do sleep 0.02; done; exit 5";
-        let grace = format!("--kill-grace={}ms", fitted_seconds(6).as_millis() / 3);
-        let options = ["run", "--ttl", fitted_text(6), &grace, "--max-pause=0s"];
+        // The grace outlasts a stall, and so does the time between a renewal and TERM.
+        let options = ["run", "--ttl=18s", "--kill-grace", BEYOND_STALL_ARG, "--max-pause=0s"];
         let arguments = [&options[..], &["a", "--", "sh", "-c", script]].concat();
         let run = Running::start(&mut sandbox.leaselock(&arguments));
         line_of(&sandbox.file("near"));

@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::Write;
 
-use leaselock_test_support::load::fitted_text;
+use leaselock_test_support::timing::SHORT_TTL_ARG;
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::sys::signal::Signal;
 
@@ -24,7 +24,7 @@ fn full_pipe_stops_neither_cmd_nor_term_nor_the_release() {
     let size = fcntl(&pipe, FcntlArg::F_GETPIPE_SZ).unwrap();
     pipe.write_all(&vec![0; size.try_into().unwrap()]).unwrap();
     let script = format!("{RENEWED}; exec sleep 600");
-    let run = ["run", "-vvv", "--json", "--ttl", fitted_text(3), "a", "--", "sh", "-c", &script];
+    let run = ["run", "-vvv", "--json", "--ttl", SHORT_TTL_ARG, "a", "--", "sh", "-c", &script];
     let mut run = under(&sandbox, &["sh", "-c", "exec \"$@\" 2>&0", "sh"], &run);
     let run = Running::start(run.stdin(pipe));
     line_of(&sandbox.file("renewed"));
@@ -38,7 +38,7 @@ fn control_s_during_the_wait_does_not_keep_the_lock() {
     let sandbox = Sandbox::new();
     let holder = hold(&sandbox, "a", &[]);
     let (run, mut keyboard) =
-        at_terminal(&sandbox, &["run", "--ttl", fitted_text(3), "a", "--", "true"]);
+        at_terminal(&sandbox, &["run", "--ttl", SHORT_TTL_ARG, "a", "--", "true"]);
     keyboard.write_all(b"\x13").unwrap();
     // A waiter announces itself after its first message.
     wait_for("a long wait", || sandbox.record("a").text().contains("wanted_since").then_some(()));
@@ -52,9 +52,8 @@ fn tostop_does_not_stop_the_renewals() {
     let sandbox = Sandbox::new();
     let Some(terminal) = Terminal::open(&sandbox) else { return };
     fs::write(sandbox.file("run"), RENEWED).unwrap();
-    let ttl = fitted_text(3);
     terminal.run(&format!(
-        "stty tostop; ln -s /bin/sh docker; leaselock run --ttl {ttl} a -- ./docker run"
+        "stty tostop; ln -s /bin/sh docker; leaselock run --ttl {SHORT_TTL_ARG} a -- ./docker run"
     ));
     terminal.wait_to_see("through a service");
     line_of(&sandbox.file("renewed"));
@@ -68,7 +67,7 @@ fn hanging_status_file_does_not_keep_the_lock() {
     }
     let sandbox = Sandbox::new();
     let strace = ["strace", "-o", "calls", "-e", "inject=/^rename:delay_enter=100s:when=2+"];
-    let run = ["run", "--ttl", fitted_text(3), "a", "--", "sh", "-c", RENEWED];
+    let run = ["run", "--ttl", SHORT_TTL_ARG, "a", "--", "sh", "-c", RENEWED];
     assert_code(&finish(&mut under(&sandbox, &strace, &run)), 0);
     assert_eq!(sandbox.state("a"), "free");
 }

@@ -140,7 +140,8 @@ fn quiet_wait_prints_nothing() {
     let mut command = sandbox.leaselock(&loud);
     let mut loud_here = command.stderr(Stdio::from(messages)).spawn().unwrap();
     let messages = line_of(&sandbox.file("messages"));
-    assert!(messages.contains(SITUATION) && messages.contains("in the queue"), "{messages}");
+    assert!(messages.contains(SITUATION), "{messages}");
+    wait_for_waiters(&sandbox, 3);
     end(holder);
     assert_code(&quiet_there.output(), 0);
     let output = quiet_here.output();

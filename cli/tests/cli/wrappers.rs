@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Output;
 
+use leaselock_test_support::timing::BEYOND_STALL_ARG;
 use nix::sys::signal::{Signal, kill};
 
 use crate::support::{
@@ -19,7 +20,9 @@ const USUAL: [&str; 3] = ["setsid", "env", "--default-signal=INT,QUIT,HUP,TERM"]
 
 #[test]
 fn timeout_ends_cmd_and_the_lock_is_free() {
-    for options in [&["timeout", "2"][..], &["timeout", "--foreground", "2"]] {
+    for options in
+        [&["timeout", BEYOND_STALL_ARG][..], &["timeout", "--foreground", BEYOND_STALL_ARG]]
+    {
         let sandbox = Sandbox::new();
         let script = format!("trap 'echo > end; exit 3' TERM; {ENDLESS}");
         let output = finish(&mut under(

@@ -1154,6 +1154,7 @@ mod tests {
     use tokio::net::TcpSocket;
 
     use super::*;
+    use crate::timing::BEYOND_STALL;
 
     /// A small store with the preconditions of S3.
     #[derive(Default)]
@@ -1444,7 +1445,7 @@ mod tests {
     async fn delayed_write_lands_after_its_client_disconnects() {
         let (store, addr) = Upstream::start().await;
         let proxy = FaultProxy::start(addr);
-        proxy.on_put(1, Fault::DelayBefore(Duration::from_millis(150)));
+        proxy.on_put(1, Fault::DelayBefore(BEYOND_STALL));
         let mut client = Client::new(&proxy).await;
         let text = "PUT /late HTTP/1.1\r\nIf-None-Match: *\r\nContent-Length: 1\r\n\r\nx";
         client.0.get_mut().write_all(text.as_bytes()).await.expect("sent");
@@ -1626,6 +1627,6 @@ mod tests {
         let proxy = FaultProxy::start(SocketAddr::from(([127, 0, 0, 1], 9)));
         let began = now();
         drop(proxy);
-        assert!(began.elapsed().expect("time passes") < Duration::from_secs(2));
+        assert!(began.elapsed().expect("time passes") < BEYOND_STALL);
     }
 }
