@@ -18,8 +18,14 @@ EMULATORS = ["ministack", "azurite", "gcs"]
 #: Seconds. Machines can be slow and busy.
 PATIENCE = 60
 
-#: Seconds: a lease that tests can wait out. A busy machine gets a longer one, as in tests/support/src/load.rs.
-SHORT_TTL = 2 + int(os.environ.get("LEASELOCK_TEST_SLACK", min(max(os.getloadavg()[0] / os.cpu_count() - 4, 0), 8)))
+# A test should pass although a process or an emulator stalls for 3 s. tests/support/src/timing.rs explains these
+# times. Tests that need neither keep the default TTL.
+
+#: Seconds: the TTL of a lease that survives a stall, and that a test can still wait out.
+SHORT_TTL = 10
+
+#: Seconds: a renewal interval with which a holder notices a loss soon, however long its TTL is.
+FAST_RENEWAL = 0.5
 
 # Background jobs ignore Ctrl-C, and the processes of the tests would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)

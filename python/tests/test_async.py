@@ -9,7 +9,7 @@ from datetime import datetime, timedelta, timezone
 import pytest
 
 import leaselock
-from conftest import PATIENCE, SHORT_TTL, eventually
+from conftest import FAST_RENEWAL, PATIENCE, SHORT_TTL, eventually
 
 
 def run(main):
@@ -152,7 +152,7 @@ def test_loss_is_reported_while_the_event_loop_is_blocked(store):
     reasons = []
 
     async def main():
-        guard = await store.lock("x", ttl=SHORT_TTL).acquire_async()
+        guard = await store.lock("x", renew_every=FAST_RENEWAL).acquire_async()
         guard.on_lost(reasons.append)
         store.lock("x").break_lease(force=True)
         end = time.monotonic() + PATIENCE
@@ -352,7 +352,7 @@ def test_lost_lease_cancels_work(store):
                 ended.append(True)
                 raise
 
-        guard = await store.lock("x", ttl=SHORT_TTL).acquire_async()
+        guard = await store.lock("x", ttl=SHORT_TTL, renew_every=FAST_RENEWAL).acquire_async()
         working = asyncio.ensure_future(guard.run_async(work()))
         lost = guard.lost_async()
         await asyncio.sleep(0)
@@ -361,7 +361,7 @@ def test_lost_lease_cancels_work(store):
             await working
         assert ended == [True] and await lost == guard.loss
         # The result of work that ignores its cancellation does not count either.
-        guard = await store.lock("x", ttl=SHORT_TTL).acquire_async()
+        guard = await store.lock("x", renew_every=FAST_RENEWAL).acquire_async()
 
         async def stubborn():
             try:
@@ -464,7 +464,7 @@ def test_work_that_ends_just_before_its_session_has_a_result(store):
 
 def test_leader_starts_again_in_each_term(store):
     async def main():
-        election = store.election("x", ttl=SHORT_TTL, owner="me", payload={"at": "here"})
+        election = store.election("x", renew_every=FAST_RENEWAL, owner="me", payload={"at": "here"})
         terms = []
 
         async def reconcile(guard):
@@ -593,7 +593,7 @@ def test_work_does_not_start_without_its_lock(store):
         async def work():
             begun.append(True)
 
-        guard = await store.lock("x", ttl=SHORT_TTL).acquire_async()
+        guard = await store.lock("x").acquire_async()
         await guard.release_async()
         with pytest.raises(leaselock.Lost, match="ended"):
             await guard.run_async(work())
@@ -613,7 +613,7 @@ def test_exception_of_cancelled_work_is_the_cause_of_lost(store):
             finally:
                 raise OSError("the disk is full")
 
-        guard = await store.lock("x", ttl=SHORT_TTL).acquire_async()
+        guard = await store.lock("x", renew_every=FAST_RENEWAL).acquire_async()
         working = asyncio.ensure_future(guard.run_async(work()))
         await asyncio.sleep(0.01)
         await store.lock("x").break_lease_async(force=True)
@@ -644,7 +644,7 @@ def test_waiting_callbacks_delay_nothing_else(store):
             with store.lock("other"):
                 told.append("other")
 
-        guards = [await store.lock(f"l/{number}", ttl=SHORT_TTL).acquire_async() for number in range(3)]
+        guards = [await store.lock(f"l/{number}", renew_every=FAST_RENEWAL).acquire_async() for number in range(3)]
         guards[0].on_lost(waits)
         guards[1].on_lost(lambda reason: asyncio.run_coroutine_threadsafe(awaiting(), loop).result())
         guards[2].on_lost(lambda reason: told.append("at once"))

@@ -7,7 +7,7 @@ import typing
 import pytest
 
 import leaselock
-from conftest import PATIENCE, SHORT_TTL
+from conftest import FAST_RENEWAL, PATIENCE
 
 
 def test_decorated_function_runs_under_its_lock(store):
@@ -52,7 +52,7 @@ def test_function_gets_its_guard_and_hides_the_argument(store, work):
 
 
 def test_decorated_coroutine_function_is_cancelled_on_loss(store):
-    lock = store.lock("x", ttl=SHORT_TTL, timeout=PATIENCE)
+    lock = store.lock("x", renew_every=FAST_RENEWAL, timeout=PATIENCE)
 
     @lock
     async def work(seconds, *, guard):

@@ -9,7 +9,7 @@ from urllib.request import urlopen
 import pytest
 
 import leaselock
-from conftest import PATIENCE, SHORT_TTL, eventually, url_on
+from conftest import FAST_RENEWAL, PATIENCE, eventually, url_on
 
 
 def test_lock_excludes_others_and_tokens_rise(url):
@@ -90,7 +90,7 @@ def test_lost_lease_raises_and_calls_back(url):
     store = leaselock.open(url)
     reasons = []
     with pytest.raises(leaselock.Lost, match="broken by ops: stuck"):
-        with store.lock("x", ttl=SHORT_TTL) as guard:
+        with store.lock("x", renew_every=FAST_RENEWAL) as guard:
             guard.on_lost(reasons.append)
             guard.check()
             leaselock.open(url).lock("x").break_lease(expect=guard.token, reason="stuck", by="ops")
@@ -129,7 +129,7 @@ def test_guard_knows_how_the_last_hold_ended(url):
 
 def test_exception_of_the_block_wins_over_lost(store):
     with pytest.raises(KeyError):
-        with store.lock("x", ttl=SHORT_TTL) as guard:
+        with store.lock("x", renew_every=FAST_RENEWAL) as guard:
             store.lock("x").break_lease(force=True)
             eventually("the loss is noticed", lambda: not guard.is_held)
             raise KeyError("of the work")
@@ -140,7 +140,7 @@ def test_guard_without_a_block_releases(store):
     with lock.acquire() as guard:
         assert lock.try_acquire() is None
     assert guard.release() is True, "a second release is not an error"
-    guard = lock.acquire(timeout=1)
+    guard = lock.acquire(timeout=PATIENCE)
     assert guard.release() is True
 
 
@@ -158,8 +158,8 @@ def test_payload_and_heartbeat_are_recorded(store):
 def test_times_are_seconds_or_timedeltas(store):
     with store.lock("x", ttl=timedelta(seconds=7), timeout=timedelta(seconds=1)):
         assert store.lock("x").inspect()["holders"][0]["ttl_ms"] == 7000
-    with store.lock("x", ttl=1.5, polling=leaselock.Polling.fast()):
-        assert store.lock("x").inspect()["holders"][0]["ttl_ms"] == 1500
+    with store.lock("x", ttl=30.5, polling=leaselock.Polling.fast()):
+        assert store.lock("x").inspect()["holders"][0]["ttl_ms"] == 30500
     for wrong, error in [(-1, ValueError), (float("nan"), ValueError), ("30", TypeError)]:
         with pytest.raises(error):
             store.lock("x", ttl=wrong)
@@ -233,9 +233,9 @@ def test_refused_detach_keeps_the_lock(store):
 
 
 def test_second_release_returns_the_first_outcome(store):
-    guard = store.lock("x", ttl=SHORT_TTL).acquire()
+    guard = store.lock("x").acquire()
     assert [guard.release(), guard.release()] == [True, True]
-    guard = store.lock("x", ttl=SHORT_TTL).acquire()
+    guard = store.lock("x", renew_every=FAST_RENEWAL).acquire()
     store.lock("x").break_lease(force=True)
     eventually("the loss is noticed", lambda: not guard.is_held)
     for _ in range(2):

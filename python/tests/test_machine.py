@@ -9,7 +9,7 @@ import time
 
 import pytest
 
-from conftest import PATIENCE, eventually
+from conftest import PATIENCE, SHORT_TTL, eventually
 
 # Evaluates each line of its input, and prints the result.
 PROGRAM = """
@@ -72,13 +72,13 @@ def listens(tmp_path):
 
 
 def test_h37_lock_of_a_killed_process_waits_for_its_lease(start):
-    holder, successor = start(ttl=5), start(ttl=5)
+    holder, successor = start(ttl=SHORT_TTL), start(ttl=SHORT_TTL)
     before = float(holder.ask("time.monotonic()"))
     assert holder.ask("lock.acquire().is_held") == "True"
     holder.kill()
     assert holder.wait() == -signal.SIGKILL
     assert successor.ask("lock.acquire().previous['ended']") == "expired"
-    assert float(successor.ask("time.monotonic()")) - before > 5
+    assert float(successor.ask("time.monotonic()")) - before > SHORT_TTL
 
 
 def test_h37_lease_outlives_the_process_that_handed_it_off(start, tmp_path):
@@ -145,7 +145,7 @@ def test_newcomer_queues_behind_a_waiter_and_passes_it_only_if_it_is_frozen(star
 
 
 def test_h53_forked_child_of_a_dead_holder_delays_one_turn(start, tmp_path):
-    first, holder, successor, later = [start(ttl=5) for _ in range(4)]
+    first, holder, successor, later = [start(ttl=SHORT_TTL) for _ in range(4)]
     first.ask("lock.acquire()")
     holder.begin("lock.acquire()")
     eventually("a queue", lambda: list(tmp_path.glob("relative/*/*/holder")))

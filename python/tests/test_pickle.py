@@ -45,7 +45,7 @@ def test_stores_and_what_they_make_can_be_pickled(store, tmp_path):
     copy(store.latch("l", 1)).arrive("m")
     assert copy(store.latch("l", 1)).wait(PATIENCE) is None
     assert copy(store.barrier("b", 1)).wait(0, "m", PATIENCE) is None
-    assert copy(store.once("o", ttl=3)).run(lambda: 7) == store.once("o").run(lambda: 8) == 7
+    assert copy(store.once("o", ttl=7)).run(lambda: 7) == store.once("o").run(lambda: 8) == 7
 
 
 def test_guards_and_sessions_refuse_to_be_pickled(store):

@@ -7,7 +7,7 @@ import uuid
 import pytest
 
 import leaselock
-from conftest import PATIENCE, SHORT_TTL, eventually
+from conftest import FAST_RENEWAL, PATIENCE, eventually
 
 
 def test_readers_share_and_writers_exclude(store):
@@ -216,7 +216,7 @@ def test_lost_session_raises_and_calls_back(store, tmp_path):
 
     reasons = []
     with pytest.raises(leaselock.Lost):
-        with store.session(ttl=SHORT_TTL) as session:
+        with store.session(renew_every=FAST_RENEWAL) as session:
             session.check()
             session.on_lost(reasons.append)
             guard = session.lock("x").acquire()
@@ -227,7 +227,7 @@ def test_lost_session_raises_and_calls_back(store, tmp_path):
     with pytest.raises(leaselock.Lost):
         session.check()
     with pytest.raises(KeyError, match="own"):
-        with store.session(ttl=SHORT_TTL) as session:
+        with store.session(renew_every=FAST_RENEWAL) as session:
             guard = session.lock("x", timeout=PATIENCE).acquire()
             delete_sessions()
             eventually("the loss is noticed", lambda: not session.is_held)

@@ -26,7 +26,7 @@ def python(code, *arguments, **more):
 def test_held_gil_does_not_stop_renewal(store):
     with store.lock("x", ttl=SHORT_TTL) as guard:
         # Unlike CDLL, PyDLL keeps the GIL.
-        ctypes.PyDLL(None).sleep(SHORT_TTL + 4)
+        ctypes.PyDLL(None).sleep(SHORT_TTL + 1)
         assert guard.is_held
         guard.check()
     assert store.lock("x").inspect()["history"][-1]["ended"] == "released"
@@ -40,7 +40,7 @@ def test_held_gil_does_not_stop_renewal_with_a_waiter_in_asyncio(store):
         guard = await store.lock("x", ttl=SHORT_TTL).acquire_async()
         waiting = asyncio.ensure_future(store.lock("x").acquire_async(timeout=0.5))
         await asyncio.sleep(0)
-        ctypes.PyDLL(None).sleep(SHORT_TTL + 4)
+        ctypes.PyDLL(None).sleep(SHORT_TTL + 1)
         assert guard.is_held
         with pytest.raises(leaselock.Timeout):
             await waiting
@@ -286,7 +286,7 @@ BUSY = {
         time.sleep(0.3)
     """,
     "callbacks": """
-        guards = [store.lock(f"l/{number}", ttl=2).acquire() for number in range(4)]
+        guards = [store.lock(f"l/{number}", renew_every=0.5).acquire() for number in range(4)]
         for guard in guards:
             guard.on_lost(work)
             store.lock(guard.name).break_lease(force=True)

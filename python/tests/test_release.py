@@ -9,7 +9,7 @@ import warnings
 import pytest
 
 import leaselock
-from conftest import PATIENCE, SHORT_TTL, eventually
+from conftest import FAST_RENEWAL, PATIENCE, SHORT_TTL, eventually
 
 
 def is_free(store, name="x"):
@@ -73,7 +73,7 @@ def test_released_guard_and_left_block_need_no_release(store):
 
 
 def test_release_of_a_lost_lease_raises(store):
-    lock = store.lock("x", ttl=SHORT_TTL)
+    lock = store.lock("x", ttl=SHORT_TTL, renew_every=FAST_RENEWAL)
     lock.acquire()
     store.lock("x").break_lease(force=True)
     eventually("the loss is noticed", lambda: not lock.is_held)
@@ -216,7 +216,7 @@ def test_threads_and_tasks_that_wait_for_others_get_no_warning(store):
         asyncio.run(main())
         held = store.lock("y").acquire()
         waited = []
-        waiting = threading.Thread(target=lambda: waited.append(store.lock("y").acquire(timeout=1.5)), daemon=True)
+        waiting = threading.Thread(target=lambda: waited.append(store.lock("y").acquire(timeout=PATIENCE)), daemon=True)
         with contextlib.suppress(leaselock.Timeout):
             waiting.start()
             waiting.join(1.2)
