@@ -314,7 +314,7 @@ fn estimate_remaining(
 ) -> Option<Duration> {
     // Others may have rewritten the record since the last renewal, for example to add a ticket. The
     // entry then remembers the earlier Last-Modified time, and that one counts (hazard H45).
-    let renewed = entry.stamp(last_modified?);
+    let renewed = entry.written_by_store(last_modified?);
     let age = store_time?.at_least.since(renewed);
     Some(entry.own_ttl()?.saturating_sub(age))
 }

@@ -10,7 +10,6 @@ use crate::driver::client::Client;
 use crate::driver::dead_if::DeadIf;
 use crate::driver::events::Caller;
 use crate::driver::sessions::SessionHandle;
-use crate::inspect::LockInfo;
 use crate::lease::guard::LockGuard;
 use crate::lease::options::{LeaseConfig, LockOptions};
 use crate::machine::{AcquireRequest, OpId, Role, Snapshot, Wait};
@@ -174,18 +173,6 @@ impl Drop for AcquireHandle {
         self.record.drive(false, |locked| locked.cancel(number));
         self.answer.close();
         self.answer.try_recv().into_iter().for_each(AcquireOutcome::abandon);
-    }
-}
-
-impl Snapshot {
-    /// The record for users.
-    pub(crate) fn info(&self, name: &str) -> Box<LockInfo> {
-        Box::new(match &self.record {
-            Some(record) => {
-                LockInfo::from_record(name, record, self.last_modified, self.store_time)
-            }
-            None => LockInfo::absent(name),
-        })
     }
 }
 

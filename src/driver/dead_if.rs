@@ -11,7 +11,8 @@ use futures::future::BoxFuture;
 
 use crate::driver::{AcquireOutcome, LockTarget};
 use crate::inspect::HolderInfo;
-use crate::machine::{LeaseConfig, Snapshot, Update, Wait};
+use crate::lease::options::LeaseConfig;
+use crate::machine::{Snapshot, Update, Wait};
 use crate::protocol::expiry::session;
 use crate::protocol::lock::{break_lease, may_be_declared_dead};
 use crate::record::PendingBreak;
@@ -63,7 +64,7 @@ impl DeadIf {
     /// Asks about the holders that the call has seen last, so a question costs no request.
     async fn ask(&self, target: &LockTarget, waiter: &Owner) -> Result<()> {
         let (known, clock) = (target.record()?.snapshot(), &*target.client.store.clock);
-        let Some(record) = &known.record else { return Ok(()) };
+        let Some(record) = known.record() else { return Ok(()) };
         for (lease, holder) in record.holders.iter().zip(known.info(&target.name).holders) {
             if !may_be_declared_dead(record, lease) {
                 tracing::info!(lock = target.name, "no question is asked: this lease only expires");
@@ -83,7 +84,7 @@ async fn force_release(target: &LockTarget, dead: HolderInfo, waiter: &Owner) ->
     if let Some(session) = dead.session {
         let marks = marks.clone();
         let tell = move |known: &Snapshot, _| {
-            let open = known.record.as_ref().filter(|record| !record.holders.is_empty());
+            let open = known.record().filter(|record| !record.holders.is_empty());
             Ok(open.and_then(|record| session::add_breaks(record, &marks)))
         };
         target.client.session_record(session)?.update(Update::DEFAULT, tell).await?;

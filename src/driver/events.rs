@@ -34,7 +34,7 @@ struct RecordWriter {
 
 impl Locked<'_> {
     pub(super) fn deliver(&mut self) {
-        for notice in self.local.notices() {
+        for notice in self.local.take_events() {
             match notice {
                 Event::Reply(number, reply) => self.reply(number, reply),
                 Event::Offered(release, saved) => self.leave_to_host(release, *saved),

@@ -13,11 +13,11 @@ use crate::driver::host::Bell;
 use crate::driver::sessions::{SessionProbe, open_shared};
 use crate::driver::{RecordHandle, SlotState};
 use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
-use crate::machine::{Action, Query, QueryResult, Response, Snapshot, Write, WriteOutcome};
+use crate::machine::{Action, Query, QueryResult, Response, Snapshot, Write};
 use crate::protocol::admission::ListedTickets;
 use crate::record::Ticket;
 use crate::runtime::clock::timeout;
-use crate::storage::{RecordStore, StoreTimeBounds, Version};
+use crate::storage::{RecordStore, StoreTimeBounds, Version, WriteOutcome};
 use crate::types::error::{Error, ErrorKind, Result, shut_down};
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
@@ -80,7 +80,7 @@ impl RecordHandle {
             Action::Write(write) if is_one_of_many => {
                 Some(write.policy.until.since(clock.now().boot))
             }
-            Action::Read { limit, .. } if is_one_of_many => Some(*limit),
+            Action::Read { timeout: limit, .. } if is_one_of_many => Some(*limit),
             _ => None,
         };
         let turn =
@@ -90,7 +90,7 @@ impl RecordHandle {
         };
         // Each future is boxed, so that a task has only the memory of the present one.
         Some(match step {
-            Action::Read { unless, existed, limit } => {
+            Action::Read { if_none_match: unless, expect_present: existed, timeout: limit } => {
                 Box::pin(self.send_read(unless.as_ref(), *existed, *limit)).await
             }
             Action::Write(write) => Response::Write(Box::pin(self.send_write(write)).await),
@@ -112,7 +112,7 @@ impl RecordHandle {
 
     /// Updates a caller's own copy of the record. It bypasses the machine, where calls and a shutdown would wait for it.
     pub(crate) async fn poll(&self, known: &mut Snapshot, limit: Duration) -> Result<()> {
-        let version = known.version.as_ref().filter(|_| known.corruption.is_none());
+        let version = known.version_for_conditional_read();
         let read =
             self.client.store.read(&self.slot.key, version, version.is_some(), limit).await?;
         *known = std::mem::take(known).after_read(read);
@@ -164,13 +164,15 @@ impl RecordHandle {
         let fact = async {
             Ok(match question {
                 // The check outlasts its caller. Otherwise callers with little patience would never get a lock.
-                Query::CheckStore => store.ensure_verified().await.map(|()| QueryResult::Yes)?,
+                Query::CheckStore => {
+                    store.ensure_verified().await.map(|()| QueryResult::StoreChecked)?
+                }
                 Query::StoreTime => QueryResult::StoreTime(store.fetch_time(limit).await),
                 Query::InitialToken(now) => {
                     QueryResult::InitialToken(initial_token(store, now, limit).await?)
                 }
                 Query::OpenSession(ttl, wait) => {
-                    open_shared(client, ttl, wait).await.map(|()| QueryResult::Yes)?
+                    open_shared(client, ttl, wait).await.map(|()| QueryResult::SessionOpened)?
                 }
                 Query::Session { id, ttl, store_clock } => {
                     let checkup =
@@ -273,7 +275,7 @@ fn unanswered(step: &Action, why: &str) -> Option<Response> {
 /// Adds the store's time to a record, if that could show the end of a lease.
 pub(crate) async fn fetch_store_time(store: &RecordStore, known: &mut Snapshot, limit: Duration) {
     if known.needs_store_time(store.clock.now().wall, store.time_margin()) {
-        known.store_time = store.fetch_time(limit).await;
+        known.on_store_time(store.fetch_time(limit).await);
     }
 }
 

@@ -124,7 +124,7 @@ impl RecordHandle {
             session.into_iter().for_each(|session| process.attached.keep(session));
             let is_patient = call.wait == Wait::Forever;
             let number = match resumed {
-                None => local.acquire(call, &Context { now: *now, env: process, wake: None }),
+                None => local.acquire(call, &Context::new(*now, process)),
                 Some(lease) => local.resume(call, lease),
             };
             *is_unchanged = is_patient && local.is_queued_behind_another(number);
@@ -174,7 +174,7 @@ impl RecordHandle {
 
     /// What the store has last said of the record.
     pub(crate) fn snapshot(&self) -> Snapshot {
-        self.drive(false, |locked| locked.local.known().clone()).unwrap_or_default()
+        self.drive(false, |locked| locked.local.snapshot().clone()).unwrap_or_default()
     }
 
     /// Ends all calls and leases, because no task can run. A lease that nothing renews must not seem held.
@@ -199,7 +199,10 @@ impl SlotState {
                     sessions: vec![session],
                     ..Attached::default()
                 };
-                Self::Open(Box::new((local.unpack(Arc::clone(name), now), attached)))
+                Self::Open(Box::new((
+                    RecordMachine::unpack(local, Arc::clone(name), now),
+                    attached,
+                )))
             }
             other => other,
         };
@@ -221,7 +224,7 @@ impl SlotState {
 impl Locked<'_> {
     /// Calls the machine.
     fn with<T>(&mut self, call: impl FnOnce(&mut RecordMachine, &mut Context<'_>) -> T) -> T {
-        call(self.local, &mut Context { now: self.now, env: &mut self.process, wake: None })
+        call(self.local, &mut Context::new(self.now, &mut self.process))
     }
 
     fn later(&mut self, action: impl FnOnce() + 'static) {
@@ -238,7 +241,8 @@ impl Locked<'_> {
             self.take_host_turns();
             // If the bell is open before the next request, the calls need no further read for it.
             self.listen();
-            let (step, wake) = self.with(|local, moment| (local.poll_action(moment), moment.wake));
+            let (step, wake) =
+                self.with(|local, moment| (local.poll_action(moment), moment.poll_timeout()));
             let is_done = step.is_none() && wake.is_none_or(|wake| wake > self.now.boot);
             match step {
                 Some(Action::CreateTicket(ticket, limit)) => self.create_ticket(ticket, limit),

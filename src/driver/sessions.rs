@@ -13,7 +13,7 @@ use crate::lease::guard::LockGuard;
 use crate::lease::options::{DEFAULT_TTL, LockOptions, request_allowance};
 use crate::lease::state::LeaseState;
 use crate::machine::{SessionLiveness, Snapshot, Update, Wait};
-use crate::protocol::expiry::{Expiry, Observations, SessionStatus, Sessions, session};
+use crate::protocol::expiry::{Expiry, SessionStatus, Sessions, session};
 use crate::record::{HolderEntry, Kind, RecordError};
 use crate::runtime::clock::timeout;
 use crate::runtime::mutex::Mutex;
@@ -139,7 +139,7 @@ impl SessionProbe<'_> {
             total_timeout: self.timeout,
         };
         let mut known = record.snapshot();
-        let mut is_read = reads_first || known.is_unknown() || known.corruption.is_some();
+        let mut is_read = reads_first || known.is_unknown() || known.corruption().is_some();
         loop {
             if is_read {
                 known = self.legible(record, record.read(edit).await?)?;
@@ -148,13 +148,13 @@ impl SessionProbe<'_> {
                 fetch_store_time(store, &mut known, self.timeout).await;
             }
             let (now, margin) = (store.clock.now(), self.store_clock.then(|| store.time_margin()));
-            let found = known.record.as_deref();
+            let found = known.record();
             match (session::status(found, &known.evidence(now, margin, &Sessions::new())), found) {
                 (SessionStatus::Ended, _) => return Ok(None),
                 (SessionStatus::Open(Expiry::AliveUntil(until)), _) => {
                     let interval =
                         known.holder().and_then(HolderEntry::renews_in).unwrap_or(self.ttl / 3);
-                    let renewed_by = known.last_seen.plus(interval);
+                    let renewed_by = known.last_seen().plus(interval);
                     if is_read || now.boot < renewed_by {
                         return Ok(Some(SessionLiveness { until, renewed_by }));
                     }
@@ -174,21 +174,19 @@ impl SessionProbe<'_> {
 
     /// A damaged record counts as a session that its owner does not renew (hazard H10).
     fn legible(&self, record: &RecordHandle, mut known: Snapshot) -> Result<Snapshot> {
-        let Some((error, _)) = known.corruption.take().map(|damage| *damage) else {
+        let Some((error, _)) = known.corruption().cloned() else {
             return Ok(known);
         };
         let (store, key) = (&record.client.store, &record.slot.key);
         if error.may_be_newer {
             return Err(unreadable_session(self.lock, key, error));
         }
-        if known.first_seen == known.last_seen {
+        if known.first_seen() == known.last_seen() {
             tracing::warn!(lock = %self.lock, %key, %error, "a session's record is damaged");
         }
         let id = HolderId::from_random(0);
         let substitute = session::placeholder(id, self.ttl, store.clock.now().wall);
-        known.observations = Observations::default();
-        known.observations.observe(&substitute, known.first_seen);
-        known.record = Some(substitute.into());
+        known.substitute(substitute);
         Ok(known)
     }
 }

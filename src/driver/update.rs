@@ -25,7 +25,7 @@ pub(crate) struct Updated {
 impl Updated {
     /// The record that the edit wrote, and a reading before the write.
     pub(crate) fn written(self) -> Option<(Arc<Record>, ClockReading)> {
-        self.snapshot.record.zip(self.sent)
+        self.snapshot.shared_record().cloned().zip(self.sent)
     }
 }
 
@@ -86,7 +86,7 @@ impl RecordHandle {
         record: Record,
         edit: Update,
     ) -> Result<bool> {
-        let version = judged.version.clone();
+        let version = judged.version().cloned();
         let decide = move |known: &Snapshot, _| {
             Ok(known.has_version(version.as_ref()).then(|| record.clone()))
         };

@@ -107,7 +107,7 @@ impl DirectRecord<'_> {
         let mut record = record.clone();
         record.nonce = Nonce::from_random(store.rng.bits());
 
-        match store.compare_and_swap(key, expected.version.as_ref(), &record, policy).await {
+        match store.compare_and_swap(key, expected.version(), &record, policy).await {
             WriteOutcome::Applied(_) => Ok(Swap::Applied),
             WriteOutcome::Conflict(read) => {
                 Ok(Swap::Conflict(Box::new(records.remember(key, *read))))

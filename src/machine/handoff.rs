@@ -1,432 +1,353 @@
-//! Hand-off: a released lease passes to the next call without a request, in this process or on this host.
+//! Hand-off: a lease passes from one guard to the next without a request to the store.
 //!
-//! Calls with equal terms wait in a line, and only the first one contends at the store.
+//! If a hundred tasks of one process want the same lock, racing each other at the store would cost
+//! two round trips for every turn. Instead, acquisitions with an equal config wait in a queue in
+//! memory, behind a *predecessor*: a lease that we hold, or the one acquisition that contends at the
+//! store for them all. When a guard ends, its lease goes to the first in the queue. To the store this
+//! looks like one long hold.
 //!
-//! **Invariants.** A lease passes only after its guard has ended, and never after a write that may end it. It keeps
-//! its deadline. Each guard gets a new token that an acknowledged write has reserved (hazard H28).
+//! This is for speed, but three rules make it safe (hazard H28). A lease passes only after its guard
+//! has ended, and never after a write that may end it. It keeps its deadline. And each guard gets a
+//! new fencing token that an acknowledged write has reserved.
+//!
+//! Hand-offs come in a *batch* of limited length, after which we release the lock and stay away from
+//! it for a moment. Otherwise a busy process would keep it from all others for ever (hazard H29).
+//!
+//! If the program has turned it on, the next guard can also be in another process of this host. The
+//! machine then only makes an offer, and `driver/host` does the rest.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
-use crate::lease::guard::ReleaseOutcome;
-use crate::machine::entering::Wanted;
-use crate::machine::holding::Held;
-use crate::machine::intent::Intent;
-use crate::machine::waiting::precedence;
-use crate::machine::{
-    AcquireRequest, Context, Event, Grant, HostWaiters, LeaseConfig, LeaseOp, NEVER, OpId,
-    RecordMachine, ReleaseKind, Reply, Wait,
-};
+use crate::lease::options::LeaseConfig;
+use crate::machine::context::{Context, HostWaiters, NEVER};
+use crate::machine::io::{AcquireRequest, Wait};
+use crate::machine::leases::{HeldLease, is_same_config};
+use crate::machine::offer::HandoffOffer;
+use crate::machine::op::OpId;
+use crate::machine::snapshot::Snapshot;
 use crate::protocol::admission::handoff::{HandoffBatch, HandoffDecision};
-use crate::protocol::expiry::remaining;
-use crate::record::{HolderEntry, Record};
-use crate::storage::Version;
-use crate::types::time::{BootTime, ClockReading};
-use crate::types::token::FencingToken;
+use crate::types::time::BootTime;
 
-/// How long a process leaves the lock to others after a batch of hand-offs, give or take half (hazard H29).
-const YIELD: Duration = Duration::from_millis(50);
-/// A process continues a lease that another one left within this time. It releases an older one.
-const MAX_LEFT: Duration = Duration::from_millis(100);
+/// How long we leave the lock to others after a batch, on average. The jitter is half of it.
+const YIELD_TIME: Duration = Duration::from_millis(50);
 
+/// The acquisitions that wait for a hand-off, in one queue for each config.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Handoffs {
-    pub(super) lines: Vec<Line>,
-    /// Until then, other processes may acquire the lock.
-    not_before: BootTime,
-    /// The number of tokens that the last batch needed.
-    tokens: u64,
+pub(super) struct HandoffQueues {
+    queues: Vec<HandoffQueue>,
+    /// Until then we do not contend, so that other processes can get the lock.
+    yield_until: BootTime,
+    /// How many tokens the last batch needed, as a guess for the next one.
+    tokens_needed: u64,
 }
 
-/// Calls that wait behind a guard or a contender with their terms.
 #[derive(Clone, Debug)]
-pub(super) struct Line {
-    terms: Arc<LeaseConfig>,
-    calls: VecDeque<(OpId, AcquireRequest)>,
-    /// No wait in it ends earlier.
-    first_limit: BootTime,
+struct HandoffQueue {
+    config: Arc<LeaseConfig>,
+    /// In the order of their ids.
+    waiters: VecDeque<LocalWaiter>,
+    /// No wait in this queue ends earlier. It saves looking at every waiter after every input.
+    earliest_deadline: BootTime,
 }
 
-/// What a process leaves to the next one of its host.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct HandoffOffer {
-    /// Most hand-offs leave it unchanged, so it is saved apart.
-    #[serde(skip)]
-    pub record: Option<Arc<Record>>,
-    pub version: Version,
-    pub at: BootTime,
-    /// The lease of the record's holder. `None` if the lock is free.
-    pub lease: Option<OfferedLease>,
-    pub not_before: BootTime,
-    pub tokens: u64,
+/// An acquisition in a queue. It has sent nothing, so dropping it needs no cleanup.
+#[derive(Clone, Debug)]
+pub(super) struct LocalWaiter {
+    pub(super) op: OpId,
+    pub(super) request: AcquireRequest,
 }
 
-/// A lease without a guard. The last token of its batch is for the next guard.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct OfferedLease {
-    pub sent: ClockReading,
-    pub batch: HandoffBatch,
+/// Who gets a lease whose guard has ended.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Successor {
+    pub(super) recipient: Recipient,
+    /// The batch after this hand-off. Unless it `needs_tokens`, its last token is the successor's.
+    pub(super) batch: HandoffBatch,
+    /// Whether the reserved tokens are used up, so that a renewal has to reserve more first.
+    pub(super) needs_tokens: bool,
 }
 
-impl RecordMachine {
-    /// Whether a call waits behind a guard or a call with its terms, and so does not contend.
-    pub(super) fn waits_in_line(&self, call: &AcquireRequest) -> bool {
-        call.can_hand_off()
-            && call.wait != Wait::Try
-            && (self.handoffs.line_of(&call.config).is_some() || self.has_leader(&call.config))
-    }
-
-    pub(super) fn line_up(&mut self, number: OpId, call: AcquireRequest) {
-        let line = self.handoffs.line_of(&call.config);
-        let lines = &mut self.handoffs.lines;
-        let line = line.unwrap_or_else(|| {
-            let terms = Arc::clone(&call.config);
-            lines.push(Line { terms, calls: VecDeque::new(), first_limit: NEVER });
-            lines.len() - 1
-        });
-        lines[line].first_limit = call.wait.clamp_to_deadline(lines[line].first_limit);
-        lines[line].calls.push_back((number, call));
-    }
-
-    /// Whether the newest call has joined a line that was not empty.
-    pub(crate) fn is_queued_behind_another(&self, call: OpId) -> bool {
-        let is_last = |line: &Line| line.calls.back().is_some_and(|(last, _)| *last == call);
-        self.handoffs.lines.iter().any(|line| line.calls.len() > 1 && is_last(line))
-    }
-
-    /// Whether a guard or a contender will pass its lease to the line of these terms. A failing release will not.
-    fn has_leader(&self, terms: &Arc<LeaseConfig>) -> bool {
-        let leads = |held: &Held| {
-            held.passes_to(terms) && (held.leaving.is_none() || self.retries.failures == 0)
-        };
-        self.held.iter().any(leads)
-            || self
-                .wanted
-                .iter()
-                .any(|it| it.call.can_hand_off() && is_same(&it.call.config, terms))
-    }
-
-    /// Decides what becomes of released leases, and lets the first call of a line without a leader contend.
-    pub(super) fn hand_off(&mut self, moment: &mut Context<'_>) {
-        for place in (0..self.held.len()).rev() {
-            if self.held[place].leaving.as_ref().is_some_and(|leaving| leaving.intent.is_none()) {
-                self.pass_on(place, moment);
-            }
-        }
-        for index in 0..self.handoffs.lines.len() {
-            let is_led = self.has_leader(&self.handoffs.lines[index].terms);
-            let line = &mut self.handoffs.lines[index];
-            let mut contenders = VecDeque::new();
-            if moment.has_come(line.first_limit) {
-                // A limited wait ends with one attempt at the store.
-                contenders = line.take(|call| call.wait.is_over(moment.now.boot));
-                moment.wake_at(line.first_limit);
-            }
-            if !is_led && contenders.is_empty() {
-                contenders.extend(line.calls.pop_front());
-            }
-            contenders.into_iter().for_each(|(number, call)| self.contend(number, call, moment));
-        }
-        self.handoffs.lines.retain(|line| !line.calls.is_empty());
-    }
-
-    fn pass_on(&mut self, place: usize, moment: &Context<'_>) {
-        let (held, now) = (&mut self.held[place], moment.now.boot);
-        let Some(mut batch) = held.batch.as_deref().copied().filter(|_| held.may_pass(moment))
-        else {
-            return held.leave_by(Intent::Exit);
-        };
-        self.handoffs.tokens = batch.to_reserve();
-        let line = self.handoffs.line_of(&held.terms);
-        let leaves = match moment.env.host_waiters(&held.terms, now) {
-            HostWaiters::None => false,
-            // Processes that all want the lock may all be busy.
-            HostWaiters::Recent => {
-                line.is_none() && held.session.is_none() && batch.was_handed_off()
-            }
-            HostWaiters::Waiting => line.is_none(),
-            HostWaiters::Overdue => true,
-        };
-        let decision =
-            if leaves || line.is_some() { batch.advance(now) } else { HandoffDecision::Release };
-        if decision == HandoffDecision::Release {
-            if line.is_some() || (leaves && batch.was_handed_off()) {
-                self.handoffs.not_before = now.plus(YIELD / 2 + moment.env.rng().up_to(YIELD));
-            }
-            return held.leave_by(Intent::Exit);
-        }
-        if let Some(number) =
-            held.leaving.as_mut().filter(|_| !leaves).and_then(|it| it.number.take())
-        {
-            self.take_events
-                .push(Event::Reply(number, Ok(Reply::Released(ReleaseOutcome::Released))));
-        }
-        // The next guard begins after the last write of this one.
-        if held.orders.iter().any(|(_, order, _)| *order != LeaseOp::Confirm)
-            || (leaves && self.writing.is_some())
-        {
-            return;
-        }
-        // Another process cannot renew this session, and needs the record.
-        let leaves_session = leaves && (held.session.is_some() || self.snapshot.is_unknown());
-        if leaves_session || matches!(decision, HandoffDecision::Reserve(_)) {
-            return held.leave_by(Intent::Reserve { tokens: self.handoffs.tokens, leaves_session });
-        }
-        held.batch = Some(batch.into());
-        let release = held.leaving.take().and_then(|leaving| leaving.number);
-        match line.filter(|_| !leaves).and_then(|line| self.handoffs.lines[line].calls.pop_front())
-        {
-            Some((number, call)) => {
-                self.take_events.push(Event::Ended(std::mem::replace(&mut held.guard, number)));
-                let grant = held.grant(call, batch.last_token(), None);
-                self.reply(number, Ok(Reply::Granted(grant)));
-            }
-            None => {
-                let lease = Some(OfferedLease { sent: held.sent, batch });
-                let saved = self.snapshot_offer(now).map(|saved| HandoffOffer { lease, ..saved });
-                self.take_events.extend(
-                    saved.map(|saved| Event::Offered(release.unwrap_or_default(), saved.into())),
-                );
-                self.remove(place, Ok(ReleaseOutcome::Released));
-            }
-        }
-    }
-
-    /// Until when a call sends nothing, because others have their turn.
-    pub(super) fn rests_until(&self, wanted: &Wanted) -> BootTime {
-        let yields = wanted.call.can_hand_off().then_some(self.handoffs.not_before);
-        yields.max(wanted.place.behind_until).unwrap_or_default()
-    }
-
-    /// The number of tokens that a call reserves for those behind it.
-    pub(super) fn tokens_to_reserve(&self, call: &AcquireRequest, moment: &Context<'_>) -> u64 {
-        let is_followed = || {
-            self.handoffs.line_of(&call.config).is_some()
-                || moment.env.host_waiters(&call.config, moment.now.boot) > HostWaiters::None
-        };
-        if call.can_hand_off() && is_followed() { self.handoffs.tokens } else { 0 }
-    }
-
-    /// The calls that could continue a lease of another process, each with its terms.
-    pub fn contenders(&self) -> impl Iterator<Item = (OpId, &Arc<LeaseConfig>)> {
-        let waiting =
-            self.wanted.iter().filter(|it| it.call.can_hand_off() && it.call.wait != Wait::Try);
-        waiting.map(|wanted| (wanted.number, &wanted.call.config))
-    }
-
-    /// Whether this process has a lease that could pass to calls with these terms.
-    pub(crate) fn has_lease_for(&self, terms: &Arc<LeaseConfig>) -> bool {
-        self.held.iter().any(|held| held.passes_to(terms))
-    }
-
-    /// Notes whether an earlier process of this host is before a call. That one may be frozen, so the call
-    /// contends as well after a while.
-    pub(crate) fn set_behind_on_host(&mut self, call: OpId, is_behind: bool, moment: &Context<'_>) {
-        let changes =
-            |it: &Wanted| it.number == call && it.place.behind_until.is_some() != is_behind;
-        if let Some(index) = self.wanted.iter().position(changes) {
-            self.wanted[index].place.behind_until =
-                is_behind.then(|| moment.after(precedence(moment) * 3));
-            self.poll_now();
-        }
-    }
-
-    /// What the next process of this host needs to know.
-    pub fn snapshot_offer(&self, at: BootTime) -> Option<HandoffOffer> {
-        let Handoffs { not_before, tokens, .. } = self.handoffs;
-        let (record, version) =
-            (Some(self.snapshot.record.clone()?), self.snapshot.version.clone()?);
-        Some(HandoffOffer { record, version, at, lease: None, not_before, tokens })
-    }
-
-    /// Whether a saved state can be loaded now. The answer to a write could be older than that state.
-    pub fn can_accept_offer(&self) -> bool {
-        self.writing.is_none()
-    }
-
-    /// Continues with what another process has left. Its lease goes to the first contender with these terms.
-    /// Without one, or if the lease is not `for_use`, this returns the number of its release.
-    pub fn load(
-        &mut self,
-        saved: HandoffOffer,
-        terms: &Arc<LeaseConfig>,
-        for_use: bool,
-        moment: &Context<'_>,
-    ) -> Option<OpId> {
-        let record = saved.record?;
-        (self.handoffs.not_before, self.handoffs.tokens) = (saved.not_before, saved.tokens);
-        self.void_read();
-        let has_written = self.wanted.iter().any(|wanted| wanted.sent.is_some());
-        if has_written
-            || self.doubt.is_some()
-            || !self.withdrawals.is_empty()
-            || !self.held.is_empty()
-        {
-            // Only the store can say what became of these writes.
-            self.snapshot.forget();
-        } else {
-            self.snapshot = std::mem::take(&mut self.snapshot).after_write(
-                Arc::clone(&record),
-                saved.version,
-                saved.at,
-            );
-            (self.snapshot.seen_by, self.waiting.reads_from) = (self.number(), 0);
-        }
-        let (OfferedLease { sent, batch }, lease) = saved.lease.zip(record.holders.first())?;
-        let mut held = Held::new(self.number(), Arc::clone(terms), lease, sent);
-        let is_usable =
-            for_use && moment.now.boot.since(saved.at) < MAX_LEFT && held.is_sound(moment);
-        let suits =
-            |it: &Wanted| is_usable && it.call.can_hand_off() && is_same(&it.call.config, terms);
-        let Some(index) = self.wanted.iter().position(suits) else {
-            self.held.push(held);
-            return self.release(self.last_number, ReleaseKind::Release);
-        };
-        let Wanted { number, call, .. } = self.withdraw(index, moment);
-        (held.guard, held.batch) = (number, Some(batch.into()));
-        self.reply(number, Ok(Reply::Granted(held.grant(call, batch.last_token(), None))));
-        self.held.push(held);
-        None
-    }
-
-    /// Continues a detached lease, which an edit has renewed since the call began.
-    pub(crate) fn resume(&mut self, call: AcquireRequest, lease: &HolderEntry) -> OpId {
-        let number = self.number();
-        let held = Held::new(number, Arc::clone(&call.config), lease, call.since);
-        let grant = Grant { renewals: 0, ..held.grant(call, lease.token, None) };
-        self.reply(number, Ok(Reply::Granted(grant)));
-        self.held.push(held);
-        if !self.snapshot.is_unknown() {
-            // Another task may have resumed or released the lease since.
-            self.holders_learn();
-        }
-        number
-    }
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Recipient {
+    /// The first waiter in this process.
+    Task,
+    /// The next process of this host.
+    Process,
 }
 
-impl Handoffs {
-    fn line_of(&self, terms: &Arc<LeaseConfig>) -> Option<usize> {
-        self.lines.iter().position(|line| is_same(&line.terms, terms) && !line.calls.is_empty())
+impl HandoffQueues {
+    pub(super) fn len(&self) -> usize {
+        self.queues.len()
     }
 
-    pub(super) fn cancel(&mut self, call: OpId) {
-        for Line { calls, .. } in &mut self.lines {
-            if let Ok(index) = calls.binary_search_by_key(&call, |(number, _)| *number) {
-                calls.remove(index);
-            }
-        }
+    pub(super) fn is_empty(&self) -> bool {
+        self.queues.is_empty()
     }
 
-    /// The calls that wait in the line of a contender.
-    pub(super) fn calls_behind(
+    /// The config of the queue at `index`.
+    pub(super) fn config(&self, index: usize) -> &Arc<LeaseConfig> {
+        &self.queues[index].config
+    }
+
+    pub(super) fn tokens_needed(&self) -> u64 {
+        self.tokens_needed
+    }
+
+    /// Until when acquisitions that can hand off must not contend.
+    pub(super) fn yield_until(&self) -> BootTime {
+        self.yield_until
+    }
+
+    pub(super) fn has_waiters(&self, config: &Arc<LeaseConfig>) -> bool {
+        self.index_of(config).is_some()
+    }
+
+    /// The requests that wait with this config.
+    pub(super) fn waiters(
         &self,
-        leader: &AcquireRequest,
+        config: &Arc<LeaseConfig>,
     ) -> impl Iterator<Item = &AcquireRequest> {
-        let line = self.line_of(&leader.config).map(|line| &self.lines[line].calls);
-        line.into_iter().flatten().map(|(_, call)| call)
+        let queue = self.index_of(config).map(|index| &self.queues[index].waiters);
+        queue.into_iter().flatten().map(|waiter| &waiter.request)
     }
 
-    /// Removes some of the calls that wait behind a contender.
-    pub(super) fn take_behind(
+    /// Whether `op` is the last in its queue, and others wait ahead of it.
+    pub(super) fn is_queued_behind_another(&self, op: OpId) -> bool {
+        self.queues.iter().any(|queue| {
+            queue.waiters.len() > 1 && queue.waiters.back().is_some_and(|last| last.op == op)
+        })
+    }
+
+    /// How many tokens an acquisition should reserve with its entry. Without anybody to hand off to,
+    /// it reserves none, so that the tokens of an uncontended lock rise one by one.
+    pub(super) fn tokens_to_reserve(&self, request: &AcquireRequest, cx: &Context<'_>) -> u64 {
+        if !request.can_hand_off() {
+            return 0;
+        }
+        let expects_successor = self.has_waiters(&request.config)
+            || cx.env.host_waiters(&request.config, cx.now.boot) > HostWaiters::None;
+        if expects_successor { self.tokens_needed } else { 0 }
+    }
+
+    /// The queue that has waiters with this config. An empty one is about to be removed.
+    fn index_of(&self, config: &Arc<LeaseConfig>) -> Option<usize> {
+        let has_waiters = |queue: &HandoffQueue| {
+            is_same_config(&queue.config, config) && !queue.waiters.is_empty()
+        };
+        self.queues.iter().position(has_waiters)
+    }
+
+    pub(super) fn enqueue(&mut self, op: OpId, request: AcquireRequest) {
+        let index = match self.index_of(&request.config) {
+            Some(index) => index,
+            None => {
+                let config = Arc::clone(&request.config);
+                let waiters = VecDeque::new();
+                self.queues.push(HandoffQueue { config, waiters, earliest_deadline: NEVER });
+                self.queues.len() - 1
+            }
+        };
+
+        let queue = &mut self.queues[index];
+        debug_assert!(queue.waiters.back().is_none_or(|last| last.op < op), "`cancel` bisects");
+        queue.earliest_deadline = request.wait.clamp_to_deadline(queue.earliest_deadline);
+        queue.waiters.push_back(LocalWaiter { op, request });
+    }
+
+    pub(super) fn cancel(&mut self, op: OpId) {
+        for queue in &mut self.queues {
+            if let Ok(index) = queue.waiters.binary_search_by_key(&op, |waiter| waiter.op) {
+                queue.waiters.remove(index);
+            }
+        }
+    }
+
+    pub(super) fn pop_first(&mut self, config: &Arc<LeaseConfig>) -> Option<LocalWaiter> {
+        let index = self.index_of(config)?;
+        self.queues[index].waiters.pop_front()
+    }
+
+    /// Takes those waiters out of the queue at `index` that now have to go to the store themselves.
+    pub(super) fn take_contenders(
         &mut self,
-        leader: &AcquireRequest,
-        chosen: impl Fn(&AcquireRequest) -> bool,
-    ) -> Vec<OpId> {
-        let line = self
-            .line_of(&leader.config)
-            .filter(|_| leader.can_hand_off() && leader.wait == Wait::Forever);
-        let calls = line.map(|line| self.lines[line].take(chosen));
-        calls.into_iter().flatten().map(|(number, _)| number).collect()
+        index: usize,
+        has_predecessor: bool,
+        cx: &mut Context<'_>,
+    ) -> VecDeque<LocalWaiter> {
+        let queue = &mut self.queues[index];
+
+        // A wait that has reached its deadline ends with one attempt at the store, so that "busy" is
+        // what the store says, and can name the holder.
+        let mut contenders = VecDeque::new();
+        if cx.poll_deadline(queue.earliest_deadline) {
+            contenders = queue.take(|request| request.wait.is_over(cx.now.boot));
+            cx.wake_at(queue.earliest_deadline);
+        }
+
+        // Without a predecessor, nobody would ever hand off to this queue.
+        if !has_predecessor && contenders.is_empty() {
+            contenders.extend(queue.waiters.pop_front());
+        }
+        contenders
+    }
+
+    /// Takes the waiters out that fail together with their `predecessor`, as far as `gives_up` says.
+    ///
+    /// They have waited through the same outage. If each became the next contender and began to count
+    /// from the start, the last of a long queue would hear of it only hours later. A predecessor with
+    /// a deadline of its own proves no long outage, so then nobody fails with it.
+    pub(super) fn take_failed(
+        &mut self,
+        predecessor: &AcquireRequest,
+        gives_up: impl Fn(&AcquireRequest) -> bool,
+    ) -> VecDeque<LocalWaiter> {
+        if !predecessor.can_hand_off() || predecessor.wait != Wait::Forever {
+            return VecDeque::new();
+        }
+        match self.index_of(&predecessor.config) {
+            Some(index) => self.queues[index].take(gives_up),
+            None => VecDeque::new(),
+        }
+    }
+
+    pub(super) fn remove_empty_queues(&mut self) {
+        self.queues.retain(|queue| !queue.waiters.is_empty());
+    }
+
+    /// Chooses who gets a `lease` whose guard has ended. `None` means that it is released at the
+    /// store; if that ends a batch, this also begins the time in which we yield to others.
+    pub(super) fn choose_successor(
+        &mut self,
+        lease: &HeldLease,
+        cx: &Context<'_>,
+    ) -> Option<Successor> {
+        let mut batch = lease.batch_for_handoff(cx)?;
+        self.tokens_needed = batch.to_reserve();
+        let recipient = self.choose_recipient(lease, &batch, cx)?;
+
+        match batch.advance(cx.now.boot) {
+            HandoffDecision::HandOff(_) => {
+                Some(Successor { recipient, batch, needs_tokens: false })
+            }
+            HandoffDecision::Reserve(_) => Some(Successor { recipient, batch, needs_tokens: true }),
+            HandoffDecision::Release => {
+                // Our next waiter knows of the release first, and would win every race. Only if this
+                // was a single hold, and nobody waits in this process, is there nothing to make up for.
+                if self.has_waiters(lease.config()) || batch.was_handed_off() {
+                    self.yield_until = cx.after(YIELD_TIME / 2 + cx.env.rng().up_to(YIELD_TIME));
+                }
+                None
+            }
+        }
+    }
+
+    fn choose_recipient(
+        &self,
+        lease: &HeldLease,
+        batch: &HandoffBatch,
+        cx: &Context<'_>,
+    ) -> Option<Recipient> {
+        let host_waiters = cx.env.host_waiters(lease.config(), cx.now.boot);
+
+        // Our own tasks go first, because that is cheapest, until another process is overdue.
+        if self.has_waiters(lease.config()) && host_waiters != HostWaiters::Overdue {
+            return Some(Recipient::Task);
+        }
+
+        let offers = match host_waiters {
+            HostWaiters::None => false,
+            // No other process is waiting at this instant, but this lease has already changed hands,
+            // so they are probably just between two acquisitions. Offering it for a few milliseconds
+            // is cheaper than a release and an acquire. A lease under our session would first need a
+            // write to leave it, which a mere guess is not worth.
+            HostWaiters::Recent => batch.was_handed_off() && lease.session().is_none(),
+            HostWaiters::Waiting | HostWaiters::Overdue => true,
+        };
+        offers.then_some(Recipient::Process)
+    }
+
+    /// What the next process of this host needs to know, without a lease. `None` without a record.
+    pub(super) fn offer(&self, snapshot: &Snapshot, at: BootTime) -> Option<HandoffOffer> {
+        Some(HandoffOffer {
+            record: Some(Arc::clone(snapshot.shared_record()?)),
+            version: snapshot.version()?.clone(),
+            at,
+            lease: None,
+            not_before: self.yield_until,
+            tokens: self.tokens_needed,
+        })
+    }
+
+    /// Continues where the process that made `offer` has stopped. The processes of a host have to
+    /// yield together, or other hosts would never get the lock.
+    pub(super) fn on_offer(&mut self, offer: &HandoffOffer) {
+        self.yield_until = offer.not_before;
+        self.tokens_needed = offer.tokens;
     }
 }
 
-impl Line {
-    fn take(
-        &mut self,
-        chosen: impl Fn(&AcquireRequest) -> bool,
-    ) -> VecDeque<(OpId, AcquireRequest)> {
-        let taken;
-        (taken, self.calls) =
-            std::mem::take(&mut self.calls).into_iter().partition(|(_, call)| chosen(call));
-        self.first_limit =
-            self.calls.iter().fold(NEVER, |first, (_, call)| call.wait.clamp_to_deadline(first));
+impl HandoffQueue {
+    /// Takes out the waiters that are `chosen`, and keeps the others in their order.
+    fn take(&mut self, chosen: impl Fn(&AcquireRequest) -> bool) -> VecDeque<LocalWaiter> {
+        let waiters = std::mem::take(&mut self.waiters);
+        let (taken, kept) = waiters.into_iter().partition(|waiter| chosen(&waiter.request));
+        self.waiters = kept;
+
+        self.earliest_deadline = NEVER;
+        for waiter in &self.waiters {
+            self.earliest_deadline = waiter.request.wait.clamp_to_deadline(self.earliest_deadline);
+        }
         taken
     }
 }
 
-impl Held {
-    /// Begins the hand-offs of an entry. The tokens between its own and the record's counter are its reservation.
-    pub(super) fn begin_batch(
-        &mut self,
-        record: &Record,
-        token: FencingToken,
-        moment: &Context<'_>,
-    ) {
-        let (contested, write_time) =
-            (self.is_contested(record, moment), moment.env.store().write_time);
-        self.batch = Some(
-            HandoffBatch::new(token, record.token, contested, moment.now.boot, write_time).into(),
-        );
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::testing::{START, TestEnv, later, request};
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// A queue of a waiter without a deadline, and behind it one that waits for a second.
+    fn two_waiters() -> (HandoffQueues, [OpId; 2]) {
+        let ops = [OpId::FIRST, OpId::FIRST.next()];
+        let mut queues = HandoffQueues::default();
+        queues.enqueue(ops[0], request(1, Wait::Forever));
+        queues.enqueue(ops[1], request(2, Wait::Until(START.boot.plus(SECOND))));
+        (queues, ops)
     }
 
-    pub(super) fn has_reserved(&mut self, record: &Record, moment: &Context<'_>) {
-        let contested = self.is_contested(record, moment);
-        self.batch.iter_mut().for_each(|batch| batch.on_tokens_reserved(record.token, contested));
-        self.leaving.iter_mut().for_each(|leaving| leaving.intent = None);
+    fn contenders(queues: &mut HandoffQueues, has_predecessor: bool, after: Duration) -> Vec<OpId> {
+        let mut env = TestEnv::new();
+        let mut cx = Context::new(later(after), &mut env);
+        queues.take_contenders(0, has_predecessor, &mut cx).iter().map(|waiter| waiter.op).collect()
     }
 
-    pub(super) fn was_handed_off(&self) -> bool {
-        self.batch.as_ref().is_some_and(|batch| batch.was_handed_off())
+    #[test]
+    fn only_the_first_waiter_contends_and_only_without_a_predecessor() {
+        let (mut queues, [first, _]) = two_waiters();
+
+        assert_eq!(contenders(&mut queues, true, Duration::ZERO), []);
+        assert_eq!(contenders(&mut queues, false, Duration::ZERO), [first]);
     }
 
-    /// Whether others wait at the store. Processes of this host get the lease without it.
-    fn is_contested(&self, record: &Record, moment: &Context<'_>) -> bool {
-        let mut hosts = record.waiters.iter().map(|ticket| &ticket.owner.host);
-        hosts.any(|host| *host != self.terms.owner.host || !moment.env.store().has_host_handoff)
+    #[test]
+    fn waiter_goes_to_the_store_at_its_deadline() {
+        let (mut queues, [_, second]) = two_waiters();
+
+        assert_eq!(contenders(&mut queues, true, SECOND), [second]);
     }
 
-    fn passes_to(&self, terms: &Arc<LeaseConfig>) -> bool {
-        self.batch.is_some() && is_same(&self.terms, terms)
-    }
+    #[test]
+    fn cancelled_waiter_gets_no_lease() {
+        let (mut queues, [first, second]) = two_waiters();
+        let config = Arc::clone(queues.config(0));
 
-    /// An unused first guard is not handed on: the next holder has to learn how the hold before it ended.
-    fn may_pass(&self, moment: &Context<'_>) -> bool {
-        let is_used =
-            self.leaving.as_ref().is_some_and(|leaving| leaving.exit == ReleaseKind::Release);
-        // A hand-off writes nothing, so the history would never get the holder's reason.
-        if self
-            .leaving
-            .as_ref()
-            .is_some_and(|leaving| matches!(leaving.exit, ReleaseKind::Explained(_)))
-        {
-            return false;
-        }
-        (is_used || self.was_handed_off())
-            && !self.own.has_ambiguous_renewal
-            && self.is_sound(moment)
-    }
+        queues.cancel(first);
 
-    /// Whether the lease is held, and not at risk.
-    fn is_sound(&self, moment: &Context<'_>) -> bool {
-        match self.session {
-            Some(session) => {
-                moment.holds(session)
-                    && self
-                        .first_ttl
-                        .is_none_or(|ttl| remaining(ttl, self.sent, moment.now) > ttl / 4)
-            }
-            None => moment.now.since(self.sent) < self.terms.at_risk_after,
-        }
+        assert_eq!(queues.pop_first(&config).unwrap().op, second);
+        assert!(!queues.has_waiters(&config));
     }
-
-    pub(super) fn leave_by(&mut self, intent: Intent) {
-        self.leaving.iter_mut().for_each(|leaving| leaving.intent = Some(intent));
-    }
-}
-
-fn is_same(one: &Arc<LeaseConfig>, other: &Arc<LeaseConfig>) -> bool {
-    Arc::ptr_eq(one, other) || one == other
 }

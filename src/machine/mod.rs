@@ -1,469 +1,1082 @@
-//! The state machine of one record in one process. It has no clock, no store and no tasks.
+//! Decides what this process does next with one record.
 //!
-//! [`Local`] is all that the process knows of the record, holds there and wants there. [`Local::next`] decides the
-//! next step, and [`Local::answer`] takes its result. `driver` runs the steps. The model checker explores them.
+//! A [`RecordMachine`] holds all that the process knows of the record, holds in it and wants from it.
+//! It performs no I/O and reads no clock. The driver gives it inputs, such as
+//! [`acquire`](RecordMachine::acquire) or [`handle_response`](RecordMachine::handle_response), and
+//! then calls [`poll_action`](RecordMachine::poll_action) and
+//! [`take_events`](RecordMachine::take_events) until there is nothing left to do. The model checker
+//! does the same, and so explores the code that ships.
 //!
-//! **Invariants.**
-//! - One write is under way at a time, over the version from which it was decided (hazard H12).
-//! - A draft answers nobody. Only a record that the store has shown or acknowledged does.
-//! - A lease counts from before its write was sent. A lost lease is not renewed.
-//! - An id that may have left the record is not written again (hazard H2).
+//! The machine consists of parts, each with private state in a file or folder of its own. A part may
+//! look at another one, but only this file moves things between them:
+//!
+//! ```text
+//!  acquire ─┬─► HandoffQueues ── the lease of a guard that has ended ──┐
+//!           │        │ nobody ahead any more                           ▼
+//!           │        ▼                                               Leases ──► released
+//!           └───► Acquirers ── our entry is in the snapshot ──────────►│
+//!                    │ cancelled, failed or restarted                  │ lost under a session
+//!                    └────────────────► Cleanups ◄─────────────────────┘
+//! ```
+//!
+//! These rules hold throughout:
+//!
+//! - One write is in flight at a time, and it is a compare-and-swap on the version from which it was
+//!   decided (hazard H12).
+//! - We never reply to a caller on the basis of a write that we are still preparing, because that
+//!   write may fail. Every reply follows from a record that the store has returned or acknowledged.
+//! - A lease is measured from before its write was sent, and a lost lease is never renewed.
+//! - An id that may have left the record is never written again (hazard H2).
 
-#![allow(missing_docs, unreachable_pub)]
+mod acquire;
+mod batch;
+mod cleanup;
+mod context;
+mod errors;
+mod handoff;
+mod idle;
+mod in_flight;
+mod io;
+mod leases;
+mod offer;
+mod op;
+mod outbox;
+mod queueing;
+mod retry;
+mod snapshot;
+#[cfg(test)]
+mod testing;
+#[cfg(test)]
+mod tests;
+mod updates;
 
-mod asking; // Questions beside the record, and failures of calls.
-mod entering; // `want`, `step_of_calls`, `settle_calls`: the way of an uncontended call.
-mod handoff; // `hand_off`: calls with equal terms share one lease.
-mod holding; // `step_of_holders`, `settle_holders`: renewals, orders and releases.
-mod intent; // The draft of a write.
-mod known; // What the store has last said.
-mod messages; // Inputs and outputs.
-mod packed; // An idle machine in less memory.
-mod polling; // When to poll.
-mod waiting; // Polls and tickets, while others hold the lock.
-mod withdrawing; // The removal of what no call and no guard uses.
-
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use crate::lease::guard::{LeaseOp, ReleaseKind};
-use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
-pub use crate::lease::options::LeaseConfig;
-use crate::machine::entering::Wanted;
-pub(crate) use crate::machine::entering::{limit_mismatch, wrong_kind};
-use crate::machine::handoff::Handoffs;
-pub use crate::machine::handoff::{HandoffOffer, OfferedLease};
-use crate::machine::holding::Held;
-use crate::machine::intent::{Draft, Intent};
-pub use crate::machine::known::Snapshot;
-pub(crate) use crate::machine::known::unreadable;
-pub use crate::machine::messages::*;
-pub(crate) use crate::machine::packed::IdleMachine;
-use crate::machine::waiting::{Contention, Waiting};
-use crate::machine::withdrawing::Withdrawal;
-use crate::protocol::expiry::ExpiryRule;
-
-use crate::record::{Kind, Record};
-use crate::runtime::backoff::RETRYING;
-pub use crate::runtime::rng::Randomness;
-use crate::storage::is_full;
-pub use crate::storage::{RetryPolicy, Version, WriteOutcome};
-use crate::types::error::{Error, ErrorKind, Result};
+use crate::lease::guard::{LeaseOp, ReleaseKind, ReleaseOutcome};
+use crate::lease::options::{DEFAULT_REQUEST_TIMEOUT, LeaseConfig};
+use crate::machine::acquire::{Acquirers, Next, Resolution, SentFor, View, Withdrawn};
+use crate::machine::batch::{Mutation, WriteBatch};
+use crate::machine::cleanup::Cleanups;
+pub(crate) use crate::machine::context::NEVER;
+pub use crate::machine::context::{Context, Environment, HostWaiters, StoreProfile};
+use crate::machine::errors::is_transient;
+pub(crate) use crate::machine::errors::{
+    limit_mismatch, too_many_conflicts, unreadable, wrong_kind,
+};
+use crate::machine::handoff::{HandoffQueues, Recipient};
+pub(crate) use crate::machine::idle::IdleMachine;
+use crate::machine::in_flight::{
+    InFlight, PendingQuery, PendingWrite, ReadMode, RequestStart, Requester, WriteSource,
+};
+pub use crate::machine::io::{
+    AcquireRequest, Action, Event, Grant, Query, QueryResult, Reply, Response, Role,
+    SessionLiveness, Update, Wait, Write,
+};
+use crate::machine::leases::{HeldLease, Leases, UnacknowledgedWrite};
+pub use crate::machine::offer::{HandoffOffer, OfferedLease};
+pub use crate::machine::op::OpId;
+use crate::machine::outbox::Outbox;
+use crate::machine::queueing::removed_ticket_owners;
+pub(crate) use crate::machine::retry::MAX_CONFLICTS;
+use crate::machine::retry::RetryState;
+pub use crate::machine::snapshot::Snapshot;
+use crate::machine::updates::{UpdateRequest, Updates};
+use crate::protocol::admission::handoff::HandoffBatch;
+use crate::record::{HolderEntry, Kind, Record};
+use crate::storage::{Read, RetryPolicy, WriteOutcome};
+use crate::types::error::{Error, Result};
 use crate::types::holder::{HolderId, Nonce};
-use crate::types::time::{BootTime, ClockReading};
+use crate::types::time::BootTime;
 
-/// Conflicts in a row that count as a failure.
-pub(crate) const MAX_CONFLICTS: u32 = 8;
-/// Attempts of the write of an edit, unless another write may be waiting.
-const EDIT_ATTEMPTS: u32 = 5;
-pub(crate) const NEVER: BootTime = BootTime::new(Duration::MAX);
+/// How often the driver sends the write of an update while it gets no clear answer.
+const UPDATE_ATTEMPTS: u32 = 5;
 
-/// All that one process knows of one record, holds there and wants there.
+/// A lease that another process has offered is only used within this time. After that we cannot tell
+/// what has kept it waiting, so we release it and contend at the store.
+const OFFER_TTL: Duration = Duration::from_millis(100);
+
+/// The state machine of one record in one process.
 #[derive(Clone, Debug, Default)]
 pub struct RecordMachine {
-    /// For messages.
+    /// The lock's name, for errors.
     name: Arc<str>,
     snapshot: Snapshot,
-    /// Entries on record, each with its guard.
-    held: Vec<Held>,
-    /// Calls that contend at the store, in their order.
-    wanted: Vec<Wanted>,
-    /// Entries and tickets that nobody uses.
-    withdrawals: Vec<Withdrawal>,
-    /// Each with the number of its conflicts.
-    edits: VecDeque<(OpId, Update, u32)>,
-    handoffs: Handoffs,
-    waiting: Waiting,
-    contention: Contention,
-    /// For the writes of `held` and `withdrawals`.
-    retries: Setbacks,
-    reading: Option<Reading>,
-    writing: Option<Box<Writing>>,
-    /// The version that a write of unknown outcome expects.
-    doubt: Option<Option<Version>>,
-    /// Whether the last request was for orders of guards.
-    has_served_orders: bool,
-    last_number: OpId,
-    /// Steps for which nothing waits.
-    chores: Vec<Action>,
-    take_events: Vec<Event>,
+    in_flight: InFlight,
+    handoff: HandoffQueues,
+    acquirers: Acquirers,
+    leases: Leases,
+    cleanups: Cleanups,
+    /// The backoff of leases and cleanups, which share their writes.
+    lease_retry: RetryState,
+    updates: Updates,
+    /// Whether acquisitions and updates get the next request. See [`Self::poll_action`].
+    others_have_next_turn: bool,
+    outbox: Outbox,
 }
 
-/// One moment of the process. It collects the time at which the machine needs the next one.
-#[allow(missing_debug_implementations, reason = "it only borrows the process")]
-pub struct Context<'a> {
-    pub now: ClockReading,
-    pub env: &'a mut dyn Environment,
-    /// When to call [`Local::next`] again, unless something happens before.
-    pub wake: Option<BootTime>,
-}
-
-/// For whom a request is sent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Party {
-    Holders,
-    Calls,
-    Edit,
-}
-
-/// The beginning of a request.
-#[derive(Clone, Copy, Debug)]
-struct Begun {
-    at: ClockReading,
-    /// The last number before it.
-    after: OpId,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Reading {
-    begun: Begun,
-    /// Whether a write has begun since. The answer may then be older than what is known.
-    is_void: bool,
-}
-
-#[derive(Clone, Debug)]
-struct Writing {
-    begun: Begun,
-    party: Party,
-    record: Arc<Record>,
-    intents: Vec<(HolderId, Intent)>,
-    takeover: Option<ExpiryRule>,
-}
-
-/// The failures and conflicts of one party since its last success.
-#[derive(Clone, Copy, Debug, Default)]
-struct Setbacks {
-    failures: u32,
-    conflicts: u32,
-    resume: BootTime,
-    /// Whether a write of several intents was invalid. Single writes find the one at fault.
-    one_by_one: bool,
-}
-
+// What callers and guards ask for. None of these sends anything: `poll_action` does that afterwards.
 impl RecordMachine {
-    /// A record of which nothing is known.
+    /// The machine for a record about which nothing is known. Errors call it `name`.
     pub fn new(name: Arc<str>) -> Self {
         Self { name, ..Self::default() }
     }
 
-    /// The next step. Call it after each input and at [`Moment::wake`], until there is none.
-    pub fn poll_action(&mut self, moment: &mut Context<'_>) -> Option<Action> {
-        moment.wake = None;
-        self.advance(moment);
-        if self.writing.is_some() || self.release_awaits_listing(moment) {
-            return self.chores.pop();
+    /// Begins an acquisition. An [`Event::Reply`] with the returned id ends it.
+    pub fn acquire(&mut self, request: AcquireRequest, cx: &Context<'_>) -> OpId {
+        let op = self.outbox.next_op();
+
+        // A session's name is a fresh random id, so we know that its record does not exist.
+        if request.kind == Kind::Session {
+            self.snapshot.skip_first_read();
         }
-        // Orders that never end must not keep calls and edits from the store.
-        if self.reading.is_none()
-            && std::mem::take(&mut self.has_served_orders)
-            && let Some(step) = self.step_of_others(moment)
+
+        // A caller that does not wait needs the store's answer now. Any other goes behind those who
+        // already wait, even while they have no predecessor for a moment, or it would overtake them.
+        let waits_for_handoff = request.can_hand_off()
+            && request.wait != Wait::Try
+            && (self.handoff.has_waiters(&request.config) || self.has_predecessor(&request.config));
+        if waits_for_handoff {
+            self.handoff.enqueue(op, request);
+        } else {
+            self.acquirers.insert(op, request, &mut self.outbox, cx);
+        }
+        op
+    }
+
+    /// Ends an acquisition whose caller has gone, without a reply. What it has written is undone.
+    pub fn cancel(&mut self, op: OpId, cx: &Context<'_>) {
+        match self.acquirers.index_of(op) {
+            Some(index) => {
+                self.withdraw(index, cx);
+            }
+            None => self.handoff.cancel(op),
+        }
+    }
+
+    /// Begins an operation of `guard`, and returns its id. `None` if the guard has no lease any more.
+    pub fn submit(&mut self, guard: OpId, op: LeaseOp) -> Option<OpId> {
+        let id = self.leases.submit(guard, op, &mut self.outbox)?;
+        // Somebody is waiting for this, and should not have to because an earlier write has failed.
+        self.lease_retry.cancel_backoff();
+        Some(id)
+    }
+
+    /// Begins the release of `guard`, and returns its id. `None` if the guard has no lease any more.
+    ///
+    /// The guard must have stopped trusting its lease, since the next holder may start at any moment.
+    pub fn release(&mut self, guard: OpId, kind: ReleaseKind) -> Option<OpId> {
+        let id = self.leases.begin_release(guard, kind, &mut self.outbox)?;
+        // As in `submit`.
+        self.lease_retry.cancel_backoff();
+        Some(id)
+    }
+
+    /// Forgets the lease of `guard` and leaves its entry in the record, for another process to resume.
+    pub fn detach(&mut self, guard: OpId) {
+        self.leases.detach(guard, &mut self.outbox);
+    }
+
+    /// Grants `request` a lease that some process has detached. The caller has just renewed its `entry`
+    /// by an update, which was sent after `request.since`.
+    pub(crate) fn resume(&mut self, request: AcquireRequest, entry: &HolderEntry) -> OpId {
+        let op = self.outbox.next_op();
+        let lease = HeldLease::new(op, Arc::clone(&request.config), entry, request.since);
+
+        // A guard reports the renewals that it has made itself, not those of earlier processes.
+        let grant = Grant { renewals: 0, ..lease.grant(request, entry.token, None) };
+        self.outbox.reply(op, Ok(Reply::Granted(grant)));
+        self.leases.insert(lease);
+
+        // Since that update, another task may have resumed or released the same lease. The snapshot
+        // would show it, and the new guard must then be lost from the start.
+        if !self.snapshot.is_unknown() {
+            self.leases.on_snapshot(&self.snapshot, &mut self.outbox);
+        }
+        op
+    }
+
+    /// Begins a change of the record that needs no lease. [`Environment::apply_update`] is asked for
+    /// the change itself, and an [`Event::Reply`] with the returned id ends it.
+    pub fn update(&mut self, update: Update) -> OpId {
+        let op = self.outbox.next_op();
+        self.updates.push(op, update);
+        op
+    }
+
+    /// Makes the acquisitions read the record now, because it has probably changed.
+    pub fn poll_now(&mut self) {
+        self.acquirers.require_read(&mut self.outbox);
+    }
+
+    /// Notes that from now on, releases by other processes of this host lead to `poll_now`.
+    pub(crate) fn on_wakeups_enabled(&mut self) {
+        self.acquirers.on_wakeups_enabled(&mut self.outbox);
+    }
+}
+
+// What comes out, and the choice of the next request.
+impl RecordMachine {
+    /// Takes the events for callers and guards. Deliver them before the next call of `poll_action`,
+    /// because that asks the guards whether they still trust their leases.
+    pub fn take_events(&mut self) -> Vec<Event> {
+        self.outbox.take_events()
+    }
+
+    /// The next I/O to perform. Call this after every input, and at [`Context::poll_timeout`], until
+    /// it returns `None`.
+    pub fn poll_action(&mut self, cx: &mut Context<'_>) -> Option<Action> {
+        cx.clear_timeout();
+        self.advance(cx);
+
+        // The outcome of the write in flight replaces the snapshot, so nothing can be decided before.
+        if self.in_flight.is_writing() || self.poll_release_awaits_listing(cx) {
+            return self.outbox.pop_background_action();
+        }
+
+        // Leases normally go first. But a guard that calls `renew` in a loop would then starve everyone
+        // else, so after serving a guard's operation we give updates and acquisitions one turn. They
+        // cannot use it while a read is in flight, and keep it until then.
+        if self.others_have_next_turn && !self.in_flight.is_reading() {
+            self.others_have_next_turn = false;
+            if let Some(action) = self.poll_updates_and_acquirers(cx) {
+                return Some(action);
+            }
+        }
+
+        // A renewal or a release does not wait for a read or a query, which may hang for longer than
+        // the lease lasts.
+        if let Some(action) = self.poll_leases(cx) {
+            self.others_have_next_turn = self.leases.has_ops();
+            return Some(action);
+        }
+
+        if let Some(action) = self.poll_updates_and_acquirers(cx) {
+            return Some(action);
+        }
+        self.outbox.pop_background_action()
+    }
+
+    /// Makes all transitions that need no request.
+    ///
+    /// Leases come first, so that one which is lost is never handed off. The queues come last, because
+    /// the first two steps may have removed their predecessors.
+    pub(crate) fn advance(&mut self, cx: &mut Context<'_>) {
+        let cleanups = self.leases.advance(&self.snapshot, &self.in_flight, &mut self.outbox, cx);
+        self.cleanups.extend(cleanups);
+
+        self.resolve_acquisitions(cx);
+
+        // Backwards, because an offer to another process removes its lease.
+        for index in (0..self.leases.len()).rev() {
+            if self.leases.get_mut(index).is_vacated() {
+                self.hand_off_or_release(index, cx);
+            }
+        }
+        self.promote_local_waiters(cx);
+    }
+
+    /// Returns whether a release is held back for its listing of ticket objects, and then sets the timer.
+    fn poll_release_awaits_listing(&self, cx: &mut Context<'_>) -> bool {
+        let is_contended = self.acquirers.is_contended(cx.now.boot);
+        match self.leases.listing_deadline(&self.snapshot, is_contended, cx) {
+            Some(deadline) => !cx.poll_deadline(deadline),
+            None => false,
+        }
+    }
+
+    /// One write with all that is due for leases and cleanups, or else what they need to know first.
+    fn poll_leases(&mut self, cx: &mut Context<'_>) -> Option<Action> {
+        self.cleanups.advance(&self.snapshot, &self.in_flight, &self.lease_retry, cx);
+        if self.leases.is_empty() && self.cleanups.is_empty() {
+            // The next lease should not inherit the failures of one that is gone.
+            self.lease_retry.reset();
+            return None;
+        }
+        if !self.lease_retry.poll_ready(cx) {
+            return None;
+        }
+
+        let mut batch = WriteBatch::default();
+        let lease_read =
+            self.leases.add_to_batch(&mut batch, &self.snapshot, &self.lease_retry, cx);
+        if lease_read == Some(ReadMode::Full) {
+            return self.send_read(ReadMode::Full, cx);
+        }
+        let cleanups_need_read = self.cleanups.add_to_batch(&mut batch, &self.snapshot, cx);
+
+        // A write also brings a new snapshot, so those who wanted a read are served by it too.
+        if let Some(write) = self.send_write(WriteSource::Leases, batch, cx) {
+            return Some(write);
+        }
+        if lease_read.is_some() || cleanups_need_read {
+            return self.send_read(ReadMode::IfChanged, cx);
+        }
+        if self.cleanups.need_initial_token(&self.snapshot, &self.in_flight)
+            && !self.in_flight.is_querying()
         {
-            return Some(step);
-        }
-        // A renewal or a release waits for no read and no question.
-        if let Some(step) = self.step_of_holders(moment) {
-            self.has_served_orders = self.held.iter().any(|held| !held.orders.is_empty());
-            return Some(step);
-        }
-        self.step_of_others(moment).or_else(|| self.chores.pop())
-    }
-
-    fn step_of_others(&mut self, moment: &mut Context<'_>) -> Option<Action> {
-        if self.reading.is_some() {
-            return None;
-        }
-        self.step_of_edits(moment).or_else(|| self.step_of_calls(moment))
-    }
-
-    /// Does all that needs no request.
-    pub(crate) fn advance(&mut self, moment: &mut Context<'_>) {
-        self.settle_holders(moment);
-        self.settle_calls(moment);
-        self.hand_off(moment);
-    }
-
-    /// Takes the result of a step.
-    pub fn handle_response(&mut self, answer: Response, moment: &mut Context<'_>) {
-        match answer {
-            Response::Read(read) => match (self.end_read(), read) {
-                (Some(begun), Ok(read)) => {
-                    self.learn(begun, moment, |known| known.after_read(*read))
-                }
-                (Some(begun), Err(error)) => self.read_failed(begun, &error, moment),
-                (None, _) => {}
-            },
-            Response::Write(outcome) => self.end_write(outcome, moment),
-            Response::Query(fact) => self.learn_fact(fact, moment),
-            Response::TicketFailed(id) => self.lacks_ticket_object(id),
-            Response::Tickets(id, listed) => self.has_listed(id, listed),
-        }
-    }
-
-    /// Adds a change that needs no lease.
-    pub fn update(&mut self, edit: Update) -> OpId {
-        let number = self.number();
-        self.edits.push_back((number, edit, 0));
-        number
-    }
-
-    /// Removes and returns what callers and guards have to learn. Deliver it before the next call of `next`.
-    pub fn notices(&mut self) -> Vec<Event> {
-        std::mem::take(&mut self.take_events)
-    }
-
-    /// What the store has last said.
-    pub fn known(&self) -> &Snapshot {
-        &self.snapshot
-    }
-
-    /// Whether a shutdown has to wait: a write is under way, or something has to leave the record.
-    pub fn has_unflushed_writes(&self) -> bool {
-        self.writing.is_some()
-            || !self.edits.is_empty()
-            || self.withdrawals.iter().any(|it| !it.is_absent)
-            || self.held.iter().any(|held| held.leaving.is_some())
-    }
-
-    /// Whether a call waits.
-    pub fn has_acquisitions(&self) -> bool {
-        !self.wanted.is_empty() || !self.handoffs.lines.is_empty()
-    }
-
-    /// Whether a call or an entry needs this session.
-    pub fn uses_session(&self, session: HolderId) -> bool {
-        let held = self.held.iter().map(|held| held.session);
-        held.chain(self.wanted.iter().map(|wanted| wanted.session)).any(|id| id == Some(session))
-    }
-
-    fn number(&mut self) -> OpId {
-        self.last_number += 1;
-        self.last_number
-    }
-
-    fn reply(&mut self, to: OpId, reply: Result<Reply>) {
-        self.take_events.push(Event::Reply(to, reply));
-    }
-
-    fn begin(&self, moment: &Context<'_>) -> Begun {
-        Begun { at: moment.now, after: self.last_number }
-    }
-
-    /// The timeout of a request: the shortest one of all who may wait for it.
-    fn timeout(&self) -> Duration {
-        let held = self.held.iter().map(|held| &held.terms);
-        let wanted = self.wanted.iter().map(|wanted| &wanted.call.config);
-        let terms = held.chain(wanted).chain(self.withdrawals.iter().map(|it| &it.terms));
-        let edits = self.edits.iter().map(|(_, edit, _)| edit.request_timeout);
-        terms
-            .map(|terms| terms.request_timeout)
-            .chain(edits)
-            .min()
-            .unwrap_or(DEFAULT_REQUEST_TIMEOUT)
-    }
-
-    /// Begins a read, unless one is under way.
-    fn read(&mut self, is_conditional: bool, moment: &Context<'_>) -> Option<Action> {
-        if self.reading.is_some() {
-            return None;
-        }
-        self.reading = Some(Reading { begun: self.begin(moment), is_void: false });
-        let unless = self
-            .snapshot
-            .version
-            .clone()
-            .filter(|_| is_conditional && self.snapshot.corruption.is_none());
-        // A login page must not end a lease, or hide a ticket (hazard H30).
-        let is_used =
-            !self.withdrawals.is_empty() || self.wanted.iter().any(|it| it.sent.is_some());
-        let existed = !self.held.is_empty()
-            || self.edits.iter().any(|(_, edit, _)| edit.expect_present)
-            || (is_used && self.snapshot.version.is_some());
-        Some(Action::Read { unless, existed, limit: self.read_timeout(moment) })
-    }
-
-    fn end_read(&mut self) -> Option<Begun> {
-        self.reading.take().filter(|reading| !reading.is_void).map(|reading| reading.begun)
-    }
-
-    fn void_read(&mut self) {
-        self.reading.iter_mut().for_each(|reading| reading.is_void = true);
-    }
-
-    fn read_failed(&mut self, begun: Begun, error: &Error, moment: &Context<'_>) {
-        while self.edits.front().is_some_and(|(number, ..)| *number <= begun.after) {
-            self.end_edit(Err(error.clone()));
-        }
-        self.holders_not_read(begun, error, moment);
-        self.calls_failed(error, |wanted| wanted.number <= begun.after, moment);
-    }
-
-    /// Begins the write of a draft, if an intent has changed it.
-    fn write(&mut self, party: Party, draft: Draft, moment: &Context<'_>) -> Option<Action> {
-        let Draft { record, intents, until, takeover } = draft;
-        let mut record = record?;
-        record.nonce = Nonce::from_random(moment.env.rng().bits());
-        if moment.env.store().has_host_handoff {
-            for (id, _) in &intents {
-                record.remove_pid_if_reserved(*id);
-            }
-        }
-        let record: Arc<Record> = record.into();
-        let is_alone = party == Party::Edit && self.held.is_empty() && self.wanted.is_empty();
-        let attempts = if is_alone { EDIT_ATTEMPTS } else { 1 };
-        let is_exit = intents.iter().any(|(_, intent)| *intent == Intent::Exit);
-        // A call with a short TTL must not cut the renewals of others short.
-        let held = self.held.iter().filter(|_| party == Party::Holders);
-        let request =
-            held.map(|held| held.terms.request_timeout).min().unwrap_or_else(|| self.timeout());
-        let write = Write {
-            record: Arc::clone(&record),
-            before: self.snapshot.record.clone(),
-            expected: self.snapshot.version.clone(),
-            policy: RetryPolicy { request, until: until?, attempts },
-            closes_session: record.kind == Kind::Session && is_exit,
-        };
-        self.void_read();
-        self.writing =
-            Some(Box::new(Writing { begun: self.begin(moment), party, record, intents, takeover }));
-        Some(Action::Write(write))
-    }
-
-    fn end_write(&mut self, outcome: WriteOutcome, moment: &Context<'_>) {
-        let Some(write) = self.writing.take() else { return };
-        if matches!(outcome, WriteOutcome::Unknown(_)) {
-            self.doubt = Some(self.snapshot.version.clone());
-        }
-        // The record may have come and gone, so the next one needs a later start (hazard H9).
-        self.snapshot.first_token = None;
-        match write.party {
-            Party::Holders => self.holders_wrote(&write, &outcome, moment),
-            Party::Calls => self.calls_wrote(&write, &outcome, moment),
-            Party::Edit => {}
-        }
-        let Writing { begun, party, record, .. } = *write;
-        let landed = match outcome {
-            WriteOutcome::Applied(version) => {
-                self.learn(begun, moment, |known| {
-                    known.after_write(record, version, moment.now.boot)
-                });
-                Ok(true)
-            }
-            WriteOutcome::Conflict(read) => {
-                self.learn(begun, moment, |known| known.after_read(*read));
-                Ok(false)
-            }
-            WriteOutcome::Unknown(error) | WriteOutcome::Failed(error) => Err(error),
-        };
-        if let (Party::Edit, Some((.., conflicts))) = (party, self.edits.front_mut()) {
-            *conflicts += 1;
-            match landed {
-                Ok(false) if *conflicts < MAX_CONFLICTS => {}
-                Ok(false) => self.end_edit(Err(too_many_conflicts(&self.name))),
-                landed => self.end_edit(landed.map(|_| Some(begun.at))),
-            }
-        }
-    }
-
-    /// Replaces what is known by the answer to a request.
-    fn learn(
-        &mut self,
-        begun: Begun,
-        moment: &Context<'_>,
-        next: impl FnOnce(Snapshot) -> Snapshot,
-    ) {
-        let before = self.snapshot.last_seen;
-        let known = next(std::mem::take(&mut self.snapshot));
-        self.snapshot = Snapshot { answers: begun.after, seen_by: self.last_number, ..known };
-        // The write in doubt has landed, or never will.
-        self.doubt.take_if(|expected| !self.snapshot.has_version(expected.as_ref()));
-        self.holders_learn();
-        self.calls_learn(before, moment);
-    }
-
-    fn step_of_edits(&mut self, moment: &mut Context<'_>) -> Option<Action> {
-        while let Some(&(number, edit, _)) = self.edits.front() {
-            if self.snapshot.is_unknown()
-                || (edit.needs_fresh_read && self.snapshot.answers < number)
-            {
-                // Only a full read shows the stamp of an own write.
-                return self.read(!self.snapshot.is_own, moment);
-            }
-            match moment.env.apply_update(number, &self.snapshot, moment.now) {
-                Ok(Some(record)) => {
-                    let (record, until) =
-                        (Some(record.into()), Some(moment.after(edit.total_timeout)));
-                    let draft = Draft { record, until, ..Draft::default() };
-                    return self.write(Party::Edit, draft, moment);
-                }
-                unchanged => self.end_edit(unchanged.map(|_| None)),
-            }
+            return Some(self.send_query(Requester::Cleanup, Query::InitialToken(None), cx));
         }
         None
     }
 
-    fn end_edit(&mut self, written: Result<Option<ClockReading>>) {
-        if let Some((number, ..)) = self.edits.pop_front() {
-            self.reply(
-                number,
-                written.map(|sent| Reply::Updated(self.snapshot.clone().into(), sent)),
-            );
+    fn poll_updates_and_acquirers(&mut self, cx: &mut Context<'_>) -> Option<Action> {
+        // Neither is in such a hurry that it should waste the read in flight by writing over it.
+        if self.in_flight.is_reading() {
+            return None;
+        }
+
+        match self.updates.poll_request(&self.snapshot, &mut self.outbox, cx) {
+            Some(UpdateRequest::Read(mode)) => self.send_read(mode, cx),
+            Some(UpdateRequest::Write(batch)) => self.send_write(WriteSource::Update, batch, cx),
+            None => self.poll_acquirers(cx),
+        }
+    }
+
+    /// Lets the acquisitions decide in their order of arrival. The result is one write for all that
+    /// can acquire or queue, or else the read or query that the first of them needs, or else a poll.
+    fn poll_acquirers(&mut self, cx: &mut Context<'_>) -> Option<Action> {
+        if !self.acquirers.begin_round(&self.snapshot, &self.in_flight, cx) {
+            return None;
+        }
+
+        let mut batch = WriteBatch::default();
+        let mut first_blocked = None;
+        let mut index = 0;
+        while index < self.acquirers.len() && self.acquirers.has_room_in(&batch) {
+            let view = View {
+                name: &self.name,
+                snapshot: &self.snapshot,
+                leases: &self.leases,
+                handoff: &self.handoff,
+            };
+            match self.acquirers.decide(index, &mut batch, &view, &mut self.outbox, cx) {
+                Next::Retry => {}
+                Next::Batched | Next::Sleep => index += 1,
+                Next::Blocked(until) => {
+                    // If the holder has died, we can take over at that time without another poll.
+                    cx.wake_at(until);
+                    first_blocked.get_or_insert(index);
+                    index += 1;
+                }
+
+                // This acquisition has decided on the batch, which the store may yet refuse. It must
+                // not be answered from that, so we write what we have and it decides again afterwards.
+                Next::Read(_) | Next::Query(..) | Next::Finish(_) if !batch.is_empty() => break,
+
+                Next::Read(mode) => return self.send_read(mode, cx),
+                Next::Query(op, query) => {
+                    return Some(self.send_query(Requester::Acquire(op), query, cx));
+                }
+                Next::Finish(reply) => {
+                    self.finish_acquisition(index, reply, cx);
+                    // Its cleanup, or a local waiter that was behind it, may need a request now, and
+                    // this call has already passed them.
+                    cx.wake_at(cx.now.boot);
+                }
+            }
+        }
+
+        if let Some(write) = self.send_write(WriteSource::Acquirers, batch, cx) {
+            return Some(write);
+        }
+        if self.acquirers.poll_next_read(first_blocked, &self.snapshot, cx) {
+            return self.send_read(ReadMode::IfChanged, cx);
+        }
+        None
+    }
+
+    /// Begins a read, unless one is in flight. That one's response will make us decide again.
+    fn send_read(&mut self, mode: ReadMode, cx: &Context<'_>) -> Option<Action> {
+        if self.in_flight.is_reading() {
+            return None;
+        }
+        self.in_flight.on_read_sent(self.request_start(cx));
+
+        let if_none_match = match mode {
+            ReadMode::Full => None,
+            ReadMode::IfChanged => self.snapshot.version_for_conditional_read().cloned(),
+        };
+
+        // A proxy or a captive portal can answer 404 in place of the store. If we believed it, we would
+        // drop a valid lease or skip the cleanup of a ticket. So when we have something in a record
+        // that we know to have existed, we accept only a 404 that looks like the store's (hazard H30).
+        let may_have_written = !self.cleanups.is_empty() || self.acquirers.may_be_in_record();
+        let expect_present = !self.leases.is_empty()
+            || self.updates.expect_record()
+            || (may_have_written && self.snapshot.version().is_some());
+
+        Some(Action::Read { if_none_match, expect_present, timeout: self.read_timeout(cx) })
+    }
+
+    /// Begins the compare-and-swap of `batch`, unless it is empty.
+    fn send_write(
+        &mut self,
+        source: WriteSource,
+        batch: WriteBatch,
+        cx: &Context<'_>,
+    ) -> Option<Action> {
+        let mut batch = batch.finish()?;
+
+        // On S3, equal bytes have equal ETags. Without a new nonce, a record could return to an earlier
+        // version, and a stale compare-and-swap would succeed (hazard H3). The nonce is also how we
+        // recognise our write when its response is lost (hazard H1).
+        batch.record.nonce = Nonce::from_random(cx.env.rng().bits());
+
+        // A lease with reserved tokens may pass to another process of this host. If its entry kept our
+        // pid, a waiter could see us exit and end a lease that is still in use (hazard H54).
+        if cx.env.store().has_host_handoff {
+            for (id, _) in &batch.mutations {
+                batch.record.remove_pid_if_reserved(*id);
+            }
+        }
+
+        let record: Arc<Record> = batch.record.into();
+        let pending = PendingWrite {
+            start: self.request_start(cx),
+            source,
+            record: Arc::clone(&record),
+            mutations: batch.mutations,
+            takeover: batch.takeover,
+        };
+        let write = Write {
+            closes_session: record.kind == Kind::Session && pending.contains(Mutation::Release),
+            record,
+            before: self.snapshot.shared_record().cloned(),
+            expected: self.snapshot.version().cloned(),
+            policy: self.retry_policy(source, batch.deadline),
+        };
+
+        self.in_flight.on_write_sent(pending);
+        Some(Action::Write(write))
+    }
+
+    fn send_query(&mut self, requester: Requester, query: Query, cx: &Context<'_>) -> Action {
+        let start = self.request_start(cx);
+        self.in_flight.on_query_sent(PendingQuery { start, requester, query });
+        self.acquirers.on_query_sent();
+        Action::Query(query, self.read_timeout(cx))
+    }
+
+    fn request_start(&self, cx: &Context<'_>) -> RequestStart {
+        RequestStart { at: cx.now, last_op: self.outbox.last_op() }
+    }
+
+    /// How the driver should send a write of `source`, which is of no use after `deadline`.
+    fn retry_policy(&self, source: WriteSource, deadline: BootTime) -> RetryPolicy {
+        // A renewal gets the time that its lease allows. Otherwise a waiter with a short TTL could make
+        // the renewals of a holder with a long one time out on a slow store.
+        let timeout_of_leases = match source {
+            WriteSource::Leases => self.leases.request_timeouts().min(),
+            WriteSource::Acquirers | WriteSource::Update => None,
+        };
+        let request = timeout_of_leases.unwrap_or_else(|| self.request_timeout());
+
+        // Leases and acquisitions retry through the machine, which lets them decide again in between.
+        // An update has only this one chance, so the driver repeats it. But the machine is blocked all
+        // that time, which we cannot afford if a renewal or an acquisition may need it.
+        let is_alone = self.leases.is_empty() && self.acquirers.is_empty();
+        let attempts = if source == WriteSource::Update && is_alone { UPDATE_ATTEMPTS } else { 1 };
+
+        RetryPolicy { request, until: deadline, attempts }
+    }
+
+    /// The timeout of a request. Everybody may have to wait behind it, so the shortest one applies.
+    fn request_timeout(&self) -> Duration {
+        let timeouts = self
+            .leases
+            .request_timeouts()
+            .chain(self.acquirers.request_timeouts())
+            .chain(self.cleanups.request_timeouts())
+            .chain(self.updates.request_timeouts());
+        timeouts.min().unwrap_or(DEFAULT_REQUEST_TIMEOUT)
+    }
+
+    fn read_timeout(&self, cx: &Context<'_>) -> Duration {
+        self.acquirers.shorten_timeout(self.request_timeout(), cx)
+    }
+}
+
+// Responses.
+impl RecordMachine {
+    /// Takes the result of an [`Action`].
+    pub fn handle_response(&mut self, response: Response, cx: &mut Context<'_>) {
+        match response {
+            Response::Read(read) => self.on_read_finished(read, cx),
+            Response::Write(outcome) => self.on_write_finished(outcome, cx),
+            Response::Query(result) => self.on_query_finished(result, cx),
+            Response::TicketFailed(id) => {
+                self.acquirers.on_ticket_object_failed(id, &mut self.outbox);
+            }
+            // The acquisition that asked for the listing may have been granted in the meantime.
+            Response::Tickets(id, tickets) if self.leases.contains(id) => {
+                self.leases.on_tickets_listed(id, tickets);
+            }
+            Response::Tickets(id, tickets) => self.acquirers.on_tickets_listed(id, tickets),
+        }
+    }
+
+    fn on_read_finished(&mut self, read: Result<Box<Read>>, cx: &Context<'_>) {
+        // A read that a write has overtaken says nothing about the record as it is now.
+        let Some(start) = self.in_flight.on_read_finished() else { return };
+        let error = match read {
+            Ok(read) => return self.update_snapshot(start, cx, |old| old.after_read(*read)),
+            Err(error) => error,
+        };
+
+        self.updates.on_read_failed(start, &error, &self.snapshot, &mut self.outbox);
+
+        // Without a snapshot, and for a cleanup, the same read is due again at once, so we back off.
+        // Otherwise the read was a poll or a confirmation, whose failure must not delay renewals.
+        if self.snapshot.is_unknown() || !self.cleanups.is_empty() {
+            self.lease_retry.on_failure(cx);
+        }
+        self.leases.on_read_failed(start, &error, &self.snapshot, &mut self.outbox);
+
+        self.on_acquirers_request_failed(&error, SentFor::AllUpTo(start.last_op), cx);
+    }
+
+    fn on_write_finished(&mut self, outcome: WriteOutcome, cx: &Context<'_>) {
+        let Some(write) = self.in_flight.on_write_finished() else { return };
+
+        // The snapshot cannot change while a write is in flight, so it still has the expected version.
+        if let WriteOutcome::Unknown(_) = outcome {
+            self.in_flight.on_write_ambiguous(self.snapshot.version());
+        }
+        self.snapshot.discard_initial_token();
+
+        // Leases and acquisitions learn the outcome before they see the new snapshot. Otherwise a lease
+        // would not recognise its own renewal in it, or would take its own release for a loss.
+        match write.source {
+            WriteSource::Leases => self.on_leases_write_finished(&write, &outcome, cx),
+            WriteSource::Acquirers => self.on_acquirers_write_finished(&write, &outcome, cx),
+            WriteSource::Update => {}
+        }
+
+        // An update learns it afterwards, because its reply contains the new snapshot.
+        let PendingWrite { start, source, record, .. } = *write;
+        let is_update = source == WriteSource::Update;
+        match outcome {
+            WriteOutcome::Applied(version) => {
+                self.update_snapshot(start, cx, |old| {
+                    old.after_write(record, version, cx.now.boot)
+                });
+                if is_update {
+                    self.updates.finish_first(Ok(Some(start.at)), &self.snapshot, &mut self.outbox);
+                }
+            }
+            WriteOutcome::Conflict(read) => {
+                self.update_snapshot(start, cx, |old| old.after_read(*read));
+                if is_update {
+                    self.updates.on_conflict(&self.name, &self.snapshot, &mut self.outbox);
+                }
+            }
+            WriteOutcome::Unknown(error) | WriteOutcome::Failed(error) => {
+                if is_update {
+                    self.updates.finish_first(Err(error), &self.snapshot, &mut self.outbox);
+                }
+            }
+        }
+    }
+
+    /// Replaces the snapshot by what `next` makes of it, given the response to the request at `start`,
+    /// and lets the parts draw their conclusions.
+    fn update_snapshot(
+        &mut self,
+        start: RequestStart,
+        cx: &Context<'_>,
+        next: impl FnOnce(Snapshot) -> Snapshot,
+    ) {
+        let previous_read = self.snapshot.last_seen();
+        self.snapshot = next(std::mem::take(&mut self.snapshot));
+        self.snapshot.set_position(Some(start.last_op), self.outbox.last_op());
+
+        // This comes first, because acquisitions ask whether a write is still ambiguous.
+        self.in_flight.on_snapshot(&self.snapshot);
+        self.leases.on_snapshot(&self.snapshot, &mut self.outbox);
+        let outbox = &mut self.outbox;
+        self.acquirers.on_snapshot(&self.snapshot, previous_read, &self.in_flight, outbox, cx);
+    }
+
+    fn on_leases_write_finished(
+        &mut self,
+        write: &PendingWrite,
+        outcome: &WriteOutcome,
+        cx: &Context<'_>,
+    ) {
+        let error = match outcome {
+            WriteOutcome::Applied(_) => {
+                self.lease_retry.reset();
+                // If our release has admitted a waiter, we will have to queue for our next turn.
+                if self.leases.on_write_applied(write, &mut self.outbox, cx) {
+                    self.acquirers.on_contention(cx.now.boot);
+                }
+                return;
+            }
+
+            // Waiters and other holders write the record too, so a conflict is normal and is tried
+            // again at once. Only a run of them counts as a failure, and backs off.
+            WriteOutcome::Conflict(_) => {
+                let conflicts = self.lease_retry.on_conflict();
+                conflicts.is_multiple_of(MAX_CONFLICTS).then(|| too_many_conflicts(&self.name))
+            }
+
+            // Cleanups are batched even when leases are not. So a second such failure has to count, or
+            // we would try the same write for ever without a backoff.
+            WriteOutcome::Failed(error) => {
+                if !self.lease_retry.is_unbatched()
+                    && self.lease_retry.disable_batching_after(write, error)
+                {
+                    return;
+                }
+                Some(error.clone())
+            }
+            WriteOutcome::Unknown(error) => Some(error.clone()),
+        };
+
+        if error.is_some() {
+            // The store may be throttling this object because of the writes of other processes.
+            self.acquirers.on_contention(cx.now.boot);
+            self.lease_retry.on_failure(cx);
+        }
+
+        let cleanups = self.leases.on_write_unacknowledged(
+            UnacknowledgedWrite { write, outcome, error: error.as_ref() },
+            &self.in_flight,
+            &mut self.lease_retry,
+            &mut self.outbox,
+            cx,
+        );
+        self.cleanups.extend(cleanups);
+    }
+
+    fn on_acquirers_write_finished(
+        &mut self,
+        write: &PendingWrite,
+        outcome: &WriteOutcome,
+        cx: &Context<'_>,
+    ) {
+        // A hint is only a courtesy. A waiter must neither fail nor count a lost race because of one.
+        if write.mutations.iter().all(|(_, mutation)| *mutation == Mutation::HintWaiting) {
+            return;
+        }
+
+        match outcome {
+            WriteOutcome::Applied(_) => {
+                self.acquirers.on_write_applied(write, &mut self.outbox);
+                self.delete_dead_ticket_objects(&write.record);
+            }
+            WriteOutcome::Conflict(_) => {
+                self.acquirers.on_write_conflict(write, &mut self.outbox, cx);
+            }
+            WriteOutcome::Failed(error) => {
+                if !self.acquirers.disable_batching_after(write, error) {
+                    self.on_acquirers_request_failed(error, SentFor::Write(write), cx);
+                }
+            }
+            WriteOutcome::Unknown(error) => {
+                self.on_acquirers_request_failed(error, SentFor::Write(write), cx);
+            }
+        }
+    }
+
+    /// Has the driver delete the ticket objects of the dead, whom our write of `written` over the
+    /// snapshot has removed. A later holder would otherwise copy them back into the queue.
+    fn delete_dead_ticket_objects(&mut self, written: &Record) {
+        let Some(before) = self.snapshot.record() else { return };
+        let dead = removed_ticket_owners(before, written);
+        if !dead.is_empty() {
+            self.outbox.push_background_action(Action::DeleteTickets(dead, self.request_timeout()));
+        }
+    }
+
+    fn on_query_finished(&mut self, result: Result<QueryResult>, cx: &Context<'_>) {
+        let Some(query) = self.in_flight.on_query_finished() else { return };
+        match result {
+            Ok(QueryResult::StoreChecked) => {
+                self.acquirers.on_store_checked(&self.snapshot, &mut self.outbox);
+            }
+            Ok(QueryResult::StoreTime(time)) => self.snapshot.on_store_time(time),
+            Ok(QueryResult::InitialToken(token)) => self.snapshot.on_initial_token(token),
+            Ok(QueryResult::Session(id, liveness)) => {
+                self.acquirers.on_session_checked(id, liveness);
+            }
+            // The acquisition finds it in the environment when it decides again.
+            Ok(QueryResult::SessionOpened) => {}
+            Err(error) => self.on_query_failed(query, &error, cx),
+        }
+    }
+
+    fn on_query_failed(&mut self, failed: PendingQuery, error: &Error, cx: &Context<'_>) {
+        let op = match failed.requester {
+            Requester::Acquire(op) => op,
+            Requester::Cleanup => {
+                self.lease_retry.on_failure(cx);
+                return;
+            }
+        };
+
+        match failed.query {
+            // A store that fails its check fails it for all who were waiting.
+            Query::CheckStore => {
+                self.on_acquirers_request_failed(error, SentFor::AllUpTo(failed.start.last_op), cx);
+            }
+            Query::StoreTime | Query::InitialToken(_) | Query::Session { .. } => {
+                self.on_acquirers_request_failed(error, SentFor::One(op), cx);
+            }
+            Query::OpenSession(..) => {
+                let Some(index) = self.acquirers.index_of(op) else { return };
+                if !self.acquirers.request(index).access.queue {
+                    self.acquirers.postpone_ticket(index, cx);
+                    return;
+                }
+
+                // A fair lock needs the session, and opening it has already been retried for as long
+                // as this caller would wait. The others have waited through that too, so it counts
+                // towards their own patience.
+                self.acquirers.on_outage(failed.start.at.boot);
+                self.finish_acquisition(index, Err(error.clone()), cx);
+                self.on_acquirers_request_failed(error, SentFor::Nobody, cx);
+            }
+        }
+    }
+
+    /// Backs off, and fails the acquisitions for which another attempt is pointless or too late.
+    fn on_acquirers_request_failed(
+        &mut self,
+        error: &Error,
+        sent_for: SentFor<'_>,
+        cx: &Context<'_>,
+    ) {
+        if self.acquirers.is_empty() {
+            return;
+        }
+
+        for failed in self.acquirers.on_request_failed(error, sent_for, &mut self.outbox, cx) {
+            // Those who wait behind it for a hand-off have sat through the same outage. Any other
+            // error may be its own fault, so then the next one tries for itself.
+            let gives_up = |request: &AcquireRequest| {
+                is_transient(error)
+                    && failed.streak.is_too_long_for(request, failed.retry_at, cx.now.boot)
+            };
+            for waiter in self.handoff.take_failed(self.acquirers.request(failed.index), gives_up) {
+                self.outbox.reply(waiter.op, Err(error.clone()));
+            }
+            self.finish_acquisition(failed.index, Err(error.clone()), cx);
+        }
+
+        if self.acquirers.should_report_outage() {
+            self.outbox.emit(Event::Outage(error.clone()));
         }
     }
 }
 
-impl Context<'_> {
-    /// Whether `time` has come. If not, the machine wakes up then: so no decision by time is missed.
-    fn has_come(&mut self, time: BootTime) -> bool {
-        if self.now.boot < time {
-            self.wake_at(time);
+// Moves between the parts.
+impl RecordMachine {
+    /// Grants, restarts or fails every acquisition whose fate is clear without another request.
+    fn resolve_acquisitions(&mut self, cx: &mut Context<'_>) {
+        let record = self.snapshot.shared_record().cloned();
+
+        // Every arm but the first takes the acquisition at `index` out of the list. A restart puts it
+        // back in the same place with fresh state, so the next iteration looks at it again.
+        let mut index = 0;
+        while let Some(resolution) =
+            self.acquirers.resolve(index, &self.name, record.as_deref(), &self.in_flight, cx)
+        {
+            match resolution {
+                Resolution::Undecided => index += 1,
+                Resolution::Granted(own) => {
+                    let lease = self.acquirers.grant(index, own, &mut self.outbox, cx);
+                    self.leases.insert(lease);
+                }
+                Resolution::Restart => self.restart_with_new_id(index, cx),
+                Resolution::Failed(error) => self.finish_acquisition(index, Err(error), cx),
+            }
         }
-        self.now.boot >= time
+
+        self.acquirers.reset_if_empty();
     }
 
-    fn wake_at(&mut self, time: BootTime) {
-        self.wake = Some(self.wake.map_or(time, |wake| wake.min(time)));
+    /// Takes an acquisition out of the contest, and arranges for whatever it has written to be undone.
+    /// Returns its id and its request.
+    fn withdraw(&mut self, index: usize, cx: &Context<'_>) -> (OpId, AcquireRequest) {
+        let Withdrawn { op, request, cleanup } =
+            self.acquirers.withdraw(index, &mut self.outbox, cx.now.boot);
+        self.cleanups.extend(cleanup);
+        (op, request)
     }
 
-    fn after(&self, time: Duration) -> BootTime {
-        self.now.boot.plus(time)
+    /// Ends an acquisition without a guard.
+    fn finish_acquisition(&mut self, index: usize, reply: Result<Reply>, cx: &Context<'_>) {
+        let (op, _) = self.withdraw(index, cx);
+        self.outbox.reply(op, reply);
     }
 
-    fn holds(&self, session: HolderId) -> bool {
-        self.env.session_end(session).is_some_and(|end| self.now.boot < end)
+    /// Withdraws an acquisition from the record and starts it again under a new id.
+    ///
+    /// We cannot keep the old id, because its cleanup would remove the new entry as well. The protocol
+    /// also relies on an entry never returning to a record: that is how a renewal proves that nobody
+    /// else held the lock in between (hazards H2, H41).
+    fn restart_with_new_id(&mut self, index: usize, cx: &Context<'_>) {
+        let (op, mut request) = self.withdraw(index, cx);
+        request.id = request.id.next_incarnation(cx.env.rng().bits());
+        self.acquirers.insert(op, request, &mut self.outbox, cx);
+    }
+
+    /// Whether a lease of ours, or one that we are contending for, will be handed off to waiters with
+    /// this config.
+    fn has_predecessor(&self, config: &Arc<LeaseConfig>) -> bool {
+        self.leases.will_hand_off_to(config, &self.lease_retry)
+            || self.acquirers.index_for_handoff(config).is_some()
+    }
+
+    /// Sends those waiters to the store that can no longer expect a hand-off in time.
+    fn promote_local_waiters(&mut self, cx: &mut Context<'_>) {
+        for index in 0..self.handoff.len() {
+            let has_predecessor = self.has_predecessor(self.handoff.config(index));
+            for waiter in self.handoff.take_contenders(index, has_predecessor, cx) {
+                self.acquirers.insert(waiter.op, waiter.request, &mut self.outbox, cx);
+            }
+        }
+        self.handoff.remove_empty_queues();
+    }
+
+    /// Decides what becomes of the lease at `index`, whose guard has ended. If something has to be
+    /// written first, the lease stays where it is, and we come back here afterwards.
+    fn hand_off_or_release(&mut self, index: usize, cx: &Context<'_>) {
+        let lease = self.leases.get_mut(index);
+        let Some(successor) = self.handoff.choose_successor(lease, cx) else {
+            lease.release_at_store();
+            return;
+        };
+        let is_for_process = successor.recipient == Recipient::Process;
+
+        // Our own waiters will use the lease or release it, so the old guard's caller can go on now.
+        // After an offer it has to stay until the lease is taken, or its process might exit and leave
+        // the lock held by nobody (hazard H34).
+        if !is_for_process && let Some(op) = lease.take_release_op() {
+            self.outbox.reply(op, Ok(Reply::Released(ReleaseOutcome::Released)));
+        }
+
+        // The next guard begins only after the last write of this one. Another process also needs the
+        // record's latest version, which any write in flight is about to change.
+        if lease.has_unwritten_ops() || (is_for_process && self.in_flight.is_writing()) {
+            return;
+        }
+
+        // Another process cannot renew our session, so the entry needs a lease of its own. And if we
+        // have no snapshot to pass on, the same renewal gets us one.
+        let leaves_session =
+            is_for_process && (lease.session().is_some() || self.snapshot.is_unknown());
+        if successor.needs_tokens || leaves_session {
+            lease.reserve_tokens(self.handoff.tokens_needed(), leaves_session);
+            return;
+        }
+
+        if is_for_process {
+            self.offer_lease(index, successor.batch, cx);
+        } else if let Some(waiter) = self.handoff.pop_first(lease.config()) {
+            self.outbox.emit(Event::Ended(lease.guard()));
+            lease.hand_off(waiter.op, waiter.request, successor.batch, &mut self.outbox);
+        }
     }
 }
 
-impl Writing {
-    fn intent_of(&self, id: HolderId) -> Option<Intent> {
-        self.intents.iter().find(|(of, _)| *of == id).map(|(_, intent)| *intent)
+// Hand-off between the processes of one host. It is off unless the program turns it on, and nothing
+// above needs it. `driver/host` keeps a queue of the processes and carries the offers between them.
+impl RecordMachine {
+    /// The acquisitions that could take a lease from another process, each with its config.
+    pub fn contenders(&self) -> impl Iterator<Item = (OpId, &Arc<LeaseConfig>)> {
+        self.acquirers.host_contenders()
+    }
+
+    /// Whether this process has a lease that could pass to acquisitions with this config.
+    pub(crate) fn has_lease_for(&self, config: &Arc<LeaseConfig>) -> bool {
+        self.leases.has_lease_for(config)
+    }
+
+    /// Notes whether another process of this host is ahead of the acquisition `op`, and contends at the
+    /// store for both.
+    pub(crate) fn set_behind_on_host(&mut self, op: OpId, is_behind: bool, cx: &Context<'_>) {
+        self.acquirers.set_behind_on_host(op, is_behind, &mut self.outbox, cx);
+    }
+
+    /// An offer of just the snapshot, which saves the next process a read. `None` without a record.
+    pub fn snapshot_offer(&self, at: BootTime) -> Option<HandoffOffer> {
+        self.handoff.offer(&self.snapshot, at)
+    }
+
+    /// Gives the lease at `index` to the driver, to offer it to the next process with the last token of
+    /// `batch`. From here on this machine neither renews nor releases it.
+    fn offer_lease(&mut self, index: usize, batch: HandoffBatch, cx: &Context<'_>) {
+        let offer = self.snapshot_offer(cx.now.boot);
+        let lease = self.leases.get_mut(index);
+        let release = lease.take_release_op();
+
+        if let Some(mut offer) = offer {
+            offer.lease = Some(OfferedLease { sent: lease.valid_from(), batch });
+            self.outbox.emit(Event::Offered(release, offer.into()));
+        }
+        self.leases.remove(index, Ok(ReleaseOutcome::Released), &mut self.outbox);
+    }
+
+    /// Whether an offer may be accepted or reclaimed now. The response to a write in flight could be
+    /// older than the offer's record, and would replace it.
+    pub fn can_accept_offer(&self) -> bool {
+        !self.in_flight.is_writing()
+    }
+
+    /// Takes what another process has offered. Its lease, if it has one, goes to our first acquisition
+    /// with this config. If we cannot use it, we release it, since now nobody else will.
+    pub fn accept_offer(
+        &mut self,
+        offer: HandoffOffer,
+        config: &Arc<LeaseConfig>,
+        cx: &Context<'_>,
+    ) {
+        let is_recent = cx.now.boot.since(offer.at) < OFFER_TTL;
+        let Some((mut lease, batch)) = self.adopt_offer(offer, config) else { return };
+
+        match self.acquirers.index_for_handoff(config) {
+            Some(index) if is_recent && lease.is_healthy(cx) => {
+                let (op, request) = self.withdraw(index, cx);
+                lease.hand_off(op, request, batch, &mut self.outbox);
+                self.leases.insert(lease);
+            }
+            _ => {
+                self.release_unused(lease);
+            }
+        }
+    }
+
+    /// Takes back an offer that no process has accepted, and releases its lease at the store. Returns
+    /// the id of that release, or `None` if the offer had no lease.
+    pub(crate) fn reclaim_offer(
+        &mut self,
+        offer: HandoffOffer,
+        config: &Arc<LeaseConfig>,
+    ) -> Option<OpId> {
+        let (lease, _) = self.adopt_offer(offer, config)?;
+        self.release_unused(lease)
+    }
+
+    /// Makes the offer's record our snapshot, and returns its lease, still without a guard.
+    fn adopt_offer(
+        &mut self,
+        mut offer: HandoffOffer,
+        config: &Arc<LeaseConfig>,
+    ) -> Option<(HeldLease, HandoffBatch)> {
+        debug_assert!(self.can_accept_offer(), "the outcome of a write would undo the offer");
+        let record = offer.record.take()?;
+        self.handoff.on_offer(&offer);
+
+        // A read that was sent before the offer may show a record without the offered entry.
+        self.in_flight.supersede_read();
+
+        // We cannot tell whether the offer's record is older or newer than our own writes. If we have
+        // any to account for, only the store can say what has become of them, so we read again.
+        let has_own_writes = self.acquirers.may_be_in_record()
+            || self.in_flight.has_ambiguous_write()
+            || !self.cleanups.is_empty()
+            || !self.leases.is_empty();
+        if has_own_writes {
+            self.snapshot.forget();
+        } else {
+            // It is good enough to write over. But no request of ours has fetched it, so it answers
+            // no caller.
+            let old = std::mem::take(&mut self.snapshot);
+            self.snapshot = old.after_write(Arc::clone(&record), offer.version, offer.at);
+            self.snapshot.set_position(None, self.outbox.next_op());
+            self.acquirers.waive_read();
+        }
+
+        let OfferedLease { sent, batch } = offer.lease?;
+        let entry = record.holders.first()?;
+        Some((HeldLease::new(self.outbox.next_op(), Arc::clone(config), entry, sent), batch))
+    }
+
+    fn release_unused(&mut self, lease: HeldLease) -> Option<OpId> {
+        let guard = lease.guard();
+        self.leases.insert(lease);
+        self.release(guard, ReleaseKind::Release)
     }
 }
 
-impl Setbacks {
-    /// Begins a pause. The first one may last for a round trip: distant stores limit the writes of an object.
-    fn fail(&mut self, moment: &Context<'_>) {
-        let range = RETRYING.at_least(moment.env.store().round_trip);
-        self.resume = moment.after(range.pause(self.failures, moment.env.rng()));
-        self.failures = self.failures.saturating_add(1);
+// Questions of the driver.
+impl RecordMachine {
+    /// The latest version of the record that this machine has seen.
+    pub fn snapshot(&self) -> &Snapshot {
+        &self.snapshot
     }
 
-    /// Whether the failure of this write may be the fault of a single intent. Then each tries alone.
-    fn splits(&mut self, write: &Writing, error: &Error) -> bool {
-        let is_invalid =
-            matches!(error.kind(), ErrorKind::InvalidOptions | ErrorKind::UnreadableRecord);
-        let splits = is_invalid && write.intents.len() > 1;
-        self.one_by_one |= splits;
-        splits
+    /// Whether a caller is waiting for a lease.
+    pub fn has_acquisitions(&self) -> bool {
+        !self.acquirers.is_empty() || !self.handoff.is_empty()
     }
-}
 
-/// Whether another attempt may succeed.
-pub(crate) fn is_transient(error: &Error) -> bool {
-    error.kind() == ErrorKind::Unavailable && !is_full(error)
-}
+    /// Whether a shutdown has to wait for this machine: a write is in flight or due, without which an
+    /// update would be lost or the lock would stay taken.
+    pub fn has_unflushed_writes(&self) -> bool {
+        self.in_flight.is_writing()
+            || !self.updates.is_empty()
+            || self.cleanups.has_pending()
+            || self.leases.is_releasing()
+    }
 
-pub(crate) fn too_many_conflicts(name: &str) -> Error {
-    let message = format!("other processes kept changing the record of {name:?}");
-    Error::new(ErrorKind::Unavailable, message)
+    /// Whether a lease or an acquisition needs this session to stay open.
+    pub fn uses_session(&self, session: HolderId) -> bool {
+        self.leases.uses_session(session) || self.acquirers.uses_session(session)
+    }
+
+    /// Whether an entry under a session is being released. Thousands of those may end at once, so the
+    /// driver limits how many of their requests it sends at a time.
+    pub(crate) fn releases_under_session(&self) -> bool {
+        self.leases.is_releasing_under_session()
+    }
+
+    /// Whether the newest acquisition, `op`, has joined a hand-off queue behind another waiter. It then
+    /// changes nothing about what the machine does next.
+    pub(crate) fn is_queued_behind_another(&self, op: OpId) -> bool {
+        self.handoff.is_queued_behind_another(op)
+    }
+
+    /// Whether an acquisition is polling for its turn, and would gain from being woken early.
+    pub(crate) fn is_polling(&self) -> bool {
+        self.snapshot.record().is_some_and(|record| self.acquirers.is_polling(record))
+    }
+
+    /// Whether the snapshot shows a holder or a waiter in another process. If all are ours, nobody
+    /// would ever wake us, and the driver need not listen.
+    pub(crate) fn knows_other_processes(&self) -> bool {
+        let Some(record) = self.snapshot.record() else { return false };
+        let is_ours = |id| self.leases.contains(id) || self.acquirers.contains(id);
+
+        let holders = record.holders.iter().map(|entry| entry.id);
+        let mut ids = holders.chain(record.waiters.iter().map(|ticket| ticket.id));
+        record.wanted_since.is_some() || !ids.all(is_ours)
+    }
+
+    /// The oldest holder in another process.
+    pub(crate) fn remote_holder(&self) -> Option<HolderId> {
+        self.leases.remote_holder(&self.snapshot)
+    }
+
+    /// The compact form of this machine, if it holds one lease and nothing else can happen before its
+    /// next input. That form keeps only the lease and the snapshot, so all else must be empty.
+    pub(crate) fn pack(&self) -> Option<IdleMachine> {
+        let lease = self.leases.only_idle_lease()?;
+        let is_idle = self.in_flight.is_idle()
+            && self.updates.is_empty()
+            && self.cleanups.is_empty()
+            && !self.has_acquisitions();
+        is_idle.then(|| IdleMachine::new(lease.clone(), &self.snapshot, self.outbox.last_op()))
+    }
+
+    /// The reverse of [`pack`](Self::pack).
+    pub(crate) fn unpack(idle: IdleMachine, name: Arc<str>, now: BootTime) -> Self {
+        let (lease, snapshot, last_op) = idle.into_parts(now);
+        let mut leases = Leases::default();
+        leases.insert(lease);
+        Self { snapshot, leases, outbox: Outbox::continuing_after(last_op), ..Self::new(name) }
+    }
 }

@@ -33,7 +33,7 @@ pub(super) async fn expire(target: &LockTarget, holders: &[HolderId]) -> Result<
     let remove_entry = {
         let dead_session = Arc::clone(&dead_session);
         move |snapshot: &Snapshot, now| {
-            let Some(current) = &snapshot.record else { return Ok(None) };
+            let Some(current) = snapshot.record() else { return Ok(None) };
             let Some(dead) = current.holders.iter().find(|entry| is_listed(entry, &holders)) else {
                 return Ok(None);
             };

@@ -212,7 +212,7 @@ impl Latch {
             // Losing too many races gives the same kind of error as an outage. If the list has
             // grown, though, the store works and our turn will come. Without this, the last members
             // of a large latch could give up.
-            let count = record.snapshot().record.map_or(0, |current| current.arrived.len());
+            let count = record.snapshot().record().map_or(0, |current| current.arrived.len());
             if count > last_count {
                 outage.reset();
             }
@@ -238,7 +238,7 @@ impl Latch {
         let latch = self.clone();
         let updated = record.update(Update::DEFAULT, move |snapshot, now| {
             latch.checked_info(snapshot)?;
-            Ok(arrive(snapshot.record.as_deref(), latch.needed, &member, now))
+            Ok(arrive(snapshot.record(), latch.needed, &member, now))
         });
         Ok(updated.await?.snapshot)
     }

@@ -159,7 +159,7 @@ impl Round {
 
         // Members that have not reported would refuse a token below what we last saw there.
         let remembered = self.context.members.iter().filter_map(|client| {
-            client.record(Kind::Lock, &self.context.name).ok()?.snapshot().max_token
+            client.record(Kind::Lock, &self.context.name).ok()?.snapshot().max_token()
         });
         self.proposal.send_replace(reported.chain(remembered).max());
     }

@@ -198,7 +198,7 @@ impl HolderEntry {
 
     /// The earliest known time, by the store's clock, at which the record had this entry with its
     /// current count of renewals. `last_modified` is the record's own `Last-Modified` time.
-    pub(crate) fn stamp(&self, last_modified: WallTime) -> WallTime {
+    pub(crate) fn written_by_store(&self, last_modified: WallTime) -> WallTime {
         match self.saved_last_modified {
             // With another count, the saved time is from before the last renewal or break. Using it
             // would make a live lease look older than it is, and allow a takeover too early.
@@ -209,7 +209,7 @@ impl HolderEntry {
 
     /// Saves the record's `Last-Modified` time in the entry, unless it has a valid earlier one.
     pub(super) fn save_last_modified(&mut self, last_modified: WallTime) {
-        let at = self.stamp(last_modified);
+        let at = self.written_by_store(last_modified);
         self.saved_last_modified = Some(SavedLastModified { at, renewals: self.renewals });
     }
 
@@ -292,11 +292,11 @@ mod tests {
         let mut entry = entry();
         entry.save_last_modified(at(10));
         entry.save_last_modified(at(20));
-        assert_eq!(entry.stamp(at(30)), at(10));
+        assert_eq!(entry.written_by_store(at(30)), at(10));
 
         entry.renew(at(35), None);
 
-        assert_eq!(entry.stamp(at(40)), at(40));
+        assert_eq!(entry.written_by_store(at(40)), at(40));
     }
 
     #[test]

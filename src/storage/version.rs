@@ -22,6 +22,11 @@ impl Version {
         Self { e_tag: meta.e_tag.clone(), version: meta.version.clone() }
     }
 
+    #[cfg(test)]
+    pub(crate) fn from_e_tag(e_tag: &str) -> Self {
+        Self { e_tag: Some(e_tag.to_owned()), version: None }
+    }
+
     pub(super) fn from_put_result(result: PutResult) -> Self {
         Self { e_tag: result.e_tag, version: result.version }
     }

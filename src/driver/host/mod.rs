@@ -102,7 +102,7 @@ impl Locked<'_> {
                 && !std::mem::replace(has_loaded, true)
                 && let Some(saved) = lock.take()
             {
-                self.with(|local, moment| local.load(saved, &host.terms, true, moment));
+                self.with(|local, moment| local.accept_offer(saved, &host.terms, moment));
                 self.deliver();
             }
             *has_held = self.local.has_lease_for(&host.terms);
@@ -120,7 +120,7 @@ impl Locked<'_> {
         });
         present.or_else(|| {
             let (terms, record) = (Arc::clone(terms?), self.process.record);
-            self.local.known().record.as_ref().filter(|_| self.local.can_accept_offer())?;
+            self.local.snapshot().record().filter(|_| self.local.can_accept_offer())?;
             (self.local.remote_holder().is_some() || HostLines::exist()).then_some(())?;
             let common = LeaseConfig {
                 owner: Owner { pid: None, ..terms.owner.clone() },
@@ -138,9 +138,9 @@ impl Locked<'_> {
     }
 
     /// Offers a lease to the next process. If that fails, the machine takes it back and releases it.
-    pub(super) fn leave_to_host(&mut self, release: OpId, saved: HandoffOffer) {
+    pub(super) fn leave_to_host(&mut self, release: Option<OpId>, saved: HandoffOffer) {
         let (record, attached) = (self.process.record.clone(), &mut *self.process.attached);
-        let to = match attached.callers.remove(&release) {
+        let to = match release.and_then(|op| attached.callers.remove(&op)) {
             Some(Caller::Exit(to)) => to,
             _ => None,
         };
@@ -173,7 +173,7 @@ impl Locked<'_> {
         terms: &Arc<LeaseConfig>,
         to: Option<oneshot::Sender<Result<ReleaseOutcome>>>,
     ) {
-        match self.with(|local, moment| local.load(saved, terms, false, moment)) {
+        match self.local.reclaim_offer(saved, terms) {
             Some(release) => drop(self.process.attached.callers.insert(release, Caller::Exit(to))),
             None => to.into_iter().for_each(|to| self.send(to, Ok(ReleaseOutcome::Released))),
         }
@@ -200,7 +200,7 @@ impl HostTurns {
             return;
         }
         // A free record saves the next process a read.
-        let is_useful = *has_held && local.known().holder().is_none() && lock.is_awaited();
+        let is_useful = *has_held && local.snapshot().holder().is_none() && lock.is_awaited();
         if local
             .snapshot_offer(now)
             .filter(|_| is_useful)
@@ -231,18 +231,19 @@ impl HostTurns {
         call: Option<OpId>,
         now: BootTime,
     ) {
-        let known = local.known();
-        let is_new = (call.is_some() && call != self.looked.0) || known.version != self.looked.1;
-        let Some(record) = known.record.as_ref().filter(|_| is_new) else { return };
+        let known = local.snapshot();
+        let is_new =
+            (call.is_some() && call != self.looked.0) || known.version() != self.looked.1.as_ref();
+        let Some(record) = known.record().filter(|_| is_new) else { return };
         let own = match &self.position {
             // The last process may have left a newer record.
             Position::First { has_loaded: false, .. } => return,
-            Position::Waits { .. } if known.version == self.looked.1 => return,
+            Position::Waits { .. } if known.version() == self.looked.1.as_ref() => return,
             Position::First { lock, .. } => lock.number(),
             Position::Waits { line, .. } => *line,
             Position::Outside | Position::Between(..) => None,
         };
-        self.looked = (call, known.version.clone());
+        self.looked = (call, known.version().cloned());
         let past = record.history.iter().rev().map(|tenure| tenure.id);
         let ids = record.holders.iter().map(|lease| lease.id).chain(past);
         let Some(newest) = ids.clone().next() else { return };

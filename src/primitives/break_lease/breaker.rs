@@ -96,7 +96,7 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
         for _ in 0..MAX_CONFLICTS {
             // `token` is the counter before the break, which may go on to admit a waiter.
             let snapshot = self.handle.load().await?;
-            let (token, next) = match (snapshot.record.as_deref(), snapshot.corruption.as_deref()) {
+            let (token, next) = match (snapshot.record(), snapshot.corruption()) {
                 (None, None) => return Err(not_held(self.name, "it has no record")),
                 (Some(current), _) if *scope == Scope::OnlyCorrupt => {
                     let token = current.token;
@@ -210,7 +210,7 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
         // H9).
         let issued = snapshot.token_floor().max(salvaged.token.unwrap_or(FencingToken::ZERO));
         let by_time =
-            initial_token(self.store, snapshot.store_time, DEFAULT_REQUEST_TIMEOUT).await?;
+            initial_token(self.store, snapshot.store_time(), DEFAULT_REQUEST_TIMEOUT).await?;
         let counter = by_time.max(issued);
         // If no token is left after it, we fail now, before we have ended any session.
         check_counter(&key::key_of(kind, &self.store.prefix, self.name)?, counter)?;
@@ -237,7 +237,7 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
         let no_sessions = Sessions::new();
         let evidence =
             snapshot.evidence(store.clock.now(), Some(store.time_margin()), &no_sessions);
-        let mut entries = snapshot.record.iter().flat_map(|record| &record.holders);
+        let mut entries = snapshot.record().into_iter().flat_map(|record| &record.holders);
         // An entry without a TTL of its own lives by its session, so the age of this record says
         // nothing about it.
         entries.all(|entry| {
@@ -284,7 +284,7 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
             let snapshot = handle.load().await?;
             let now = self.store.clock.now();
 
-            let (fate, next) = match (snapshot.record.as_deref(), snapshot.corruption.as_deref()) {
+            let (fate, next) = match (snapshot.record(), snapshot.corruption()) {
                 (Some(open), _) if !open.holders.is_empty() => match change {
                     // Nobody would read a pending break in an expired session. Ending it lets us
                     // free the lock at once.

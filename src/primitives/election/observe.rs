@@ -41,11 +41,12 @@ pub(super) async fn current_leader(
     let Some(record) = snapshot.readable(&target.name)? else { return Ok(None) };
 
     // The entry of a crashed leader stays in the record until it has a successor.
-    let store_time = store.time_without_request(snapshot.store_time, DEFAULT_REQUEST_TIMEOUT).await;
+    let store_time =
+        store.time_without_request(snapshot.store_time(), DEFAULT_REQUEST_TIMEOUT).await;
     let info = LockInfo::with_expiry_checked(
         &target.name,
         record,
-        snapshot.last_modified,
+        snapshot.last_modified(),
         store_time,
         store,
     );

@@ -48,14 +48,14 @@ impl Sighting {
         now: ClockReading,
         margin: Duration,
     ) -> Self {
-        let (measured_at, time) = match snapshot.store_time {
+        let (measured_at, time) = match snapshot.store_time() {
             Some(store) => (store.at, store.at_least),
             None => (now.boot, now.wall),
         };
 
         // Nudges from other members rewrite the session, so the object may be younger than the
         // renewal. The entry then has the time of the renewal.
-        let renewed_at = snapshot.last_modified.map(|written| entry.stamp(written));
+        let renewed_at = snapshot.last_modified().map(|written| entry.written_by_store(written));
         let age = renewed_at
             .filter(|renewed_at| *renewed_at <= time)
             .map(|renewed_at| time.since(renewed_at));
@@ -66,7 +66,7 @@ impl Sighting {
             interval: entry.renews_in().unwrap_or(entry.ttl / 3),
             age,
             measured_at,
-            first_seen: snapshot.observations.since(entry).unwrap_or(now.boot),
+            first_seen: snapshot.unchanged_since(entry).unwrap_or(now.boot),
             expires_by,
             margin,
             now: now.boot,

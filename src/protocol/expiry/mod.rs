@@ -142,7 +142,7 @@ impl StoreTime {
     ///
     /// It is `self.at` if the entry had expired by then, and `None` if the rule proves nothing.
     pub(crate) fn end_of(self, entry: &HolderEntry) -> Option<BootTime> {
-        let written_by_store = entry.stamp(self.last_modified);
+        let written_by_store = entry.written_by_store(self.last_modified);
         self.when_older_than(takeover_delay_for(entry), written_by_store, entry.renewed_at)
     }
 

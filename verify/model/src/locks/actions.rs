@@ -142,7 +142,7 @@ impl World {
     }
 
     fn may_poll(&mut self, state: &State, process: u8, node: &Node) -> bool {
-        let (at, known) = (Address::lock(process), node.local.known().record.as_deref());
+        let (at, known) = (Address::lock(process), node.local.snapshot().record());
         let reads = |output: &Output| matches!(output, Output::Send(Operation::Read(_)));
         !self.config.is_timed
             && !node.calls.is_empty()

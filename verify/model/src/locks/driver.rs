@@ -93,8 +93,9 @@ impl Driver<'_> {
 
     /// Takes one step. Returns whether the machine rests.
     fn advance(&mut self) -> bool {
-        let (step, wake, now) =
-            self.with(|local, moment| (local.poll_action(moment), moment.wake, moment.now.boot));
+        let (step, wake, now) = self.with(|local, moment| {
+            (local.poll_action(moment), moment.poll_timeout(), moment.now.boot)
+        });
         let rests = step.is_none() && wake.is_none_or(|wake| wake > now);
         self.node.wake = wake;
         step.into_iter().for_each(|step| self.start(step));
@@ -112,8 +113,7 @@ impl Driver<'_> {
         };
         let judge = Judge { now, ..self.judge };
         let mut process = Process { context, judge, guards: &self.node.guards, counter };
-        let output =
-            call(&mut self.node.local, &mut Context { now, env: &mut process, wake: None });
+        let output = call(&mut self.node.local, &mut Context::new(now, &mut process));
         self.node.drawn = process.counter.drawn.into_inner();
         output
     }
@@ -152,7 +152,7 @@ impl Driver<'_> {
             }
             Input::Load(saved) => {
                 let terms = Arc::clone(&self.terms);
-                self.with(|local, moment| local.load((**saved).clone(), &terms, true, moment));
+                self.with(|local, moment| local.accept_offer((**saved).clone(), &terms, moment));
                 return;
             }
             Input::Read(_, served, true) => {
@@ -251,7 +251,9 @@ impl Driver<'_> {
     fn start(&mut self, step: Action) {
         self.node.is_reading |= matches!(step, Action::Read { .. });
         let operation = match step {
-            Action::Read { unless, .. } => Operation::Read(unless.as_ref().map(from_version)),
+            Action::Read { if_none_match: unless, .. } => {
+                Operation::Read(unless.as_ref().map(from_version))
+            }
             Action::Write(write) => self.write(write),
             Action::Query(question, _) => return self.outputs.push(Output::Ask(question)),
             Action::CreateTicket(ticket, _) => Operation::CreateTicket(Shared::new(*ticket)),
@@ -276,7 +278,7 @@ impl Driver<'_> {
     }
 
     fn deliver(&mut self) {
-        for mut notice in self.node.local.notices() {
+        for mut notice in self.node.local.take_events() {
             self.sabotage_notice(&mut notice);
             match notice {
                 Event::Reply(number, reply) => self.reply(number, reply),
@@ -333,7 +335,7 @@ impl Driver<'_> {
         }
         if let Some((_, token)) = self.node.finishing.take_if(|(order, _)| *order == number) {
             let is_found = reply.is_ok() && matches!(self.input, Input::Conflict(_));
-            let done = self.node.local.known().record.as_ref().and_then(|it| it.done.as_ref());
+            let done = self.node.local.snapshot().record().and_then(|it| it.done.as_ref());
             let event = done.map_or(Milestone::ResultRemembered, |_| Milestone::ResultFoundLanded);
             self.note(is_found, event);
             return match reply.map_err(|error| error.kind()) {
@@ -359,7 +361,7 @@ impl Driver<'_> {
 
     fn verdict(&self, owner: u8) -> QueryResult {
         let renewed_by = self.judge.now.boot.plus(self.config.ttl / 3);
-        let alive = match status(self.node.local.known(), &self.judge) {
+        let alive = match status(self.node.local.snapshot(), &self.judge) {
             SessionStatus::Open(Expiry::AliveUntil(until)) => {
                 Some(SessionLiveness { until, renewed_by })
             }
@@ -375,7 +377,7 @@ impl Driver<'_> {
                 return self.outputs.push(Output::Surveyed(known.token_floor(), until.is_none()));
             }
             Ok(Reply::Busy(known, _)) => {
-                let mut holders = known.record.iter().flat_map(|record| &record.holders);
+                let mut holders = known.record().into_iter().flat_map(|record| &record.holders);
                 self.check(holders.all(|it| CallId::of(it.id) != id), Promise::OwnWriteIsNoRival);
             }
             Ok(Reply::Done(done)) => {
@@ -450,7 +452,7 @@ impl Driver<'_> {
 }
 
 fn status(known: &Snapshot, judge: &Judge<'_>) -> SessionStatus {
-    let (found, margin) = (known.record.as_deref(), judge.config.store_clock);
+    let (found, margin) = (known.record(), judge.config.store_clock);
     session::status(found, &known.evidence(judge.now, margin, &Sessions::new()))
 }
 
@@ -504,7 +506,7 @@ impl Environment for Process<'_> {
     ) -> Result<Option<Record>> {
         let ends = matches!(status(known, &self.judge), SessionStatus::Open(Expiry::Expired(_)))
             && !self.judge.config.has(Sabotage::SessionNotEnded);
-        let found = known.record.as_deref().filter(|_| ends);
+        let found = known.record().filter(|_| ends);
         Ok(found.map(|found| session::end(found, now.wall)))
     }
 }

@@ -186,8 +186,8 @@ impl Driver<'_> {
             return;
         };
         let (process, sessions) = (self.context.at.process, Sessions::new());
-        let evidence = self.node.local.known().evidence(self.judge.now, None, &sessions);
-        let known = self.node.local.known().record.as_deref();
+        let evidence = self.node.local.snapshot().evidence(self.judge.now, None, &sessions);
+        let known = self.node.local.snapshot().record();
         for lease in record.holders.iter_mut().filter(|it| CallId::of(it.id).process != process) {
             match (sabotage, known.and_then(|known| known.entry(lease.id))) {
                 (S::NoContenderMargin, _) => {
@@ -253,7 +253,7 @@ impl Driver<'_> {
 
     fn sabotage_lease(&self, sabotage: Sabotage, lease: &mut Grant) {
         let (now, is_handed_on) = (self.judge.now, lease.entry != lease.request.id);
-        let known = self.node.local.known().record.as_deref();
+        let known = self.node.local.snapshot().record();
         match (sabotage, self.input) {
             (S::DeadlineFromResponse | S::LateVoteCounts, _)
             | (S::FirstWriteForgotten, Input::Conflict(_))

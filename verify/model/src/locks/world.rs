@@ -114,7 +114,9 @@ impl World {
                     let answer = self.sabotage_verdict(state, at, answer);
                     self.feed(state, lock, Input::Answer(answer));
                 }
-                Output::Granted(_) if !at.is_lock() => self.tell(state, lock, Ok(QueryResult::Yes)),
+                Output::Granted(_) if !at.is_lock() => {
+                    self.tell(state, lock, Ok(QueryResult::SessionOpened))
+                }
                 Output::Granted(guard) if self.is_quorum() => self.count_vote(state, at, guard),
                 Output::Granted(guard) => self.check_grant(state, at, guard),
                 Output::Surveyed(floor, is_free) => self.count_survey(state, at, *floor, *is_free),

@@ -1,0 +1,156 @@
+//! One write of the record that serves several tasks.
+//!
+//! A process sends only one write per record at a time. So that a hundred readers of one lock do
+//! not need a hundred round trips, each adds its change, a *mutation*, to a common batch. A mutation
+//! is computed by a pure function of [`crate::protocol`] from the record as the mutations before it
+//! have left it.
+//!
+//! Nobody is ever answered from a batch, because its write may fail.
+
+use crate::machine::op::OpId;
+use crate::machine::snapshot::Snapshot;
+use crate::protocol::expiry::ExpiryRule;
+use crate::record::Record;
+use crate::types::holder::HolderId;
+use crate::types::time::BootTime;
+
+/// What a write does for one id in the record. When the outcome of the write is known, this tells
+/// the owner of that id what has succeeded or failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mutation {
+    /// Adds the entry of an acquisition, or renews it before its first guard is made.
+    Acquire,
+    /// Adds a ticket, or moves the queue forward past a holder that has expired.
+    Queue,
+    /// Tells the holder that somebody is waiting without a ticket.
+    HintWaiting,
+    /// An automatic renewal.
+    Renew,
+    /// A renewal that also reserves fencing tokens for hand-offs.
+    ReserveTokens {
+        tokens: u64,
+        /// Whether the entry gets a lease of its own in place of its session.
+        leaves_session: bool,
+    },
+    /// A renewal or a downgrade that a guard has asked for.
+    LeaseOp(OpId),
+    /// Removes the entry of a guard that has ended.
+    Release,
+    /// Removes an entry or a ticket that nobody uses.
+    Cleanup,
+}
+
+/// The next write, while it is being put together.
+#[derive(Debug, Default)]
+pub(super) struct WriteBatch {
+    /// `None` until the first mutation.
+    contents: Option<BatchContents>,
+}
+
+/// A batch that has something to write.
+#[derive(Debug)]
+pub(super) struct BatchContents {
+    /// The record after all mutations. It still lacks its new nonce.
+    pub(super) record: Box<Record>,
+    pub(super) mutations: Vec<(HolderId, Mutation)>,
+    /// No attempt of the write begins later.
+    pub(super) deadline: BootTime,
+    /// The rule by which a holder that this write replaces has expired.
+    pub(super) takeover: Option<ExpiryRule>,
+}
+
+impl WriteBatch {
+    /// A write that belongs to no id, which is how an update is sent.
+    pub(super) fn replacing(record: Record, deadline: BootTime) -> Self {
+        let record = Box::new(record);
+        let contents = BatchContents { record, mutations: Vec::new(), deadline, takeover: None };
+        Self { contents: Some(contents) }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.contents.is_none()
+    }
+
+    /// The record as the mutations so far leave it. The next mutation has to start from this, or it
+    /// would undo the earlier ones.
+    pub(super) fn current<'a>(&'a self, snapshot: &'a Snapshot) -> Option<&'a Record> {
+        match &self.contents {
+            Some(contents) => Some(&contents.record),
+            None => snapshot.record(),
+        }
+    }
+
+    /// Adds a mutation for `id`. `record` is [`current`](Self::current) with that mutation made.
+    ///
+    /// After `deadline` the mutation is of no more use to its owner. The batch keeps the earliest
+    /// deadline, so that no owner has to wait for the retries of a more patient one.
+    pub(super) fn push(
+        &mut self,
+        record: Box<Record>,
+        id: HolderId,
+        mutation: Mutation,
+        deadline: BootTime,
+    ) {
+        match &mut self.contents {
+            Some(contents) => {
+                contents.record = record;
+                contents.mutations.push((id, mutation));
+                contents.deadline = contents.deadline.min(deadline);
+            }
+            None => {
+                let mutations = vec![(id, mutation)];
+                self.contents = Some(BatchContents { record, mutations, deadline, takeover: None });
+            }
+        }
+    }
+
+    /// Notes that the last mutation has replaced an expired holder. Only the first takeover of a
+    /// batch is reported.
+    pub(super) fn on_takeover(&mut self, rule: ExpiryRule) {
+        debug_assert!(!self.is_empty(), "a takeover is part of a mutation");
+        if let Some(contents) = &mut self.contents {
+            contents.takeover.get_or_insert(rule);
+        }
+    }
+
+    /// What there is to write, if anything.
+    pub(super) fn finish(self) -> Option<BatchContents> {
+        self.contents
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::machine::testing::{START, found, id, token};
+    use crate::record::Kind;
+
+    fn record(counter: u64) -> Box<Record> {
+        Record::free(Kind::Lock, 1, token(counter)).into()
+    }
+
+    #[test]
+    fn each_mutation_starts_from_the_one_before() {
+        let snapshot = Snapshot::default().after_read(found(*record(1), 1));
+        let mut batch = WriteBatch::default();
+        assert_eq!(batch.current(&snapshot).unwrap().token, token(1));
+
+        batch.push(record(2), id(1), Mutation::Acquire, START.boot);
+
+        assert_eq!(batch.current(&snapshot).unwrap().token, token(2));
+    }
+
+    #[test]
+    fn least_patient_owner_sets_the_deadline() {
+        let after = |seconds| START.boot.plus(Duration::from_secs(seconds));
+        let mut batch = WriteBatch::default();
+
+        batch.push(record(1), id(1), Mutation::Renew, after(20));
+        batch.push(record(1), id(2), Mutation::Release, after(3));
+        batch.push(record(1), id(3), Mutation::Renew, after(9));
+
+        assert_eq!(batch.finish().unwrap().deadline, after(3));
+    }
+}

@@ -1,0 +1,141 @@
+//! What the machine may know about the world outside its record.
+//!
+//! The machine reads no clock and draws no random numbers itself. Every call into it gets a
+//! [`Context`] with the time and with an [`Environment`], which the driver implements for real and
+//! the model checker by small stand-ins. That is why the same code can run in both.
+
+use std::time::Duration;
+
+use crate::lease::options::LeaseConfig;
+use crate::lease::state::LossReason;
+use crate::machine::op::OpId;
+use crate::machine::snapshot::Snapshot;
+use crate::record::Record;
+use crate::runtime::rng::Randomness;
+use crate::types::error::Result;
+use crate::types::holder::HolderId;
+use crate::types::time::{BootTime, ClockReading};
+
+/// A time that never comes.
+pub(crate) const NEVER: BootTime = BootTime::new(Duration::MAX);
+
+/// Passed to every call into the machine. It supplies the current time and the environment, and it
+/// collects the earliest time at which the driver has to call again.
+#[allow(missing_debug_implementations, reason = "it only borrows the environment")]
+pub struct Context<'a> {
+    /// The time of this call. It does not advance during the call.
+    pub now: ClockReading,
+    pub(super) env: &'a mut dyn Environment,
+    timeout: Option<BootTime>,
+}
+
+impl<'a> Context<'a> {
+    /// The context for one call at the time `now`.
+    pub fn new(now: ClockReading, env: &'a mut dyn Environment) -> Self {
+        Self { now, env, timeout: None }
+    }
+
+    /// When to call `poll_action` again, unless another input arrives before. Ask after
+    /// `poll_action` has returned `None`. A time that is not in the future means "at once".
+    pub fn poll_timeout(&self) -> Option<BootTime> {
+        self.timeout
+    }
+
+    /// Returns whether `deadline` has come. If it has not, the driver is asked to call again then.
+    ///
+    /// Like polling a future, the question and the wake-up are one step. A decision that depends on
+    /// time therefore cannot forget to set its timer.
+    pub(super) fn poll_deadline(&mut self, deadline: BootTime) -> bool {
+        let has_come = self.now.boot >= deadline;
+        if !has_come {
+            self.wake_at(deadline);
+        }
+        has_come
+    }
+
+    /// Asks the driver to call again at `time` or earlier.
+    pub(super) fn wake_at(&mut self, time: BootTime) {
+        self.timeout = Some(self.timeout.map_or(time, |timeout| timeout.min(time)));
+    }
+
+    pub(super) fn clear_timeout(&mut self) {
+        self.timeout = None;
+    }
+
+    /// The time that lies `delay` in the future.
+    pub(super) fn after(&self, delay: Duration) -> BootTime {
+        self.now.boot.plus(delay)
+    }
+
+    /// Whether this process may trust the session now. An overdue session does not count.
+    pub(super) fn is_session_held(&self, session: HolderId) -> bool {
+        self.env.session_end(session).is_some_and(|end| self.now.boot < end)
+    }
+}
+
+/// What the machine asks of the process in which it runs. No method waits or sends a request.
+pub trait Environment {
+    /// The source of ids, nonces and jitter.
+    fn rng(&self) -> &dyn Randomness;
+
+    /// What the process has learned about the store.
+    fn store(&self) -> StoreProfile;
+
+    /// Why this guard has lost its lease, if it has.
+    ///
+    /// The guard watches its own deadline, because it has to notice an expiry even while the
+    /// machine does not run. The machine asks, so that the two can never disagree.
+    fn loss(&self, guard: OpId) -> Option<LossReason>;
+
+    /// Until when this process may trust one of its own sessions.
+    ///
+    /// The time is in the past for an overdue session, which a late renewal may still continue. The
+    /// answer is `None` once the session has ended for good, and for a session of another process.
+    fn session_end(&self, session: HolderId) -> Option<BootTime>;
+
+    /// The session that acquisitions with this TTL share for their tickets, if it is open. The
+    /// process then keeps it open for as long as the machine uses it.
+    fn shared_session(&mut self, ttl: Duration) -> Option<HolderId>;
+
+    /// Whether other processes of this host wait for a lease with this config.
+    fn host_waiters(&self, config: &LeaseConfig, now: BootTime) -> HostWaiters;
+
+    /// Decides the update `op`: returns the record to write over `snapshot`, or `None` to leave the
+    /// record as it is. It is called again after each conflict.
+    fn apply_update(
+        &mut self,
+        op: OpId,
+        snapshot: &Snapshot,
+        now: ClockReading,
+    ) -> Result<Option<Record>>;
+}
+
+/// What a process has learned about its store.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct StoreProfile {
+    /// How long a read usually takes.
+    pub round_trip: Duration,
+    /// How long a write usually takes.
+    pub write_time: Duration,
+    /// By how much its `Last-Modified` times may be off.
+    pub margin: Duration,
+    /// Whether it has passed the check that its conditional writes are atomic.
+    pub is_verified: bool,
+    /// Whether it lets this process create and delete ticket objects.
+    pub has_ticket_objects: bool,
+    /// Whether the processes of this host hand its leases to each other. This is off by default.
+    pub has_host_handoff: bool,
+}
+
+/// Whether other processes of this host wait for a lease, in rising order of urgency.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum HostWaiters {
+    /// This process shares no queue with others. Without hand-off between processes it never does.
+    None,
+    /// It shares a queue with others, but none of them waits at this instant.
+    Recent,
+    /// Another process waits.
+    Waiting,
+    /// Another process waits, and this one has had its turn. The other goes before our own tasks.
+    Overdue,
+}

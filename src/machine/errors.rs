@@ -1,0 +1,32 @@
+//! The errors about a record that the machine reports. The primitives that change a record without
+//! a lease report the same ones, so each message is worded once.
+
+use crate::record::{Kind, RecordError};
+use crate::storage::is_full;
+use crate::types::error::{Error, ErrorKind};
+
+/// Whether another attempt may succeed. A full disk also counts as `Unavailable`, but it stays full
+/// until somebody acts, so retrying would only hide the cause from the caller.
+pub(crate) fn is_transient(error: &Error) -> bool {
+    error.kind() == ErrorKind::Unavailable && !is_full(error)
+}
+
+pub(crate) fn too_many_conflicts(name: &str) -> Error {
+    let message = format!("other processes kept changing the record of {name:?}");
+    Error::new(ErrorKind::Unavailable, message)
+}
+
+pub(crate) fn wrong_kind(name: &str, wanted: Kind, found: Kind) -> Error {
+    let message = format!("{name:?} is {}, not {}", found.described(), wanted.described());
+    Error::new(ErrorKind::WrongKind, message)
+}
+
+pub(crate) fn limit_mismatch(name: &str, limit: u32, stored: u32) -> Error {
+    let message = format!("the semaphore {name:?} has {stored} permits, not {limit}");
+    Error::new(ErrorKind::LimitMismatch { stored }, message)
+}
+
+pub(crate) fn unreadable(name: &str, error: RecordError) -> Error {
+    let message = format!("the record of {name:?} cannot be understood; it is left untouched");
+    Error::new(ErrorKind::UnreadableRecord, message).caused_by(error)
+}

@@ -1,0 +1,760 @@
+//! One entry that this process holds in the record, and its current guard.
+//!
+//! A [`HeldLease`] knows when its entry is due for a renewal, which operations its guard has asked
+//! for, and how far its release has come. It does not decide whether the lease is still valid: the
+//! guard watches that deadline itself, and we only ever move it, by [`Event::Renewed`].
+//!
+//! A lease can outlive its guard. With a *hand-off* it passes to the next waiter of this process
+//! without a request, and the [`HandoffBatch`] then counts the fencing tokens that are left for
+//! further guards.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::lease::guard::{LeaseOp, ReleaseKind, ReleaseOutcome, lost};
+use crate::lease::options::LeaseConfig;
+use crate::lease::state::LossReason;
+use crate::machine::batch::Mutation;
+use crate::machine::cleanup::Cleanup;
+use crate::machine::context::Context;
+use crate::machine::errors::is_transient;
+use crate::machine::in_flight::{InFlight, PendingWrite, RequestStart};
+use crate::machine::io::{AcquireRequest, Event, Grant, Reply};
+use crate::machine::leases::release::Release;
+use crate::machine::op::OpId;
+use crate::machine::outbox::Outbox;
+use crate::machine::queueing::Listing;
+use crate::machine::snapshot::Snapshot;
+use crate::protocol::admission::ListedTickets;
+use crate::protocol::admission::handoff::HandoffBatch;
+use crate::protocol::expiry::{holder_validity, remaining};
+use crate::protocol::lock::{self, EntryLost, OwnEntry, Renewal};
+use crate::protocol::once;
+use crate::record::{EndReason, HolderEntry, PendingBreak, Record, SharedHistoryEntry};
+use crate::storage::WriteOutcome;
+use crate::types::error::{Error, Result};
+use crate::types::holder::HolderId;
+use crate::types::time::{BootTime, ClockReading, WallTime};
+use crate::types::token::FencingToken;
+
+/// How often an operation of a guard is tried before its caller gets the error. Automatic renewals
+/// and releases have no such limit: they are retried for as long as the lease lasts.
+const MAX_OP_ATTEMPTS: u32 = 3;
+
+#[derive(Clone, Debug)]
+pub(in crate::machine) struct HeldLease {
+    guard: OpId,
+    config: Arc<LeaseConfig>,
+    /// Our id and our count of renewals, by which we recognise the entry in a record.
+    entry: OwnEntry,
+    /// The session that keeps the entry alive in place of renewals of its own.
+    session: Option<HolderId>,
+    /// The short TTL that an entry under a session has until its first renewal.
+    provisional_ttl: Option<Duration>,
+
+    /// When the last acknowledged write of the entry was sent. Its validity is measured from here.
+    valid_from: ClockReading,
+    /// The time from `valid_from` to the next automatic renewal. `None` if there is to be none.
+    renews_in: Option<Duration>,
+    /// The time from which the minimum hold is measured.
+    hold_start: ClockReading,
+    /// When we got the lock by our own clock, if the process that granted it has a different time.
+    corrected_acquired_at: Option<WallTime>,
+
+    /// Set while the lease can be handed off.
+    batch: Option<Box<HandoffBatch>>,
+    /// The ticket objects of other waiters, which our release copies into the record.
+    listing: Listing,
+
+    /// The guard's operations that have not been answered, in their order.
+    ops: Vec<PendingOp>,
+    /// Set once the guard has ended.
+    release: Option<Box<Release>>,
+    /// Set once an operator has broken the lease. The guard is told and renewals stop, but the entry
+    /// stays until the guard ends, so that no waiter starts while the work still runs (hazard H47).
+    broken: Option<Box<PendingBreak>>,
+}
+
+#[derive(Clone, Debug)]
+struct PendingOp {
+    id: OpId,
+    op: LeaseOp,
+    failures: u32,
+}
+
+/// What a new snapshot means for a lease.
+pub(super) enum EntryStatus {
+    Valid,
+    /// An operator has broken it, but its entry is still there for us to release.
+    Broken(LossReason),
+    /// Its entry is gone, by our own release or otherwise.
+    Gone(ReleaseOutcome),
+}
+
+impl HeldLease {
+    /// The lease of `entry`, which was written by a request that was sent after `valid_from`.
+    pub(in crate::machine) fn new(
+        guard: OpId,
+        config: Arc<LeaseConfig>,
+        entry: &HolderEntry,
+        valid_from: ClockReading,
+    ) -> Self {
+        Self {
+            guard,
+            config,
+            entry: OwnEntry {
+                id: entry.id,
+                renewals: entry.renewals,
+                has_ambiguous_renewal: false,
+            },
+            session: entry.session,
+            provisional_ttl: entry.provisional_ttl,
+            valid_from,
+            renews_in: entry.renews_in(),
+            hold_start: valid_from,
+            corrected_acquired_at: None,
+            batch: None,
+            listing: Listing::NotStarted,
+            ops: Vec::new(),
+            release: None,
+            broken: None,
+        }
+    }
+
+    /// Takes over what the acquisition has learned while it waited.
+    pub(in crate::machine) fn on_wait_ended(
+        &mut self,
+        listing: Listing,
+        corrected_acquired_at: Option<WallTime>,
+        now: ClockReading,
+    ) {
+        self.listing = listing;
+        self.corrected_acquired_at = corrected_acquired_at;
+
+        // A lease that comes from a ticket is measured from when that ticket was written. The time
+        // in the queue must not count towards the minimum hold.
+        if self.session.is_some() {
+            self.hold_start = now;
+        }
+    }
+
+    /// What the driver needs to make the guard for `request`.
+    pub(in crate::machine) fn grant(
+        &self,
+        request: AcquireRequest,
+        token: FencingToken,
+        previous: Option<SharedHistoryEntry>,
+    ) -> Grant {
+        Grant {
+            request,
+            entry: self.entry.id,
+            token,
+            valid_from: self.valid_from,
+            renewals: self.entry.renewals,
+            session: self.session,
+            provisional_ttl: self.provisional_ttl,
+            previous,
+        }
+    }
+
+    pub(in crate::machine) fn guard(&self) -> OpId {
+        self.guard
+    }
+
+    /// The id of its entry.
+    pub(in crate::machine) fn id(&self) -> HolderId {
+        self.entry.id
+    }
+
+    pub(in crate::machine) fn config(&self) -> &Arc<LeaseConfig> {
+        &self.config
+    }
+
+    pub(in crate::machine) fn session(&self) -> Option<HolderId> {
+        self.session
+    }
+
+    pub(in crate::machine) fn valid_from(&self) -> ClockReading {
+        self.valid_from
+    }
+
+    /// Whether its guard has ended.
+    pub(super) fn is_releasing(&self) -> bool {
+        self.release.is_some()
+    }
+
+    pub(super) fn has_ops(&self) -> bool {
+        !self.ops.is_empty()
+    }
+
+    /// Whether nothing will happen to it until its guard asks for something.
+    pub(super) fn is_idle(&self) -> bool {
+        !self.is_releasing() && !self.has_ops() && self.renews_in.is_none()
+    }
+
+    // Operations of the guard
+
+    pub(super) fn submit(&mut self, id: OpId, op: LeaseOp) {
+        debug_assert!(!self.is_releasing(), "a guard that has ended asks for nothing");
+        self.ops.push(PendingOp { id, op, failures: 0 });
+    }
+
+    pub(super) fn begin_release(&mut self, op: OpId, kind: ReleaseKind) {
+        debug_assert!(!self.is_releasing(), "a guard ends only once");
+        self.release = Some(Box::new(Release::new(op, kind)));
+    }
+
+    /// Whether the guard waits for a proof that its entry is still in the record.
+    pub(super) fn awaits_confirmation(&self) -> bool {
+        self.ops.iter().any(|pending| pending.op == LeaseOp::Confirm)
+    }
+
+    /// Answers the operations that need no write of their own, if their time has come.
+    pub(super) fn complete_local_ops(
+        &mut self,
+        snapshot: &Snapshot,
+        in_flight: &InFlight,
+        outbox: &mut Outbox,
+    ) {
+        let is_being_written = in_flight.is_writing_for(self.entry.id);
+        let is_complete = |pending: &mut PendingOp| match pending.op {
+            // The caller is about to pass the lease to another process. A renewal of ours that was
+            // applied afterwards would look to that process like the work of a clone.
+            LeaseOp::StopRenewals => !is_being_written,
+            // A snapshot without our entry has ended the lease before we get here. So any snapshot
+            // proves that the entry is there, but only one that was requested after the question
+            // proves that it still was when the caller asked.
+            LeaseOp::Confirm => snapshot.was_requested_after(pending.id),
+            LeaseOp::Renew(_) | LeaseOp::Downgrade => false,
+        };
+
+        for completed in self.ops.extract_if(.., is_complete) {
+            if completed.op == LeaseOp::StopRenewals {
+                self.renews_in = None;
+            }
+            outbox.reply(completed.id, Ok(Reply::Executed));
+        }
+    }
+
+    // Writes
+
+    /// What the next write has to do for this lease. If that is nothing yet, this sets the timer for
+    /// the next renewal.
+    pub(super) fn poll_mutation(&self, cx: &mut Context<'_>) -> Option<Mutation> {
+        // Operations that the guard submitted before it ended still go first, so that a payload set
+        // just before the release is not lost.
+        let needs_write =
+            |pending: &&PendingOp| matches!(pending.op, LeaseOp::Renew(_) | LeaseOp::Downgrade);
+        if let Some(pending) = self.ops.iter().find(needs_write) {
+            return Some(Mutation::LeaseOp(pending.id));
+        }
+
+        if let Some(release) = &self.release {
+            return release.mutation();
+        }
+
+        // `since` takes the larger difference of both clocks. After the host has slept, only the
+        // wall clock may show that a renewal is overdue (hazard H7).
+        let time_left = self.renews_in?.saturating_sub(cx.now.since(self.valid_from));
+        cx.poll_deadline(cx.after(time_left)).then_some(Mutation::Renew)
+    }
+
+    /// The record that `mutation` makes of `current`.
+    ///
+    /// # Errors
+    /// Our entry is no longer valid in `current`.
+    pub(super) fn apply(
+        &self,
+        current: &Record,
+        mutation: Mutation,
+        cx: &Context<'_>,
+    ) -> Result<Record, EntryLost> {
+        if let (Mutation::Release, Some(release)) = (mutation, &self.release) {
+            return self.released(current, release.kind(), cx.now);
+        }
+
+        // Everything else is a downgrade, or a renewal with or without further changes.
+        let mut renewal = Renewal::default();
+        let requested = self.ops.iter().find(|pending| mutation == Mutation::LeaseOp(pending.id));
+        match requested.map(|pending| &pending.op) {
+            Some(LeaseOp::Downgrade) => return lock::downgrade(current, self.entry, cx.now.wall),
+            Some(LeaseOp::Renew(payload)) => renewal.payload = payload.as_deref(),
+            Some(LeaseOp::Confirm | LeaseOp::StopRenewals) | None => {}
+        }
+        if let Mutation::ReserveTokens { tokens, leaves_session } = mutation {
+            renewal.reserve = tokens;
+            renewal.leaves_session = leaves_session;
+        }
+
+        // An entry that stays under its session needs no further renewal, so it announces none.
+        if self.session.is_none() || renewal.leaves_session {
+            renewal.next_in = self.config.until_renewal(cx.env.rng());
+        }
+        lock::renew(current, self.entry, renewal, cx.now.wall)
+    }
+
+    /// The record after our release.
+    fn released(
+        &self,
+        current: &Record,
+        kind: &ReleaseKind,
+        now: ClockReading,
+    ) -> Result<Record, EntryLost> {
+        // Waiters with ticket objects join the queue first, so that this same write admits them.
+        let mut record = match self.listing.tickets() {
+            Some(tickets) => Cow::Owned(tickets.added_to(current, now.boot)),
+            None => Cow::Borrowed(current),
+        };
+
+        // We may have learned of a break from our session's record, before the operator has reached
+        // this one. The history should say "broken" all the same.
+        if let Some(pending_break) = &self.broken {
+            record.to_mut().add_break(pending_break);
+        }
+
+        // Waiters plan their polls by the lengths of past holds, so both ends of ours have to come
+        // from the same clock.
+        if let Some(acquired_at) = self.corrected_acquired_at
+            && let Some(entry) = self.entry_in(record.to_mut())
+        {
+            entry.acquired_at = acquired_at;
+        }
+
+        if let ReleaseKind::Explained(explanation) = kind
+            && let Some(entry) = self.entry_in(record.to_mut())
+        {
+            entry.explanation = Some(explanation.clone());
+        }
+
+        match kind {
+            ReleaseKind::Finish(completion) => {
+                once::finish(&record, self.entry, completion, now.wall)
+            }
+            // The next holder skips abandoned holds when it asks how the last one ended. If earlier
+            // guards have worked under this entry, it must not be skipped.
+            ReleaseKind::Abandon if !self.was_handed_off() => {
+                Ok(lock::remove(&record, self.entry.id, EndReason::Abandoned, now.wall))
+            }
+            ReleaseKind::Release | ReleaseKind::Explained(_) | ReleaseKind::Abandon => {
+                lock::release(&record, self.entry, self.rest_of_minimum_hold(now), now.wall)
+            }
+        }
+    }
+
+    fn entry_in<'r>(&self, record: &'r mut Record) -> Option<&'r mut HolderEntry> {
+        record.holders.iter_mut().find(|entry| entry.id == self.entry.id)
+    }
+
+    /// How much longer the entry has to stay in the record, even after its release.
+    fn rest_of_minimum_hold(&self, now: ClockReading) -> Option<Duration> {
+        let rest = self.config.min_hold?.saturating_sub(now.since(self.hold_start));
+        (!rest.is_zero()).then_some(rest)
+    }
+
+    /// The time after which no write for this lease begins: when the lease ends for its holder.
+    /// Others may then take the lock anyway, so further attempts would only keep the caller waiting.
+    pub(super) fn write_deadline(&self, cx: &Context<'_>) -> BootTime {
+        if let Some(deadline) = self.release.as_ref().and_then(|release| release.deadline()) {
+            return deadline;
+        }
+
+        let lease_end = match self.session {
+            // With a session that has ended, the deadline is in the past.
+            Some(session) => cx.env.session_end(session).unwrap_or_default(),
+            None => self.valid_from.boot.plus(holder_validity(self.config.ttl)),
+        };
+
+        // A broken lease is not renewed, so it may run out while its holder winds down. The release
+        // still gets the time for one request, because waiters are waiting for just that.
+        if self.broken.is_some() {
+            return lease_end.max(cx.after(self.config.request_timeout));
+        }
+        lease_end
+    }
+
+    /// Returns whether a release has run out of time, and otherwise sets the timer for that.
+    pub(super) fn poll_release_deadline(
+        &mut self,
+        in_flight: &InFlight,
+        cx: &mut Context<'_>,
+    ) -> bool {
+        // The write in flight has a timeout of its own, and may well succeed.
+        if !self.is_releasing() || in_flight.is_writing_for(self.entry.id) {
+            return false;
+        }
+
+        let deadline = self.write_deadline(cx);
+        if let Some(release) = &mut self.release {
+            release.set_deadline(deadline);
+        }
+        cx.poll_deadline(deadline)
+    }
+
+    /// Whether the store may have applied a write of our release.
+    pub(super) fn release_may_be_applied(&self) -> bool {
+        self.release.as_ref().is_some_and(|release| release.may_be_applied())
+    }
+
+    /// Takes an acknowledged write that has left our `entry` in the record.
+    pub(super) fn on_write_applied(
+        &mut self,
+        mutation: Mutation,
+        entry: &HolderEntry,
+        write: &PendingWrite,
+        outbox: &mut Outbox,
+        cx: &Context<'_>,
+    ) {
+        // Contenders start their wait again only when the count of renewals changes. A downgrade
+        // leaves it as it is, and so must not extend our lease either.
+        if entry.renewals != self.entry.renewals {
+            // The store may have applied the write at any moment after we sent it, and contenders
+            // may have been counting since then. The time of the response would be too late.
+            self.valid_from = write.start.at;
+            self.renews_in = entry.renews_in();
+            self.session = entry.session;
+            self.provisional_ttl = entry.provisional_ttl;
+            outbox.emit(Event::Renewed(self.guard, self.valid_from));
+        }
+        self.entry = self.entry.after_write(Some(entry));
+
+        match mutation {
+            Mutation::LeaseOp(id) => {
+                self.ops.retain(|pending| pending.id != id);
+                outbox.reply(id, Ok(Reply::Executed));
+            }
+            Mutation::ReserveTokens { .. } => self.on_tokens_reserved(&write.record, cx),
+            _ => {}
+        }
+    }
+
+    /// Remembers what a write that was not acknowledged may have done to our entry all the same. The
+    /// lease is not extended, since only an acknowledgement may do that.
+    pub(super) fn on_write_unacknowledged(
+        &mut self,
+        mutation: Mutation,
+        write: &PendingWrite,
+        outcome: &WriteOutcome,
+    ) {
+        match outcome {
+            WriteOutcome::Conflict(read) => {
+                self.adopt_own_write(&write.record, read.record.as_deref());
+            }
+            WriteOutcome::Unknown(_) => self.entry.has_ambiguous_renewal = true,
+            // This write was never applied, or does not belong here.
+            WriteOutcome::Failed(_) | WriteOutcome::Applied(_) => return,
+        }
+
+        if let (Mutation::Release, Some(release)) = (mutation, &mut self.release) {
+            release.on_maybe_applied();
+        }
+    }
+
+    /// Recognises a write of ours that was reported as a conflict, although it had been applied.
+    ///
+    /// That happens when its response is lost and a waiter rewrites the record before we read it
+    /// back: the nonce is then no longer ours, but our entry is exactly as we wrote it. Without this,
+    /// we would take our own renewal for that of a clone, and give the lease up (hazard H27).
+    fn adopt_own_write(&mut self, written: &Record, found: Option<&Record>) {
+        let Some(written) = written.entry(self.entry.id) else { return };
+        let Some(found) = found.and_then(|record| record.entry(self.entry.id)) else { return };
+        if written.is_same_write(found) {
+            self.entry = self.entry.after_write(Some(found));
+        }
+    }
+
+    /// Tells the guard of a failed write, and fails its operation if another attempt is pointless.
+    pub(super) fn on_write_failed(
+        &mut self,
+        mutation: Mutation,
+        error: &Error,
+        outbox: &mut Outbox,
+    ) {
+        outbox.emit(Event::RenewalFailed(self.guard, error.clone()));
+
+        if let Mutation::LeaseOp(id) = mutation
+            && let Some(index) = self.ops.iter().position(|pending| pending.id == id)
+        {
+            self.ops[index].failures += 1;
+            if self.ops[index].failures >= MAX_OP_ATTEMPTS || !is_transient(error) {
+                self.ops.remove(index);
+                outbox.reply(id, Err(error.clone()));
+            }
+        }
+
+        if let Some(release) = &mut self.release {
+            release.on_write_failed(error);
+        }
+    }
+
+    // Reads
+
+    /// Fails the operations that needed this read: a confirmation always does, and a write does if
+    /// we have no snapshot to write over. Operations that came later get a read of their own.
+    pub(super) fn on_read_failed(
+        &mut self,
+        start: RequestStart,
+        error: &Error,
+        snapshot: &Snapshot,
+        outbox: &mut Outbox,
+    ) {
+        let needed_it = |pending: &mut PendingOp| {
+            pending.id <= start.last_op && (snapshot.is_unknown() || pending.op == LeaseOp::Confirm)
+        };
+        for failed in self.ops.extract_if(.., needed_it) {
+            outbox.reply(failed.id, Err(error.clone()));
+        }
+    }
+
+    /// Looks for our entry in a new snapshot, and adopts its count of renewals.
+    pub(super) fn on_snapshot(&mut self, snapshot: &Snapshot) -> EntryStatus {
+        let gone = |reason| EntryStatus::Gone(ReleaseOutcome::AlreadyLost(reason));
+        let Some(record) = snapshot.record() else {
+            return match snapshot.corruption() {
+                Some(_) => gone(LossReason::RecordUnreadable),
+                None => gone(LossReason::RecordDeleted),
+            };
+        };
+
+        match lock::confirm(record, self.entry) {
+            Ok(index) => {
+                // The count may be one ahead of ours if our last renewal timed out but was applied.
+                // `confirm` refuses any other difference, because that means a second process renews
+                // under our id, as happens when a virtual machine is cloned (hazard H22).
+                let entry = &record.holders[index];
+                if entry.renewals != self.entry.renewals {
+                    self.entry = self.entry.after_write(Some(entry));
+                }
+                EntryStatus::Valid
+            }
+            Err(why) if self.is_own_release(record, &why) => {
+                EntryStatus::Gone(ReleaseOutcome::Released)
+            }
+            Err(why @ EntryLost::Broken { .. }) if record.entry(self.entry.id).is_some() => {
+                EntryStatus::Broken(why.into())
+            }
+            Err(why) => gone(why.into()),
+        }
+    }
+
+    /// Whether the entry is missing because a write of our release was applied without our knowing.
+    fn is_own_release(&self, record: &Record, why: &EntryLost) -> bool {
+        let Some(release) = &self.release else { return false };
+        match (release.kind(), why) {
+            // We only claim that a result was stored if the record says so.
+            (ReleaseKind::Finish(_), _) => *why == EntryLost::Finished,
+            // The history is short. On a busy lock our release may have dropped out of it by the time
+            // we read, and that looks like a takeover.
+            (_, EntryLost::TakenOver(_)) => {
+                release.may_be_applied() && record.may_have_forgotten(self.entry.id)
+            }
+            _ => *why == EntryLost::Released,
+        }
+    }
+
+    // The end of the lease
+
+    /// Stops using a lease that an operator has broken. This may be called again for the same break.
+    pub(super) fn on_broken(&mut self, loss: LossReason, outbox: &mut Outbox) {
+        for pending in self.ops.drain(..) {
+            outbox.reply(pending.id, Err(lost(&loss)));
+        }
+
+        if self.broken.is_none()
+            && let LossReason::Broken { by, reason } = loss.clone()
+        {
+            self.broken = Some(Box::new(PendingBreak { id: self.entry.id, by, reason }));
+            self.renews_in = None;
+            self.batch = None;
+            self.release_at_store();
+            outbox.emit(Event::Lost(self.guard, loss));
+        }
+    }
+
+    /// The cleanup that is needed if we forget this lease while its entry may be in the record.
+    ///
+    /// An entry with its own TTL just expires. One under a session would keep the lock for as long as
+    /// the session is renewed (hazards H26, H36).
+    pub(super) fn cleanup(&self, cx: &Context<'_>) -> Option<Cleanup> {
+        let session = self.session?;
+
+        // A release keeps the promise of a minimum hold. A lost lease promises nothing any more.
+        let rest = if self.is_releasing() { self.rest_of_minimum_hold(cx.now) } else { None };
+        let due = cx.after(rest.unwrap_or_default());
+        Some(Cleanup::for_lease(self.entry.id, Arc::clone(&self.config), session, due))
+    }
+
+    /// Ends the lease with `outcome`, and answers everything that its guard still waits for.
+    pub(super) fn finish(self, mut outcome: Result<ReleaseOutcome>, outbox: &mut Outbox) {
+        // The holder of a broken lease is told so, however its release went. But a broken run can
+        // still record its result (hazard H55), so its caller needs the true outcome of that write.
+        let records_result =
+            self.release.as_ref().is_some_and(|release| release.kind().records_result());
+        if let Some(pending_break) = self.broken
+            && !records_result
+        {
+            let PendingBreak { by, reason, .. } = *pending_break;
+            outcome = Ok(ReleaseOutcome::AlreadyLost(LossReason::Broken { by, reason }));
+        }
+
+        let mut reason = LossReason::Expired;
+        if let Ok(ReleaseOutcome::AlreadyLost(loss)) = &outcome {
+            reason = loss.clone();
+            outbox.emit(Event::Lost(self.guard, loss.clone()));
+        }
+        for pending in self.ops {
+            outbox.reply(pending.id, Err(lost(&reason)));
+        }
+        if let Some(release) = self.release {
+            release.finish(outcome, outbox);
+        }
+        outbox.emit(Event::Ended(self.guard));
+    }
+
+    // Ticket objects
+
+    pub(super) fn on_tickets_listed(&mut self, tickets: ListedTickets) {
+        self.listing.on_listed(tickets);
+    }
+
+    /// If the release is ready to be written while our listing of ticket objects is still in flight,
+    /// this returns how long it could wait for that: up to two round trips into the hold.
+    pub(super) fn listing_deadline(&self, cx: &Context<'_>) -> Option<BootTime> {
+        let is_ready = self.release.as_ref()?.mutation() == Some(Mutation::Release);
+        if !is_ready || !self.listing.is_in_flight() {
+            return None;
+        }
+        let longest = self.config.request_timeout.min(cx.env.store().round_trip * 2);
+        Some(self.hold_start.boot.plus(longest))
+    }
+
+    // Hand-off
+
+    /// Allows hand-offs. The write that made our entry has reserved the tokens between its own
+    /// `token` and the counter of `record` for that.
+    pub(in crate::machine) fn enable_handoff(
+        &mut self,
+        record: &Record,
+        token: FencingToken,
+        cx: &Context<'_>,
+    ) {
+        let is_contested = self.is_contested(record, cx);
+        let write_time = cx.env.store().write_time;
+        let batch = HandoffBatch::new(token, record.token, is_contested, cx.now.boot, write_time);
+        self.batch = Some(Box::new(batch));
+    }
+
+    /// Whether other processes queue at the store, which limits how long we keep handing off.
+    /// Processes of this host do not count if they can get the lease from us directly.
+    fn is_contested(&self, record: &Record, cx: &Context<'_>) -> bool {
+        record.waiters.iter().any(|ticket| {
+            ticket.owner.host != self.config.owner.host || !cx.env.store().has_host_handoff
+        })
+    }
+
+    fn was_handed_off(&self) -> bool {
+        self.batch.as_ref().is_some_and(|batch| batch.was_handed_off())
+    }
+
+    /// Whether waiters with this config can expect to get this lease when its guard ends.
+    pub(super) fn hands_off_to(&self, config: &Arc<LeaseConfig>) -> bool {
+        self.batch.is_some() && is_same_config(&self.config, config)
+    }
+
+    /// Whether its guard has ended, and we have yet to choose between hand-off and release.
+    pub(in crate::machine) fn is_vacated(&self) -> bool {
+        self.release.as_ref().is_some_and(|release| release.is_vacated())
+    }
+
+    /// The hand-offs so far, if the lease is fit for another one.
+    pub(in crate::machine) fn batch_for_handoff(&self, cx: &Context<'_>) -> Option<HandoffBatch> {
+        let batch = **self.batch.as_ref()?;
+
+        let needs_no_write = match self.release.as_ref()?.kind() {
+            ReleaseKind::Release => true,
+            // A hand-off writes nothing, so the history would never get the holder's reason.
+            ReleaseKind::Explained(_) => false,
+            // Only the first guard of an entry is told how the hold before it ended, for example in
+            // a crash. If that guard was never used, the next waiter has to find out at the store.
+            ReleaseKind::Abandon | ReleaseKind::Finish(_) => batch.was_handed_off(),
+        };
+
+        // With a write of unknown outcome we cannot say what our entry looks like, so the next
+        // holder could not recognise it, nor rely on tokens that this write was to reserve.
+        let is_entry_known = !self.entry.has_ambiguous_renewal;
+
+        (needs_no_write && is_entry_known && self.is_healthy(cx)).then_some(batch)
+    }
+
+    /// Whether the lease is valid and not at risk. A hand-off does not extend it, so a new guard
+    /// would otherwise begin its work on a lease that is about to end, or has ended.
+    pub(in crate::machine) fn is_healthy(&self, cx: &Context<'_>) -> bool {
+        let Some(session) = self.session else {
+            return cx.now.since(self.valid_from) < self.config.at_risk_after;
+        };
+        let has_time = |ttl| remaining(ttl, self.valid_from, cx.now) > ttl / 4;
+        cx.is_session_held(session) && self.provisional_ttl.is_none_or(has_time)
+    }
+
+    /// Whether the guard that has ended still has a write to come. The next guard must not begin
+    /// before that, or the old guard's payload could overwrite the new one's.
+    pub(in crate::machine) fn has_unwritten_ops(&self) -> bool {
+        self.ops.iter().any(|pending| pending.op != LeaseOp::Confirm)
+    }
+
+    /// Takes over the duty to answer the release, unless that has been done.
+    pub(in crate::machine) fn take_release_op(&mut self) -> Option<OpId> {
+        self.release.as_mut()?.take_op()
+    }
+
+    /// Decides against a hand-off, if the guard has ended.
+    pub(in crate::machine) fn release_at_store(&mut self) {
+        if let Some(release) = &mut self.release {
+            release.write_to_store();
+        }
+    }
+
+    /// Puts a renewal before the hand-off, which reserves `tokens` more fencing tokens.
+    pub(in crate::machine) fn reserve_tokens(&mut self, tokens: u64, leaves_session: bool) {
+        if let Some(release) = &mut self.release {
+            release.reserve_tokens(tokens, leaves_session);
+        }
+    }
+
+    /// Only now, with the write acknowledged, may the tokens be issued. Had it failed, the next
+    /// holder in another process would issue them again (hazard H28).
+    fn on_tokens_reserved(&mut self, record: &Record, cx: &Context<'_>) {
+        let is_contested = self.is_contested(record, cx);
+        if let Some(batch) = &mut self.batch {
+            batch.on_tokens_reserved(record.token, is_contested);
+        }
+        if let Some(release) = &mut self.release {
+            release.on_tokens_reserved();
+        }
+    }
+
+    /// Gives the lease to a new guard, with the last token of `batch`. Its deadline stays as it is,
+    /// because nothing was written that contenders could see.
+    pub(in crate::machine) fn hand_off(
+        &mut self,
+        guard: OpId,
+        request: AcquireRequest,
+        batch: HandoffBatch,
+        outbox: &mut Outbox,
+    ) {
+        debug_assert!(self.release.is_none() || self.is_vacated(), "a release may be on its way");
+        debug_assert!(batch.was_handed_off(), "each guard has a token of its own");
+        self.guard = guard;
+        self.batch = Some(Box::new(batch));
+        self.release = None;
+
+        let grant = self.grant(request, batch.last_token(), None);
+        outbox.reply(guard, Ok(Reply::Granted(grant)));
+    }
+}
+
+/// Whether a lease with one config is good for a caller with the other. Tasks usually share one
+/// allocation, which saves comparing all fields on every hand-off.
+pub(in crate::machine) fn is_same_config(one: &Arc<LeaseConfig>, other: &Arc<LeaseConfig>) -> bool {
+    Arc::ptr_eq(one, other) || one == other
+}

@@ -1,0 +1,383 @@
+//! The leases that this process holds in one record: their renewals, the operations of their guards,
+//! and their releases.
+//!
+//! There is usually one, but readers of a read-write lock and holders of a semaphore's permits can
+//! be many. They share their writes. [`HeldLease`] is one lease, and [`Leases`] does what concerns
+//! all of them, such as passing on the outcome of a write and forgetting those that have ended.
+//!
+//! Loops that may remove a lease run backwards, so that the indexes still to come stay valid.
+
+mod held;
+mod release;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::lease::guard::{LeaseOp, ReleaseKind, ReleaseOutcome};
+use crate::lease::options::LeaseConfig;
+use crate::lease::state::LossReason;
+use crate::machine::batch::{Mutation, WriteBatch};
+use crate::machine::cleanup::Cleanup;
+use crate::machine::context::Context;
+use crate::machine::in_flight::{InFlight, PendingWrite, ReadMode, RequestStart};
+use crate::machine::io::Event;
+use crate::machine::leases::held::EntryStatus;
+pub(super) use crate::machine::leases::held::{HeldLease, is_same_config};
+use crate::machine::op::OpId;
+use crate::machine::outbox::Outbox;
+use crate::machine::retry::RetryState;
+use crate::machine::snapshot::Snapshot;
+use crate::protocol::admission::ListedTickets;
+use crate::record::Kind;
+use crate::storage::WriteOutcome;
+use crate::types::error::{Error, ErrorKind, Result};
+use crate::types::holder::HolderId;
+use crate::types::time::BootTime;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Leases {
+    leases: Vec<HeldLease>,
+}
+
+/// A write for leases that the store has not acknowledged.
+pub(super) struct UnacknowledgedWrite<'a> {
+    pub(super) write: &'a PendingWrite,
+    pub(super) outcome: &'a WriteOutcome,
+    /// The error to report. `None` after a conflict that is simply tried again.
+    pub(super) error: Option<&'a Error>,
+}
+
+impl Leases {
+    pub(super) fn len(&self) -> usize {
+        self.leases.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.leases.is_empty()
+    }
+
+    pub(super) fn get_mut(&mut self, index: usize) -> &mut HeldLease {
+        &mut self.leases[index]
+    }
+
+    /// Whether we hold the entry `id`.
+    pub(super) fn contains(&self, id: HolderId) -> bool {
+        self.leases.iter().any(|lease| lease.id() == id)
+    }
+
+    pub(super) fn uses_session(&self, session: HolderId) -> bool {
+        self.leases.iter().any(|lease| lease.session() == Some(session))
+    }
+
+    pub(super) fn request_timeouts(&self) -> impl Iterator<Item = Duration> {
+        self.leases.iter().map(|lease| lease.config().request_timeout)
+    }
+
+    /// Whether a guard waits for one of its operations.
+    pub(super) fn has_ops(&self) -> bool {
+        self.leases.iter().any(HeldLease::has_ops)
+    }
+
+    pub(super) fn is_releasing(&self) -> bool {
+        self.leases.iter().any(HeldLease::is_releasing)
+    }
+
+    pub(super) fn is_releasing_under_session(&self) -> bool {
+        self.leases.iter().any(|lease| lease.session().is_some() && lease.is_releasing())
+    }
+
+    /// The lease, if there is just one and nothing will happen to it by itself.
+    pub(super) fn only_idle_lease(&self) -> Option<&HeldLease> {
+        match &self.leases[..] {
+            [lease] if lease.is_idle() => Some(lease),
+            _ => None,
+        }
+    }
+
+    /// The oldest holder in the snapshot that is not one of ours.
+    pub(super) fn remote_holder(&self, snapshot: &Snapshot) -> Option<HolderId> {
+        let mut holders = snapshot.record()?.holders.iter().map(|entry| entry.id);
+        holders.find(|id| !self.contains(*id))
+    }
+
+    /// Whether one of the leases can be handed off to waiters with this config.
+    pub(super) fn has_lease_for(&self, config: &Arc<LeaseConfig>) -> bool {
+        self.leases.iter().any(|lease| lease.hands_off_to(config))
+    }
+
+    /// Whether waiters with this config should wait for one of our leases, rather than go to the
+    /// store. A release whose writes are failing will hand nothing off, and its retries can take a
+    /// whole TTL. Waiters should not be stuck behind it, and learn of the failure themselves.
+    pub(super) fn will_hand_off_to(&self, config: &Arc<LeaseConfig>, retry: &RetryState) -> bool {
+        let is_failing = |lease: &HeldLease| lease.is_releasing() && retry.failures() > 0;
+        self.leases.iter().any(|lease| lease.hands_off_to(config) && !is_failing(lease))
+    }
+
+    pub(super) fn insert(&mut self, lease: HeldLease) {
+        debug_assert!(
+            self.leases.iter().all(|other| other.guard() != lease.guard()),
+            "a guard has one lease"
+        );
+        // A vector would grow to room for four. A process may have thousands of machines, and
+        // nearly all of them hold one lease.
+        self.leases.reserve_exact(1);
+        self.leases.push(lease);
+    }
+
+    /// Forgets a lease, and answers all that its guard waits for.
+    pub(super) fn remove(
+        &mut self,
+        index: usize,
+        outcome: Result<ReleaseOutcome>,
+        outbox: &mut Outbox,
+    ) {
+        self.leases.remove(index).finish(outcome, outbox);
+    }
+
+    /// As [`remove`](Self::remove), for a lease whose entry may still be in the record.
+    fn abandon(
+        &mut self,
+        index: usize,
+        outcome: Result<ReleaseOutcome>,
+        outbox: &mut Outbox,
+        cx: &Context<'_>,
+    ) -> Option<Cleanup> {
+        let cleanup = self.leases[index].cleanup(cx);
+        self.remove(index, outcome, outbox);
+        cleanup
+    }
+
+    /// The index of the lease of `guard`. `None` if the lease is gone, or the guard has ended.
+    fn index_of(&self, guard: OpId) -> Option<usize> {
+        self.leases.iter().position(|lease| lease.guard() == guard && !lease.is_releasing())
+    }
+
+    /// Queues an operation of `guard`, and returns its id. `None` if the guard has no lease.
+    pub(super) fn submit(&mut self, guard: OpId, op: LeaseOp, outbox: &mut Outbox) -> Option<OpId> {
+        let id = outbox.next_op();
+        let index = self.index_of(guard)?;
+        self.leases[index].submit(id, op);
+        Some(id)
+    }
+
+    /// Begins the release of `guard`, and returns its id. `None` if the guard has no lease.
+    pub(super) fn begin_release(
+        &mut self,
+        guard: OpId,
+        kind: ReleaseKind,
+        outbox: &mut Outbox,
+    ) -> Option<OpId> {
+        let id = outbox.next_op();
+        let index = self.index_of(guard)?;
+        self.leases[index].begin_release(id, kind);
+        Some(id)
+    }
+
+    /// Forgets the lease of `guard` without a write, so that its entry stays in the record.
+    pub(super) fn detach(&mut self, guard: OpId, outbox: &mut Outbox) {
+        if let Some(index) = self.index_of(guard) {
+            self.remove(index, Ok(ReleaseOutcome::Unconfirmed), outbox);
+        }
+    }
+
+    /// Does all that needs no request: ends the leases that their guards have lost or whose release
+    /// has run out of time, and answers operations. Returns cleanups for entries that stay behind.
+    pub(super) fn advance(
+        &mut self,
+        snapshot: &Snapshot,
+        in_flight: &InFlight,
+        outbox: &mut Outbox,
+        cx: &mut Context<'_>,
+    ) -> Vec<Cleanup> {
+        let mut cleanups = Vec::new();
+        for index in (0..self.leases.len()).rev() {
+            let lease = &mut self.leases[index];
+            match cx.env.loss(lease.guard()) {
+                None => {}
+                // A broken holder still releases its entry when it has stopped (hazard H47).
+                Some(reason @ LossReason::Broken { .. }) => lease.on_broken(reason, outbox),
+                // Any other loss is final. The guard has told its work to stop, so renewing the
+                // entry would keep the lock for nobody, and handing it off could make two holders.
+                Some(reason) => {
+                    let outcome = Ok(ReleaseOutcome::AlreadyLost(reason));
+                    cleanups.extend(self.abandon(index, outcome, outbox, cx));
+                    continue;
+                }
+            }
+
+            lease.complete_local_ops(snapshot, in_flight, outbox);
+            if lease.poll_release_deadline(in_flight, cx) {
+                cleanups.extend(self.abandon(index, Ok(ReleaseOutcome::Unconfirmed), outbox, cx));
+            }
+        }
+        cleanups
+    }
+
+    /// Adds the renewals, operations and releases that are due to `batch`.
+    ///
+    /// Returns the read that the leases need, if any. A [`Full`](ReadMode::Full) read means that
+    /// nothing can be written before it. Any other can wait until there is nothing to write.
+    pub(super) fn add_to_batch(
+        &self,
+        batch: &mut WriteBatch,
+        snapshot: &Snapshot,
+        retry: &RetryState,
+        cx: &mut Context<'_>,
+    ) -> Option<ReadMode> {
+        let mut read = None;
+        for lease in &self.leases {
+            if lease.awaits_confirmation() {
+                read = Some(ReadMode::IfChanged);
+            }
+            let Some(mutation) = lease.poll_mutation(cx) else { continue };
+
+            // We have dropped the snapshot, to save memory or because it could not be trusted. A
+            // renewal never creates a record, so we have to read first.
+            let Some(current) = batch.current(snapshot) else { return Some(ReadMode::Full) };
+
+            match lease.apply(current, mutation, cx) {
+                Ok(record) => {
+                    batch.push(record.into(), lease.id(), mutation, lease.write_deadline(cx));
+                }
+                // Our entry is no longer valid in this record, so there is nothing to write. We read
+                // instead, and `on_snapshot` then reports the loss with the right reason.
+                Err(_) => read = Some(ReadMode::IfChanged),
+            }
+            if retry.is_unbatched() {
+                break;
+            }
+        }
+        read
+    }
+
+    /// Takes an acknowledged write. Returns whether it has released a lease and left another holder
+    /// in the record, which is a sign that other processes want the lock too.
+    pub(super) fn on_write_applied(
+        &mut self,
+        write: &PendingWrite,
+        outbox: &mut Outbox,
+        cx: &Context<'_>,
+    ) -> bool {
+        let mut has_successor = false;
+        for index in (0..self.leases.len()).rev() {
+            let lease = &mut self.leases[index];
+            let id = lease.id();
+            let Some(mutation) = write.mutation_for(id) else { continue };
+
+            match write.record.entry(id) {
+                Some(entry) if mutation != Mutation::Release => {
+                    lease.on_write_applied(mutation, entry, write, outbox, cx);
+                }
+                // A released entry may still be there to serve its minimum hold, but it is no longer
+                // ours to renew.
+                _ => {
+                    has_successor |= write.record.holders.iter().any(|entry| entry.id != id);
+                    self.remove(index, Ok(ReleaseOutcome::Released), outbox);
+                }
+            }
+        }
+        has_successor
+    }
+
+    /// Takes a write that has met a conflict, has failed, or has an unknown outcome. What it was to
+    /// do stays due, and so is tried again. Returns cleanups for the releases that we give up.
+    pub(super) fn on_write_unacknowledged(
+        &mut self,
+        UnacknowledgedWrite { write, outcome, error }: UnacknowledgedWrite<'_>,
+        in_flight: &InFlight,
+        retry: &mut RetryState,
+        outbox: &mut Outbox,
+        cx: &Context<'_>,
+    ) -> Vec<Cleanup> {
+        let mut cleanups = Vec::new();
+        for index in (0..self.leases.len()).rev() {
+            let lease = &mut self.leases[index];
+            let Some(mutation) = write.mutation_for(lease.id()) else { continue };
+            lease.on_write_unacknowledged(mutation, write, outcome);
+
+            let Some(error) = error else { continue };
+            lease.on_write_failed(mutation, error, outbox);
+            if !lease.is_releasing() {
+                continue;
+            }
+
+            // The release has not been tried yet, so it need not serve the backoff of another write.
+            if mutation != Mutation::Release {
+                retry.cancel_backoff();
+                continue;
+            }
+
+            // Retrying will not cure an error such as a missing permission, so the caller gets it.
+            // But while an earlier attempt may still be applied, we cannot say that the release has
+            // failed, and keep trying to find out.
+            let is_permanent = error.kind() != ErrorKind::Unavailable;
+            let is_undecided = lease.release_may_be_applied() && in_flight.has_ambiguous_write();
+            if is_permanent && !is_undecided {
+                cleanups.extend(self.abandon(index, Err(error.clone()), outbox, cx));
+            }
+        }
+        cleanups
+    }
+
+    pub(super) fn on_read_failed(
+        &mut self,
+        start: RequestStart,
+        error: &Error,
+        snapshot: &Snapshot,
+        outbox: &mut Outbox,
+    ) {
+        for lease in &mut self.leases {
+            lease.on_read_failed(start, error, snapshot, outbox);
+        }
+    }
+
+    /// Tells the guards what a new snapshot says, and ends the leases whose entries it lacks.
+    pub(super) fn on_snapshot(&mut self, snapshot: &Snapshot, outbox: &mut Outbox) {
+        if self.is_empty() {
+            return;
+        }
+
+        if let Some(record) = snapshot.record() {
+            outbox.emit(Event::WaitersSeen(record.waited_for_since()));
+
+            // The holder of a lock under a session does not read that lock's record. So an operator
+            // announces its break in the record of the session, which is renewed (hazard H48).
+            if record.kind == Kind::Session && !record.breaks.is_empty() {
+                outbox.emit(Event::BreaksSeen(record.breaks.clone()));
+            }
+        }
+
+        for index in (0..self.leases.len()).rev() {
+            match self.leases[index].on_snapshot(snapshot) {
+                EntryStatus::Valid => {}
+                EntryStatus::Broken(reason) => self.leases[index].on_broken(reason, outbox),
+                EntryStatus::Gone(outcome) => self.remove(index, Ok(outcome), outbox),
+            }
+        }
+    }
+
+    pub(super) fn on_tickets_listed(&mut self, id: HolderId, tickets: ListedTickets) {
+        if let Some(lease) = self.leases.iter_mut().find(|lease| lease.id() == id) {
+            lease.on_tickets_listed(tickets);
+        }
+    }
+
+    /// Until when a release should wait for its listing of ticket objects, if at all.
+    ///
+    /// If we released into an empty queue, all owners of ticket objects would race for the free
+    /// lock, and their writes could use up the store's rate limit. Such owners are only likely if we
+    /// have queued ourselves, or if the lock `is_contended`.
+    pub(super) fn listing_deadline(
+        &self,
+        snapshot: &Snapshot,
+        is_contended: bool,
+        cx: &Context<'_>,
+    ) -> Option<BootTime> {
+        let [lease] = &self.leases[..] else { return None };
+        let deadline = lease.listing_deadline(cx)?;
+
+        let is_queue_empty = snapshot.record()?.waiters.is_empty();
+        let expects_waiters = lease.session().is_some() || is_contended;
+        (is_queue_empty && expects_waiters).then_some(deadline)
+    }
+}

@@ -1,0 +1,209 @@
+//! The end of a guard, from the moment it lets go until its entry has left the record or has passed
+//! to the next guard.
+//!
+//! ```text
+//!  guard ends ─► Vacated ──── handed off ────► (the lease has a new guard)
+//!                │  │  ▲
+//!                │  ▼  │ applied
+//!                │ ReservingTokens
+//!  nobody waits, │  │ failed
+//!  or a break    ▼  ▼
+//!               Writing ── applied, refused for good, or too late ──► (gone)
+//! ```
+//!
+//! There is no way back from `Writing`. Once a write that removes the entry has been sent, the store
+//! may apply it at any time, so the lease must never be handed to another guard.
+
+use crate::lease::guard::{ReleaseKind, ReleaseOutcome, lost};
+use crate::lease::state::LossReason;
+use crate::machine::batch::Mutation;
+use crate::machine::io::Reply;
+use crate::machine::op::OpId;
+use crate::machine::outbox::Outbox;
+use crate::types::error::{Error, ErrorKind, Result};
+use crate::types::time::BootTime;
+
+/// A release in progress.
+#[derive(Clone, Debug)]
+pub(super) struct Release {
+    /// The operation to answer. `None` once it has been answered, which a hand-off does early.
+    op: Option<OpId>,
+    kind: ReleaseKind,
+    stage: Stage,
+    /// No write begins later. It is fixed once, because under a session it would otherwise move with
+    /// every renewal of the session, and the caller could wait for ever.
+    deadline: Option<BootTime>,
+}
+
+#[derive(Clone, Debug)]
+enum Stage {
+    /// We have not yet chosen between a hand-off and a release at the store.
+    Vacated,
+    /// A renewal has to reserve fencing tokens before the lease can be handed off.
+    ReservingTokens { tokens: u64, leaves_session: bool },
+    /// The release is being written, and is retried until its deadline.
+    Writing {
+        /// Whether an attempt has ended in any other way than a definite failure.
+        may_be_applied: bool,
+        last_error: Option<Error>,
+    },
+}
+
+impl Release {
+    pub(super) fn new(op: OpId, kind: ReleaseKind) -> Self {
+        Self { op: Some(op), kind, stage: Stage::Vacated, deadline: None }
+    }
+
+    pub(super) fn kind(&self) -> &ReleaseKind {
+        &self.kind
+    }
+
+    pub(super) fn deadline(&self) -> Option<BootTime> {
+        self.deadline
+    }
+
+    pub(super) fn is_vacated(&self) -> bool {
+        matches!(self.stage, Stage::Vacated)
+    }
+
+    /// Whether the store may have applied one of our attempts to remove the entry.
+    pub(super) fn may_be_applied(&self) -> bool {
+        matches!(self.stage, Stage::Writing { may_be_applied: true, .. })
+    }
+
+    /// What the next write has to do for this release.
+    pub(super) fn mutation(&self) -> Option<Mutation> {
+        match self.stage {
+            Stage::Vacated => None,
+            Stage::ReservingTokens { tokens, leaves_session } => {
+                Some(Mutation::ReserveTokens { tokens, leaves_session })
+            }
+            Stage::Writing { .. } => Some(Mutation::Release),
+        }
+    }
+
+    pub(super) fn set_deadline(&mut self, deadline: BootTime) {
+        self.deadline = Some(deadline);
+    }
+
+    /// Takes over the duty to answer the release, unless that has been done.
+    pub(super) fn take_op(&mut self) -> Option<OpId> {
+        self.op.take()
+    }
+
+    pub(super) fn reserve_tokens(&mut self, tokens: u64, leaves_session: bool) {
+        debug_assert!(self.is_vacated(), "only a lease that may be handed off needs tokens");
+        self.stage = Stage::ReservingTokens { tokens, leaves_session };
+    }
+
+    /// The reservation has been applied, so the choice is made again. If a break has arrived in the
+    /// meantime, the release stays on its way to the store.
+    pub(super) fn on_tokens_reserved(&mut self) {
+        if let Stage::ReservingTokens { .. } = self.stage {
+            self.stage = Stage::Vacated;
+        }
+    }
+
+    /// Decides that the entry leaves the record.
+    pub(super) fn write_to_store(&mut self) {
+        if !matches!(self.stage, Stage::Writing { .. }) {
+            self.stage = Stage::Writing { may_be_applied: false, last_error: None };
+        }
+    }
+
+    /// A write of the release has ended without a definite failure.
+    pub(super) fn on_maybe_applied(&mut self) {
+        if let Stage::Writing { may_be_applied, .. } = &mut self.stage {
+            *may_be_applied = true;
+        }
+    }
+
+    /// A write for this lease has failed. We no longer try to hand it off, because its next guard
+    /// would begin with a lease that we may be unable to renew.
+    pub(super) fn on_write_failed(&mut self, error: &Error) {
+        let may_be_applied = self.may_be_applied();
+        self.stage = Stage::Writing { may_be_applied, last_error: Some(error.clone()) };
+    }
+
+    /// Answers the release, unless that has been done.
+    pub(super) fn finish(self, outcome: Result<ReleaseOutcome>, outbox: &mut Outbox) {
+        let Some(op) = self.op else { return };
+        let outcome =
+            if self.kind.records_result() { self.require_recorded(outcome) } else { outcome };
+        outbox.reply(op, outcome.map(Reply::Released));
+    }
+
+    /// Turns every outcome but a confirmed release into an error.
+    ///
+    /// For a lock, an unconfirmed release only delays the next holder. But this release also stores
+    /// the result of work that must run once, and without that result the work will run again. The
+    /// caller has to learn that, and also whether the result may be there after all.
+    fn require_recorded(self, outcome: Result<ReleaseOutcome>) -> Result<ReleaseOutcome> {
+        let may_be_applied = self.may_be_applied();
+        let last_error = match self.stage {
+            Stage::Writing { last_error, .. } => last_error,
+            Stage::Vacated | Stage::ReservingTokens { .. } => None,
+        };
+
+        match (outcome, last_error) {
+            (Ok(ReleaseOutcome::Released), _) => Ok(ReleaseOutcome::Released),
+            (Ok(ReleaseOutcome::AlreadyLost(reason)), _) => Err(lost(&reason)),
+            // The deadline has passed without any error, as when the process was suspended.
+            (Ok(ReleaseOutcome::Unconfirmed), None) => Err(lost(&LossReason::Expired)),
+            (Ok(ReleaseOutcome::Unconfirmed), Some(error)) if may_be_applied => {
+                let message = "the work was done, but the store did not confirm its result";
+                Err(Error::new(ErrorKind::Unconfirmed, message).caused_by(error))
+            }
+            (Ok(ReleaseOutcome::Unconfirmed), Some(error)) | (Err(error), _) => {
+                let message = "the work was done, but its result was not recorded";
+                Err(Error::new(error.kind(), message).caused_by(error))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::testing::unavailable;
+
+    fn release() -> Release {
+        Release::new(OpId::FIRST, ReleaseKind::Release)
+    }
+
+    #[test]
+    fn failed_reservation_ends_the_hand_off() {
+        let mut release = release();
+        release.reserve_tokens(64, false);
+
+        release.on_write_failed(&unavailable());
+
+        assert_eq!(release.mutation(), Some(Mutation::Release));
+    }
+
+    #[test]
+    fn reservation_does_not_undo_a_break_that_came_meanwhile() {
+        let mut release = release();
+        release.reserve_tokens(64, false);
+
+        release.write_to_store();
+        release.on_tokens_reserved();
+
+        assert_eq!(release.mutation(), Some(Mutation::Release));
+    }
+
+    #[test]
+    fn result_is_unconfirmed_only_if_a_write_may_have_been_applied() {
+        let kind_of = |release: Release| {
+            release.require_recorded(Ok(ReleaseOutcome::Unconfirmed)).unwrap_err().kind()
+        };
+        let mut refused = release();
+        refused.on_write_failed(&unavailable());
+        let mut timed_out = refused.clone();
+        timed_out.on_maybe_applied();
+        timed_out.on_write_failed(&unavailable());
+
+        assert_eq!(kind_of(refused), ErrorKind::Unavailable);
+        assert_eq!(kind_of(timed_out), ErrorKind::Unconfirmed);
+    }
+}

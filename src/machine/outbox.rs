@@ -1,0 +1,53 @@
+//! Collects what the machine's parts want to tell the outside, until the driver fetches it.
+
+use crate::machine::io::{Action, Event, Reply};
+use crate::machine::op::OpId;
+use crate::types::error::Result;
+
+/// The events and background actions that the driver has not fetched yet. It also issues the ids of
+/// operations, since every part that replies to one may have to compare it with a newer one.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Outbox {
+    events: Vec<Event>,
+    /// Requests that no decision waits for. They may overlap with any other request.
+    background_actions: Vec<Action>,
+    last_op: OpId,
+}
+
+impl Outbox {
+    /// An empty outbox that continues after `last_op`, so that no id is issued twice.
+    pub(super) fn continuing_after(last_op: OpId) -> Self {
+        Self { last_op, ..Self::default() }
+    }
+
+    /// Issues an id. It is newer than every request that has been sent so far.
+    pub(super) fn next_op(&mut self) -> OpId {
+        self.last_op = self.last_op.next();
+        self.last_op
+    }
+
+    pub(super) fn last_op(&self) -> OpId {
+        self.last_op
+    }
+
+    pub(super) fn emit(&mut self, event: Event) {
+        self.events.push(event);
+    }
+
+    pub(super) fn reply(&mut self, op: OpId, reply: Result<Reply>) {
+        debug_assert!(op <= self.last_op, "only an operation that exists can get a reply");
+        self.emit(Event::Reply(op, reply));
+    }
+
+    pub(super) fn take_events(&mut self) -> Vec<Event> {
+        std::mem::take(&mut self.events)
+    }
+
+    pub(super) fn push_background_action(&mut self, action: Action) {
+        self.background_actions.push(action);
+    }
+
+    pub(super) fn pop_background_action(&mut self) -> Option<Action> {
+        self.background_actions.pop()
+    }
+}

@@ -1,0 +1,55 @@
+//! A short memory of signs that other processes want this lock too.
+//!
+//! Tickets and listings cost requests, which a lock that nobody competes for should not pay. So we
+//! only use them for a while after such a sign. The memory outlasts each single acquisition.
+
+use std::time::Duration;
+
+use crate::types::time::BootTime;
+
+/// For how long after its last sign a lock counts as contended.
+const CONTENTION_MEMORY: Duration = Duration::from_secs(10);
+/// After this many acquisitions without a read, we list the ticket objects in any case.
+const LIST_EVERY_N_BLIND_ACQUIRES: u32 = 8;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Contention {
+    until: BootTime,
+    /// The acquisitions in a row that were written over our own release, without a read.
+    blind_acquires: u32,
+}
+
+impl Contention {
+    pub(super) fn is_recent(&self, now: BootTime) -> bool {
+        now < self.until
+    }
+
+    pub(super) fn on_sign(&mut self, now: BootTime) {
+        self.until = now.plus(CONTENTION_MEMORY);
+    }
+
+    /// Counts an acquisition, and returns whether it should list the ticket objects.
+    ///
+    /// A process that acquires again right after each release never loses a race against waiters
+    /// with ticket objects, since those do not write the record. It would starve them unnoticed.
+    pub(super) fn on_acquire(&mut self, is_blind: bool, now: BootTime) -> bool {
+        self.blind_acquires =
+            if is_blind { self.blind_acquires % LIST_EVERY_N_BLIND_ACQUIRES + 1 } else { 0 };
+        self.blind_acquires == LIST_EVERY_N_BLIND_ACQUIRES || self.is_recent(now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::testing::START;
+
+    #[test]
+    fn every_eighth_blind_acquisition_looks_for_waiters() {
+        let mut contention = Contention::default();
+
+        let lists: Vec<_> = (1..=20).filter(|_| contention.on_acquire(true, START.boot)).collect();
+
+        assert_eq!(lists, [8, 16]);
+    }
+}

@@ -1,0 +1,554 @@
+//! When a waiter polls a busy lock.
+//!
+//! A bucket cannot notify us of a release, so waiters have to read the record again and again. Each
+//! read costs money, and each moment between a release and the next read is wasted. The schedule
+//! balances the two in three ways:
+//!
+//! - Without any knowledge, the delay doubles from the policy's shortest to its longest, with jitter.
+//! - The record's history says how long earlier holders kept the lock. We aim polls at the times when
+//!   the current holder is therefore likely to release, and at when our place in the queue comes up.
+//! - A rate limiter caps the reads of one waiter, however often the holder changes.
+//!
+//! All of this only affects how soon a waiter notices a release. It can never make it acquire wrongly.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::lease::options::PollPolicy;
+use crate::record::{Record, hold_times};
+use crate::runtime::rng::Randomness;
+use crate::types::holder::{HolderId, Owner};
+use crate::types::time::BootTime;
+
+/// How many polls the first waiter in a queue may send back to back, outside the rate limit.
+const BURST_POLLS: u32 = 6;
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// What the record suggests about when our turn will come.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct ReleaseEstimate {
+    holder: HolderId,
+    /// How long earlier holders held the lock, the shortest time first.
+    hold_times: Vec<Duration>,
+    /// How many waiters are ahead of our ticket. `None` without a ticket.
+    ahead: Option<u32>,
+    /// How many other processes have held the lock lately, and may be polling for it too.
+    competitors: u32,
+    /// How long a read usually takes.
+    round_trip: Duration,
+}
+
+impl ReleaseEstimate {
+    /// The estimate for the waiter `own`, which has this many tickets `ahead` of its own.
+    pub(super) fn new(
+        record: &Record,
+        holder: HolderId,
+        ahead: Option<usize>,
+        own: &Owner,
+        round_trip: Duration,
+    ) -> Self {
+        // Nobody can overtake a ticket, so only a waiter without one has competitors.
+        let mut competitors = BTreeSet::new();
+        if ahead.is_none() {
+            let past = record.history.iter().map(|past| &past.owner);
+            let owners = past.chain(record.holders.iter().map(|entry| &entry.owner));
+            competitors.extend(owners.map(|owner| (&owner.host, owner.pid)));
+            competitors.remove(&(&own.host, own.pid));
+        }
+
+        Self {
+            holder,
+            hold_times: hold_times(&record.history),
+            ahead: ahead.map(|ahead| ahead as u32),
+            competitors: competitors.len() as u32,
+            round_trip,
+        }
+    }
+
+    /// The lower quartile of the hold times. There must be at least one.
+    fn quick_hold(&self) -> Duration {
+        self.hold_times[self.hold_times.len() / 4]
+    }
+
+    /// The median of the hold times. There must be at least one.
+    fn median_hold(&self) -> Duration {
+        self.hold_times[self.hold_times.len() / 2]
+    }
+}
+
+/// The polls of the waiters in one process.
+#[derive(Clone, Debug)]
+pub(super) struct PollSchedule {
+    policy: PollPolicy,
+    /// `None` if the policy allows any number of reads.
+    limiter: Option<PollRateLimiter>,
+    /// The holder, and our place in the queue, for which the fields below were planned.
+    planned_for: Option<(HolderId, Option<u32>)>,
+    /// The times at which we expect our turn, the latest first.
+    release_times: Vec<BootTime>,
+    /// The least time between two of those. A poll may also come this much before its time.
+    gap: Duration,
+    /// The bound of the next delay once the expected times are used up. It then doubles.
+    backoff: Duration,
+    burst: Option<Burst>,
+    /// The time of the next poll, before the rate limit. It is kept so that its jitter is drawn once,
+    /// however often the machine asks.
+    next_poll: Option<BootTime>,
+}
+
+/// Polls without any delay between them, around the time when the lock should become ours.
+#[derive(Clone, Copy, Debug)]
+struct Burst {
+    from: BootTime,
+    polls_left: u32,
+}
+
+impl PollSchedule {
+    pub(super) fn new(policy: PollPolicy) -> Self {
+        Self {
+            policy,
+            limiter: policy.first_minute.map(PollRateLimiter::new),
+            planned_for: None,
+            release_times: Vec::new(),
+            gap: policy.shortest,
+            backoff: policy.shortest,
+            burst: None,
+            next_poll: None,
+        }
+    }
+
+    pub(super) fn policy(&self) -> PollPolicy {
+        self.policy
+    }
+
+    /// Plans anew if the holder or our place in the queue has changed. `since` is when we first saw
+    /// that holder. Planning anew after every poll would keep the delays from ever growing.
+    pub(super) fn on_holder_seen(
+        &mut self,
+        estimate: ReleaseEstimate,
+        since: BootTime,
+        now: BootTime,
+    ) {
+        let situation = Some((estimate.holder, estimate.ahead));
+        if self.planned_for == situation {
+            return;
+        }
+        self.planned_for = situation;
+        self.next_poll = None;
+        self.burst = None;
+        self.release_times.clear();
+        self.backoff = self.policy.shortest;
+
+        // The more processes poll, the less often each has to for one of them to notice a release.
+        let competitors = estimate.competitors.max(1);
+        self.gap = self.policy.shortest.saturating_mul(competitors).min(self.policy.longest);
+
+        if estimate.hold_times.is_empty() {
+            return;
+        }
+        match estimate.ahead {
+            Some(ahead) if ahead > 0 => self.plan_for_the_back(&estimate, ahead, since),
+            _ => self.plan_for_the_front(&estimate, since, now),
+        }
+    }
+
+    /// Whether a read takes longer than the shortest delay, so that the reads themselves set the pace.
+    fn is_high_latency(&self, estimate: &ReleaseEstimate) -> bool {
+        estimate.round_trip >= self.policy.shortest
+    }
+
+    /// With waiters `ahead`, this holder's release does not concern us. We poll once, a little before
+    /// we expect to be first, and can then plan better.
+    fn plan_for_the_back(&mut self, estimate: &ReleaseEstimate, ahead: u32, since: BootTime) {
+        let expected_wait = estimate.median_hold().saturating_mul(ahead);
+        let first_poll = if self.is_high_latency(estimate) {
+            // We go by quick holds here. A waiter that polls late makes its own hold look longer, and
+            // the others would then poll ever later. On average we saw the holder half a trip late.
+            estimate.quick_hold().saturating_mul(ahead).saturating_sub(estimate.round_trip / 2)
+        } else {
+            expected_wait / 10 * 7
+        };
+
+        self.release_times.push(since.plus(first_poll.max(self.policy.shortest)));
+        self.backoff = self.gap.max(expected_wait).min(self.policy.longest);
+    }
+
+    /// The next release may be ours, so we poll whenever an earlier holder would have released.
+    fn plan_for_the_front(&mut self, estimate: &ReleaseEstimate, since: BootTime, now: BootTime) {
+        // The lock idles from the release that admits our ticket until we notice, so we poll without
+        // delay from shortly before a quick hold would end. A burst replaces all polls until then. If
+        // it is far off, we do without, or we would miss a release that comes early.
+        let burst_from = since.plus(estimate.quick_hold().saturating_sub(estimate.round_trip * 2));
+        let has_ticket = estimate.ahead.is_some();
+        let is_soon = burst_from.since(now) <= self.policy.longest;
+        if self.is_high_latency(estimate) && has_ticket && is_soon {
+            self.burst = Some(Burst { from: burst_from, polls_left: BURST_POLLS });
+        }
+
+        // One holder may use up only half of the reads that the limiter has left, so we thin the times
+        // out. The earliest always stays: if waiters notice their turn late, holds seem longer, and
+        // later polls would make them longer still.
+        let times = likely_release_times(&estimate.hold_times, self.gap);
+        let reads_left = self.limiter.as_ref().map_or(u32::MAX, |limiter| limiter.reads_left(now));
+        let step = times.len().div_ceil((reads_left / 2).max(1) as usize).max(1);
+        self.release_times.extend(times.iter().step_by(step).map(|after| since.plus(*after)));
+        self.release_times.reverse();
+
+        let longest_hold = estimate.hold_times.last().copied().unwrap_or_default();
+        self.backoff = self.gap.max(longest_hold / 4).min(self.policy.longest);
+    }
+
+    /// When to poll next. The answer stays the same until that poll has been made.
+    pub(super) fn next_poll(&mut self, now: BootTime, rng: &dyn Randomness) -> BootTime {
+        if let Some(burst) = self.burst
+            && burst.polls_left > 0
+        {
+            return now.max(burst.from);
+        }
+
+        let planned = match self.next_poll {
+            Some(planned) => planned,
+            None => self.plan_next_poll(now, rng),
+        };
+        self.next_poll = Some(planned);
+        match &self.limiter {
+            Some(limiter) => planned.max(limiter.next_read_at()),
+            None => planned,
+        }
+    }
+
+    /// Uses up the next expected release time, or else a step of the backoff. Either way there is
+    /// jitter, so that waiters who saw the same record do not all poll at the same instant.
+    fn plan_next_poll(&mut self, now: BootTime, rng: &dyn Randomness) -> BootTime {
+        let longest = self.policy.longest;
+        while self.release_times.last().is_some_and(|time| *time <= now) {
+            self.release_times.pop();
+        }
+
+        let delay = match self.release_times.last() {
+            Some(time) if time.since(now) <= longest => {
+                let delay = time.since(now);
+                self.release_times.pop();
+                let jitter = self.gap.min(delay / 4);
+                return now.plus(delay - jitter + rng.up_to(jitter));
+            }
+            // The expected release is far off, but this holder may be quicker than the others were.
+            Some(_) => longest,
+            None => {
+                let delay = self.backoff;
+                self.backoff = (delay * 2).min(longest);
+                delay
+            }
+        };
+        now.plus(delay / 4 * 3 + rng.up_to(delay / 4))
+    }
+
+    /// Counts a poll, against the burst if there is one and otherwise against the rate limit.
+    pub(super) fn on_polled(&mut self, now: BootTime) {
+        self.next_poll = None;
+        if let Some(burst) = &mut self.burst
+            && burst.polls_left > 0
+        {
+            burst.polls_left -= 1;
+        } else if let Some(limiter) = &mut self.limiter {
+            limiter.on_read(now);
+        }
+    }
+}
+
+/// How long after its acquisition the lock may be released: when an earlier holder released it, and
+/// halfway between two such times. Times closer than `gap` to the one before are left out.
+fn likely_release_times(hold_times: &[Duration], gap: Duration) -> Vec<Duration> {
+    let mut times = Vec::new();
+    let mut previous_hold = Duration::ZERO;
+    let mut last_kept = Duration::ZERO;
+    for &hold in hold_times {
+        for time in [(previous_hold + hold) / 2, hold] {
+            if time >= last_kept + gap {
+                times.push(time);
+                last_kept = time;
+            }
+        }
+        previous_hold = hold;
+    }
+    times
+}
+
+/// Limits the reads of one waiter, by the generic cell rate algorithm (ITU-T I.371).
+///
+/// That is a token bucket: half of the first minute's reads are available at once, and the other half
+/// is earned evenly, at a rate that then continues. With only that, a waiter that had spent its burst
+/// in the first second would be seconds late for a release in the next. So in the first minute it may
+/// also borrow reads that it has not earned yet.
+#[derive(Clone, Debug)]
+struct PollRateLimiter {
+    /// The most reads in the first minute.
+    first_minute: u32,
+    /// The time in which one more read is earned.
+    interval: Duration,
+    /// The size of the bucket.
+    capacity: u32,
+    /// When all reads so far will have been earned, so that the bucket is full again.
+    full_at: BootTime,
+    usage: Option<Usage>,
+}
+
+/// The reads so far.
+#[derive(Clone, Debug)]
+struct Usage {
+    reads: u32,
+    first: BootTime,
+    last: BootTime,
+}
+
+impl PollRateLimiter {
+    fn new(first_minute: u32) -> Self {
+        let capacity = first_minute / 2;
+        let interval = MINUTE / (first_minute - capacity);
+        Self { first_minute, interval, capacity, full_at: BootTime::default(), usage: None }
+    }
+
+    /// When the next read is available, either earned or borrowed.
+    fn next_read_at(&self) -> BootTime {
+        // The bucket has one read in it when it is all the others short of being full.
+        let time_for_the_others = self.interval * (self.capacity - 1);
+        let earned_at =
+            BootTime::new(self.full_at.since_origin().saturating_sub(time_for_the_others));
+        self.next_borrowed_read_at().map_or(earned_at, |borrowed_at| borrowed_at.min(earned_at))
+    }
+
+    /// When the next read can be borrowed. `None` once the first minute, or its reads, are used up.
+    ///
+    /// The reads that are left divide the rest of that minute into delays that grow by a constant
+    /// factor. So a waiter is late by at most a fixed part of the time that it has already waited.
+    fn next_borrowed_read_at(&self) -> Option<BootTime> {
+        let usage = self.usage.as_ref()?;
+        // After the first read no time has passed, and we are about to divide by it.
+        let waited = usage.last.since(usage.first).max(Duration::from_millis(1));
+        let reads_left = self.first_minute.saturating_sub(usage.reads);
+        if reads_left == 0 || waited >= MINUTE {
+            return None;
+        }
+
+        let total_growth = MINUTE.as_secs_f64() / waited.as_secs_f64();
+        let growth_per_read = total_growth.powf(f64::from(reads_left).recip());
+        Some(usage.first.plus(waited.mul_f64(growth_per_read)))
+    }
+
+    /// How many reads are in the bucket now.
+    fn reads_left(&self, now: BootTime) -> u32 {
+        let missing = self.full_at.since(now).as_nanos().div_ceil(self.interval.as_nanos());
+        self.capacity.saturating_sub(u32::try_from(missing).unwrap_or(u32::MAX))
+    }
+
+    fn on_read(&mut self, now: BootTime) {
+        self.full_at = self.full_at.max(now).plus(self.interval);
+
+        let usage = self.usage.get_or_insert(Usage { reads: 0, first: now, last: now });
+        usage.reads = usage.reads.saturating_add(1);
+        usage.last = now;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::rng::{Always, SeededRandomness};
+
+    const START: BootTime = BootTime::new(Duration::from_secs(1000));
+
+    fn ms(count: u64) -> Duration {
+        Duration::from_millis(count)
+    }
+
+    const LONGEST: &Always = &Always(u128::MAX);
+
+    fn schedule(policy: PollPolicy) -> PollSchedule {
+        PollSchedule::new(policy.check().unwrap())
+    }
+
+    fn unbounded() -> PollSchedule {
+        schedule(PollPolicy::new().reads_in_first_minute(None))
+    }
+
+    fn held(
+        number: u128,
+        hold_times: &[u64],
+        ahead: Option<u32>,
+        competitors: u32,
+    ) -> ReleaseEstimate {
+        let hold_times = hold_times.iter().copied().map(ms).collect();
+        let holder = HolderId::from_random(number);
+        let round_trip = Duration::ZERO;
+        ReleaseEstimate { holder, hold_times, ahead, competitors, round_trip }
+    }
+
+    /// When the lock is polled in this time.
+    fn polls(schedule: &mut PollSchedule, within: Duration) -> Vec<Duration> {
+        jittered_polls(schedule, within, LONGEST)
+    }
+
+    fn jittered_polls(
+        schedule: &mut PollSchedule,
+        within: Duration,
+        rng: &Always,
+    ) -> Vec<Duration> {
+        let mut now = START;
+        let mut polls = Vec::new();
+        loop {
+            let next = schedule.next_poll(now, rng);
+            assert!(next > now, "polls without a pause are a storm");
+            now = next;
+            schedule.on_polled(now);
+            if now.since(START) > within {
+                return polls;
+            }
+            polls.push(now.since(START));
+        }
+    }
+
+    #[test]
+    fn delays_double_from_the_shortest_to_the_longest() {
+        let longest = polls(&mut unbounded(), Duration::from_secs(12));
+        let expected = [5, 15, 35, 75, 155, 315, 635, 1275, 2555, 5115, 10_115];
+        assert_eq!(longest, expected.map(ms));
+        let shortest = [3_750, 11_250, 26_250, 56_250].map(Duration::from_micros);
+        assert_eq!(jittered_polls(&mut unbounded(), ms(100), &Always(0)), shortest);
+    }
+
+    #[test]
+    fn number_of_polls_is_bounded_under_contention() {
+        for seed in 0..50 {
+            let rng = SeededRandomness::new(seed);
+            let mut schedule = PollSchedule::new(PollPolicy::new());
+            let (mut now, mut within) = (START, [0; 3]);
+            // Every poll sees another holder.
+            for holder in 0.. {
+                schedule.on_holder_seen(held(holder, &[3], None, 7), now, now);
+                now = schedule.next_poll(now, &rng);
+                schedule.on_polled(now);
+                let minute = now.since(START).as_secs() / 60;
+                match within.get_mut(minute as usize) {
+                    Some(count) => *count += 1,
+                    None => break,
+                }
+            }
+            assert!((26..=30).contains(&within[0]), "{within:?}");
+            assert!(within[1..].iter().all(|count| (13..=16).contains(count)), "{within:?}");
+        }
+    }
+
+    #[test]
+    fn polls_follow_the_hold_times_and_the_halves_between() {
+        let mut schedule = unbounded();
+        schedule.on_holder_seen(held(1, &[100, 102, 400], None, 1), START, START);
+        // After all of them, pauses double from a quarter of the longest.
+        assert_eq!(polls(&mut schedule, ms(720)), [50, 100, 251, 400, 500, 700].map(ms));
+        // The next holder was seen late.
+        schedule.on_holder_seen(held(2, &[40], None, 1), BootTime::new(ms(999_980)), START);
+        assert_eq!(polls(&mut schedule, ms(30)), [20, 30].map(ms));
+        // The longest pause applies however long former holders held the lock.
+        schedule.on_holder_seen(held(3, &[60_000], None, 1), START, START);
+        assert_eq!(polls(&mut schedule, ms(12_000)), [5000, 10_000].map(ms));
+    }
+
+    #[test]
+    fn one_holder_does_not_use_up_the_budget() {
+        let hold_times: Vec<_> = (1..=8).map(|eighth| eighth * 100).collect();
+        let mut schedule = schedule(PollPolicy::new());
+        schedule.on_holder_seen(held(1, &hold_times, None, 1), START, START);
+        assert_eq!(polls(&mut schedule, ms(800)), [50, 200, 350, 500, 650, 800].map(ms));
+        let now = START.plus(ms(900));
+        schedule.on_holder_seen(held(2, &hold_times, None, 1), now, now);
+        assert_eq!(schedule.release_times.len(), 4);
+    }
+
+    #[test]
+    fn more_competitors_mean_fewer_polls_each() {
+        let seen = |ahead, competitors, within| {
+            let mut schedule = unbounded();
+            schedule.on_holder_seen(held(1, &[10, 20, 30], ahead, competitors), START, START);
+            polls(&mut schedule, ms(within))
+        };
+        assert_eq!(seen(None, 1, 30), [5, 10, 15, 20, 25, 30].map(ms));
+        assert_eq!(seen(None, 4, 30), [20].map(ms));
+        assert_eq!(seen(Some(3), 0, 45), [42].map(ms));
+    }
+
+    #[test]
+    fn waiter_far_back_polls_after_most_of_its_expected_wait() {
+        let mut schedule = unbounded();
+        schedule.on_holder_seen(held(1, &[1, 10, 100], Some(6), 0), START, START);
+        // Then after the whole expected wait again. The next waiter notices a dead holder.
+        assert_eq!(polls(&mut schedule, ms(250)), [42, 102, 222].map(ms));
+    }
+
+    #[test]
+    fn high_latency_waiter_polls_often_enough_to_see_a_turn_that_begins_early() {
+        for ahead in [Some(0), Some(2), None] {
+            let estimate =
+                ReleaseEstimate { round_trip: ms(50), ..held(1, &[20_000, 60_000], ahead, 0) };
+            let mut schedule = unbounded();
+            schedule.on_holder_seen(estimate, START, START);
+            let polls = polls(&mut schedule, ms(60_000));
+            let pauses = polls.windows(2).map(|pair| pair[1] - pair[0]).chain([polls[0]]);
+            assert!(pauses.max() <= Some(PollPolicy::new().longest), "{ahead:?}: {polls:?}");
+        }
+    }
+
+    #[test]
+    fn new_ticket_replaces_the_plan() {
+        let mut schedule = schedule(PollPolicy::new());
+        schedule.on_holder_seen(held(1, &[10], None, 0), START, START);
+        assert_eq!(schedule.next_poll(START, LONGEST), START.plus(ms(5)));
+        schedule.on_holder_seen(held(1, &[10], Some(6), 0), START, START);
+        assert_eq!(schedule.next_poll(START, LONGEST), START.plus(ms(42)));
+    }
+
+    #[test]
+    fn next_waiter_without_budget_is_late_by_milliseconds_only() {
+        let mut schedule = schedule(PollPolicy::new());
+        let mut now = START;
+        for _ in 0..15 {
+            now = now.plus(ms(10));
+            schedule.on_polled(now);
+        }
+        schedule.on_holder_seen(held(12, &[10], Some(0), 0), now, now);
+        let next = schedule.next_poll(now, LONGEST);
+        assert!((ms(65)..ms(75)).contains(&next.since(now)), "{:?}", next.since(now));
+    }
+
+    #[test]
+    fn last_reads_go_to_the_earliest_release_times() {
+        let mut schedule = schedule(PollPolicy::new());
+        for _ in 0..11 {
+            schedule.on_polled(START);
+        }
+        schedule.on_holder_seen(held(1, &[20, 400, 800], Some(0), 0), START, START);
+        assert_eq!(schedule.next_poll(START, LONGEST), START.plus(ms(10)));
+    }
+
+    #[test]
+    fn delays_start_again_only_for_another_holder() {
+        let mut schedule = schedule(PollPolicy::new());
+        for pause in [5, 10, 20, 40] {
+            schedule.on_holder_seen(held(1, &[], None, 0), START, START);
+            assert_eq!(schedule.next_poll(START, LONGEST), START.plus(ms(pause)));
+            assert_eq!(schedule.next_poll(START, LONGEST), START.plus(ms(pause)), "without a poll");
+            schedule.on_polled(START);
+        }
+        schedule.on_holder_seen(held(2, &[], None, 0), START, START);
+        assert_eq!(schedule.next_poll(START, LONGEST), START.plus(ms(5)));
+    }
+
+    #[test]
+    fn error_for_an_invalid_policy_names_the_bound() {
+        let refused = |policy: PollPolicy| policy.check().unwrap_err().to_string();
+        assert!(refused(PollPolicy::new().shortest(ms(0))).contains("1ms"));
+        assert!(refused(PollPolicy::new().longest(ms(4))).contains("5ms"));
+        assert!(refused(PollPolicy::new().longest(61 * Duration::from_secs(60))).contains("3600s"));
+        assert!(refused(PollPolicy::new().reads_in_first_minute(Some(4))).contains('5'));
+        assert_eq!(PollPolicy::fast().check().unwrap(), PollPolicy::fast());
+    }
+}

@@ -1,0 +1,407 @@
+//! Conversations with a whole machine. The test plays the callers and the store: it gives an input,
+//! and then says which request or event it expects.
+
+use std::time::Duration;
+
+use crate::lease::guard::{LeaseOp, ReleaseKind, ReleaseOutcome};
+use crate::lease::state::LossReason;
+use crate::machine::testing::{
+    START, TTL, TestEnv, absent, found, id, later, request, token, unavailable, version,
+};
+use crate::machine::{
+    Action, Context, Event, Grant, OpId, Query, QueryResult, RecordMachine, Reply, Response, Wait,
+    Write,
+};
+use crate::protocol::expiry::takeover_delay;
+use crate::record::{EndReason, HolderEntry, Kind, PendingBreak, Record};
+use crate::storage::{Read, WriteOutcome};
+use crate::types::holder::Owner;
+use crate::types::time::{BootTime, ClockReading};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+struct Conversation {
+    machine: RecordMachine,
+    env: TestEnv,
+    now: ClockReading,
+    /// When the machine last asked to be called again.
+    timeout: Option<BootTime>,
+    last_version: u64,
+}
+
+impl Conversation {
+    fn new() -> Self {
+        let machine = RecordMachine::new("lock".into());
+        Self { machine, env: TestEnv::new(), now: START, timeout: None, last_version: 0 }
+    }
+
+    /// A machine that has just acquired a free lock under the id 1. Returns it with the guard and
+    /// the record.
+    fn holding() -> (Self, OpId, Record) {
+        let mut talk = Self::new();
+        let guard = talk.acquire(1, Wait::Forever);
+        talk.expect_read_and_return(&free());
+        let record = talk.expect_write_and_apply();
+        talk.expect_grant(guard);
+        (talk, guard, record)
+    }
+
+    fn acquire(&mut self, number: u128, wait: Wait) -> OpId {
+        self.machine.acquire(request(number, wait), &Context::new(self.now, &mut self.env))
+    }
+
+    fn respond(&mut self, response: Response) {
+        self.machine.handle_response(response, &mut Context::new(self.now, &mut self.env));
+    }
+
+    fn next_action(&mut self) -> Option<Action> {
+        let mut cx = Context::new(self.now, &mut self.env);
+        let action = self.machine.poll_action(&mut cx);
+        self.timeout = cx.poll_timeout();
+        action
+    }
+
+    fn pass(&mut self, time: Duration) {
+        self.now = later(self.now.boot.since(START.boot) + time);
+    }
+
+    /// Expects the machine to have nothing to do, and lets the time pass until its timer.
+    #[track_caller]
+    fn sleep_until_timeout(&mut self) {
+        self.expect_no_action();
+        self.pass(self.timeout.expect("a timer is set").since(self.now.boot));
+    }
+
+    /// A read that finds `record` in a new version.
+    fn read_of(&mut self, record: &Record) -> Box<Read> {
+        self.last_version += 1;
+        Box::new(Read { received: self.now.boot, ..found(record.clone(), self.last_version) })
+    }
+
+    /// A read that finds the version which the machine already has.
+    fn not_modified(&self) -> Response {
+        let read = Read { is_unchanged: true, received: self.now.boot, ..Read::default() };
+        Response::Read(Ok(read.into()))
+    }
+
+    #[track_caller]
+    fn expect_no_action(&mut self) {
+        let action = self.next_action();
+        assert!(action.is_none(), "{action:?}");
+    }
+
+    #[track_caller]
+    fn expect_read(&mut self) {
+        let action = self.next_action();
+        assert!(matches!(action, Some(Action::Read { .. })), "{action:?}");
+    }
+
+    #[track_caller]
+    fn expect_read_and_return(&mut self, record: &Record) {
+        self.expect_read();
+        let read = self.read_of(record);
+        self.respond(Response::Read(Ok(read)));
+    }
+
+    #[track_caller]
+    fn expect_write(&mut self) -> Write {
+        match self.next_action() {
+            Some(Action::Write(write)) => write,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn acknowledge_write(&mut self) {
+        self.last_version += 1;
+        self.respond(Response::Write(WriteOutcome::Applied(version(self.last_version))));
+    }
+
+    #[track_caller]
+    fn expect_write_and_apply(&mut self) -> Record {
+        let write = self.expect_write();
+        self.acknowledge_write();
+        Record::clone(&write.record)
+    }
+
+    /// Lets the machine do all that needs no request, and returns its events.
+    fn events(&mut self) -> Vec<Event> {
+        self.machine.advance(&mut Context::new(self.now, &mut self.env));
+        self.machine.take_events()
+    }
+
+    /// The reply to `op` among the new events.
+    fn reply_to(&mut self, op: OpId) -> Option<Reply> {
+        self.events().into_iter().find_map(|event| match event {
+            Event::Reply(to, reply) if to == op => Some(reply.unwrap()),
+            _ => None,
+        })
+    }
+
+    #[track_caller]
+    fn expect_grant(&mut self, op: OpId) -> Grant {
+        match self.reply_to(op) {
+            Some(Reply::Granted(grant)) => grant,
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+/// A free lock whose last token was 7.
+fn free() -> Record {
+    Record::free(Kind::Lock, 1, token(7))
+}
+
+/// That lock after another process has acquired it.
+fn held_by_another() -> Record {
+    let mut record = Record::free(Kind::Lock, 1, token(8));
+    record.add_holder(HolderEntry::acquired(id(99), token(8), TTL, START.wall, Owner::default()));
+    record
+}
+
+#[test]
+fn uncontended_lock_takes_a_read_a_write_and_a_write_to_release() {
+    let mut talk = Conversation::new();
+    let guard = talk.acquire(1, Wait::Forever);
+    talk.expect_read_and_return(&free());
+
+    let write = talk.expect_write();
+    assert_eq!(write.expected, Some(version(1)));
+    assert!(talk.reply_to(guard).is_none(), "the store has not acknowledged it yet");
+
+    talk.pass(SECOND);
+    talk.acknowledge_write();
+    let grant = talk.expect_grant(guard);
+    assert_eq!(grant.token, token(8));
+    assert_eq!(grant.valid_from, START, "a lease is measured from before its write");
+
+    let release = talk.machine.release(guard, ReleaseKind::Release).unwrap();
+    assert!(talk.expect_write_and_apply().holders.is_empty());
+    assert!(matches!(talk.reply_to(release), Some(Reply::Released(ReleaseOutcome::Released))));
+    talk.expect_no_action();
+}
+
+#[test]
+fn new_record_starts_its_tokens_from_the_stores_time() {
+    let mut talk = Conversation::new();
+    talk.acquire(1, Wait::Try);
+    talk.expect_read();
+    talk.respond(Response::Read(Ok(absent().into())));
+
+    assert!(matches!(talk.next_action(), Some(Action::Query(Query::InitialToken(_), _))));
+    talk.respond(Response::Query(Ok(QueryResult::InitialToken(token(5000)))));
+
+    let write = talk.expect_write();
+    assert_eq!(write.expected, None);
+    assert_eq!(write.record.token, token(5001));
+}
+
+#[test]
+fn lost_race_ends_a_single_attempt_as_busy() {
+    let mut talk = Conversation::new();
+    let op = talk.acquire(1, Wait::Try);
+    talk.expect_read_and_return(&free());
+    talk.expect_write();
+
+    let winner = talk.read_of(&held_by_another());
+    talk.respond(Response::Write(WriteOutcome::Conflict(winner)));
+
+    talk.expect_no_action();
+    assert!(matches!(talk.reply_to(op), Some(Reply::Busy(_, Some(_)))));
+}
+
+#[test]
+fn caller_is_not_told_busy_by_a_read_that_was_sent_before_it_asked() {
+    let mut talk = Conversation::new();
+    talk.acquire(1, Wait::Try);
+    talk.expect_read();
+    let latecomer = talk.acquire(2, Wait::Try);
+
+    let read = talk.read_of(&held_by_another());
+    talk.respond(Response::Read(Ok(read)));
+
+    talk.expect_read();
+    assert!(talk.reply_to(latecomer).is_none());
+}
+
+#[test]
+fn waiter_takes_over_only_after_it_has_watched_the_holder_for_longer_than_its_ttl() {
+    let mut talk = Conversation::new();
+    talk.acquire(1, Wait::Forever);
+    talk.expect_read_and_return(&held_by_another());
+
+    // The holder never renews. On the way, the waiter polls and sends its hint.
+    let takeover = loop {
+        match talk.next_action() {
+            Some(Action::Read { .. }) => talk.respond(talk.not_modified()),
+            Some(Action::Write(write)) if write.record.entry(id(1)).is_some() => break write,
+            Some(Action::Write(_)) => talk.acknowledge_write(),
+            Some(other) => panic!("{other:?}"),
+            None => talk.sleep_until_timeout(),
+        }
+        assert!(talk.now.boot < START.boot.plus(TTL * 2), "no takeover");
+    };
+
+    assert_eq!(talk.now.boot, START.boot.plus(takeover_delay(TTL)));
+    assert_eq!(takeover.record.history_entry(id(99)).unwrap().ended, EndReason::Expired);
+}
+
+#[test]
+fn write_that_timed_out_but_was_applied_is_recognised_by_a_read() {
+    let mut talk = Conversation::new();
+    let op = talk.acquire(1, Wait::Forever);
+    talk.expect_read_and_return(&free());
+    let write = talk.expect_write();
+
+    talk.pass(SECOND * 5);
+    talk.respond(Response::Write(WriteOutcome::Unknown(unavailable())));
+    talk.sleep_until_timeout();
+    talk.expect_read_and_return(&write.record);
+
+    assert_eq!(talk.expect_grant(op).valid_from, START);
+}
+
+#[test]
+fn entry_that_is_found_late_is_renewed_before_it_is_trusted() {
+    let mut talk = Conversation::new();
+    let op = talk.acquire(1, Wait::Forever);
+    talk.expect_read_and_return(&free());
+    let write = talk.expect_write();
+    talk.respond(Response::Write(WriteOutcome::Unknown(unavailable())));
+
+    talk.pass(TTL / 2);
+    talk.expect_read_and_return(&write.record);
+    assert!(talk.reply_to(op).is_none());
+
+    assert_eq!(talk.expect_write_and_apply().holders[0].renewals, 1);
+    assert_eq!(talk.expect_grant(op).valid_from, later(TTL / 2));
+}
+
+#[test]
+fn cancelling_during_the_write_removes_the_entry_again() {
+    let mut talk = Conversation::new();
+    let op = talk.acquire(1, Wait::Forever);
+    talk.expect_read_and_return(&free());
+    talk.expect_write();
+
+    talk.machine.cancel(op, &Context::new(talk.now, &mut talk.env));
+    talk.acknowledge_write();
+
+    let record = talk.expect_write_and_apply();
+    assert_eq!(record.history_entry(id(1)).unwrap().ended, EndReason::Abandoned);
+    talk.expect_no_action();
+    assert!(!talk.machine.has_unflushed_writes());
+}
+
+#[test]
+fn cancelling_after_a_timeout_rewrites_the_record_so_that_the_late_write_must_fail() {
+    let mut talk = Conversation::new();
+    let op = talk.acquire(1, Wait::Forever);
+    talk.expect_read_and_return(&free());
+    let late = talk.expect_write();
+    talk.respond(Response::Write(WriteOutcome::Unknown(unavailable())));
+
+    talk.machine.cancel(op, &Context::new(talk.now, &mut talk.env));
+
+    let rewrite = talk.expect_write();
+    assert_eq!(rewrite.expected, late.expected);
+    assert!(rewrite.record.holders.is_empty());
+}
+
+#[test]
+fn only_an_acknowledged_renewal_extends_the_lease() {
+    let (mut talk, guard, _) = Conversation::holding();
+    let is_renewed = |event: &Event| matches!(event, Event::Renewed(..));
+
+    talk.sleep_until_timeout();
+    talk.expect_write();
+    talk.respond(Response::Write(WriteOutcome::Unknown(unavailable())));
+    assert!(!talk.events().iter().any(is_renewed));
+
+    talk.sleep_until_timeout();
+    let sent = talk.now;
+    talk.expect_write();
+    talk.pass(SECOND);
+    talk.acknowledge_write();
+    assert!(matches!(talk.events()[0], Event::Renewed(of, from) if of == guard && from == sent));
+}
+
+#[test]
+fn lost_lease_is_never_written_again() {
+    let (mut talk, guard, _) = Conversation::holding();
+
+    talk.pass(TTL);
+    talk.env.has_expired = true;
+
+    talk.expect_no_action();
+    assert_eq!(talk.machine.release(guard, ReleaseKind::Release), None);
+}
+
+#[test]
+fn slow_read_does_not_undo_a_renewal_that_overtook_it() {
+    let (mut talk, guard, _) = Conversation::holding();
+    talk.machine.submit(guard, LeaseOp::Confirm).unwrap();
+    talk.expect_read();
+
+    talk.pass(TTL / 2);
+    talk.expect_write_and_apply();
+    let stale = talk.read_of(&free());
+    talk.respond(Response::Read(Ok(stale)));
+
+    assert!(!talk.events().iter().any(|event| matches!(event, Event::Lost(..))));
+}
+
+#[test]
+fn hand_off_reserves_tokens_once_and_then_needs_no_request() {
+    let (mut talk, first, _) = Conversation::holding();
+    let second = talk.acquire(2, Wait::Forever);
+    let third = talk.acquire(3, Wait::Forever);
+    talk.expect_no_action();
+
+    talk.machine.release(first, ReleaseKind::Release).unwrap();
+    let reservation = talk.expect_write();
+    assert!(reservation.record.token > token(10));
+    assert!(talk.reply_to(second).is_none(), "its token is not reserved yet");
+    talk.acknowledge_write();
+    assert_eq!(talk.expect_grant(second).token, token(9));
+
+    talk.pass(Duration::from_millis(100));
+    talk.machine.release(second, ReleaseKind::Release).unwrap();
+    talk.expect_no_action();
+    let grant = talk.expect_grant(third);
+    assert_eq!((grant.entry, grant.token), (id(1), token(10)));
+    assert_eq!(grant.valid_from, START, "a hand-off does not extend the lease");
+}
+
+#[test]
+fn broken_lease_stays_in_the_record_until_its_guard_ends() {
+    let (mut talk, guard, mut record) = Conversation::holding();
+    record.add_break(&PendingBreak { id: id(1), by: None, reason: None });
+
+    talk.sleep_until_timeout();
+    talk.expect_write();
+    let broken = talk.read_of(&record);
+    talk.respond(Response::Write(WriteOutcome::Conflict(broken)));
+    let is_broken = |event: &Event| matches!(event, Event::Lost(_, LossReason::Broken { .. }));
+    assert!(talk.events().iter().any(is_broken));
+
+    talk.pass(SECOND * 15);
+    talk.expect_no_action();
+
+    talk.machine.release(guard, ReleaseKind::Release).unwrap();
+    let record = talk.expect_write_and_apply();
+    assert_eq!(record.history_entry(id(1)).unwrap().ended, EndReason::Broken);
+}
+
+#[test]
+fn packed_machine_releases_without_reading_again() {
+    let (mut talk, guard, _) = Conversation::holding();
+    assert!(talk.machine.pack().is_none(), "it has renewals to make");
+    talk.machine.submit(guard, LeaseOp::StopRenewals).unwrap();
+    talk.events();
+
+    let idle = talk.machine.pack().unwrap();
+    talk.machine = RecordMachine::unpack(idle, "lock".into(), talk.now.boot);
+
+    talk.machine.release(guard, ReleaseKind::Release).unwrap();
+    assert!(talk.expect_write().record.holders.is_empty());
+}

@@ -1,0 +1,169 @@
+//! Read-modify-write of the record without a lease, such as a break or an arrival at a latch.
+//!
+//! Updates go through the machine, rather than straight to the store, so that they cannot race the
+//! renewals of this same process. They run one at a time, in their order. Each is decided on the
+//! snapshot and written by compare-and-swap. After a conflict, it is decided again on the record
+//! that has won.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use crate::machine::batch::WriteBatch;
+use crate::machine::context::Context;
+use crate::machine::errors::too_many_conflicts;
+use crate::machine::in_flight::{ReadMode, RequestStart};
+use crate::machine::io::{Reply, Update};
+use crate::machine::op::OpId;
+use crate::machine::outbox::Outbox;
+use crate::machine::retry::MAX_CONFLICTS;
+use crate::machine::snapshot::Snapshot;
+use crate::types::error::{Error, Result};
+use crate::types::time::ClockReading;
+
+/// The updates that have not been answered. Only the first one is ever in progress.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Updates {
+    queue: VecDeque<PendingUpdate>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct PendingUpdate {
+    op: OpId,
+    update: Update,
+    conflicts: u32,
+}
+
+/// The request that the first update needs.
+pub(super) enum UpdateRequest {
+    Read(ReadMode),
+    Write(WriteBatch),
+}
+
+impl Updates {
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    pub(super) fn request_timeouts(&self) -> impl Iterator<Item = Duration> {
+        self.queue.iter().map(|pending| pending.update.request_timeout)
+    }
+
+    /// Whether the caller of an update knows that the record has existed.
+    pub(super) fn expect_record(&self) -> bool {
+        self.queue.iter().any(|pending| pending.update.expect_present)
+    }
+
+    pub(super) fn push(&mut self, op: OpId, update: Update) {
+        debug_assert!(
+            self.queue.back().is_none_or(|last| last.op < op),
+            "updates keep their order"
+        );
+        self.queue.push_back(PendingUpdate { op, update, conflicts: 0 });
+    }
+
+    /// Answers updates for as long as they need no request, and returns the request of the first
+    /// one that does.
+    pub(super) fn poll_request(
+        &mut self,
+        snapshot: &Snapshot,
+        outbox: &mut Outbox,
+        cx: &mut Context<'_>,
+    ) -> Option<UpdateRequest> {
+        while let Some(&PendingUpdate { op, update, .. }) = self.queue.front() {
+            // An update that writes nothing is answered from the snapshot alone, and no
+            // compare-and-swap would reveal that this was stale.
+            let is_stale = update.needs_fresh_read && !snapshot.was_requested_after(op);
+            if snapshot.is_unknown() || is_stale {
+                // We do not know the `Last-Modified` time of a version that we wrote ourselves, and
+                // "not modified" would not tell it. The update may need it to prove an expiry.
+                let mode =
+                    if snapshot.is_written_by_us() { ReadMode::Full } else { ReadMode::IfChanged };
+                return Some(UpdateRequest::Read(mode));
+            }
+
+            match cx.env.apply_update(op, snapshot, cx.now) {
+                Ok(Some(record)) => {
+                    let deadline = cx.after(update.total_timeout);
+                    return Some(UpdateRequest::Write(WriteBatch::replacing(record, deadline)));
+                }
+                Ok(None) => self.finish_first(Ok(None), snapshot, outbox),
+                Err(error) => self.finish_first(Err(error), snapshot, outbox),
+            }
+        }
+        None
+    }
+
+    /// Counts a conflict of the first update, which is then decided again. On a record that other
+    /// processes change all the time, it eventually fails rather than keeping its caller for ever.
+    pub(super) fn on_conflict(&mut self, name: &str, snapshot: &Snapshot, outbox: &mut Outbox) {
+        let Some(first) = self.queue.front_mut() else { return };
+        first.conflicts += 1;
+        if first.conflicts >= MAX_CONFLICTS {
+            self.finish_first(Err(too_many_conflicts(name)), snapshot, outbox);
+        }
+    }
+
+    /// Fails the updates that the read was sent for. A later update gets a read of its own, because
+    /// the store may have recovered by the time it was submitted.
+    pub(super) fn on_read_failed(
+        &mut self,
+        start: RequestStart,
+        error: &Error,
+        snapshot: &Snapshot,
+        outbox: &mut Outbox,
+    ) {
+        while self.queue.front().is_some_and(|first| first.op <= start.last_op) {
+            self.finish_first(Err(error.clone()), snapshot, outbox);
+        }
+    }
+
+    /// Answers the first update. `written` says when its write was sent, or `None` if it needed none.
+    pub(super) fn finish_first(
+        &mut self,
+        written: Result<Option<ClockReading>>,
+        snapshot: &Snapshot,
+        outbox: &mut Outbox,
+    ) {
+        if let Some(first) = self.queue.pop_front() {
+            let reply = written.map(|sent| Reply::Updated(snapshot.clone().into(), sent));
+            outbox.reply(first.op, reply);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::io::Event;
+    use crate::machine::testing::{START, UPDATE, unavailable};
+
+    #[test]
+    fn update_gives_up_after_too_many_conflicts() {
+        let mut outbox = Outbox::default();
+        let mut updates = Updates::default();
+        updates.push(outbox.next_op(), UPDATE);
+
+        for _ in 1..MAX_CONFLICTS {
+            updates.on_conflict("x", &Snapshot::default(), &mut outbox);
+        }
+        assert!(outbox.take_events().is_empty());
+
+        updates.on_conflict("x", &Snapshot::default(), &mut outbox);
+        assert!(matches!(outbox.take_events()[..], [Event::Reply(_, Err(_))]));
+    }
+
+    #[test]
+    fn failed_read_spares_an_update_that_came_after_it() {
+        let mut outbox = Outbox::default();
+        let mut updates = Updates::default();
+        let earlier = outbox.next_op();
+        updates.push(earlier, UPDATE);
+        let start = RequestStart { at: START, last_op: earlier };
+        updates.push(outbox.next_op(), UPDATE);
+
+        updates.on_read_failed(start, &unavailable(), &Snapshot::default(), &mut outbox);
+
+        assert!(matches!(outbox.take_events()[..], [Event::Reply(op, Err(_))] if op == earlier));
+        assert!(!updates.is_empty());
+    }
+}
