@@ -63,11 +63,7 @@ pub(crate) const ALL: &[Sabotage] = &[
                 "|record| record.nonce == nonce",
                 "|record| false && record.nonce == nonce",
             ),
-            edit(
-                "src/machine/holding.rs",
-                "tried.is_same_write(lease)",
-                "false && tried.is_same_write(lease)",
-            ),
+            edit("src/machine/leases/held.rs", "written.is_same_write(found)", "false && written.is_same_write(found)"),
         ],
     ),
     tested(
@@ -94,8 +90,9 @@ pub(crate) const ALL: &[Sabotage] = &[
         "deadline-from-response",
         "a lease starts at the response to its write",
         &[
-            edit("src/machine/entering.rs", "write.begun.at", "moment.now"),
-            edit("src/machine/holding.rs", "write.begun.at", "moment.now"),
+            edit("src/machine/mod.rs", "// Leases and acquisitions learn the outcome before", "let mut write = write;
+        if write.source != WriteSource::Update { write.start.at = cx.now; }
+        //"),
         ],
     ),
     library(
@@ -111,19 +108,19 @@ pub(crate) const ALL: &[Sabotage] = &[
     library(
         "nonce-reused",
         "all writes of an acquisition have the same nonce",
-        &[edit(
-            "src/machine/mod.rs",
-            "Nonce::from_random(moment.process.rng().bits())",
-            "match intents.first() {
+        &[
+            edit("src/machine/mod.rs", "Nonce::from_random(cx.env.rng().bits())", "match batch.mutations.first() {
                 Some((id, _)) => id.to_string().replace('-', \"\").parse().expect(\"is hexadecimal\"),
-                None => Nonce::from_random(moment.process.rng().bits()),
-            }",
-        )],
+                None => Nonce::from_random(cx.env.rng().bits()),
+            }"),
+        ],
     ),
     library(
         "release-by-delete",
         "a release deletes the record",
-        &[edit("src/machine/mod.rs", "record.kind == Kind::Session && is_exit", "is_exit")],
+        &[
+            edit("src/machine/mod.rs", "record.kind == Kind::Session && pending", "pending"),
+        ],
     ),
     library(
         "renewal-recreates",
@@ -193,7 +190,9 @@ pub(crate) const ALL: &[Sabotage] = &[
     library(
         "unclear-write-ignored",
         "an abandoned acquisition does not undo its unclear write",
-        &[edit("src/machine/withdrawing.rs", "doubt.is_none()", "(true || doubt.is_none())")],
+        &[
+            edit("src/machine/cleanup.rs", "is_in_record || in_flight.has_ambiguous_write()", "is_in_record"),
+        ],
     ),
     tested(
         "late-response-revives",
@@ -208,29 +207,27 @@ pub(crate) const ALL: &[Sabotage] = &[
     library(
         "extended-without-response",
         "a renewal without a response extends the lease",
-        &[edit(
-            "src/machine/holding.rs",
-            "held.own.unresolved = true",
-            "{ held.own.unresolved = true; self.notices.push(Event::Renewed(held.guard, moment.now)) }",
-        )],
+        &[
+            edit("src/machine/leases/mod.rs", "let Some(error) = error else { continue };", "if let WriteOutcome::Unknown(_) = outcome {
+                outbox.emit(Event::Renewed(lease.guard(), cx.now));
+            }
+            let Some(error) = error else { continue };"),
+        ],
     ),
     library(
         "first-write-forgotten",
         "a contender forgets the time of its first write when a later one is refused",
-        &[edit(
-            "src/machine/entering.rs",
-            "sent.get_or_insert(moment.now)",
-            "*sent = Some(moment.now)",
-        )],
+        &[
+            edit("src/machine/acquire/pending.rs", "if !self.may_be_in_record() {\n            self.presence", "if true {
+            self.presence"),
+        ],
     ),
     library(
         "id-kept",
         "an acquisition keeps its id although it may have been removed from the record",
-        &[edit(
-            "src/machine/entering.rs",
-            "(id.alias(moment.process.rng().bits()), None)",
-            "(id, None)",
-        )],
+        &[
+            edit("src/machine/acquire/pending.rs", "self.request.id = id.next_incarnation(cx.env.rng().bits());", ""),
+        ],
     ),
     library(
         "result-ignored",
@@ -251,13 +248,9 @@ pub(crate) const ALL: &[Sabotage] = &[
             "&current.holders[confirm(current, own)?],",
             "current.holders.first().ok_or_else(|| confirm(current, own).unwrap_err())?,",
         ),
-            edit(
-                "src/machine/holding.rs",
-                "Some((_, Ok(()))) => continue,",
-                "Some((_, Ok(()))) => continue,
-                Some((_, Err(Gone::TakenOver(_))))
-                    if held.leaving.as_ref().is_some_and(|it| matches!(it.exit, Exit::Finish(_))) => continue,",
-            ),
+            edit("src/machine/leases/held.rs", "Err(why) => gone(why.into()),", "Err(EntryLost::TakenOver(_))
+                    if self.release.as_ref().is_some_and(|it| it.kind().records_result()) => EntryStatus::Valid,
+                Err(why) => gone(why.into()),"),
         ],
     ),
     library(
@@ -332,22 +325,22 @@ pub(crate) const ALL: &[Sabotage] = &[
         "a waiter that lost its session keeps its ticket and holds under a new session",
         "contention::waiter_that_lost_its_session_takes_a_new_ticket",
         &[
-            edit(
-                "src/machine/entering.rs",
-                "let Wanted { number, mut call, .. } =",
-                "if lacks_session {
-                    self.wanted[index].session = moment.process.shared_session(wanted.call.terms.ttl);
-                    continue;
+            edit("src/machine/acquire/mod.rs", "/// Takes out an acquisition that has been granted", "pub(super) fn change_session(&mut self, index: usize, cx: &mut Context<'_>) -> bool {
+                    let acquire = &mut self.pending[index];
+                    let is_lost = acquire.session.is_some_and(|it| !cx.is_session_held(it));
+                    if is_lost {
+                        acquire.session = cx.env.shared_session(acquire.request().config.ttl);
+                    }
+                    is_lost
                 }
-                let Wanted { number, mut call, .. } =",
-            ),
-            edit(
-                "src/machine/entering.rs",
-                "self.enter(index, record,",
-                "let lease = &mut lease.clone();
-                lease.session = lease.session.and(wanted.session);
-                self.enter(index, record,",
-            ),
+                ///"),
+            edit("src/machine/mod.rs", "Resolution::Restart =>", "Resolution::Restart if self.acquirers.change_session(index, cx) => {}
+                Resolution::Restart =>"),
+            edit("src/machine/acquire/pending.rs", "    session: Option<HolderId>,\n    presence", "    pub(super) session: Option<HolderId>,
+    presence"),
+            edit("src/machine/acquire/pending.rs", "let mut lease = HeldLease::new(self.op, config, own.entry,", "let mut entry = own.entry.clone();
+                entry.session = entry.session.and(self.session);
+                let mut lease = HeldLease::new(self.op, config, &entry,"),
         ],
     ),
     library(
@@ -416,15 +409,13 @@ pub(crate) const ALL: &[Sabotage] = &[
         "failed-reservation-believed",
         "a hand-off uses tokens although the write that reserves them has failed",
         &[
-            edit(
-                "src/machine/holding.rs",
-                "self.has_failed(place, intent, error, moment);",
-                "match intent {
-                    Intent::Reserve { .. } => self.held[place].has_reserved(&write.record, moment),
-                    _ => self.has_failed(place, intent, error, moment),
-                }",
-            ),
-            edit("src/machine/handoff.rs", " && !self.own.unresolved", ""),
+            edit("src/machine/leases/mod.rs", "lease.on_write_failed(mutation, error, outbox);", "if let Mutation::ReserveTokens { .. } = mutation {
+                    lease.on_tokens_reserved(&write.record, cx);
+                    continue;
+                }
+                lease.on_write_failed(mutation, error, outbox);"),
+            edit("src/machine/leases/held.rs", "    fn on_tokens_reserved(", "    pub(super) fn on_tokens_reserved("),
+            edit("src/machine/leases/held.rs", "!self.entry.has_ambiguous_renewal;", "true;"),
         ],
     ),
     library(
@@ -440,40 +431,34 @@ pub(crate) const ALL: &[Sabotage] = &[
         "handoff-after-loss",
         "a process hands off a lost lease",
         &[
-            edit(
-                "src/machine/holding.rs",
-                "Some(reason) => {",
-                "Some(_) if self.held[place].batch.is_some() && self.held[place].leaving.is_none() => {
-                    self.exit(self.held[place].guard, Exit::Release);
+            edit("src/machine/leases/mod.rs", "Some(reason) => {", "Some(_) if lease.hands_off_to(lease.config()) && !lease.is_releasing() => {
+                    lease.begin_release(outbox.next_op(), ReleaseKind::Release);
                     continue;
                 }
-                Some(reason) => {",
-            ),
-            edit(
-                "src/machine/handoff.rs",
-                "self.is_sound(moment)",
-                "(true || self.is_sound(moment))",
-            ),
+                Some(reason) => {"),
+            edit("src/machine/leases/held.rs", " && self.is_healthy(cx)", ""),
         ],
     ),
     tested(
         "lease-restarted-by-handoff",
         "a hand-off restarts the lease",
         "handoff::handoff_keeps_the_deadline",
-        &[edit(
-            "src/machine/handoff.rs",
-            "let grant = held.grant(",
-            "held.sent = moment.now; let grant = held.grant(",
-        )],
+        &[
+            edit("src/machine/mod.rs", "self.outbox.emit(Event::Ended(lease.guard()));", "self.outbox.emit(Event::Ended(lease.guard()));
+                lease.valid_from = cx.now;"),
+            edit("src/machine/leases/held.rs", "    valid_from: ClockReading,\n    ///", "    pub(crate) valid_from: ClockReading,
+    ///"),
+        ],
     ),
     library(
         "queue-misses-loss",
         "the waiters in a process do not learn that their shared lease is lost",
-        &[edit(
-            "src/machine/holding.rs",
-            ".loss(self.held[place].guard)",
-            ".loss(self.held[place].guard).filter(|_| self.handoffs.lines.is_empty())",
-        )],
+        &[
+            edit("src/machine/mod.rs", "let cleanups = self.leases.advance(", "self.leases.ignores_losses = !self.handoff.is_empty();
+                let cleanups = self.leases.advance("),
+            edit("src/machine/leases/mod.rs", "leases: Vec<HeldLease>,", "leases: Vec<HeldLease>, pub(super) ignores_losses: bool,"),
+            edit("src/machine/leases/mod.rs", ".loss(lease.guard())", ".loss(lease.guard()).filter(|_| !self.ignores_losses)"),
+        ],
     ),
     library(
         "release-without-token",
@@ -523,21 +508,20 @@ pub(crate) const ALL: &[Sabotage] = &[
     library(
         "ticket-left",
         "a cancelled waiter leaves its ticket in the queue",
-        &[edit(
-            "src/machine/entering.rs",
-            "if wanted.sent.is_some() ||",
-            "if (wanted.sent.is_some() && (!wanted.place.queues || self.doubt.is_some())) ||",
-        )],
+        &[
+            edit("src/machine/acquire/pending.rs", "self.may_be_in_record() || traces", "(self.may_be_in_record() && !self.waiter.wants_ticket()) || traces"),
+        ],
     ),
     tested(
         "first-lease-from-read",
         "a waiter counts its first lease from the read that showed its entry",
         "contention::first_lease_counts_from_the_ticket_and_ends_with_a_renewal",
-        &[edit(
-            "src/machine/entering.rs",
-            "wanted.sent?",
-            "record.lease(id)?.first_ttl.map_or(wanted.sent?, |_| moment.now)",
-        )],
+        &[
+            edit("src/machine/acquire/pending.rs", "if let Some(own) = self.entry_in(record) {", "if let Some(mut own) = self.entry_in(record) {
+                if own.entry.provisional_ttl.is_some() {
+                    own.valid_from = cx.now;
+                }"),
+        ],
     ),
     tested(
         "first-lease-kept",
@@ -553,27 +537,25 @@ pub(crate) const ALL: &[Sabotage] = &[
         "first-lease-entry-left",
         "a process leaves an entry on record whose first renewal came too late",
         "contention::lock_is_free_again_after_its_first_renewal_was_confirmed_too_late",
-        &[edit(
-            "src/machine/holding.rs",
-            "if held.session.is_some() {",
-            "if held.session.is_some() && held.first_ttl.is_none() {",
-        )],
+        &[
+            edit("src/machine/leases/held.rs", "let session = self.session?;", "let session = self.session.filter(|_| self.provisional_ttl.is_none())?;"),
+        ],
     ),
     tested(
         "dead-ticket-object-left",
         "a contender removes the entry of a dead waiter, but not its ticket object",
         "contention::ticket_object_of_a_dead_waiter_is_deleted_with_its_entry",
-        &[edit("src/machine/entering.rs", "self.delete_dead_tickets(&write.record);", "")],
+        &[
+            edit("src/machine/mod.rs", "self.delete_dead_ticket_objects(&write.record);", ""),
+        ],
     ),
     tested(
         "ticket-object-only",
         "a waiter relies on its ticket object although no holder takes it in",
         "contention::waiters_queue_on_record_if_no_holder_can_list_their_ticket_objects",
-        &[edit(
-            "src/machine/waiting.rs",
-            "in_vain >= MAX_IN_VAIN",
-            "false && in_vain >= MAX_IN_VAIN",
-        )],
+        &[
+            edit("src/machine/queueing/waiter.rs", "if skip_score < MAX_SKIP_SCORE", "if true || skip_score < MAX_SKIP_SCORE"),
+        ],
     ),
     tested(
         "limit-under-session-ignored",
@@ -603,17 +585,9 @@ pub(crate) const ALL: &[Sabotage] = &[
         "quorum-votes-for-any-token",
         "a member votes for a token although it has issued that one or a larger one",
         &[
-            edit(
-                "src/machine/entering.rs",
-                "Role::Join(token) =>",
-                "Role::Vote(token) => join(found, &evidence, &intent, token.next()),
-                Role::Join(token) =>",
-            ),
-            edit(
-                "src/machine/entering.rs",
-                "!is_vote(&record, token)",
-                "false && !is_vote(&record, token)",
-            ),
+            edit("src/machine/acquire/decide.rs", "Role::Join(token) =>", "Role::Vote(token) => join(current, &evidence, &params, token.next()),
+                Role::Join(token) =>"),
+            edit("src/machine/acquire/decide.rs", "!is_vote(&record, proposed)", "false && !is_vote(&record, proposed)"),
         ],
     ),
     library(
@@ -645,7 +619,9 @@ pub(crate) const ALL: &[Sabotage] = &[
     library(
         "confirm-believes-itself",
         "a holder confirms its lock although the record has another holder or none",
-        &[edit("src/machine/holding.rs", " && *number <= self.known.answers", "")],
+        &[
+            edit("src/machine/leases/held.rs", "LeaseOp::Confirm => snapshot.was_requested_after(pending.id),", "LeaseOp::Confirm => true,"),
+        ],
     ),
     library(
         "previous-is-the-first",
