@@ -112,7 +112,7 @@ else
   localstack/up.sh ministack
 fi
 eval "$(localstack/env.sh)"
-export PEERS_DIRECTORY=$work/store PEERS_REFEREE=$work/referee
+export PEERS_DIRECTORY=$work/store PEERS_CHECKER=$work/checker
 for delay in 0 10 50; do start_latency_proxy "$peers" $delay $delay; done
 start_latency_proxy "$peers" s3 60 15 503
 start_latency_proxy "$peers" strict 60 15 503 count-refused

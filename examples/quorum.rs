@@ -63,12 +63,12 @@ struct Shared {
 }
 
 async fn run(stores: &Stores, time: Duration) -> Result<Vec<String>> {
-    let (referee, shared) = (ExclusionChecker::recording(), Arc::new(Shared::default()));
+    let (checker, shared) = (ExclusionChecker::recording(), Arc::new(Shared::default()));
     let mut workers = Vec::new();
     for number in 0..WORKERS {
         // Each worker opens the stores itself, as a separate process does.
         let lock = stores.lock().await?.owner(format!("worker {number}"));
-        workers.push(tokio::spawn(work(lock, referee.clone(), Arc::clone(&shared))));
+        workers.push(tokio::spawn(work(lock, checker.clone(), Arc::clone(&shared))));
     }
     let increments = || shared.increments.load(Ordering::SeqCst);
     pause(time / 3).await;
@@ -85,7 +85,7 @@ async fn run(stores: &Stores, time: Duration) -> Result<Vec<String>> {
     for worker in workers {
         worker.await?;
     }
-    let summary = referee.summary();
+    let summary = checker.summary();
     println!("{summary}; the counter is {}", shared.counter.load(Ordering::SeqCst));
     println!("{} releases without confirmation", shared.unconfirmed.load(Ordering::SeqCst));
 
@@ -105,7 +105,7 @@ async fn run(stores: &Stores, time: Duration) -> Result<Vec<String>> {
     Ok(violations)
 }
 
-async fn work(lock: QuorumLock, referee: ExclusionChecker, shared: Arc<Shared>) {
+async fn work(lock: QuorumLock, checker: ExclusionChecker, shared: Arc<Shared>) {
     while !shared.stopped.load(Ordering::SeqCst) {
         let guard = match lock.acquire_timeout(ACQUIRE_TIMEOUT).await {
             Ok(guard) => guard,
@@ -115,7 +115,7 @@ async fn work(lock: QuorumLock, referee: ExclusionChecker, shared: Arc<Shared>) 
                 continue;
             }
         };
-        let hold = referee.enter(guard.token().get());
+        let hold = checker.enter(guard.token().get());
         // Read, pause, write: a second holder at the same time would lose an increment.
         let count = shared.counter.load(Ordering::SeqCst);
         pause(Duration::from_millis(2)).await;

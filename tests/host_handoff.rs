@@ -1,6 +1,6 @@
 //! Processes of one machine that share a lock, some of which are killed, frozen or use other options.
 //!
-//! Each process runs this test binary again, with its role in an environment variable. A file is the referee:
+//! Each process runs this test binary again, with its role in an environment variable. A file is the checker:
 //! each holder writes its token there, and finds it again while its guard is valid.
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "a test")]
@@ -70,10 +70,10 @@ fn contend() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let folder = std::path::PathBuf::from(std::env::var_os(FOLDER).unwrap());
-        let referee = File::options().read(true).write(true).open(folder.join("referee")).unwrap();
+        let checker = File::options().read(true).write(true).open(folder.join("checker")).unwrap();
         let last = || {
             let mut bytes = [0; 8];
-            referee.read_exact_at(&mut bytes, 0).unwrap();
+            checker.read_exact_at(&mut bytes, 0).unwrap();
             u64::from_le_bytes(bytes)
         };
         let url = url::Url::from_directory_path(folder.join("store")).unwrap().to_string();
@@ -89,7 +89,7 @@ fn contend() {
             let before = last();
             assert!(before < token || !guard.is_held(), "token {token} after {before}");
             if guard.is_held() {
-                referee.write_all_at(&token.to_le_bytes(), 0).unwrap();
+                checker.write_all_at(&token.to_le_bytes(), 0).unwrap();
             }
             if let Some(hold) = hold {
                 tokio::time::sleep(hold).await;
@@ -106,7 +106,7 @@ fn contend() {
 
 fn folder() -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("referee"), [0; 8]).unwrap();
+    std::fs::write(folder.path().join("checker"), [0; 8]).unwrap();
     std::fs::create_dir(folder.path().join("store")).unwrap();
     folder
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The modules of `src/`, from the top. Each imports only modules further down.
-const FLOORS: [&str; 17] = [
+const LAYERS: [&str; 17] = [
     "lib", // the public interface
     "internals",
     "blocking",
@@ -82,24 +82,24 @@ fn offenders(folder: &str, words: &[&str], allowed: &[&str]) -> Vec<String> {
     offenders
 }
 
-/// Which floor a name of `src/` is, counted from the top.
-fn floor(name: &str) -> Option<usize> {
-    FLOORS.iter().position(|floor| *floor == name)
+/// Which layer a name of `src/` is, counted from the top.
+fn layer(name: &str) -> Option<usize> {
+    LAYERS.iter().position(|layer| *layer == name)
 }
 
 #[test]
-fn each_floor_imports_only_lower_floors() {
+fn each_layer_imports_only_lower_layers() {
     let mut upward = Vec::new();
     for (path, code) in sources("src") {
         let module = path.components().nth(1).expect("is in src").as_os_str().to_string_lossy();
         let module = module.trim_end_matches(".rs");
-        let own = floor(module).unwrap_or_else(|| panic!("{module} has no place in FLOORS"));
+        let own = layer(module).unwrap_or_else(|| panic!("{module} has no place in LAYERS"));
         if module == "lib" {
             continue;
         }
         for import in code.split("crate::").skip(1) {
             let name = word(import);
-            if floor(name).is_none_or(|imported| imported < own) {
+            if layer(name).is_none_or(|imported| imported < own) {
                 upward.push(format!("{} imports crate::{name}", path.display()));
             }
         }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::clock::{self, Nanos};
 use crate::lock_client::LockClient;
-use crate::referee::Referee;
+use crate::checker::Checker;
 use crate::requests::Requests;
 use crate::results::Figures;
 use crate::statistics::{jain, percentile};
@@ -44,11 +44,11 @@ impl Window {
 /// Acquires and releases the lock until the end of `window`, and holds it for `hold` each time.
 ///
 /// # Errors
-/// With a referee: two contenders held the lock at once.
+/// With a checker: two contenders held the lock at once.
 pub async fn contend(
     client: &dyn LockClient,
     name: &str,
-    referee: Option<&Referee>,
+    checker: Option<&Checker>,
     hold: Duration,
     window: Window,
 ) -> Result<Contender> {
@@ -78,11 +78,11 @@ pub async fn contend(
             contender.waits.push(waited);
         }
         let Some(held) = held else { break };
-        referee.map_or(Ok(()), Referee::enter)?;
+        checker.map_or(Ok(()), Checker::enter)?;
         if now < end && !hold.is_zero() {
             tokio::time::sleep(hold).await;
         }
-        referee.map_or(Ok(()), Referee::leave)?;
+        checker.map_or(Ok(()), Checker::leave)?;
         held.unlock().await?;
     }
     let requests = client.requests().zip(before.flatten());
@@ -105,7 +105,7 @@ pub async fn warm_up(client: &dyn LockClient, tasks: usize, prefix: &str) -> Res
 /// The locks that the tasks acquire.
 #[derive(Clone, Copy)]
 pub enum Locks<'a> {
-    /// One lock for all tasks, with a referee.
+    /// One lock for all tasks, with a checker.
     Shared(&'a str),
     /// One lock for each task. Their names begin with this prefix.
     PerTask(&'a str),
@@ -122,12 +122,12 @@ pub async fn tasks(
     let mut running = Vec::new();
     for task in 0..tasks {
         let client = Arc::clone(client);
-        let (name, referee) = match locks {
-            Locks::Shared(name) => (name.to_owned(), Some(Referee::of(name)?)),
+        let (name, checker) = match locks {
+            Locks::Shared(name) => (name.to_owned(), Some(Checker::of(name)?)),
             Locks::PerTask(prefix) => (format!("{prefix}-{task}"), None),
         };
         running.push(tokio::spawn(async move {
-            contend(&*client, &name, referee.as_ref(), Duration::ZERO, window).await
+            contend(&*client, &name, checker.as_ref(), Duration::ZERO, window).await
         }));
     }
     let contenders: Result<Vec<Contender>> = try_join_all(running).await?.into_iter().collect();

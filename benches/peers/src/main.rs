@@ -11,7 +11,7 @@ mod lock_client;
 mod machine;
 mod plan;
 mod record;
-mod referee;
+mod checker;
 mod report;
 mod requests;
 mod results;

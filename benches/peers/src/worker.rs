@@ -15,7 +15,7 @@ use crate::competitor::{BEFORE, Competitor, Kind};
 use crate::contention::{Contender, Window, contend};
 use crate::footprint::{self, Footprint, HeldBy};
 use crate::lock_client::{HeldLock, LockClient};
-use crate::referee::Referee;
+use crate::checker::Checker;
 use crate::results::Figures;
 use crate::run::{Outcome, TTL};
 use crate::scenarios::in_memory;
@@ -223,9 +223,9 @@ async fn execute(
     match command {
         Command::Contend { name, hold, begin, from, end } => {
             clock::sleep_until(begin).await;
-            let referee = Referee::of(&name)?;
+            let checker = Checker::of(&name)?;
             let window = Window { from, end };
-            let contender = contend(client, &name, Some(&referee), hold, window).await?;
+            let contender = contend(client, &name, Some(&checker), hold, window).await?;
             Ok(Reply::Contended { contender })
         }
         Command::Lock { name } => {

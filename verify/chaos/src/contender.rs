@@ -18,11 +18,11 @@ use crate::network_faults::Network;
 use crate::process_tracker::ProcessTracker;
 use crate::section::RunFacts;
 use crate::store_run::StoreRun;
-use crate::worker::{NO_REFEREE, REFUSED};
+use crate::worker::{NO_CHECKER, REFUSED};
 
-/// A part of the lock that is switched off. The referee must detect it.
+/// A part of the lock that is switched off. The checker must detect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Sabotage {
+pub(crate) enum Mutant {
     /// Workers run without the lock, with rising tokens.
     NoLock,
     /// No process ends a worker after its lease (`--on-lost warn`).
@@ -35,7 +35,7 @@ pub(crate) enum Sabotage {
 #[derive(Debug)]
 pub(crate) struct StoreSetup<'a> {
     pub(crate) store: &'a StoreRun,
-    /// The number of the store for the referee.
+    /// The number of the store for the checker.
     pub(crate) number: usize,
     pub(crate) url: String,
     /// `None` for a directory.
@@ -43,10 +43,10 @@ pub(crate) struct StoreSetup<'a> {
     pub(crate) processes: &'a ProcessTracker,
     /// The path of the command.
     pub(crate) command: &'a Path,
-    pub(crate) referee: SocketAddr,
+    pub(crate) checker: SocketAddr,
     /// The directory for files and logs of the commands.
     pub(crate) directory: PathBuf,
-    pub(crate) sabotage: Option<Sabotage>,
+    pub(crate) mutant: Option<Mutant>,
     pub(crate) over: &'a AtomicBool,
     pub(crate) begun: Instant,
     /// The time until the next kinds of locks are in use.
@@ -111,7 +111,7 @@ impl StoreSetup<'_> {
             let kind = self.kind(slot);
             let mut plan = Plan::draw(kind, &mut rng);
             let user = self.store.request(kind.section(), plan.permits);
-            if self.sabotage.is_some() {
+            if self.mutant.is_some() {
                 // The next worker must find this one inside.
                 plan.hold = plan.ttl * 3;
             }
@@ -130,8 +130,8 @@ impl StoreSetup<'_> {
     fn run(&self, kind: LockKind, user: usize, plan: &Plan) -> io::Result<bool> {
         let (section, tally) = (kind.section(), &self.store.tally);
         let log = self.log(user);
-        let mut command = match self.sabotage {
-            Some(Sabotage::NoLock) => {
+        let mut command = match self.mutant {
+            Some(Mutant::NoLock) => {
                 let mut command = Command::new(std::env::current_exe()?);
                 let token = INVENTED.fetch_add(1, Ordering::SeqCst);
                 command.env("LEASELOCK_TOKEN", token.to_string());
@@ -180,9 +180,9 @@ impl StoreSetup<'_> {
         let (offset, rate) = plan.clock;
         self.store.tally.counts().wrong_clocks += u64::from(plan.clock != (0, 0));
         command.env("LEASELOCK_LOG", "leaselock=debug");
-        let rate = match self.sabotage {
-            Some(Sabotage::Clocks) if user.is_multiple_of(2) => -300_000,
-            Some(Sabotage::Clocks) => 300_000,
+        let rate = match self.mutant {
+            Some(Mutant::Clocks) if user.is_multiple_of(2) => -300_000,
+            Some(Mutant::Clocks) => 300_000,
             _ => rate,
         };
         command.env("LEASELOCK_TEST_CLOCK", format!("{offset} {rate}"));
@@ -191,7 +191,7 @@ impl StoreSetup<'_> {
         command.args([kind.subcommand(), "--quiet", "--json", "--no-check"]);
         command.args(["--ttl", &format!("{}ms", plan.ttl.as_millis())]);
         command.args(["--owner", &user.to_string()]);
-        if self.sabotage == Some(Sabotage::NoWatchdog) {
+        if self.mutant == Some(Mutant::NoWatchdog) {
             command.args(["--on-lost", "warn"]);
         }
         command.args(kind.arguments(plan.permits, plan.second));
@@ -202,7 +202,7 @@ impl StoreSetup<'_> {
     fn worker(&self, section: usize, user: usize, plan: &Plan) -> Vec<String> {
         let mut arguments = vec!["worker".to_owned()];
         for (name, value) in [
-            ("--referee", self.referee.to_string()),
+            ("--checker", self.checker.to_string()),
             ("--store", self.number.to_string()),
             ("--section", section.to_string()),
             ("--user", user.to_string()),
@@ -226,7 +226,7 @@ impl StoreSetup<'_> {
             (Some(code), _) if LOST.contains(&code) => true,
             (Some(UNAVAILABLE), _) => self.store.backend.is_http() || kind.retention().is_some(),
             (Some(UNWATCHED), _) => kind == LockKind::Election && self.store.was_disturbed(user),
-            (Some(code), _) if code == i32::from(NO_REFEREE) => false,
+            (Some(code), _) if code == i32::from(NO_CHECKER) => false,
             // The wrapper or its worker was killed.
             (Some(128..), _) | (None, Some(_)) => self.store.was_disturbed(user),
             _ => false,

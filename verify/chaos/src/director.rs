@@ -36,7 +36,7 @@ pub(crate) struct Director<'a> {
 #[derive(Debug)]
 struct Frozen {
     user: usize,
-    /// Whether the worker works before its guards resume. The referee must refuse this late work.
+    /// Whether the worker works before its guards resume. The checker must refuse this late work.
     worker_first: bool,
     earliest: Instant,
     latest: Instant,

@@ -2,7 +2,7 @@
 //!
 //! Many `leaselock run` contend for a few locks on each store. Meanwhile this program kills and freezes
 //! wrappers, watchdogs and workers, sets clocks wrong, disturbs the network, and restarts the emulators.
-//! The workers report to a referee that accepts work by its fencing token and detects overlaps: see
+//! The workers report to a checker that accepts work by its fencing token and detects overlaps: see
 //! [`section`].
 //!
 //! Usage: `cargo run -p leaselock-chaos -- --seconds 60`, or `--minutes 30 --store gcs`.
@@ -20,17 +20,18 @@ use leaselock_test_support::proxy::draw;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use tempfile::TempDir;
 
-use crate::contender::{Sabotage, StoreSetup};
+use crate::checker::Checker;
+use crate::contender::{Mutant, StoreSetup};
 use crate::director::Director;
 use crate::emulators::Emulators;
 use crate::lock_kind::LockKind;
 use crate::network_faults::Network;
 use crate::process_tracker::ProcessTracker;
-use crate::referee::Referee;
 use crate::report::Outcome;
 use crate::store_run::{ProcessFault, StoreRun};
 use crate::worker::WorkerProcess;
 
+mod checker;
 mod clock;
 mod command;
 mod contender;
@@ -41,7 +42,6 @@ mod log;
 mod network_faults;
 mod process;
 mod process_tracker;
-mod referee;
 mod report;
 mod section;
 mod store_run;
@@ -83,7 +83,7 @@ struct Chaos {
 
     /// Switch off a part of the lock. The run must detect it, and ends then with exit code 1
     #[arg(long, value_enum)]
-    sabotage: Option<Sabotage>,
+    mutant: Option<Mutant>,
 
     #[command(subcommand)]
     role: Option<Role>,
@@ -110,7 +110,7 @@ fn stores() -> impl Iterator<Item = Backend> {
 fn main() -> ExitCode {
     let chaos = Chaos::parse();
     if let Some(Role::Worker(worker)) = &chaos.role {
-        return ExitCode::from(worker.run().unwrap_or(worker::NO_REFEREE));
+        return ExitCode::from(worker.run().unwrap_or(worker::NO_CHECKER));
     }
     match chaos.run() {
         Ok(code) => code,
@@ -137,7 +137,7 @@ impl Chaos {
         let mut emulators = Emulators::start(&processes, &directory.path().join("stores"), &http)?;
         let stores: Vec<_> =
             backends.iter().map(|backend| Arc::new(StoreRun::new(*backend))).collect();
-        let referee = Referee::start(stores.clone())?;
+        let checker = Checker::start(stores.clone())?;
 
         // Even a short run uses every kind of lock.
         let (begun, turn) = (clock::now(), TURN.min(time / LockKind::TURNS));
@@ -153,9 +153,9 @@ impl Chaos {
                 network,
                 processes: &processes,
                 command: &command,
-                referee: referee.address(),
+                checker: checker.address(),
                 directory: files,
-                sabotage: self.sabotage,
+                mutant: self.mutant,
                 over: &over,
                 begun,
                 turn,
@@ -165,7 +165,7 @@ impl Chaos {
         eprintln!("chaos: {time:?} on {}, seed {}", names.join(", "), self.seed);
         let ended = self.contend(&setups, &emulators, time, &interrupted);
         drop(setups);
-        drop(referee);
+        drop(checker);
         emulators.stop()?;
         let mut violations = Vec::from_iter(end_orphans(&processes));
         if !ended {
@@ -207,9 +207,9 @@ impl Chaos {
         let director = |setup| Director {
             setup,
             emulators,
-            faults: match self.sabotage {
+            faults: match self.mutant {
                 None => &ProcessFault::ALL,
-                // The only fault that the sabotaged parts protect from.
+                // The only fault that the mutated parts protect from.
                 Some(_) => &[ProcessFault::FreezeWrapper],
             },
             // Even a short run has a restart, and a long one has few.
@@ -225,7 +225,7 @@ impl Chaos {
                         scope.spawn(move || setup.contend(slot, seed));
                     }
                 }
-                if self.sabotage != Some(Sabotage::NoLock) {
+                if self.mutant != Some(Mutant::NoLock) {
                     let seed = seed(1);
                     scope.spawn(move || director.direct(scope, seed));
                 }
@@ -235,14 +235,14 @@ impl Chaos {
         })
     }
 
-    /// Waits until the time is over, a signal arrives, or the sabotage is detected.
+    /// Waits until the time is over, a signal arrives, or the mutant is detected.
     fn watch(&self, setups: &[StoreSetup<'_>], time: Duration, interrupted: &AtomicBool) {
         let (mut last, mut stall) = (clock::now(), Duration::ZERO);
         let (mut reap, mut report) = (last, last + Duration::from_secs(60));
         let end = last + time;
         let detected = || {
             let mut sections = setups.iter().flat_map(|setup| setup.store.sections());
-            self.sabotage.is_some() && sections.any(|section| section.results.overlaps > 0)
+            self.mutant.is_some() && sections.any(|section| section.results.overlaps > 0)
         };
         while last < end && !interrupted.load(Ordering::SeqCst) && !detected() {
             std::thread::sleep(Duration::from_millis(20));
@@ -297,8 +297,8 @@ impl Chaos {
             println!("no violation{}", if interrupted { ", but interrupted" } else { "" });
             return if interrupted { ExitCode::from(INTERRUPTED) } else { ExitCode::SUCCESS };
         }
-        // The cause of a sabotaged run is known, so its logs are not kept.
-        if self.sabotage.is_none() {
+        // The cause of a run with a mutant is known, so its logs are not kept.
+        if self.mutant.is_none() {
             let (count, files) = (violations.len(), files.keep());
             println!(
                 "{count} violations; the last logs of the commands are in {}",

@@ -207,11 +207,11 @@ const HEAD: [&str; 12] = [
 ];
 
 const LEGEND: &str = "\
-acquired   entries that the referee accepted by their tokens
+acquired   entries that the checker accepted by their tokens
 takeovers  expired leases that a waiter took over, from the logs of the commands
 losses     lost leases, from the logs of their holders
 resolved   writes without a clear response whose outcome the command found out / all such writes
-stale      entries and pieces of work that the referee refused by their tokens, or because other
+stale      entries and pieces of work that the checker refused by their tokens, or because other
            workers had taken the room
 outlived   allowed: workers that were alive when a successor entered, because both guards were
            frozen or killed + because the store had lost the record

@@ -1,13 +1,13 @@
 //! The critical section that one lock protects, and the checks on it.
 //!
-//! A worker enters with its fencing token, works, and leaves or dies. The referee refuses tokens
+//! A worker enters with its fencing token, works, and leaves or dies. The checker refuses tokens
 //! below the largest one. Such a refusal is the purpose of fencing, not a fault of the lock.
 //!
 //! **Overlap.** A worker enters with a larger token while an earlier one is inside, *alive* and
 //! *guarded*. Alive: the kernel has not reported its end, nor a stop. Guarded: at each instant of the run, the
 //! wrapper or the watchdog could run. `leaselock run` promises that each of them alone ends the
 //! child before the lease ends. It promises nothing while both are frozen or killed. A worker can
-//! then live on, and the referee refuses its work by its token.
+//! then live on, and the checker refuses its work by its token.
 //!
 //! A late entry is an overlap too: the token is no longer the largest, and nothing disturbed the run.
 //!
@@ -43,7 +43,7 @@ pub(crate) trait RunFacts {
     fn was_disturbed(&self, user: usize) -> bool;
 }
 
-/// The referee's answer.
+/// The checker's answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Accepted,

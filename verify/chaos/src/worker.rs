@@ -1,4 +1,4 @@
-//! The command that `leaselock` runs while it holds the lock. It works under the eyes of the referee.
+//! The command that `leaselock` runs while it holds the lock. It works under the eyes of the checker.
 //!
 //! The worker sleeps between two pieces of work. A freeze therefore mostly hits it between the check
 //! of its lease and the next piece of work.
@@ -14,10 +14,10 @@ use signal_hook::consts::SIGTERM;
 use crate::clock;
 use crate::process;
 
-/// Exit code after a refusal by the referee.
+/// Exit code after a refusal by the checker.
 pub(crate) const REFUSED: u8 = 3;
-/// Exit code when the referee cannot be reached.
-pub(crate) const NO_REFEREE: u8 = 4;
+/// Exit code when the checker cannot be reached.
+pub(crate) const NO_CHECKER: u8 = 4;
 /// The pause between two pieces of work.
 const PAUSE: Duration = Duration::from_millis(20);
 /// The longest run of a worker.
@@ -26,7 +26,7 @@ const LONGEST: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct WorkerProcess {
     #[arg(long)]
-    pub(crate) referee: SocketAddr,
+    pub(crate) checker: SocketAddr,
     /// The number of the store.
     #[arg(long)]
     pub(crate) store: usize,
@@ -47,7 +47,7 @@ impl WorkerProcess {
     /// Returns the exit code.
     ///
     /// # Errors
-    /// When there is no token, or when the referee cannot be reached.
+    /// When there is no token, or when the checker cannot be reached.
     pub(crate) fn run(&self) -> io::Result<u8> {
         if self.stubborn {
             signal_hook::flag::register(SIGTERM, Arc::new(AtomicBool::new(false)))?;
@@ -55,12 +55,12 @@ impl WorkerProcess {
         let (token, second) = tokens()?;
         let pid = std::process::id();
         let started = process::stat(pid.cast_signed()).map_or(0, |stat| stat.started);
-        let mut referee = BufReader::new(TcpStream::connect(self.referee)?);
-        referee.get_ref().set_nodelay(true)?;
+        let mut checker = BufReader::new(TcpStream::connect(self.checker)?);
+        checker.get_ref().set_nodelay(true)?;
         let mut ask = |question: String| -> io::Result<bool> {
-            referee.get_mut().write_all(format!("{question}\n").as_bytes())?;
+            checker.get_mut().write_all(format!("{question}\n").as_bytes())?;
             let mut answer = String::new();
-            if referee.read_line(&mut answer)? == 0 {
+            if checker.read_line(&mut answer)? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
             Ok(answer == "accepted\n")
@@ -86,7 +86,7 @@ impl WorkerProcess {
     }
 }
 
-/// The token of the section's lock, and the token of a second lock as a further argument for the referee.
+/// The token of the section's lock, and the token of a second lock as a further argument for the checker.
 /// The section's lock has the last name.
 fn tokens() -> io::Result<(String, String)> {
     let Ok(all) = std::env::var("LEASELOCK_TOKENS") else {

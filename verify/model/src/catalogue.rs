@@ -1,7 +1,7 @@
-//! The worlds of fenced objects and latches, and the sabotages to find in them.
+//! The worlds of fenced objects and latches, and the mutants to find in them.
 
-use crate::fence::{FenceSabotage, FenceWorld};
-use crate::latch::{LatchSabotage, LatchWorld};
+use crate::fence::{FenceMutant, FenceWorld};
+use crate::latch::{LatchMutant, LatchWorld};
 
 /// A world without violations.
 #[derive(Debug)]
@@ -19,7 +19,7 @@ const TWO_HOLDERS: FenceWorld = FenceWorld {
     sends: 2,
     faults: 2,
     digests: false,
-    sabotage: None,
+    mutant: None,
 };
 const AMONG_UPDATES: FenceWorld = FenceWorld { updaters: 1, puts: 1, ..TWO_HOLDERS };
 const ON_S3: FenceWorld = FenceWorld { digests: true, ..TWO_HOLDERS };
@@ -39,22 +39,22 @@ pub(crate) fn fence_worlds() -> Vec<Entry<FenceWorld>> {
     ]
 }
 
-/// Every fence sabotage, in a world that can show it.
-pub(crate) fn fence_sabotages() -> Vec<(&'static str, FenceWorld)> {
-    use FenceSabotage as S;
-    let with = |sabotage, world| FenceWorld { sabotage: Some(sabotage), ..world };
+/// Every fence mutant, in a world that can show it.
+pub(crate) fn fence_mutants() -> Vec<(&'static str, FenceWorld)> {
+    use FenceMutant as M;
+    let with = |mutant, world| FenceWorld { mutant: Some(mutant), ..world };
     vec![
-        ("fence: claim skipped", with(S::ClaimSkipped, TWO_HOLDERS)),
-        ("fence: unconditional write", with(S::Unconditional, TWO_HOLDERS)),
-        ("fence: no padding on S3", with(S::NoPadding, ON_S3)),
-        ("fence: write ids ignored", with(S::WriteIdsIgnored, TWO_HOLDERS)),
-        ("fence: no read-back", with(S::NoReadBack, TWO_HOLDERS)),
-        ("fence: token removed", with(S::TokenRemoved, AMONG_UPDATES)),
+        ("fence: claim skipped", with(M::ClaimSkipped, TWO_HOLDERS)),
+        ("fence: unconditional write", with(M::Unconditional, TWO_HOLDERS)),
+        ("fence: no padding on S3", with(M::NoPadding, ON_S3)),
+        ("fence: write ids ignored", with(M::WriteIdsIgnored, TWO_HOLDERS)),
+        ("fence: no read-back", with(M::NoReadBack, TWO_HOLDERS)),
+        ("fence: token removed", with(M::TokenRemoved, AMONG_UPDATES)),
     ]
 }
 
 const BARRIER: LatchWorld =
-    LatchWorld { members: 3, rounds: 2, faults: 1, crashes: 0, deletions: 0, sabotage: None };
+    LatchWorld { members: 3, rounds: 2, faults: 1, crashes: 0, deletions: 0, mutant: None };
 const PAIR: LatchWorld = LatchWorld { members: 2, faults: 2, ..BARRIER };
 const CRASHED: LatchWorld = LatchWorld { crashes: 1, ..PAIR };
 const DELETED: LatchWorld = LatchWorld { deletions: 1, ..CRASHED };
@@ -76,15 +76,15 @@ pub(crate) fn latch_worlds() -> Vec<Entry<LatchWorld>> {
     ]
 }
 
-/// Every sabotage of latches and barriers, in a world that can show it.
-pub(crate) fn latch_sabotages() -> Vec<(&'static str, LatchWorld)> {
-    use LatchSabotage as S;
-    let with = |sabotage, world| LatchWorld { sabotage: Some(sabotage), ..world };
+/// Every mutant of latches and barriers, in a world that can show it.
+pub(crate) fn latch_mutants() -> Vec<(&'static str, LatchWorld)> {
+    use LatchMutant as M;
+    let with = |mutant, world| LatchWorld { mutant: Some(mutant), ..world };
     vec![
-        ("barrier: member counted twice", with(S::CountedTwice, PAIR)),
-        ("barrier: unconditional write", with(S::Unconditional, PAIR)),
-        ("barrier: no read-back", with(S::NoReadBack, PAIR)),
-        ("barrier: not closed", with(S::NotClosed, BARRIER)),
-        ("latch: member counted twice", with(S::CountedTwice, LATCH)),
+        ("barrier: member counted twice", with(M::CountedTwice, PAIR)),
+        ("barrier: unconditional write", with(M::Unconditional, PAIR)),
+        ("barrier: no read-back", with(M::NoReadBack, PAIR)),
+        ("barrier: not closed", with(M::NotClosed, BARRIER)),
+        ("latch: member counted twice", with(M::CountedTwice, LATCH)),
     ]
 }

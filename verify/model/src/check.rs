@@ -12,20 +12,20 @@ pub(crate) struct Checked {
     pub(crate) states: usize,
     /// Events, each with 1 if it happened.
     pub(crate) events: Vec<(&'static str, u64)>,
-    /// The shortest path to a broken promise.
+    /// The shortest path to a broken invariant.
     pub(crate) violation: Option<Counterexample>,
 }
 
-/// A path to a broken promise.
+/// A path to a broken invariant.
 #[derive(Debug)]
 pub(crate) struct Counterexample {
-    /// The promise.
+    /// The invariant.
     pub(crate) property: &'static str,
     /// The steps of the path.
     pub(crate) steps: Vec<String>,
 }
 
-/// Explores a world breadth-first, and stops at the first broken promise.
+/// Explores a world breadth-first, and stops at the first broken invariant.
 pub(crate) fn check_world<M>(world: &M) -> Checked
 where
     M: Model + Clone + Send + Sync + 'static,
@@ -40,7 +40,7 @@ where
     Checked { states, events: events.collect(), violation }
 }
 
-/// Returns the number of states, the shortest path to a broken promise, and the events that
+/// Returns the number of states, the shortest path to a broken invariant, and the events that
 /// happened.
 fn explore<M>(world: M) -> (usize, Option<Counterexample>, Vec<&'static str>)
 where

@@ -28,12 +28,12 @@ pub(crate) struct FenceWorld {
     /// Whether ETags are digests of bodies, as on S3.
     pub(crate) digests: bool,
     /// The deliberate mistake.
-    pub(crate) sabotage: Option<FenceSabotage>,
+    pub(crate) mutant: Option<FenceMutant>,
 }
 
 /// A mistake that is easy to make.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum FenceSabotage {
+pub(crate) enum FenceMutant {
     /// A holder writes without claiming the object first.
     ClaimSkipped,
     /// A holder writes without a condition after its claim.
@@ -140,13 +140,13 @@ pub(crate) enum Step {
 }
 
 impl FenceWorld {
-    fn has(&self, sabotage: FenceSabotage) -> bool {
-        self.sabotage == Some(sabotage)
+    fn has(&self, mutant: FenceMutant) -> bool {
+        self.mutant == Some(mutant)
     }
 
     fn object(&self, content: Vec<Tag>, metadata: FenceMetadata, tag: Tag) -> Object {
         let e_tag = match self.digests {
-            true if self.has(FenceSabotage::NoPadding) => ETag::OfBody(content.clone(), None),
+            true if self.has(FenceMutant::NoPadding) => ETag::OfBody(content.clone(), None),
             true => ETag::OfBody(content.clone(), metadata.last_write()),
             false => ETag::OfWrite(tag),
         };
@@ -161,11 +161,11 @@ impl FenceWorld {
         let metadata = found.as_ref().map(|object| &object.metadata);
         let metadata = if !holder {
             let mut metadata = next(metadata, fencing_token(0), write_id(tag));
-            if self.has(FenceSabotage::TokenRemoved) {
+            if self.has(FenceMutant::TokenRemoved) {
                 metadata.token = fencing_token(0);
             }
             metadata
-        } else if self.has(FenceSabotage::ClaimSkipped) {
+        } else if self.has(FenceMutant::ClaimSkipped) {
             // Without a claim, the holder relies on what it has read.
             state.highest_claimed = state.highest_claimed.max(token);
             next(metadata, fencing_token(token), write_id(tag))
@@ -183,7 +183,7 @@ impl FenceWorld {
                 }
             }
         };
-        let puts = !holder || self.has(FenceSabotage::ClaimSkipped);
+        let puts = !holder || self.has(FenceMutant::ClaimSkipped);
         self.prepare(state, number, found, metadata, puts);
     }
 
@@ -201,7 +201,7 @@ impl FenceWorld {
         if puts {
             content.push(tag);
         }
-        let blind = puts && number < self.holders && self.has(FenceSabotage::Unconditional);
+        let blind = puts && number < self.holders && self.has(FenceMutant::Unconditional);
         let process = &mut state.processes[usize::from(number)];
         let write = Write {
             process: number,
@@ -232,7 +232,7 @@ impl FenceWorld {
         let base = process.base.as_ref().map(|object| &object.metadata);
         let found = found.as_ref().map(|object| &object.metadata);
         let outcome = match outcome(write_id(write.tag), base, found) {
-            _ if self.has(FenceSabotage::WriteIdsIgnored) => FencedWrite::Refused,
+            _ if self.has(FenceMutant::WriteIdsIgnored) => FencedWrite::Refused,
             outcome => outcome,
         };
         match outcome {
@@ -281,7 +281,7 @@ impl FenceWorld {
 
     fn unclear(&self, state: &mut State, write: Write, sends: u8) {
         let process = &mut state.processes[usize::from(write.process)];
-        if self.has(FenceSabotage::NoReadBack) && write.puts {
+        if self.has(FenceMutant::NoReadBack) && write.puts {
             state.reported_refused.insert(write.tag);
             process.phase = Phase::Done;
         } else {

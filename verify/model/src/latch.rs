@@ -22,12 +22,12 @@ pub(crate) struct LatchWorld {
     pub(crate) faults: u8,
     pub(crate) crashes: u8,
     pub(crate) deletions: u8,
-    pub(crate) sabotage: Option<LatchSabotage>,
+    pub(crate) mutant: Option<LatchMutant>,
 }
 
 /// A mistake that is easy to make.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LatchSabotage {
+pub(crate) enum LatchMutant {
     /// A member that arrives again counts again.
     CountedTwice,
     /// A member arrives without a condition on its write.
@@ -98,12 +98,12 @@ pub(crate) enum Step {
 }
 
 impl LatchWorld {
-    fn has(&self, sabotage: LatchSabotage) -> bool {
-        self.sabotage == Some(sabotage)
+    fn has(&self, mutant: LatchMutant) -> bool {
+        self.mutant == Some(mutant)
     }
 
     fn latch(&self, member: &Member) -> usize {
-        if self.has(LatchSabotage::NotClosed) { 0 } else { member.round }
+        if self.has(LatchMutant::NotClosed) { 0 } else { member.round }
     }
 
     fn record(&self, state: &State, member: &Member) -> Option<Record> {
@@ -118,7 +118,7 @@ impl LatchWorld {
 
     fn read(&self, state: &mut State, number: usize) {
         let found = self.record(state, &state.members[number]);
-        let again = self.has(LatchSabotage::CountedTwice) && self.is_on_record(state, number);
+        let again = self.has(LatchMutant::CountedTwice) && self.is_on_record(state, number);
         let name = if again { format!("{number} again") } else { number.to_string() };
         let member = &mut state.members[number];
         (member.begun, member.phase) = (member.round + 1, Phase::Waiting);
@@ -134,9 +134,9 @@ impl LatchWorld {
 
     fn land(&self, state: &mut State, write: Write) {
         let applied =
-            state.latches[write.latch] == write.condition || self.has(LatchSabotage::Unconditional);
+            state.latches[write.latch] == write.condition || self.has(LatchMutant::Unconditional);
         if write.is_awaited {
-            let believed = applied || self.has(LatchSabotage::NoReadBack);
+            let believed = applied || self.has(LatchMutant::NoReadBack);
             state.members[write.member].phase =
                 if believed { Phase::Waiting } else { Phase::Arriving };
         }

@@ -6,7 +6,7 @@
 //!   They restate the requests around those.
 //!
 //! # Use
-//! `cargo run --profile verify -p leaselock-model` checks the standard worlds, and that each sabotage is found.
+//! `cargo run --profile verify -p leaselock-model` checks the standard worlds, and that each mutant is found.
 //! `… -- --deep` checks larger worlds. `… -- WORD…` checks only worlds with one of the words in their name.
 
 mod catalogue;
@@ -18,7 +18,7 @@ mod locks;
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use catalogue::{fence_sabotages, fence_worlds, latch_sabotages, latch_worlds};
+use catalogue::{fence_mutants, fence_worlds, latch_mutants, latch_worlds};
 use check::{Checked, check_world};
 
 fn main() -> ExitCode {
@@ -62,10 +62,10 @@ fn main() -> ExitCode {
         }
     }
 
-    println!("sabotages, each with its counterexample:");
-    let locks = locks::sabotages().into_iter().filter(|(name, _)| wanted(name));
-    let fences = fence_sabotages().into_iter().filter(|(name, _)| wanted(name));
-    let latches = latch_sabotages().into_iter().filter(|(name, _)| wanted(name));
+    println!("mutants, each with its counterexample:");
+    let locks = locks::mutants().into_iter().filter(|(name, _)| wanted(name));
+    let fences = fence_mutants().into_iter().filter(|(name, _)| wanted(name));
+    let latches = latch_mutants().into_iter().filter(|(name, _)| wanted(name));
     let broken = locks
         .map(|(name, world)| (name, locks::check(world)))
         .chain(fences.map(|(name, world)| (name, check_world(&world))))

@@ -101,7 +101,7 @@ thread_local! {
     static FIXED_READING: Cell<Option<ClockReading>> = const { Cell::new(None) };
 }
 
-/// Calls `work` while every clock returns `reading`. The referee needs this: it has locked the
+/// Calls `work` while every clock returns `reading`. The checker needs this: it has locked the
 /// world, and a clock would wait for that lock.
 pub(crate) fn with_fixed_reading<T>(reading: ClockReading, work: impl FnOnce() -> T) -> T {
     FIXED_READING.set(Some(reading));

@@ -3,9 +3,9 @@
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 
+use crate::checker::Check;
 use crate::clock::Time;
 use crate::objects::Reply;
-use crate::referee::Check;
 
 /// Something that happens at one instant.
 #[derive(Debug)]
@@ -22,7 +22,7 @@ pub(crate) enum Event {
     Resume { process: usize, incarnation: u32 },
     /// A process starts again.
     Start(usize),
-    /// The referee checks a promise.
+    /// The checker checks a promise.
     Check(Check),
     /// All faults end.
     FaultsEnd,

@@ -36,7 +36,7 @@ pub(crate) enum FaultKind {
     Crash { process: usize, restart: Option<Duration> },
     /// The process is paused. Its clocks continue.
     Pause { process: usize, length: Duration },
-    /// The machine is frozen. Its monotonic clock stops, and its wall clock catches up.
+    /// The host is frozen. Its monotonic clock stops, and its wall clock catches up.
     Freeze { process: usize, length: Duration },
     /// The process's wall clock jumps, by this many microseconds.
     Jump { process: usize, micros: i64 },

@@ -4,13 +4,13 @@
 //! their own rates and times. The store answers late, twice, wrongly or not at all. Processes
 //! crash, pause and freeze. People delete records, and operators break leases.
 //!
-//! The seed determines everything: the same seed gives the same run to the last event. A referee
+//! The seed determines everything: the same seed gives the same run to the last event. A checker
 //! sees everything and checks what `docs/PROTOCOL.md` promises.
 //!
 //! **Clock rates.** The promise holds while rates differ by less than 13 %. A run draws a slowest
 //! rate from 0.92 to 0.956. Its fastest rate is 1.13 times that, so at most 1.08. The clocks of the
 //! store and of all processes run between the two, often at the ends. [`Options::rates_beyond`]
-//! allows 0.92 and 1.08 together. That is outside the promise, and the referee must then find
+//! allows 0.92 and 1.08 together. That is outside the promise, and the checker must then find
 //! overlaps.
 //!
 //! ```
@@ -21,16 +21,16 @@
 //! assert_eq!(outcome.trace, run(7, &Options::default()).trace);
 //! ```
 
+mod checker;
 mod clock;
 mod counts;
 mod events;
 mod faults;
-mod machine;
+mod host;
 mod objects;
 mod observations;
 mod plan;
 mod process;
-mod referee;
 mod report;
 mod rng;
 mod route;
@@ -43,8 +43,8 @@ mod wire;
 mod workload;
 mod world;
 
+pub use checker::Violation;
 pub use counts::Counts;
-pub use referee::Violation;
 pub use report::{missing, table};
 pub use shrink::{Shrunk, shrink};
 pub use sim::{Outcome, run};
@@ -53,7 +53,7 @@ pub use trace::Timeline;
 
 /// A fault of the store, made on purpose to show that the simulation notices it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sabotage {
+pub enum Mutant {
     /// ETags repeat although the bodies differ (hazard H3).
     ReusedEtag,
     /// The store applies updates without checking their condition (hazard H14).
@@ -68,7 +68,7 @@ pub struct Options {
     /// Lets clock rates differ by more than the protocol tolerates.
     pub rates_beyond: bool,
     /// Breaks the store in this way.
-    pub sabotage: Option<Sabotage>,
+    pub mutant: Option<Mutant>,
     /// Records a timeline to read and to draw.
     pub timeline: bool,
     /// Checks only the histories of seeds that this number divides. 0 and 1 check all.

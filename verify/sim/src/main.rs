@@ -10,7 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
-use leaselock_sim::{Counts, Options, Outcome, Sabotage, draw, missing, run, shrink, table};
+use leaselock_sim::{Counts, Mutant, Options, Outcome, draw, missing, run, shrink, table};
 
 /// Simulates the library in virtual time, with faults, and checks its promises
 #[derive(Debug, Parser)]
@@ -35,7 +35,7 @@ struct Arguments {
     rates_beyond: bool,
     /// Breaks the store in this way
     #[arg(long, value_enum)]
-    sabotage: Option<StoreFault>,
+    mutant: Option<StoreFault>,
     /// Stops at the first violation and prints only its seed
     #[arg(long)]
     until_violation: bool,
@@ -70,9 +70,9 @@ fn options(arguments: &Arguments) -> Options {
     Options {
         keep: arguments.keep.clone(),
         rates_beyond: arguments.rates_beyond,
-        sabotage: arguments.sabotage.map(|fault| match fault {
-            StoreFault::ReusedEtag => Sabotage::ReusedEtag,
-            StoreFault::IgnoredIfMatch => Sabotage::IgnoredIfMatch,
+        mutant: arguments.mutant.map(|fault| match fault {
+            StoreFault::ReusedEtag => Mutant::ReusedEtag,
+            StoreFault::IgnoredIfMatch => Mutant::IgnoredIfMatch,
         }),
         timeline: arguments.seed.is_some(),
         histories_of: arguments.histories_of,
@@ -131,7 +131,7 @@ fn many(arguments: &Arguments) -> ExitCode {
     report(&sum, began.elapsed());
     let Some((seed, outcome)) = sum.failed.first_key_value() else {
         let missing = missing(&sum.counts);
-        if missing.is_empty() || arguments.sabotage.is_some() {
+        if missing.is_empty() || arguments.mutant.is_some() {
             return ExitCode::SUCCESS;
         }
         println!("never happened: {}", missing.join(", "));
@@ -160,7 +160,11 @@ fn explain(outcome: &Outcome, arguments: &Arguments) {
     }
     let keep: Vec<_> = shrunk.keep.iter().map(ToString::to_string).collect();
     let beyond = if arguments.rates_beyond { " --rates-beyond" } else { "" };
-    println!("repeat with: --seed {} --keep {}{beyond}", outcome.seed, keep.join(","));
+    let mutant = match arguments.mutant.and_then(|fault| fault.to_possible_value()) {
+        Some(value) => format!(" --mutant {}", value.get_name()),
+        None => String::new(),
+    };
+    println!("repeat with: --seed {} --keep {}{beyond}{mutant}", outcome.seed, keep.join(","));
 }
 
 /// Failures to collect before the run stops.

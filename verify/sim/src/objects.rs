@@ -9,7 +9,7 @@ use leaselock::clock::WallTime;
 use object_store::path::Path;
 use object_store::{Attributes, Error, ObjectMeta, PutMode};
 
-use crate::Sabotage;
+use crate::Mutant;
 use crate::clock::{ClockControl, Time};
 use crate::faults::Failure;
 use crate::plan::{Plan, StorePlan};
@@ -52,7 +52,7 @@ pub(crate) struct Objects {
     objects: BTreeMap<String, Object>,
     writes: u64,
     plan: StorePlan,
-    sabotage: Option<Sabotage>,
+    mutant: Option<Mutant>,
     clock: ClockControl,
 }
 
@@ -74,8 +74,8 @@ impl Operation {
 }
 
 impl Objects {
-    pub(crate) fn new(plan: StorePlan, clock: ClockControl, sabotage: Option<Sabotage>) -> Self {
-        Self { objects: BTreeMap::new(), writes: 0, plan, sabotage, clock }
+    pub(crate) fn new(plan: StorePlan, clock: ClockControl, mutant: Option<Mutant>) -> Self {
+        Self { objects: BTreeMap::new(), writes: 0, plan, mutant, clock }
     }
 
     pub(crate) fn get(&self, key: &str) -> Option<&Object> {
@@ -86,7 +86,7 @@ impl Objects {
         self.objects.remove(key)
     }
 
-    /// Executes a request. `ahead` is the clock error of the machine that serves it, in
+    /// Executes a request. `ahead` is the clock error of the host that serves it, in
     /// microseconds.
     pub(crate) fn serve(&mut self, operation: &Operation, now: Time, ahead: i64) -> Reply {
         match operation {
@@ -108,7 +108,7 @@ impl Objects {
     fn check(&self, there: Option<&Object>, key: &Path, mode: &PutMode) -> Result<(), Error> {
         match mode {
             PutMode::Create if there.is_some() => Err(failure(Failure::Exists, key)),
-            PutMode::Update(expected) if self.sabotage != Some(Sabotage::IgnoredIfMatch) => {
+            PutMode::Update(expected) if self.mutant != Some(Mutant::IgnoredIfMatch) => {
                 let Some(object) = there else { return Err(absent(key)) };
                 if expected.e_tag.as_ref() != Some(&object.e_tag) {
                     return Err(failure(Failure::Precondition, key));
@@ -150,7 +150,7 @@ impl Objects {
     }
 
     fn e_tag(&self, body: &Bytes) -> String {
-        if self.sabotage == Some(Sabotage::ReusedEtag) {
+        if self.mutant == Some(Mutant::ReusedEtag) {
             return format!("\"{}\"", self.writes % 3);
         }
         if !self.plan.digests {

@@ -1,19 +1,19 @@
-//! Observations that users and the run report to the referee, together with the machines' clocks.
+//! Observations that users and the run report to the checker, together with the hosts' clocks.
 
 use std::time::Duration;
 
 use leaselock::{ErrorKind, HolderId, LeaseStatus, LossReason, ReleaseOutcome};
 
+use crate::checker::{Check, Observer, Outcome};
 use crate::clock::Time;
 use crate::events::Event;
 use crate::plan::Plan;
-use crate::referee::{Check, Observer, Outcome};
 use crate::trace::Kind;
 use crate::world::World;
 
 impl World {
     pub(crate) fn violate(&mut self, promise: &'static str, what: impl FnOnce() -> String) {
-        self.referee.violate(self.now, promise, what);
+        self.checker.violate(self.now, promise, what);
     }
 
     pub(crate) fn count(&mut self, what: &str) {
@@ -21,18 +21,18 @@ impl World {
     }
 
     pub(crate) fn call_ends(&mut self, call: usize, outcome: Outcome) {
-        let process = self.referee.process_of(call);
-        let user = self.referee.user_of(call);
-        let shut_down = self.machines[process].shutting_down;
+        let process = self.checker.process_of(call);
+        let user = self.checker.user_of(call);
+        let shut_down = self.hosts[process].shutting_down;
         self.note(Some(process), Kind::Idle, || {
             format!("u{user} does not acquire it: {outcome:?}")
         });
-        self.referee.call_ends(self.now, call, outcome, shut_down, &mut self.events);
+        self.checker.call_ends(self.now, call, outcome, shut_down, &mut self.events);
     }
 
     pub(crate) fn judge_error(&mut self, process: usize, what: &str, kind: ErrorKind) {
-        let shut_down = self.machines[process].shutting_down;
-        self.referee.judge_error(self.now, process, what, kind, shut_down);
+        let shut_down = self.hosts[process].shutting_down;
+        self.checker.judge_error(self.now, process, what, kind, shut_down);
     }
 
     pub(crate) fn guard_begins(
@@ -44,12 +44,12 @@ impl World {
         observer: Observer,
         status: LeaseStatus,
     ) -> usize {
-        let (now, machines) = (self.now, &self.machines);
-        self.referee.guard_begins(now, call, id, token, ttl, observer, status, machines)
+        let (now, hosts) = (self.now, &self.hosts);
+        self.checker.guard_begins(now, call, id, token, ttl, observer, status, hosts)
     }
 
     pub(crate) fn guard_checked(&mut self, guard: usize, held: bool) {
-        self.referee.guard_checked(self.now, guard, held, &self.machines);
+        self.checker.guard_checked(self.now, guard, held, &self.hosts);
     }
 
     /// A holder called `confirm` at `began`.
@@ -60,9 +60,9 @@ impl World {
         confirmed: &leaselock::Result<()>,
     ) {
         match confirmed {
-            Ok(()) => self.referee.confirmed(self.now, guard, began),
+            Ok(()) => self.checker.confirmed(self.now, guard, began),
             Err(error) => {
-                let process = self.referee.holder_of(guard);
+                let process = self.checker.holder_of(guard);
                 self.count("confirmations refused");
                 self.judge_error(process, "a confirmation", error.kind());
             }
@@ -70,30 +70,30 @@ impl World {
     }
 
     pub(crate) fn guard_lost(&mut self, guard: usize, reason: &LossReason) {
-        self.referee.guard_lost(self.now, guard, reason, &self.machines);
-        self.referee.watch_shared_lease(self.now, guard, &mut self.events);
+        self.checker.guard_lost(self.now, guard, reason, &self.hosts);
+        self.checker.watch_shared_lease(self.now, guard, &mut self.events);
     }
 
     /// A detached lease was resumed.
     pub(crate) fn guard_resumed(&mut self, guard: usize, observer: Observer, status: LeaseStatus) {
-        let process = self.referee.holder_of(guard);
+        let process = self.checker.holder_of(guard);
         self.note(Some(process), Kind::Holding, || "resumes a lease".into());
-        self.referee.guard_resumed(self.now, guard, observer, status, &self.machines);
+        self.checker.guard_resumed(self.now, guard, observer, status, &self.hosts);
     }
 
     /// A detached lease was released or lost.
     pub(crate) fn detached_guard_ended(&mut self, guard: usize) {
-        self.referee.detached_guard_ended(self.now, guard);
+        self.checker.detached_guard_ended(self.now, guard);
         self.guard_ends(guard);
     }
 
     pub(crate) fn guard_ends(&mut self, guard: usize) {
-        self.referee.guard_ends(self.now, guard, &self.machines);
-        self.referee.watch_shared_lease(self.now, guard, &mut self.events);
+        self.checker.guard_ends(self.now, guard, &self.hosts);
+        self.checker.watch_shared_lease(self.now, guard, &mut self.events);
     }
 
     pub(crate) fn guard_releasing(&mut self, guard: usize) {
-        self.referee.guard_releasing(guard);
+        self.checker.guard_releasing(guard);
     }
 
     pub(crate) fn guard_released(
@@ -106,17 +106,17 @@ impl World {
             Some(Err(_)) => Some(&ReleaseOutcome::Unconfirmed),
             None => None,
         };
-        self.referee.guard_released(self.now, guard, outcome, &self.machines);
-        self.referee.watch_shared_lease(self.now, guard, &mut self.events);
+        self.checker.guard_released(self.now, guard, outcome, &self.hosts);
+        self.checker.watch_shared_lease(self.now, guard, &mut self.events);
         if let Some(Err(error)) = release {
-            let process = self.referee.holder_of(guard);
+            let process = self.checker.holder_of(guard);
             self.judge_error(process, "a release", error.kind());
         }
     }
 
     /// A call reports that the work is done.
     pub(crate) fn reported_done(&mut self, call: usize, token: u64, result: &str) {
-        self.referee.reported_done(self.now, call, token, result);
+        self.checker.reported_done(self.now, call, token, result);
     }
 
     /// A run tried to record its result.
@@ -129,9 +129,9 @@ impl World {
         let released = finished.as_ref().ok().map(|()| Ok(ReleaseOutcome::Released));
         self.guard_released(guard, released.as_ref());
         match finished {
-            Ok(()) => self.referee.reported_recorded(self.now, guard, &format!("{result:?}")),
+            Ok(()) => self.checker.reported_recorded(self.now, guard, &format!("{result:?}")),
             Err(error) => {
-                let process = self.referee.holder_of(guard);
+                let process = self.checker.holder_of(guard);
                 self.judge_error(process, "a recording", error.kind());
                 match error.kind() {
                     ErrorKind::Unconfirmed => self.count("results unconfirmed"),
@@ -143,19 +143,19 @@ impl World {
 
     /// A run learned that its result is not on record.
     pub(crate) fn result_is_refused(&mut self, guard: usize) {
-        self.referee.reported_refused(self.now, guard);
+        self.checker.reported_refused(self.now, guard);
     }
 
     pub(crate) fn judge_resumed(&mut self, process: usize) {
-        self.referee.process_resumed(self.now, process, &self.machines);
+        self.checker.process_resumed(self.now, process, &self.hosts);
     }
 
     pub(crate) fn check(&mut self, check: Check) {
-        self.referee.check(self.now, check, &self.machines, &mut self.events);
+        self.checker.check(self.now, check, &self.hosts, &mut self.events);
     }
 
     pub(crate) fn expect_successors(&mut self, process: usize) {
-        self.referee.expect_successors(self.now, process, &mut self.events);
+        self.checker.expect_successors(self.now, process, &mut self.events);
     }
 
     /// A person deletes a record, but not in its first seconds. Tokens start from the store's time,
@@ -167,41 +167,41 @@ impl World {
             return;
         }
         self.objects.remove(&key);
-        self.referee.deleted(self.now, which);
+        self.checker.deleted(self.now, which);
         self.count("deletions");
         self.note(None, Kind::Fault, || format!("a person deletes {key}"));
     }
 
     /// Age below which nobody deletes a record: 1 s for the resolution of time stamps, 2 s for the
-    /// differences between the store's machines, and the time of its creation.
+    /// differences between the store's hosts, and the time of its creation.
     fn youth(&self) -> Time {
         Duration::from_secs(3) + self.plan.round_trip() * 4
     }
 
     pub(crate) fn begin_shutdown(&mut self, process: usize, restart: Duration) {
-        let machine = &mut self.machines[process];
-        machine.shutting_down = true;
-        machine.restart = Some(restart);
+        let host = &mut self.hosts[process];
+        host.shutting_down = true;
+        host.restart = Some(restart);
         self.count("shutdowns");
-        if self.referee.has_queue(process) {
+        if self.checker.has_queue(process) {
             self.count("shutdowns with a queue in the process");
         }
         self.note(Some(process), Kind::Fault, || "shuts down".into());
     }
 
     pub(crate) fn is_shut_down(&mut self, process: usize, incarnation: u32) {
-        let machine = &mut self.machines[process];
-        if machine.incarnation == incarnation {
-            machine.shut_down = true;
+        let host = &mut self.hosts[process];
+        if host.incarnation == incarnation {
+            host.shut_down = true;
         }
     }
 
     pub(crate) fn take_shut_down(&mut self) -> Vec<usize> {
         let mut ended = Vec::new();
-        for process in 0..self.machines.len() {
-            let machine = &mut self.machines[process];
-            if std::mem::take(&mut machine.shut_down) {
-                let after = machine.restart.take().unwrap_or_default();
+        for process in 0..self.hosts.len() {
+            let host = &mut self.hosts[process];
+            if std::mem::take(&mut host.shut_down) {
+                let after = host.restart.take().unwrap_or_default();
                 let at = self.now + if self.faults_ended() { Duration::ZERO } else { after };
                 self.events.add(at, Event::Start(process));
                 ended.push(process);
@@ -211,19 +211,18 @@ impl World {
     }
 
     pub(crate) fn user_is_done(&mut self, process: usize) {
-        let machine = &mut self.machines[process];
-        machine.users = machine.users.saturating_sub(1);
+        let host = &mut self.hosts[process];
+        host.users = host.users.saturating_sub(1);
     }
 
     /// Whether all users have finished after the end of faults.
     pub(crate) fn is_over(&self) -> bool {
-        self.faults_ended()
-            && self.machines.iter().all(|machine| machine.users == 0 && !machine.shutting_down)
+        self.faults_ended() && self.hosts.iter().all(|host| host.users == 0 && !host.shutting_down)
     }
 
     pub(crate) fn expect_the_end(&mut self) {
-        let late: Vec<_> = (0..self.machines.len())
-            .filter(|process| self.machines[*process].users > 0)
+        let late: Vec<_> = (0..self.hosts.len())
+            .filter(|process| self.hosts[*process].users > 0)
             .map(|process| format!("p{process}"))
             .collect();
         self.violate("without faults every user gets its locks in time", || late.join(" "));
@@ -231,7 +230,7 @@ impl World {
 
     /// Time for the leases of dead processes to expire, and for every user to get each lock once.
     pub(crate) fn time_to_finish(&self) -> Time {
-        let users: usize = self.machines.iter().map(|machine| machine.users).sum();
+        let users: usize = self.hosts.iter().map(|host| host.users).sum();
         let turns = (users * self.plan.keys()) as u32 + 4;
         let turn = Duration::from_secs(5) + self.plan.round_trip() * 4;
         let lease = self.plan.longest_ttl() * 5 + Duration::from_secs(40);

@@ -110,7 +110,7 @@ pub(crate) struct StorePlan {
     pub(crate) wall_offset: i64,
     /// Whether its time stamps have whole seconds.
     pub(crate) whole_seconds: bool,
-    /// Largest clock difference between its machines.
+    /// Largest clock difference between its hosts.
     pub(crate) skew: Duration,
     /// Whether ETags are digests of the bodies. Otherwise they are numbers.
     pub(crate) digests: bool,

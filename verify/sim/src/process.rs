@@ -84,7 +84,7 @@ impl Process {
         self.stores.iter().chain(&self.members).cloned().collect()
     }
 
-    /// The store as an operator opens it. The referee recognises its writes.
+    /// The store as an operator opens it. The checker recognises its writes.
     pub(crate) fn operator(&mut self) -> Store {
         if let Some(store) = &self.operator {
             return store.clone();

@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::Options;
+use crate::checker::Violation;
 use crate::counts::{Counts, Meter};
 use crate::events::Event;
 use crate::faults::FaultKind;
-use crate::machine::State;
+use crate::host::State;
 use crate::plan::Plan;
 use crate::process::Process;
-use crate::referee::Violation;
 use crate::trace::{Kind, Timeline};
 use crate::workload::{User, break_lease, shut_down};
 use crate::world::{Shared, World, lock};
@@ -78,14 +78,14 @@ impl Sim<'_> {
         }
         let mut world = lock(&self.world);
         let now = world.now;
-        world.referee.check_histories(now);
+        world.checker.check_histories(now);
     }
 
     /// Handles the next event. Returns whether there may be more.
     fn next(&mut self) -> bool {
         let (event, faults_ended) = {
             let mut world = lock(&self.world);
-            if world.referee.violation().is_some() || world.is_over() {
+            if world.checker.violation().is_some() || world.is_over() {
                 return false;
             }
             let Some((at, event)) = world.events.next() else { return false };
@@ -112,7 +112,7 @@ impl Sim<'_> {
             }
             Event::Fault(_) => {}
             Event::Resume { process, incarnation } => {
-                if lock(&self.world).machines[process].incarnation == incarnation {
+                if lock(&self.world).hosts[process].incarnation == incarnation {
                     self.resume(process);
                 }
             }
@@ -148,7 +148,7 @@ impl Sim<'_> {
         }
         let started = Process::start(&self.world, process);
         let users = self.plan.processes[process].users;
-        lock(&self.world).machines[process].users = users * started.stores.len();
+        lock(&self.world).hosts[process].users = users * started.stores.len();
         for (handle, store) in started.stores.iter().enumerate() {
             for user in 0..users {
                 let which = (handle * users + user) as u64;
@@ -168,7 +168,7 @@ impl Sim<'_> {
         let Some(running) = &self.processes[process] else { return };
         let wakers = {
             let mut world = lock(&self.world);
-            if world.machines[process].state != State::Running {
+            if world.hosts[process].state != State::Running {
                 return;
             }
             world.take_due_sleepers(process)
@@ -281,16 +281,16 @@ impl Sim<'_> {
         if let Some(panic_message) = panic {
             world.violate("nothing panics", || panic_message);
         }
-        let violation = world.referee.violation().cloned();
+        let violation = world.checker.violation().cloned();
         if let Some(violation) = &violation {
             let text = violation.to_string();
             world.note(None, Kind::Violation, || text);
         }
         let (trace, timeline) = world.trace.end();
         let mut counts = std::mem::take(&mut world.counts);
-        counts.merge(world.referee.take_counts());
+        counts.merge(world.checker.take_counts());
         counts.merge(self.meter.take());
-        world.referee.forget_guards();
+        world.checker.forget_guards();
         let failed = violation.is_some() || timeline.is_some();
         let participants = if failed { self.plan.participants() } else { Vec::new() };
         let faults = self.plan.faults.iter().map(ToString::to_string).collect();

@@ -6,13 +6,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
+use crate::checker::Writer;
 use crate::clock::Time;
 use crate::events::Event;
 use crate::faults::{Failure, Fault, FaultKind, FaultTime, FaultWindow, NetworkFaults};
-use crate::machine::State;
+use crate::host::State;
 use crate::objects::{Answer, Operation, Reply, failure};
 use crate::plan::Plan;
-use crate::referee::Writer;
 use crate::rng::{Draw, stream};
 use crate::route::{Response, Route, plain};
 use crate::trace::Kind;
@@ -60,8 +60,8 @@ impl World {
         operation: Operation,
     ) -> oneshot::Receiver<Reply> {
         let (sender, receiver) = oneshot::channel();
-        let machine = &self.machines[process];
-        if machine.state != State::Dead && machine.incarnation == incarnation {
+        let host = &self.hosts[process];
+        if host.state != State::Dead && host.incarnation == incarnation {
             let order = QueuedRequest { process, incarnation, operator, operation, answer: sender };
             self.outbox.push(order);
         }
@@ -118,15 +118,15 @@ impl World {
     /// Route of a new request, and the number of earlier ones of its kind from this process.
     fn route(&mut self, process: usize, operation: &Operation) -> (Route, u64) {
         let plan = Arc::clone(&self.plan);
-        let machine = &mut self.machines[process];
+        let host = &mut self.hosts[process];
         let writes = matches!(operation, Operation::Put { .. });
         if is_check(operation) {
-            machine.check_began.get_or_insert(self.now);
-            machine.checks_until = machine.checks_until.max(self.now);
+            host.check_began.get_or_insert(self.now);
+            host.checks_until = host.checks_until.max(self.now);
         }
         let mut nth = 0;
         if operation.is_of_interest() {
-            let count = if writes { &mut machine.writes } else { &mut machine.reads };
+            let count = if writes { &mut host.writes } else { &mut host.reads };
             nth = *count;
             *count += 1;
         }
@@ -161,10 +161,10 @@ impl World {
             route = route.with_client_timeout(LISTING);
         }
         if !route.plain || is_slow(&route, plan.ttl) {
-            let machine = &mut self.machines[process];
-            machine.late_until = machine.late_until.max(self.now + machine.recovery);
+            let host = &mut self.hosts[process];
+            host.late_until = host.late_until.max(self.now + host.recovery);
             if is_check(operation) {
-                machine.checks_until = self.now + UNANSWERED_CHECK;
+                host.checks_until = self.now + UNANSWERED_CHECK;
             }
         }
         (route, nth)
@@ -179,11 +179,11 @@ impl World {
         let (process, incarnation) = (request.process, request.incarnation);
         let (sent, nth, operation) = (request.sent, request.nth, request.operation.clone());
         let given_up = request.answer.as_ref().is_none_or(oneshot::Sender::is_closed)
-            || self.machines[process].incarnation != incarnation;
+            || self.hosts[process].incarnation != incarnation;
         let mut rng = stream(self.plan.seed, &[4, number, copy as u64]);
         let skew = self.plan.store.skew;
         let ahead = rng.up_to(skew * 2).as_micros() as i64 - skew.as_micros() as i64;
-        if self.referee.is_from_before_a_deletion(&operation, sent) {
+        if self.checker.is_from_before_a_deletion(&operation, sent) {
             // `docs/PROTOCOL.md` promises nothing for such a create: it may land with an old token.
             // So it is dropped.
             self.counts.add("creates from before a deletion");
@@ -203,15 +203,15 @@ impl World {
         {
             let key = operation.key().to_owned();
             if key == Plan::TABLE {
-                self.referee.table_written(self.now, process, body, attributes);
+                self.checker.table_written(self.now, process, body, attributes);
             }
             let operator = self.requests[&number].operator;
             self.landed(Writer { process, operator, sent }, nth, &key, before.as_ref(), body);
         }
         if let (Operation::Delete { key }, true) = (&operation, operation.is_of_interest())
-            && !self.referee.session_deleted(self.now, process, key.as_ref())
+            && !self.checker.session_deleted(self.now, process, key.as_ref())
         {
-            self.referee.violate(self.now, "the protocol never deletes a record", || {
+            self.checker.violate(self.now, "the protocol never deletes a record", || {
                 format!("p{process} sent a deletion of {}", operation.key())
             });
         }
@@ -252,8 +252,8 @@ impl World {
         before: Option<&Bytes>,
         body: &Bytes,
     ) {
-        self.referee.landed(self.now, writer, key, before, body, &self.machines, &mut self.events);
-        self.counts.merge(self.referee.take_counts());
+        self.checker.landed(self.now, writer, key, before, body, &self.hosts, &mut self.events);
+        self.counts.merge(self.checker.take_counts());
         let plan = Arc::clone(&self.plan);
         for (number, Fault { time, .. }) in plan.faults.iter().enumerate() {
             if let FaultTime::Landed { process: whose, nth: which, after } = *time
@@ -281,10 +281,10 @@ impl World {
         };
         if self.fault_windows.iter().any(muted) && !self.faults_ended() {
             self.counts.add("answers lost");
-            let machine = &mut self.machines[process];
-            machine.late_until = machine.late_until.max(self.now + machine.recovery);
+            let host = &mut self.hosts[process];
+            host.late_until = host.late_until.max(self.now + host.recovery);
             if is_check(&request.operation) {
-                machine.checks_until = self.now + UNANSWERED_CHECK;
+                host.checks_until = self.now + UNANSWERED_CHECK;
             }
             self.note(Some(process), Kind::Lost, || format!("the answer to #{number}"));
             if lists {
@@ -301,8 +301,8 @@ impl World {
         let request = self.requests.get_mut(&number)?;
         let (process, incarnation) = (request.process, request.incarnation);
         let sender = request.answer.take()?;
-        let machine = &self.machines[process];
-        if machine.incarnation != incarnation || machine.state == State::Dead {
+        let host = &self.hosts[process];
+        if host.incarnation != incarnation || host.state == State::Dead {
             return None;
         }
         self.note(Some(process), Kind::Answered, || format!("#{number}"));
@@ -329,7 +329,7 @@ fn describe(number: u64, operation: &Operation, nth: u64, route: &Route) -> Stri
     let what = match operation {
         Operation::Put { mode, body, .. } => {
             let mode = if *mode == object_store::PutMode::Create { "create" } else { "update" };
-            format!("{mode} {nth} ({})", crate::referee::summary(body))
+            format!("{mode} {nth} ({})", crate::checker::summary(body))
         }
         Operation::Get { if_none_match, .. } => {
             format!("{} {nth}", if if_none_match.is_some() { "poll" } else { "get" })
@@ -347,7 +347,7 @@ fn outcome(reply: &Reply) -> String {
         Ok(Answer::Written { e_tag }) => {
             format!("written {}", if e_tag.len() > 12 { "" } else { e_tag })
         }
-        Ok(Answer::Found { body, .. }) => format!("found {}", crate::referee::summary(body)),
+        Ok(Answer::Found { body, .. }) => format!("found {}", crate::checker::summary(body)),
         Ok(_) => "done".to_owned(),
         Err(object_store::Error::NotModified { .. }) => "not modified".to_owned(),
         Err(object_store::Error::NotFound { .. }) => "absent".to_owned(),

@@ -1,5 +1,5 @@
 //! Users of locks: they acquire, hold, renew, release, drop and time out. They report to the
-//! referee only what a program can see.
+//! checker only what a program can see.
 
 mod detached;
 mod latch;
@@ -25,9 +25,9 @@ use leaselock::{
 };
 use rand::rngs::SmallRng;
 
+use crate::checker::{HandoffGroup, Mode, Observer, Outcome};
 use crate::clock::SimClock;
 use crate::plan::{Habits, Plan};
-use crate::referee::{HandoffGroup, Mode, Observer, Outcome};
 use crate::rng::{Draw, stream};
 use crate::trace::Kind;
 use crate::world::{World, lock};
@@ -64,7 +64,7 @@ impl User {
     ) -> Self {
         let (plan, number) = {
             let mut world = lock(&clock.world);
-            (Arc::clone(&world.plan), world.referee.new_user())
+            (Arc::clone(&world.plan), world.checker.new_user())
         };
         let process = clock.process;
         let rng = stream(plan.seed, &[7, process as u64, incarnation.into(), which]);
@@ -211,7 +211,7 @@ impl User {
     ) -> Option<Held> {
         let call = self.begin_call(which, mode, options.limited);
         if let Some(group) = options.group {
-            self.with_world(|world| world.referee.call_joins_group(call, group));
+            self.with_world(|world| world.checker.call_joins_group(call, group));
         }
         let label = options.group.map_or_else(|| format!("c{call}"), HandoffGroup::label);
         let wanted = if options.campaigns {
@@ -255,18 +255,18 @@ impl User {
         self.with_world(|world| {
             world.note(Some(process), Kind::Waiting, || format!("u{user} waits, {mode:?}"));
             let now = world.now;
-            world.referee.call_begins(now, which, process, incarnation, user, (mode, limited))
+            world.checker.call_begins(now, which, process, incarnation, user, (mode, limited))
         })
     }
 
     fn receive(&self, call: usize, guard: AnyGuard, ttl: Duration) -> Held {
         let number = self.register_guard(call, &guard, ttl);
         let previous = guard.previous();
-        self.with_world(|world| world.referee.judge_previous(world.now, number, previous));
+        self.with_world(|world| world.checker.judge_previous(world.now, number, previous));
         Held { guard, number }
     }
 
-    /// Registers a new guard with the referee, and returns its number there.
+    /// Registers a new guard with the checker, and returns its number there.
     fn register_guard(&self, call: usize, guard: &LockGuard, ttl: Duration) -> usize {
         let watch = guard.watch();
         let status = watch.status();
@@ -326,11 +326,11 @@ impl User {
         if self.rng.chance(60) {
             held.guard.heartbeat();
             let (number, status) = (held.number, held.guard.watch().status());
-            self.with_world(|world| world.referee.update_guard_status(number, status));
+            self.with_world(|world| world.checker.update_guard_status(number, status));
         }
         let number = held.number;
         if held.guard.wanted_since().is_some() {
-            self.with_world(|world| world.referee.judge_wanted(world.now, number));
+            self.with_world(|world| world.checker.judge_wanted(world.now, number));
         }
         if self.rng.chance(10) {
             let began = self.with_world(|world| world.now);
@@ -361,7 +361,7 @@ impl User {
         }
     }
 
-    /// Checks the guard, and reports the result to the referee.
+    /// Checks the guard, and reports the result to the checker.
     fn check_guard(&self, held: &Held) -> bool {
         let is_held = held.guard.is_held();
         let number = held.number;
@@ -529,7 +529,7 @@ impl User {
     }
 
     fn is_shut_down(&self) -> bool {
-        self.with_world(|world| world.machines[self.process].shutting_down)
+        self.with_world(|world| world.hosts[self.process].shutting_down)
     }
 
     fn clock_now(&self) -> leaselock::clock::BootTime {

@@ -1,4 +1,4 @@
-//! State that all processes share: true time, the store, the network, the referee.
+//! State that all processes share: true time, the store, the network, the checker.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -6,14 +6,14 @@ use std::task::Waker;
 use std::time::Duration;
 
 use crate::Options;
+use crate::checker::Checker;
 use crate::clock::Time;
 use crate::counts::Counts;
 use crate::events::{Event, Events};
 use crate::faults::{FaultTime, FaultWindow, NetworkFaults};
-use crate::machine::Machine;
+use crate::host::Host;
 use crate::objects::Objects;
 use crate::plan::Plan;
-use crate::referee::Referee;
 use crate::trace::{Kind, Trace};
 use crate::wire::{QueuedRequest, Request};
 
@@ -30,9 +30,9 @@ pub(crate) struct World {
     pub(crate) plan: Arc<Plan>,
     pub(crate) now: Time,
     pub(crate) events: Events,
-    pub(crate) machines: Vec<Machine>,
+    pub(crate) hosts: Vec<Host>,
     pub(crate) objects: Objects,
-    pub(crate) referee: Referee,
+    pub(crate) checker: Checker,
     pub(crate) trace: Trace,
     pub(crate) counts: Counts,
     /// Whether all faults have ended and the users finish.
@@ -61,15 +61,14 @@ impl World {
         let enabled_faults = (0..plan.faults.len())
             .map(|number| options.keep.as_ref().is_none_or(|keep| keep.contains(&number)))
             .collect();
-        let machines =
-            (0..plan.processes.len()).map(|number| Machine::new(&plan, number)).collect();
+        let hosts = (0..plan.processes.len()).map(|number| Host::new(&plan, number)).collect();
         let mut world = Self {
-            objects: Objects::new(store, store_clock, options.sabotage),
-            referee: Referee::new(&plan, options),
+            objects: Objects::new(store, store_clock, options.mutant),
+            checker: Checker::new(&plan, options),
             trace: Trace::new(options.timeline),
             now: zero,
             events: Events::default(),
-            machines,
+            hosts,
             counts: Counts::default(),
             faults_ended: false,
             end_of_faults_wakers: BTreeMap::new(),

@@ -1,11 +1,11 @@
-//! Tests the simulation itself: runs repeat, sabotage is found, and interesting events occur. The
+//! Tests the simulation itself: runs repeat, mutants are found, and interesting events occur. The
 //! long run is `cargo run -p leaselock-sim --profile verify -- --seeds 100000`.
 
 use std::process::Command;
 
-use leaselock_sim::{Counts, Options, Outcome, Sabotage, draw, missing, run, shrink};
+use leaselock_sim::{Counts, Mutant, Options, Outcome, draw, missing, run, shrink};
 
-/// Seeds that once showed a fault of the library or the referee. 10,108: a loss was reported late. 8,560: a
+/// Seeds that once showed a fault of the library or the checker. 10,108: a loss was reported late. 8,560: a
 /// session was opened too late. 259: the store's time was carried forward too long. 18: the last worker of a
 /// group never slept.
 const REGRESSIONS: &[u64] = &[
@@ -97,15 +97,15 @@ fn clocks_beyond_the_promised_margin_are_found_out() {
 
 #[test]
 fn stores_that_are_none_are_found_out() {
-    for sabotage in [Sabotage::ReusedEtag, Sabotage::IgnoredIfMatch] {
-        let options = Options { sabotage: Some(sabotage), ..Options::default() };
-        assert!(first_violation(2000, &options).is_some(), "{sabotage:?}");
+    for mutant in [Mutant::ReusedEtag, Mutant::IgnoredIfMatch] {
+        let options = Options { mutant: Some(mutant), ..Options::default() };
+        assert!(first_violation(2000, &options).is_some(), "{mutant:?}");
     }
 }
 
 #[test]
 fn a_schedule_is_shrunk_and_what_is_left_still_fails() {
-    let options = Options { sabotage: Some(Sabotage::ReusedEtag), ..Options::default() };
+    let options = Options { mutant: Some(Mutant::ReusedEtag), ..Options::default() };
     let failed = first_violation(2000, &options).expect("fails");
     let shrunk = shrink(&failed, &options);
     assert!(shrunk.keep.len() <= failed.faults.len());

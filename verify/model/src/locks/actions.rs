@@ -7,10 +7,10 @@ use leaselock::internals::protocol::lock::{break_lease, remove};
 use leaselock::internals::record::{EndReason, Kind, Nonce, PendingBreak, Record};
 
 use crate::locks::events::Milestone;
+use crate::locks::invariants::Note;
+use crate::locks::mutants::Mutant;
 use crate::locks::node::{Address, CallId, Ending, Input, Key, Node, Output};
-use crate::locks::promises::Note;
 use crate::locks::quorum::QuorumAction;
-use crate::locks::sabotage::Sabotage;
 use crate::locks::shared::Shared;
 use crate::locks::store::{Body, Fate, Operation, Stage};
 use crate::locks::world::{State, World};
@@ -127,7 +127,7 @@ impl World {
             let exit = |ending| Action::Exit(process, place, ending);
             let is_broken = guard.loss.is_some();
             allow(
-                is_trusted || is_broken || config.has(Sabotage::HandedOnAfterLoss),
+                is_trusted || is_broken || config.has(Mutant::HandedOnAfterLoss),
                 exit(Ending::Release),
             );
             allow(is_trusted && budget.cancels > 0, exit(Ending::Abandon));
@@ -147,7 +147,7 @@ impl World {
         !self.config.is_timed
             && !node.calls.is_empty()
             && (known.map(|it| it.nonce) != state.record(LOCK).map(|it| it.nonce)
-                || (self.config.has(Sabotage::NonceReused) && known != state.record(LOCK)))
+                || (self.config.has(Mutant::NonceReused) && known != state.record(LOCK)))
             && !state.requests.iter().any(|it| it.at == at && it.is_awaited() && it.may_land())
             && self.transition(state, at, &Input::Poll).1.iter().any(reads)
     }
@@ -207,7 +207,7 @@ impl World {
             Action::Poll(process) => (process, Input::Poll),
             Action::Take(process) => {
                 let saved = state.left.take().expect("a lease was left");
-                if self.config.has(Sabotage::LeftLeaseKept) && state.waits(process) {
+                if self.config.has(Mutant::LeftLeaseKept) && state.waits(process) {
                     state.left = Some(saved.clone());
                 }
                 (process, Input::Load(saved))
@@ -268,8 +268,8 @@ impl World {
         });
         let key = Key::Session(CallId::of(id).process);
         state.breaking = (self.config.is_fair && !is_second).then_some(id);
-        if !self.config.is_fair || is_second != self.config.has(Sabotage::MarkedFirst) {
-            return self.write_break(state, id, self.config.has(Sabotage::FreedAtOnce));
+        if !self.config.is_fair || is_second != self.config.has(Mutant::MarkedFirst) {
+            return self.write_break(state, id, self.config.has(Mutant::FreedAtOnce));
         }
         let marks = [PendingBreak { id, by: None, reason: None }];
         if let Some(told) = state.record(key).and_then(|found| add_breaks(found, &marks)) {

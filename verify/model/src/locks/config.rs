@@ -9,7 +9,7 @@ use leaselock::internals::record::{Identity, Kind, Mode};
 use leaselock::{ErrorKind, HolderId, Owner, PollPolicy};
 
 use crate::locks::actions::Action;
-use crate::locks::sabotage::Sabotage;
+use crate::locks::mutants::Mutant;
 
 /// A clock that is slow by the full margin, in parts per million of the true rate.
 pub(super) const SLOW_RATE: u32 = 940_000;
@@ -55,7 +55,7 @@ pub(crate) struct Config {
     pub(super) has_identity: bool,
     /// Whether a watchdog frees the lease of a crashed holder.
     pub(super) has_watchdog: bool,
-    pub(super) sabotage: Option<Sabotage>,
+    pub(super) mutant: Option<Mutant>,
 }
 
 /// What one process does.
@@ -100,8 +100,8 @@ pub(super) struct Budget {
 }
 
 impl Config {
-    pub(super) fn has(&self, sabotage: Sabotage) -> bool {
-        self.sabotage == Some(sabotage)
+    pub(super) fn has(&self, mutant: Mutant) -> bool {
+        self.mutant == Some(mutant)
     }
 
     pub(super) fn program(&self, process: u8) -> &Program {

@@ -20,9 +20,9 @@ use leaselock::{Error, ErrorKind, HolderId, LossReason, Payload, ReleaseOutcome,
 use crate::locks::config::Config;
 use crate::locks::events::Milestone;
 use crate::locks::guard::{Guard, Judge};
+use crate::locks::invariants::{Invariant, Note};
+use crate::locks::mutants::Mutant;
 use crate::locks::node::{Address, CallId, Ending, Input, Key, Node, Output};
-use crate::locks::promises::{Note, Promise};
-use crate::locks::sabotage::Sabotage;
 use crate::locks::shared::Shared;
 use crate::locks::store::{Body, Object, Operation, from_version, to_version};
 
@@ -79,14 +79,14 @@ impl Driver<'_> {
         self.give_input();
         self.deliver();
         let rests = (0..MOST_STEPS).any(|_| self.advance());
-        self.check(rests && self.node.drawn < MOST_DRAWN, Promise::MachineRests);
+        self.check(rests && self.node.drawn < MOST_DRAWN, Invariant::MachineRests);
         if self.node.calls.is_empty() && self.node.guards.is_empty() {
             // Its time to wake may be that of something which it has just finished.
             self.advance();
         }
-        self.sabotage_node();
+        self.mutate_node();
         let is_back = |guard: &Guard| lost.contains(&guard.entry) && self.judge.trusts(guard);
-        self.check(!self.node.guards.iter().any(is_back), Promise::LostStaysLost);
+        self.check(!self.node.guards.iter().any(is_back), Invariant::LostStaysLost);
         self.report_undone();
         (self.node, self.outputs)
     }
@@ -108,7 +108,7 @@ impl Driver<'_> {
         let counter = Counter {
             origin: u64::from(context.at.process) << 24 | u64::from(context.life) << 16,
             drawn: self.node.drawn.into(),
-            repeats_ids: self.config.has(Sabotage::IdKept),
+            repeats_ids: self.config.has(Mutant::IdKept),
             pauses: self.config.is_timed,
         };
         let judge = Judge { now, ..self.judge };
@@ -140,7 +140,7 @@ impl Driver<'_> {
             Input::Poll => return self.node.local.poll_now(),
             Input::Wake => return,
             Input::CheckSession => {
-                let reads_first = !self.config.has(Sabotage::EndedUnconditionally);
+                let reads_first = !self.config.has(Mutant::EndedUnconditionally);
                 let (request, total) = (self.config.ttl, self.config.ttl);
                 self.node.local.update(Update {
                     needs_fresh_read: reads_first,
@@ -199,7 +199,7 @@ impl Driver<'_> {
             since,
             wait,
         };
-        self.sabotage_call(&mut call);
+        self.mutate_call(&mut call);
         let number = self.with(|local, moment| local.acquire(call, moment));
         self.node.calls.push((number, id, role));
     }
@@ -244,7 +244,7 @@ impl Driver<'_> {
             received: self.judge.now.boot,
             now: self.store_now(served),
         };
-        self.sabotage_read(&mut read, served);
+        self.mutate_read(&mut read, served);
         read.into()
     }
 
@@ -266,7 +266,7 @@ impl Driver<'_> {
     }
 
     fn write(&mut self, mut write: Write) -> Operation {
-        self.sabotage_write(&mut write);
+        self.mutate_write(&mut write);
         let is_redone = matches!(self.input, Input::Conflict(_)) && self.node.finishing.is_some();
         self.note(is_redone && write.record.done.is_some(), Milestone::ResultRedone);
         let mut before = write.before.iter().flat_map(|before| &before.holders);
@@ -279,7 +279,7 @@ impl Driver<'_> {
 
     fn deliver(&mut self) {
         for mut notice in self.node.local.take_events() {
-            self.sabotage_notice(&mut notice);
+            self.mutate_notice(&mut notice);
             match notice {
                 Event::Reply(number, reply) => self.reply(number, reply),
                 Event::Renewed(guard, sent) => self.extend(guard, sent),
@@ -287,7 +287,7 @@ impl Driver<'_> {
                 Event::Ended(number) => {
                     let is_used =
                         self.guard(number).is_some_and(|it| it.loss.is_none() && !it.is_released);
-                    self.check(!is_used, Promise::GuardsLearnTheirEnd);
+                    self.check(!is_used, Invariant::GuardsLearnTheirEnd);
                     self.node.guards.retain(|guard| guard.number != number);
                 }
                 Event::BreaksSeen(marks) => {
@@ -312,7 +312,7 @@ impl Driver<'_> {
     fn extend(&mut self, number: OpId, sent: ClockReading) {
         let judge = self.judge;
         let Some(guard) = self.guard(number).filter(|guard| !guard.is_released) else { return };
-        if judge.loss(guard).is_some() && !judge.config.has(Sabotage::LateAnswerRevives) {
+        if judge.loss(guard).is_some() && !judge.config.has(Mutant::LateAnswerRevives) {
             return self.note(true, Milestone::RenewedTooLate);
         }
         let event = if judge.trusts(guard) { Milestone::Renewed } else { Milestone::Continued };
@@ -322,7 +322,7 @@ impl Driver<'_> {
 
     fn lose(&mut self, number: OpId, reason: LossReason) {
         self.note(true, Milestone::Lost);
-        self.check(reason != LossReason::Cloned, Promise::OwnWritesRecognised);
+        self.check(reason != LossReason::Cloned, Invariant::OwnWritesRecognised);
         if let Some(guard) = self.guard(number) {
             guard.loss.get_or_insert(reason);
         }
@@ -339,7 +339,7 @@ impl Driver<'_> {
             let event = done.map_or(Milestone::ResultRemembered, |_| Milestone::ResultFoundLanded);
             self.note(is_found, event);
             return match reply.map_err(|error| error.kind()) {
-                Ok(_) => self.outputs.push(Output::Reported(token, Promise::RecordedIsOnRecord)),
+                Ok(_) => self.outputs.push(Output::Reported(token, Invariant::RecordedIsOnRecord)),
                 Err(ErrorKind::Unconfirmed) => {}
                 Err(kind) => {
                     self.note(kind == ErrorKind::Lost, Milestone::ResultRefused);
@@ -378,11 +378,11 @@ impl Driver<'_> {
             }
             Ok(Reply::Busy(known, _)) => {
                 let mut holders = known.record().into_iter().flat_map(|record| &record.holders);
-                self.check(holders.all(|it| CallId::of(it.id) != id), Promise::OwnWriteIsNoRival);
+                self.check(holders.all(|it| CallId::of(it.id) != id), Invariant::OwnWriteIsNoRival);
             }
             Ok(Reply::Done(done)) => {
                 self.note(true, Milestone::LearnedDone);
-                self.outputs.push(Output::Reported(done.token, Promise::ReportedIsOnRecord));
+                self.outputs.push(Output::Reported(done.token, Invariant::ReportedIsOnRecord));
             }
             _ => {}
         }
@@ -446,8 +446,8 @@ impl Driver<'_> {
         self.outputs.extend(happened.then_some(Output::Milestone(event)));
     }
 
-    fn check(&mut self, holds: bool, promise: Promise) {
-        self.outputs.extend((!holds).then_some(Output::Broke(promise)));
+    fn check(&mut self, holds: bool, invariant: Invariant) {
+        self.outputs.extend((!holds).then_some(Output::Broke(invariant)));
     }
 }
 
@@ -464,7 +464,7 @@ impl Environment for Process<'_> {
     fn store(&self) -> StoreProfile {
         let config = self.judge.config;
         let program = config.program(self.context.at.process);
-        let margin = config.store_clock.filter(|_| !config.has(Sabotage::NoStoreClockMargin));
+        let margin = config.store_clock.filter(|_| !config.has(Mutant::NoStoreClockMargin));
         StoreProfile {
             round_trip: Duration::from_millis(1),
             // A batch of hand-offs then lasts for five seconds, and can span a tick.
@@ -483,7 +483,7 @@ impl Environment for Process<'_> {
     fn session_end(&self, session: HolderId) -> Option<BootTime> {
         let is_own = session == CallId::session(self.context.at.process).first_id();
         let (guard, config) = (self.judge.session.filter(|_| is_own)?, self.judge.config);
-        if config.has(Sabotage::EnteredUnverified) {
+        if config.has(Mutant::EnteredUnverified) {
             return Some(self.judge.now.boot.plus(config.ttl));
         }
         self.judge.loss(guard).is_none().then(|| guard.sent.boot.plus(holder_validity(config.ttl)))
@@ -505,7 +505,7 @@ impl Environment for Process<'_> {
         now: ClockReading,
     ) -> Result<Option<Record>> {
         let ends = matches!(status(known, &self.judge), SessionStatus::Open(Expiry::Expired(_)))
-            && !self.judge.config.has(Sabotage::SessionNotEnded);
+            && !self.judge.config.has(Mutant::SessionNotEnded);
         let found = known.record().filter(|_| ends);
         Ok(found.map(|found| session::end(found, now.wall)))
     }

@@ -1,4 +1,4 @@
-//! Interesting events. A promise that always holds proves nothing if they never happen.
+//! Interesting events. An invariant that always holds proves nothing if they never happen.
 
 use leaselock::internals::protocol::expiry::ExpiryRule;
 use leaselock::internals::record::{EndReason, Kind};

@@ -9,7 +9,7 @@ use leaselock::internals::record::Mode;
 use leaselock::{FencingToken, HolderId, LossReason};
 
 use crate::locks::config::Config;
-use crate::locks::sabotage::Sabotage;
+use crate::locks::mutants::Mutant;
 
 #[derive(Clone, Debug)]
 pub(super) struct Guard {
@@ -74,7 +74,7 @@ impl Judge<'_> {
         if !guard.has_session {
             return Some(guard.sent);
         }
-        let frozen = self.break_of(guard).filter(|_| !self.config.has(Sabotage::DeadlineMoved));
+        let frozen = self.break_of(guard).filter(|_| !self.config.has(Mutant::DeadlineMoved));
         frozen.or(self.session.map(|session| session.sent))
     }
 
@@ -84,7 +84,7 @@ impl Judge<'_> {
     }
 
     fn lasts(&self, ttl: Duration, sent: ClockReading) -> bool {
-        let ttl = if self.config.has(Sabotage::NoHolderMargin) { ttl * 10 / 9 } else { ttl };
+        let ttl = if self.config.has(Mutant::NoHolderMargin) { ttl * 10 / 9 } else { ttl };
         !remaining(ttl, sent, self.now).is_zero()
     }
 }

@@ -35,11 +35,11 @@ mod config;
 mod driver;
 mod events;
 mod guard;
+mod invariants;
+mod mutants;
 mod node;
 mod progress;
-mod promises;
 mod quorum;
-mod sabotage;
 mod shared;
 mod store;
 mod world;
@@ -52,29 +52,32 @@ use foldhash::fast::FixedState;
 use crate::check::{Checked, Counterexample};
 use crate::locks::actions::Action;
 use crate::locks::config::Config;
+use crate::locks::invariants::Invariant;
 use crate::locks::node::Key;
-use crate::locks::promises::Promise;
 use crate::locks::shared::fingerprint;
 use crate::locks::world::{State, World};
-pub(crate) use crate::locks::worlds::{sabotages, worlds};
+pub(crate) use crate::locks::worlds::{mutants, worlds};
 
-/// Explores a world breadth-first, and stops at the first broken promise.
+/// Explores a world breadth-first, and stops at the first broken invariant.
 pub(crate) fn check(config: Config) -> Checked {
     let mut world = World::new(config);
     let (states, broken) = search(&mut world);
-    let violation = broken.map(|(promise, path)| {
+    let violation = broken.map(|(invariant, path)| {
         let mut state = world.start();
         let describe = |action| {
             world.act(&mut state, action);
             format!("{:<56} {}", format!("{action:?}"), summary(&state))
         };
-        Counterexample { property: promise.text(), steps: path.into_iter().map(describe).collect() }
+        Counterexample {
+            property: invariant.text(),
+            steps: path.into_iter().map(describe).collect(),
+        }
     });
     Checked { states, events: world.events.counts(), violation }
 }
 
-/// Returns the number of states, and the shortest path to a broken promise.
-fn search(world: &mut World) -> (usize, Option<(Promise, Vec<Action>)>) {
+/// Returns the number of states, and the shortest path to a broken invariant.
+fn search(world: &mut World) -> (usize, Option<(Invariant, Vec<Action>)>) {
     let start = world.start();
     let mut seen: HashSet<_, FixedState> = HashSet::from_iter([fingerprint(&start)]);
     // For each state: the number of the one before it, and the action between them.
@@ -82,13 +85,13 @@ fn search(world: &mut World) -> (usize, Option<(Promise, Vec<Action>)>) {
     let mut queue = VecDeque::from([(0, start)]);
     while let Some((number, state)) = queue.pop_front() {
         let actions = world.actions(&state);
-        let broken = state.past.broken.map(|promise| (promise, Vec::new()));
-        if let Some((promise, rest)) = broken.or_else(|| world.check_progress(&state, &actions)) {
+        let broken = state.past.broken.map(|invariant| (invariant, Vec::new()));
+        if let Some((invariant, rest)) = broken.or_else(|| world.check_progress(&state, &actions)) {
             let back = std::iter::successors(origins[number], |(before, _)| origins[*before]);
             let mut path: Vec<_> = back.map(|(_, action)| action).collect();
             path.reverse();
             path.extend(rest);
-            return (seen.len(), Some((promise, path)));
+            return (seen.len(), Some((invariant, path)));
         }
         for action in actions {
             let mut next = state.clone();

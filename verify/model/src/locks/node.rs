@@ -9,7 +9,7 @@ use leaselock::{FencingToken, HolderId};
 
 use crate::locks::events::Milestone;
 use crate::locks::guard::{Guard, Judge};
-use crate::locks::promises::{Note, Promise};
+use crate::locks::invariants::{Invariant, Note};
 use crate::locks::shared::Shared;
 use crate::locks::store::{Object, Operation};
 
@@ -93,9 +93,9 @@ pub(super) enum Output {
     Left(Shared<HandoffOffer>),
     Note(Note),
     /// A caller has learned that the run with this token has a result.
-    Reported(FencingToken, Promise),
+    Reported(FencingToken, Invariant),
     Milestone(Milestone),
-    Broke(Promise),
+    Broke(Invariant),
 }
 
 /// A node after an input, with its outputs.

@@ -8,8 +8,8 @@ use leaselock::internals::protocol::expiry::takeover_delay;
 
 use crate::locks::actions::Action;
 use crate::locks::config::SLOW_RATE;
+use crate::locks::invariants::Invariant;
 use crate::locks::node::{Address, Ending, Key};
-use crate::locks::promises::Promise;
 use crate::locks::store::Fate;
 use crate::locks::world::{State, World};
 
@@ -18,12 +18,12 @@ const GIVE_WAY: Duration = Duration::from_secs(5);
 const MOST_ACTIONS: usize = 1000;
 
 impl World {
-    /// Continues a quiet state beyond its budget. Returns a broken promise, with the actions that lead to it.
+    /// Continues a quiet state beyond its budget. Returns a broken invariant, with the actions that lead to it.
     pub(super) fn check_progress(
         &mut self,
         state: &State,
         actions: &[Action],
-    ) -> Option<(Promise, Vec<Action>)> {
+    ) -> Option<(Invariant, Vec<Action>)> {
         if self.is_quorum() {
             return self.check_undisturbed_round(state);
         }
@@ -36,7 +36,7 @@ impl World {
         while waiting_calls(&state) == waiting && state.past.broken.is_none() {
             let action = duty(&state, &self.actions(&state)).unwrap_or(Action::Tick);
             if (action == Action::Tick && state.tick == end) || path.len() == MOST_ACTIONS {
-                return Some((Promise::WaitsEnd, path));
+                return Some((Invariant::WaitsEnd, path));
             }
             self.act(&mut state, action);
             path.push(action);

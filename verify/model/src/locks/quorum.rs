@@ -9,9 +9,9 @@ use leaselock::internals::machine::Role;
 use crate::locks::actions::Action;
 use crate::locks::events::Milestone;
 use crate::locks::guard::Guard;
+use crate::locks::invariants::Invariant;
+use crate::locks::mutants::Mutant;
 use crate::locks::node::{Address, CallId, Ending, Input, Key};
-use crate::locks::promises::Promise;
-use crate::locks::sabotage::Sabotage;
 use crate::locks::shared::Shared;
 use crate::locks::world::{State, World};
 
@@ -57,8 +57,7 @@ impl World {
     }
 
     fn is_enough(&self, members: u8) -> bool {
-        members.count_ones() + u32::from(self.config.has(Sabotage::MinorityCounts))
-            >= self.majority()
+        members.count_ones() + u32::from(self.config.has(Mutant::MinorityCounts)) >= self.majority()
     }
 
     /// The members at which a process has such a guard.
@@ -119,7 +118,7 @@ impl World {
         let round = state.process_mut(process).round.take().unwrap_or_default();
         let is_pending = state.requests.iter().any(|it| it.at.process == process && it.may_land());
         self.events.note(is_pending && !round.is_won, Milestone::VoteAfterRound);
-        if round.is_won || !self.config.has(Sabotage::RoundNotUndone) {
+        if round.is_won || !self.config.has(Mutant::RoundNotUndone) {
             self.leave_members(state, process, u8::MAX);
         }
     }
@@ -150,8 +149,8 @@ impl World {
         round.open |= u8::from(is_free) << member;
         if !round.is_proposed {
             round.floor = round.floor.max(Some(floor));
-            round.is_proposed = round.open.count_ones() >= self.majority()
-                || self.config.has(Sabotage::NoReadPhase);
+            round.is_proposed =
+                round.open.count_ones() >= self.majority() || self.config.has(Mutant::NoReadPhase);
         }
     }
 
@@ -168,12 +167,12 @@ impl World {
         else {
             return;
         };
-        if round.is_won && !self.is_enough(others) && !self.config.has(Sabotage::RepairRevives) {
+        if round.is_won && !self.is_enough(others) && !self.config.has(Mutant::RepairRevives) {
             round.unwanted |= 1 << member;
         }
     }
 
-    /// Lets contenders win and lose, and checks the promises of a quorum.
+    /// Lets contenders win and lose, and checks the invariants of a quorum.
     pub(super) fn settle_rounds(&mut self, state: &mut State) {
         let mut holder = None;
         for process in self.processes() {
@@ -187,10 +186,10 @@ impl World {
                 judge.trusts(it) && Some(it.token) != round.token()
             });
             if self.is_enough(held) && round.is_proposed {
-                state.past.check(holder.replace(round.token()).is_none(), Promise::OneMajority);
-                state.past.check(odd == 0, Promise::OneToken);
+                state.past.check(holder.replace(round.token()).is_none(), Invariant::OneMajority);
+                state.past.check(odd == 0, Invariant::OneToken);
                 if !std::mem::replace(&mut round.is_won, true) {
-                    state.past.check(round.token() > state.past.granted, Promise::TokensRise);
+                    state.past.check(round.token() > state.past.granted, Invariant::TokensRise);
                     state.past.granted = round.token();
                 }
                 self.events.note(true, Milestone::MajorityAcquired);
@@ -203,19 +202,19 @@ impl World {
                 );
             }
             state.process_mut(process).round = Some(round);
-            if round.is_won && !self.is_enough(live) && !self.config.has(Sabotage::RepairRevives) {
+            if round.is_won && !self.is_enough(live) && !self.config.has(Mutant::RepairRevives) {
                 self.end_round(state, process);
             }
         }
         let has_last = holder.is_none_or(|token| token == state.past.granted);
-        state.past.check(has_last, Promise::HolderHasLastToken);
+        state.past.check(has_last, Invariant::HolderHasLastToken);
     }
 
     /// Lets a new contender try after all others have ended, if a majority is free.
     pub(super) fn check_undisturbed_round(
         &mut self,
         state: &State,
-    ) -> Option<(Promise, Vec<Action>)> {
+    ) -> Option<(Invariant, Vec<Action>)> {
         let members = 0..self.config.members;
         let is_free =
             |member: &u8| state.record(Key::Lock(*member)).is_none_or(|it| it.holders.is_empty());
@@ -235,7 +234,7 @@ impl World {
             }
         }
         let is_won = state.process(0).round.is_some_and(|round| round.is_won);
-        state.past.check(is_won, Promise::UndisturbedRoundWins);
+        state.past.check(is_won, Invariant::UndisturbedRoundWins);
         Some((state.past.broken?, path))
     }
 }

@@ -11,8 +11,8 @@ use leaselock::internals::record::{Nonce, Record, Ticket};
 
 use crate::locks::config::{ANY, Config};
 use crate::locks::events::Milestone;
+use crate::locks::mutants::Mutant;
 use crate::locks::node::{Address, CallId, Input, Key};
-use crate::locks::sabotage::Sabotage;
 use crate::locks::shared::Shared;
 use crate::locks::world::{State, World, set};
 
@@ -87,7 +87,7 @@ pub(super) enum Fate {
 impl Body {
     pub(super) fn new(record: Arc<Record>, config: &Config) -> Shared<Self> {
         let mut digested = Arc::clone(&record);
-        if config.has(Sabotage::ETagReused) {
+        if config.has(Mutant::ETagReused) {
             Arc::make_mut(&mut digested).nonce = Nonce::from_random(0);
         }
         let holders = record.holders.iter().map(|lease| lease.id);
@@ -171,7 +171,7 @@ impl World {
         }
         let (stage, answer) = match (&request.operation, fate) {
             (_, Fate::Delay) => {
-                let is_timed = self.config.has(Sabotage::TimerFromSend);
+                let is_timed = self.config.has(Mutant::TimerFromSend);
                 (Some(Stage::Delayed(if is_timed { state.tick } else { 0 })), None)
             }
             (Operation::Read(_), Fate::Serve) => {
@@ -181,7 +181,7 @@ impl World {
             (Operation::Read(known), _) => (None, Some(self.serve_read(state, &request, *known))),
             (Operation::Write(expected, body), _) => {
                 let (stage, answer) = self.serve_write(state, &request, *expected, body, fate);
-                (stage, answer.map(|answer| self.sabotage_outcome(answer, body, fate)))
+                (stage, answer.map(|answer| self.mutate_outcome(answer, body, fate)))
             }
             (operation, _) => {
                 let answer = self.serve_tickets(state, operation, fate);
@@ -199,7 +199,7 @@ impl World {
         let present = || state.object(request.at.key).cloned();
         let (found, tick) = match &request.stage {
             Stage::Served(found, tick) => (found.clone(), *tick),
-            Stage::Delayed(sent) if self.config.has(Sabotage::TimerFromSend) => (present(), *sent),
+            Stage::Delayed(sent) if self.config.has(Mutant::TimerFromSend) => (present(), *sent),
             _ => (present(), state.tick),
         };
         let is_known = found.as_ref().is_some_and(|object| Some(object.body.version) == known);
@@ -267,7 +267,7 @@ impl World {
             return false;
         }
         self.replace(state, at.key, Some(at.process), body.clone());
-        if self.config.has(Sabotage::ReleaseByDelete) && body.record.holders.is_empty() {
+        if self.config.has(Mutant::ReleaseByDelete) && body.record.holders.is_empty() {
             state.objects.retain(|(key, _)| *key != at.key);
         }
         true
@@ -320,17 +320,17 @@ impl World {
             }
             Operation::CreateTicket(ticket) => state.tickets.push(ticket.clone()),
             Operation::DeleteTickets(ids) => {
-                if !self.config.has(Sabotage::ListedEarly) {
+                if !self.config.has(Mutant::ListedEarly) {
                     state.tickets.retain(|ticket| !ids.contains(&ticket.id));
                 }
-                if self.config.has(Sabotage::GuardIgnored) {
+                if self.config.has(Mutant::GuardIgnored) {
                     ids.iter().for_each(|id| self.expire(state, *id));
                 }
             }
             Operation::ListTickets(id, turns, sent) => {
                 let new = state.tickets.iter().filter(|ticket| turns.is_new(ticket));
                 let tickets: Vec<_> = new.map(|ticket| Ticket::clone(ticket)).collect();
-                let never_ages = self.config.has(Sabotage::OldListUsed);
+                let never_ages = self.config.has(Mutant::OldListUsed);
                 let sent = if never_ages { sent.plus(self.config.ttl) } else { *sent };
                 return Some(Response::Tickets(*id, ListedTickets { sent, tickets }));
             }

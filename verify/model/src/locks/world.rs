@@ -15,10 +15,10 @@ use crate::locks::config::{Budget, Config};
 use crate::locks::driver::{Circumstances, Driver};
 use crate::locks::events::{Events, Milestone};
 use crate::locks::guard::{Guard, Judge};
+use crate::locks::invariants::{Note, Past};
+use crate::locks::mutants::Mutant;
 use crate::locks::node::{Address, CallId, Input, Key, Node, Output, Transition};
-use crate::locks::promises::{Note, Past};
 use crate::locks::quorum::Round;
-use crate::locks::sabotage::Sabotage;
 use crate::locks::shared::{Shared, fingerprint};
 use crate::locks::store::{Object, Request, Stage};
 
@@ -111,7 +111,7 @@ impl World {
                 Output::Send(operation) => self.send(state, at, operation.clone()),
                 Output::Ask(question) => self.ask(state, at, *question),
                 Output::Verdict(answer) => {
-                    let answer = self.sabotage_verdict(state, at, answer);
+                    let answer = self.mutate_verdict(state, at, answer);
                     self.feed(state, lock, Input::Answer(answer));
                 }
                 Output::Granted(_) if !at.is_lock() => {
@@ -122,16 +122,16 @@ impl World {
                 Output::Surveyed(floor, is_free) => self.count_survey(state, at, *floor, *is_free),
                 Output::Left(saved) => {
                     state.left = Some(saved.clone());
-                    if self.config.has(Sabotage::WitnessAfterLeaving) {
+                    if self.config.has(Mutant::WitnessAfterLeaving) {
                         state.witnessed = saved.record.as_ref().map(|it| it.holders[0].id);
                     }
                 }
                 Output::Note(note) => state.past.add(*note),
-                Output::Reported(token, promise) => {
-                    state.past.check(state.past.has(Note::Recorded(*token)), *promise)
+                Output::Reported(token, invariant) => {
+                    state.past.check(state.past.has(Note::Recorded(*token)), *invariant)
                 }
                 Output::Milestone(event) => self.events.note(true, *event),
-                Output::Broke(promise) => state.past.check(false, *promise),
+                Output::Broke(invariant) => state.past.check(false, *invariant),
             }
         }
     }
@@ -142,7 +142,7 @@ impl World {
             Query::InitialToken(_) => {
                 // The store's time has passed all tokens when a record is deleted.
                 let deletions = self.config.budget.deletions - state.budget.deletions;
-                let deletions = if self.config.has(Sabotage::TokenReset) { 0 } else { deletions };
+                let deletions = if self.config.has(Mutant::TokenReset) { 0 } else { deletions };
                 let token = FencingToken::new(u64::from(deletions) << 32).expect("is small");
                 self.tell(state, at, Ok(QueryResult::InitialToken(token)));
             }

@@ -1,4 +1,4 @@
-//! The worlds of the machine, and the sabotages to find in them.
+//! The worlds of the machine, and the mutants to find in them.
 
 use std::time::Duration;
 
@@ -9,9 +9,9 @@ use leaselock::internals::record::{Kind, Mode};
 use crate::locks::actions::Action::{self, Call, Exit, Quorum, Take};
 use crate::locks::config::{ANY, BOOTED, Budget, Config, FAST_RATE, Program, SLOW_RATE};
 use crate::locks::events::{Milestone, Milestone as E};
+use crate::locks::mutants::{Mutant, Mutant as M};
 use crate::locks::node::Ending::Release;
 use crate::locks::quorum::QuorumAction::{Survey, Vote};
-use crate::locks::sabotage::{Sabotage, Sabotage as S};
 
 /// This tick shows a missing contender margin. After one tick the slow holder still trusts its lease (8.93 s of
 /// 9 s). A contender without its margin would already take over (10.07 s of 10 s).
@@ -93,7 +93,7 @@ const LOCK: Config = Config {
     renews_late: false,
     has_identity: false,
     has_watchdog: false,
-    sabotage: None,
+    mutant: None,
 };
 const FAIR: Config = Config { is_fair: true, tick: LASTS_ONE, ..LOCK };
 
@@ -580,100 +580,100 @@ fn quorums() -> Vec<Row> {
     ]
 }
 
-/// Every sabotage, in a world that keeps all promises without it.
-pub(crate) fn sabotages() -> Vec<(&'static str, Config)> {
+/// Every mutant, in a world that keeps all invariants without it.
+pub(crate) fn mutants() -> Vec<(&'static str, Config)> {
     let worlds = worlds(false);
-    let sabotaged = |&(name, sabotage, world): &(&'static str, Sabotage, &str)| {
+    let mutated = |&(name, mutant, world): &(&'static str, Mutant, &str)| {
         let (.., config) = worlds.iter().find(|(name, ..)| *name == world).expect("is a world");
-        (name, Config { sabotage: Some(sabotage), ..*config })
+        (name, Config { mutant: Some(mutant), ..*config })
     };
-    SABOTAGES.iter().map(sabotaged).collect()
+    MUTANTS.iter().map(mutated).collect()
 }
 
 /// The name of each, and the name of its world.
-const SABOTAGES: &[(&str, Sabotage, &str)] = &[
-    ("no read-back on conflict", S::NoReadBack, "observation"),
-    ("deadline from the response", S::DeadlineFromResponse, "observation"),
-    ("no contender's margin", S::NoContenderMargin, "observation"),
-    ("no holder's margin", S::NoHolderMargin, "longer tick"),
-    ("nonce reused", S::NonceReused, "observation"),
-    ("release by delete", S::ReleaseByDelete, "observation"),
-    ("renewal re-creates", S::RenewalRecreates, "a deletion"),
-    ("timer from the start of the read", S::TimerFromSend, "slow reads"),
-    ("timer not reset by a renewal", S::TimerNotReset, "observation"),
-    ("trusted until release acknowledged", S::TrustedUntilAcknowledged, "observation"),
-    ("sleep: a read revives", S::ReadRevives, "sleep: late renewals"),
+const MUTANTS: &[(&str, Mutant, &str)] = &[
+    ("no read-back on conflict", M::NoReadBack, "observation"),
+    ("deadline from the response", M::DeadlineFromResponse, "observation"),
+    ("no contender's margin", M::NoContenderMargin, "observation"),
+    ("no holder's margin", M::NoHolderMargin, "longer tick"),
+    ("nonce reused", M::NonceReused, "observation"),
+    ("release by delete", M::ReleaseByDelete, "observation"),
+    ("renewal re-creates", M::RenewalRecreates, "a deletion"),
+    ("timer from the start of the read", M::TimerFromSend, "slow reads"),
+    ("timer not reset by a renewal", M::TimerNotReset, "observation"),
+    ("trusted until release acknowledged", M::TrustedUntilAcknowledged, "observation"),
+    ("sleep: a read revives", M::ReadRevives, "sleep: late renewals"),
     (
         "watchdog: frees a lease that was left",
-        S::WitnessAfterLeaving,
+        M::WitnessAfterLeaving,
         "hand-off: between processes",
     ),
-    ("token reset", S::TokenReset, "a deletion"),
-    ("ETag reused", S::ETagReused, "giving up"),
-    ("If-Match ignored", S::IfMatchIgnored, "observation"),
-    ("no store-clock margin", S::NoStoreClockMargin, "store clock"),
-    ("unclear write ignored", S::UnclearWriteIgnored, "giving up"),
-    ("late answer revives", S::LateAnswerRevives, "observation"),
-    ("extended without an answer", S::ExtendedWithoutAnswer, "observation"),
-    ("first write forgotten", S::FirstWriteForgotten, "fine tick, a fault"),
-    ("id kept", S::IdKept, "a break"),
-    ("hand-off: token not advanced", S::TokenNotAdvanced, "hand-off: tokens from acquisition"),
-    ("hand-off: tokens not reserved", S::TokensNotReserved, "hand-off: tokens from a renewal"),
-    ("hand-off: after the loss", S::HandedOnAfterLoss, "hand-off: tokens from acquisition"),
+    ("token reset", M::TokenReset, "a deletion"),
+    ("ETag reused", M::ETagReused, "giving up"),
+    ("If-Match ignored", M::IfMatchIgnored, "observation"),
+    ("no store-clock margin", M::NoStoreClockMargin, "store clock"),
+    ("unclear write ignored", M::UnclearWriteIgnored, "giving up"),
+    ("late answer revives", M::LateAnswerRevives, "observation"),
+    ("extended without an answer", M::ExtendedWithoutAnswer, "observation"),
+    ("first write forgotten", M::FirstWriteForgotten, "fine tick, a fault"),
+    ("id kept", M::IdKept, "a break"),
+    ("hand-off: token not advanced", M::TokenNotAdvanced, "hand-off: tokens from acquisition"),
+    ("hand-off: tokens not reserved", M::TokensNotReserved, "hand-off: tokens from a renewal"),
+    ("hand-off: after the loss", M::HandedOnAfterLoss, "hand-off: tokens from acquisition"),
     (
         "hand-off: restarts the lease",
-        S::LeaseRestartedByHandoff,
+        M::LeaseRestartedByHandoff,
         "hand-off: tokens from acquisition",
     ),
     (
         "between processes: left lease kept",
-        S::LeftLeaseKept,
+        M::LeftLeaseKept,
         "hand-off: between processes, a crash",
     ),
-    ("between processes: old token", S::TokenNotAdvanced, "hand-off: between processes"),
+    ("between processes: old token", M::TokenNotAdvanced, "hand-off: between processes"),
     (
         "between processes: restarts the lease",
-        S::LeaseRestartedByHandoff,
+        M::LeaseRestartedByHandoff,
         "hand-off: between processes",
     ),
-    ("once: result of another run", S::ResultOfAnotherRun, "once: a result"),
-    ("once: result ignored", S::ResultIgnored, "once: a result"),
-    ("once: refused result believed", S::RefusedResultBelieved, "once: access denied"),
-    ("once: unknown result denied", S::UnknownResultDenied, "once: access denied"),
-    ("once: trusted until recorded", S::TrustedUntilAcknowledged, "once: a result"),
-    ("once: no retention margin", S::NoRetentionMargin, "once: nearly expired"),
-    ("sessions: session not ended", S::SessionNotEnded, "sessions: slow renewals"),
-    ("sessions: ended unconditionally", S::EndedUnconditionally, "sessions: slow renewals"),
-    ("sessions: renewal revives", S::RenewalRevives, "sessions: slow renewals"),
-    ("sessions: entered unverified", S::EnteredUnverified, "sessions: acquired twice"),
-    ("sessions: ticket without lease", S::TicketWithoutLease, "sessions: three, a crash"),
-    ("sessions: reader passes a writer", S::ReaderPasses, "sessions: two writers and a reader"),
-    ("sessions: release without token", S::ReleasedWithoutToken, "sessions: slow renewals"),
-    ("sessions: one permit each", S::OnePermitEach, "sessions: permits"),
-    ("sessions: ticket left behind", S::TicketLeft, "sessions: three, giving up"),
-    ("sessions: release not retried", S::ReleaseNotRetried, "sessions: a fault"),
-    ("quorum: no read phase", S::NoReadPhase, "quorum: two contend"),
-    ("quorum: minority counts", S::MinorityCounts, "quorum: two contend"),
-    ("quorum: issued token counts", S::IssuedTokenCounts, "quorum: two contend"),
-    ("quorum: late vote counts", S::LateVoteCounts, "quorum: a late answer"),
-    ("quorum: round not undone", S::RoundNotUndone, "quorum: two rounds"),
-    ("quorum: repair removes a live holder", S::RepairRemovesHolder, "quorum: two contend"),
-    ("quorum: repair issues a token", S::RepairIssuesToken, "quorum: two contend"),
-    ("quorum: repair lowers a counter", S::RepairLowersCounter, "quorum: two rounds"),
-    ("quorum: repair revives", S::RepairRevives, "quorum: repairs"),
-    ("quorum: repair ends a sleep", S::RepairRevives, "quorum: sleep"),
-    ("tickets: history ignored", S::HistoryIgnored, "tickets: three wait"),
-    ("tickets: old list used", S::OldListUsed, "tickets: giving up"),
-    ("tickets: listed early", S::ListedEarly, "tickets: giving up"),
-    ("tickets: record not checked", S::NotChecked, "tickets: giving up"),
-    ("tickets: checked once", S::CheckedOnce, "tickets: giving up"),
-    ("tickets: guard ignored", S::GuardIgnored, "tickets: giving up"),
-    ("mark: freed at once", S::FreedAtOnce, "mark: under a session"),
-    ("mark: before the session has it", S::MarkedFirst, "mark: under a session"),
-    ("mark: the deadline moves on", S::DeadlineMoved, "mark: under a session"),
-    ("first lease: counted from the read", S::CountedFromRead, "first lease: two in turn"),
-    ("first lease: session trusted", S::SessionTrusted, "first lease: two in turn"),
-    ("first lease: renewal ignored", S::RenewalIgnored, "first lease: two in turn"),
-    ("first lease: kept by the renewal", S::FirstTtlKept, "first lease: three in turn"),
-    ("first lease: lost entry kept", S::LostEntryKept, "first lease: two in turn"),
+    ("once: result of another run", M::ResultOfAnotherRun, "once: a result"),
+    ("once: result ignored", M::ResultIgnored, "once: a result"),
+    ("once: refused result believed", M::RefusedResultBelieved, "once: access denied"),
+    ("once: unknown result denied", M::UnknownResultDenied, "once: access denied"),
+    ("once: trusted until recorded", M::TrustedUntilAcknowledged, "once: a result"),
+    ("once: no retention margin", M::NoRetentionMargin, "once: nearly expired"),
+    ("sessions: session not ended", M::SessionNotEnded, "sessions: slow renewals"),
+    ("sessions: ended unconditionally", M::EndedUnconditionally, "sessions: slow renewals"),
+    ("sessions: renewal revives", M::RenewalRevives, "sessions: slow renewals"),
+    ("sessions: entered unverified", M::EnteredUnverified, "sessions: acquired twice"),
+    ("sessions: ticket without lease", M::TicketWithoutLease, "sessions: three, a crash"),
+    ("sessions: reader passes a writer", M::ReaderPasses, "sessions: two writers and a reader"),
+    ("sessions: release without token", M::ReleasedWithoutToken, "sessions: slow renewals"),
+    ("sessions: one permit each", M::OnePermitEach, "sessions: permits"),
+    ("sessions: ticket left behind", M::TicketLeft, "sessions: three, giving up"),
+    ("sessions: release not retried", M::ReleaseNotRetried, "sessions: a fault"),
+    ("quorum: no read phase", M::NoReadPhase, "quorum: two contend"),
+    ("quorum: minority counts", M::MinorityCounts, "quorum: two contend"),
+    ("quorum: issued token counts", M::IssuedTokenCounts, "quorum: two contend"),
+    ("quorum: late vote counts", M::LateVoteCounts, "quorum: a late answer"),
+    ("quorum: round not undone", M::RoundNotUndone, "quorum: two rounds"),
+    ("quorum: repair removes a live holder", M::RepairRemovesHolder, "quorum: two contend"),
+    ("quorum: repair issues a token", M::RepairIssuesToken, "quorum: two contend"),
+    ("quorum: repair lowers a counter", M::RepairLowersCounter, "quorum: two rounds"),
+    ("quorum: repair revives", M::RepairRevives, "quorum: repairs"),
+    ("quorum: repair ends a sleep", M::RepairRevives, "quorum: sleep"),
+    ("tickets: history ignored", M::HistoryIgnored, "tickets: three wait"),
+    ("tickets: old list used", M::OldListUsed, "tickets: giving up"),
+    ("tickets: listed early", M::ListedEarly, "tickets: giving up"),
+    ("tickets: record not checked", M::NotChecked, "tickets: giving up"),
+    ("tickets: checked once", M::CheckedOnce, "tickets: giving up"),
+    ("tickets: guard ignored", M::GuardIgnored, "tickets: giving up"),
+    ("mark: freed at once", M::FreedAtOnce, "mark: under a session"),
+    ("mark: before the session has it", M::MarkedFirst, "mark: under a session"),
+    ("mark: the deadline moves on", M::DeadlineMoved, "mark: under a session"),
+    ("first lease: counted from the read", M::CountedFromRead, "first lease: two in turn"),
+    ("first lease: session trusted", M::SessionTrusted, "first lease: two in turn"),
+    ("first lease: renewal ignored", M::RenewalIgnored, "first lease: two in turn"),
+    ("first lease: kept by the renewal", M::FirstTtlKept, "first lease: three in turn"),
+    ("first lease: lost entry kept", M::LostEntryKept, "first lease: two in turn"),
 ];

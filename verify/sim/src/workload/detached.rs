@@ -5,7 +5,7 @@ use std::pin::pin;
 use leaselock::{ErrorKind, HolderId, Lock, Result};
 
 use super::{AnyGuard, Held, User};
-use crate::referee::Observer;
+use crate::checker::Observer;
 use crate::rng::Draw;
 
 /// Attempts to resume a lease before it is released instead.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use leaselock::{LatchInfo, Result};
 
 use super::User;
-use crate::referee::{LatchCall, Latches};
+use crate::checker::{LatchCall, Latches};
 use crate::rng::Draw;
 
 impl User {
@@ -25,9 +25,9 @@ impl User {
         if self.plan.latches.is_none() {
             return;
         }
-        let last = self.with_world(|world| world.referee.latches.last_round());
+        let last = self.with_world(|world| world.checker.latches.last_round());
         let member = self.member();
-        while self.with_world(|world| world.referee.latches.round_of(member)) <= last {
+        while self.with_world(|world| world.checker.latches.round_of(member)) <= last {
             if !self.pass_round(None).await {
                 return self.report_stuck("a barrier");
             }
@@ -37,20 +37,20 @@ impl User {
     /// Waits at the barrier in the member's current round. Returns whether it passed.
     async fn pass_round(&mut self, limit: Option<Duration>) -> bool {
         let member = self.member();
-        let round = self.with_world(|world| world.referee.latches.round_of(member));
+        let round = self.with_world(|world| world.checker.latches.round_of(member));
         let barrier = self.store.barrier(Latches::BARRIER, self.members() as u32);
         let waiting = async { barrier.wait(round, format!("m{member}")).await.map(|()| None) };
         let name = format!("{}/{round}", Latches::BARRIER);
         let passed = self.call_latch(name, Some(format!("m{member}")), limit, waiting).await;
         if passed {
-            self.with_world(|world| world.referee.latches.round_is_done(member, round));
+            self.with_world(|world| world.checker.latches.round_is_done(member, round));
         }
         passed
     }
 
     /// Uses the first closed latch, or the one before it.
     async fn use_latch(&mut self, timeout: Duration) {
-        let opened = self.with_world(|world| world.referee.latches.opened(Latches::SINGLE));
+        let opened = self.with_world(|world| world.checker.latches.opened(Latches::SINGLE));
         let name =
             format!("{}/{}", Latches::SINGLE, opened.saturating_sub(self.rng.chance(20).into()));
         let latch = self.store.latch(&name, self.members() as u32);
@@ -72,7 +72,7 @@ impl User {
         self.call_latch(name, member.clone(), limit, call).await;
     }
 
-    /// Runs a call, reports it to the referee, and returns whether it succeeded. Drops the call after `limit`.
+    /// Runs a call, reports it to the checker, and returns whether it succeeded. Drops the call after `limit`.
     async fn call_latch(
         &mut self,
         name: String,
@@ -82,7 +82,7 @@ impl User {
     ) -> bool {
         let (began, clock) = (self.with_world(|world| world.now), self.clock.clone());
         let call = LatchCall { name, member, process: self.process, began };
-        self.with_world(|world| world.referee.latches.call_begins(&call));
+        self.with_world(|world| world.checker.latches.call_begins(&call));
         tokio::select! {
             biased;
             reply = work => {

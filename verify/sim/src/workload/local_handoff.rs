@@ -6,8 +6,8 @@ use std::time::Duration;
 use leaselock::{LeasePhase, LossReason};
 
 use super::{AcquireOptions, Held, User};
+use crate::checker::{HandoffGroup, Mode};
 use crate::plan::{HandoffPlan, Plan};
-use crate::referee::{HandoffGroup, Mode};
 use crate::rng::Draw;
 
 /// Most acquisitions in a row.

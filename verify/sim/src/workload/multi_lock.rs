@@ -6,8 +6,8 @@ use std::time::Duration;
 use leaselock::{LeasePhase, LossReason, MultiLock, MultiLockGuard, ReleaseOutcome, Result};
 
 use super::User;
+use crate::checker::{Mode, Observer, Outcome};
 use crate::plan::Plan;
-use crate::referee::{Mode, Observer, Outcome};
 use crate::rng::Draw;
 use crate::trace::Kind;
 
@@ -72,7 +72,7 @@ impl User {
             world
                 .note(Some(process), Kind::Waiting, || format!("u{user} waits for both, {mode:?}"));
             let (now, how) = (world.now, (mode, longest.is_some()));
-            world.referee.calls_begin(now, process, incarnation, user, how)
+            world.checker.calls_begin(now, process, incarnation, user, how)
         });
         let all = self.both().owner(format!("c{call}"));
         let all = longest.map(|longest| all.clone().max_hold(longest)).unwrap_or(all);
@@ -103,14 +103,14 @@ impl User {
         None
     }
 
-    /// Registers the guard with the referee, once for each lock.
+    /// Registers the guard with the checker, once for each lock.
     fn register_pair(&self, call: usize, guard: MultiLockGuard) -> LockPair {
         let numbers = [0, 1].map(|lock| {
             let watch = guard.watch();
             let status = watch.status();
             let token = guard.token(Plan::name(lock)).map_or(0, |token| token.get());
             self.with_world(|world| {
-                let id = world.referee.entry_of(call + lock, token);
+                let id = world.checker.entry_of(call + lock, token);
                 let observer = Observer::Watch(watch);
                 world.guard_begins(call + lock, id, token, self.ttl(), observer, status)
             })

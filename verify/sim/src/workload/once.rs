@@ -7,8 +7,8 @@ use leaselock::once::{Run, Start};
 use leaselock::{ErrorKind, LeasePhase, Once, Result};
 
 use super::User;
+use crate::checker::{Mode, Outcome};
 use crate::plan::Plan;
-use crate::referee::{Mode, Outcome};
 use crate::rng::Draw;
 use crate::trace::Kind;
 

@@ -4,8 +4,8 @@ use leaselock::{LossReason, Quorum, QuorumLock, ReleaseOutcome};
 
 use super::User;
 use super::session_locks::{LockRequest, WatchedGuard};
+use crate::checker::Mode;
 use crate::plan::Plan;
-use crate::referee::Mode;
 use crate::rng::Draw;
 
 impl User {

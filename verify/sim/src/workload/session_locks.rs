@@ -12,8 +12,8 @@ use leaselock::{
 };
 
 use super::User;
+use crate::checker::{Claim, Mode, Observer, Outcome};
 use crate::plan::SessionLock;
-use crate::referee::{Claim, Mode, Observer, Outcome};
 use crate::rng::Draw;
 use crate::trace::Kind;
 
@@ -28,11 +28,11 @@ pub(super) enum LockRequest {
     Permits(Semaphore, u32),
 }
 
-/// A guard that the referee polls.
+/// A guard that the checker polls.
 pub(super) struct WatchedGuard {
     pub(super) guard: SessionGuard,
     pub(super) number: usize,
-    /// The referee polls the guard through it. It outlives the guard.
+    /// The checker polls the guard through it. It outlives the guard.
     pub(super) watch: Arc<LeaseWatch>,
 }
 
@@ -278,7 +278,7 @@ impl User {
         let number = self.with_world(|world| {
             world.note(Some(process), Kind::Holding, || format!("u{user} holds, token {token}"));
             let number = world.guard_begins(call, id, token, ttl, observer, status);
-            world.referee.guard_claims(number, claim);
+            world.checker.guard_claims(number, claim);
             number
         });
         WatchedGuard { guard, number, watch }
@@ -327,10 +327,10 @@ impl User {
         let SessionGuard::Writer(writer) = guard else { return };
         let claim = Claim { mode: LockMode::Shared, permits: 1 };
         // The user stops writing before the downgrade, whatever its result.
-        self.with_world(|world| world.referee.guard_claims(number, claim));
+        self.with_world(|world| world.checker.guard_claims(number, claim));
         let mut loss = None;
         // The result of the downgrade also reports a loss.
-        self.with_world(|world| world.referee.guard_is_busy(number, true));
+        self.with_world(|world| world.checker.guard_is_busy(number, true));
         let downgraded = tokio::select! {
             biased;
             lost = any_lost(guards) => {
@@ -339,10 +339,10 @@ impl User {
             }
             downgraded = writer.downgrade() => Some(downgraded),
         };
-        self.with_world(|world| world.referee.guard_is_busy(number, false));
+        self.with_world(|world| world.checker.guard_is_busy(number, false));
         match downgraded {
             Some(Ok(reader)) => {
-                self.with_world(|world| world.referee.downgraded(world.now, number));
+                self.with_world(|world| world.checker.downgraded(world.now, number));
                 guards.push(WatchedGuard { guard: SessionGuard::Shared(reader), number, watch });
             }
             Some(Err(error)) => {
@@ -424,12 +424,12 @@ impl User {
         }
     }
 
-    /// Checks the guard, and reports the result to the referee.
+    /// Checks the guard, and reports the result to the checker.
     pub(super) fn still_held(&self, held: &WatchedGuard) -> bool {
         let is_held = held.guard.get().is_held();
         let (number, status) = (held.number, held.watch.status());
         self.with_world(|world| {
-            world.referee.update_guard_status(number, status);
+            world.checker.update_guard_status(number, status);
             world.guard_checked(number, is_held);
         });
         is_held
@@ -450,7 +450,7 @@ impl User {
             world.note(Some(process), Kind::Idle, || format!("u{user} has lost it: {reason}"));
             world.guard_lost(number, reason);
             let now = world.now;
-            world.referee.lost_under_session(now, number, reason, closed);
+            world.checker.lost_under_session(now, number, reason, closed);
             if still {
                 let what = || format!("p{process}");
                 world.violate("a lost guard is never held again", what);
@@ -467,7 +467,7 @@ impl User {
             LeasePhase::Released if self.is_shut_down() => {
                 let (number, status) = (held.number, held.watch.status());
                 self.with_world(|world| {
-                    world.referee.update_guard_status(number, status);
+                    world.checker.update_guard_status(number, status);
                     world.guard_ends(number);
                 });
             }
@@ -495,7 +495,7 @@ impl User {
     ) {
         let status = watch.status();
         self.with_world(|world| {
-            world.referee.update_guard_status(number, status);
+            world.checker.update_guard_status(number, status);
             world.guard_released(number, release);
         });
     }

@@ -15,7 +15,7 @@ use crate::trace::Kind;
 /// A shard that this user works on.
 struct HeldShard {
     shard: Shard,
-    /// Its number at the referee.
+    /// Its number at the checker.
     number: usize,
 }
 
@@ -112,16 +112,16 @@ impl User {
         let (process, user, status) = (self.process, self.number, watch.status());
         let number = self.with_world(|world| {
             world.note(Some(process), Kind::Holding, || format!("u{user} has shard {held:?}"));
-            world.referee.shard_begins(world.now, process, held, watch, status)
+            world.checker.shard_begins(world.now, process, held, watch, status)
         });
         HeldShard { shard, number }
     }
 
     async fn confirm(&self, held: &HeldShard) {
-        let owned = self.with_world(|world| world.referee.owns_shard(held.number));
+        let owned = self.with_world(|world| world.checker.owns_shard(held.number));
         match held.shard.confirm().await {
             Ok(()) => self.with_world(|world| {
-                world.referee.shard_confirmed(world.now, held.number, owned);
+                world.checker.shard_confirmed(world.now, held.number, owned);
             }),
             Err(error) => {
                 self.with_world(|world| world.count("shards not confirmed"));
@@ -132,7 +132,7 @@ impl User {
 
     async fn give_up(&mut self, held: HeldShard) {
         let HeldShard { shard, number } = held;
-        self.with_world(|world| world.referee.shard_ends(number));
+        self.with_world(|world| world.checker.shard_ends(number));
         if self.rng.chance(50) {
             return drop(shard);
         }

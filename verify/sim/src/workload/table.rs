@@ -16,7 +16,7 @@ impl User {
         let token = held.guard.token().get();
         match fence.claim(Plan::TABLE).await {
             Ok(mut claimed) => {
-                self.with_world(|world| world.referee.table_claimed(token));
+                self.with_world(|world| world.checker.table_claimed(token));
                 if self.rng.chance(30) {
                     self.paused_claim = Some(claimed);
                 } else {
@@ -38,7 +38,7 @@ impl User {
     }
 
     async fn add_row(&mut self, claimed: &mut Claimed) {
-        let row = self.with_world(|world| world.referee.new_row());
+        let row = self.with_world(|world| world.checker.new_row());
         let mut content = claimed.bytes().map(|old| old.to_vec()).unwrap_or_default();
         content.extend(format!("{row}\n").into_bytes());
         let limit = self.rng.up_to(self.plan.round_trip());
@@ -55,7 +55,7 @@ impl User {
         match result {
             Ok(()) => {
                 let token = claimed.token().get();
-                self.with_world(|world| world.referee.row_acknowledged(world.now, token, row));
+                self.with_world(|world| world.checker.row_acknowledged(world.now, token, row));
             }
             Err(error) => {
                 let (kind, token) = (error.kind(), claimed.token().get());

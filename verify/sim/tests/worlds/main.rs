@@ -60,7 +60,7 @@ worlds! {
     queues::waiter_does_not_lose_each_race,
     queues::waiter_gets_in_between_fair_tasks_of_one_process,
     queues::waiter_whose_session_failed_to_open_queues_later,
-    queues::machines_keep_their_rate_under_a_write_limit,
+    queues::hosts_keep_their_rate_under_a_write_limit,
     queues::call_stays_behind_a_release_that_awaits_its_listing,
     queues::failed_listing_delays_no_release,
     share::cached_view_of_a_share_is_no_damage,

@@ -1,4 +1,4 @@
-//! The rate of a lock that several machines always want, and its requests.
+//! The rate of a lock that several hosts always want, and its requests.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,7 +19,7 @@ struct Figures {
     longest_wait: Duration,
 }
 
-/// Starts all machines at once. The figures begin once the world `has_settled`.
+/// Starts all hosts at once. The figures begin once the world `has_settled`.
 async fn contend(world: &World, holds: &[Duration], has_settled: fn(&World) -> bool) -> Figures {
     for (user, hold) in holds.iter().enumerate() {
         world.busy(user, world.process().await.lock("x"), *hold, None);
@@ -42,7 +42,7 @@ async fn contend(world: &World, holds: &[Duration], has_settled: fn(&World) -> b
     Figures {
         turn: (state.now - begun) / turns,
         requests_each: f64::from(state.server.requests - before) / f64::from(turns),
-        longest_wait: waits.max().expect("has machines"),
+        longest_wait: waits.max().expect("has hosts"),
     }
 }
 
@@ -53,9 +53,9 @@ pub(crate) fn queue_keeps_moving_with_few_polls() -> Verdict {
     for (shortest, longest, least) in
         equal.into_iter().chain([(0, 20, 70), (0, 200, 60), (0, 1000, 50)])
     {
-        for machines in [2, 8, 16] {
-            let hold = |number| ms(shortest + (longest - shortest) * number / (machines - 1));
-            let holds: Vec<_> = (0..machines).map(hold).collect();
+        for hosts in [2, 8, 16] {
+            let hold = |number| ms(shortest + (longest - shortest) * number / (hosts - 1));
+            let holds: Vec<_> = (0..hosts).map(hold).collect();
             let possible = ms((shortest + longest) / 2 + 2);
             let figures = run(async |world| {
                 world.state().server.round_trip = Some(ms(1));
@@ -118,15 +118,15 @@ pub(crate) fn waiter_whose_session_failed_to_open_queues_later() -> Verdict {
 
 /// The store takes 15 writes a second. Each write counts: one whose condition fails, and one that gets 503.
 /// Requests take 58 to 62 ms, so a listing may arrive after the poll that was sent with it.
-pub(crate) fn machines_keep_their_rate_under_a_write_limit() -> Verdict {
-    for (seed, (machines, requests)) in (0..6).zip([(8, 8.0), (4, 9.0)].into_iter().cycle()) {
+pub(crate) fn hosts_keep_their_rate_under_a_write_limit() -> Verdict {
+    for (seed, (hosts, requests)) in (0..6).zip([(8, 8.0), (4, 9.0)].into_iter().cycle()) {
         let figures = run(async |world| {
             world.state().seed = seed;
             world.state().server.round_trip = Some(ms(58));
             world.state().server.admits = Some(window(15, seconds(1)));
             let mut rng = fastrand::Rng::with_seed(seed);
             world.network(move |_, _, _| Fate::Late(Duration::from_micros(rng.u64(..4_000))));
-            let holds = vec![Duration::ZERO; machines];
+            let holds = vec![Duration::ZERO; hosts];
             contend(world, &holds, |world| world.now() >= seconds(5)).await
         });
         // A baton needs a write and half a poll for each turn: 90 ms.

@@ -1,4 +1,4 @@
-//! The machine of each process: its clocks, sleepers, crashes and pauses.
+//! The host of each process: its clocks, sleepers, crashes and pauses.
 
 use std::collections::BTreeMap;
 use std::task::Waker;
@@ -18,9 +18,9 @@ use crate::world::World;
 /// No working program reads the clock this often within one instant.
 const SPINNING: u64 = 200_000;
 
-/// The machine that a process runs on.
+/// The host that a process runs on.
 #[derive(Debug)]
-pub(crate) struct Machine {
+pub(crate) struct Host {
     pub(crate) clock: ClockControl,
     pub(crate) state: State,
     pub(crate) incarnation: u32,
@@ -65,7 +65,7 @@ impl World {
             self.violate("every call makes progress", what);
             panic!("{}", what());
         }
-        self.machines[process].clock.reading(self.now)
+        self.hosts[process].clock.reading(self.now)
     }
 
     /// Registers a sleeper and returns its number.
@@ -76,12 +76,12 @@ impl World {
         number: Option<u64>,
         waker: &Waker,
     ) -> u64 {
-        let machine = &mut self.machines[process];
+        let host = &mut self.hosts[process];
         let number = number.unwrap_or_else(|| {
-            machine.next_sleeper += 1;
-            machine.next_sleeper
+            host.next_sleeper += 1;
+            host.next_sleeper
         });
-        machine.sleepers.insert((until, number), waker.clone());
+        host.sleepers.insert((until, number), waker.clone());
         number
     }
 
@@ -91,16 +91,16 @@ impl World {
         until: BootTime,
         number: u64,
     ) -> Option<Waker> {
-        self.machines[process].sleepers.remove(&(until, number))
+        self.hosts[process].sleepers.remove(&(until, number))
     }
 
     /// Removes the sleepers of a process whose time has come.
     pub(crate) fn take_due_sleepers(&mut self, process: usize) -> Vec<Waker> {
         self.readings = 0;
-        let machine = &mut self.machines[process];
-        let now = machine.clock.boot(self.now);
+        let host = &mut self.hosts[process];
+        let now = host.clock.boot(self.now);
         let mut wakers = Vec::new();
-        while let Some(entry) = machine.sleepers.first_entry() {
+        while let Some(entry) = host.sleepers.first_entry() {
             if entry.key().0 > now {
                 break;
             }
@@ -112,40 +112,40 @@ impl World {
     /// Schedules the next wake-up of a process, for its first sleeper.
     pub(crate) fn schedule_wake(&mut self, process: usize) {
         let late = self.plan.processes[process].max_timer_delay;
-        let machine = &mut self.machines[process];
-        let Some(((until, _), _)) = machine.sleepers.first_key_value() else { return };
-        let due = machine.clock.true_time_of(*until).max(self.now);
+        let host = &mut self.hosts[process];
+        let Some(((until, _), _)) = host.sleepers.first_key_value() else { return };
+        let due = host.clock.true_time_of(*until).max(self.now);
         // Timers fire late, never early. A second call does not delay them further.
-        if machine.wake_at.is_some_and(|at| at > self.now && at >= due && at <= due + late) {
+        if host.wake_at.is_some_and(|at| at > self.now && at >= due && at <= due + late) {
             return;
         }
-        let at = due + machine.rng.up_to(late);
-        machine.wake_at = Some(at);
+        let at = due + host.rng.up_to(late);
+        host.wake_at = Some(at);
         self.events.add(at, Event::Wake(process));
     }
 
     /// Whether a scheduled wake-up is still the current one.
     pub(crate) fn is_wake_due(&mut self, process: usize) -> bool {
-        let machine = &mut self.machines[process];
-        let right = machine.wake_at == Some(self.now);
+        let host = &mut self.hosts[process];
+        let right = host.wake_at == Some(self.now);
         if right {
-            machine.wake_at = None;
+            host.wake_at = None;
         }
-        right && machine.state == State::Running
+        right && host.state == State::Running
     }
 
     pub(crate) fn start(&mut self, process: usize) -> u32 {
         let now = self.now;
-        let machine = &mut self.machines[process];
-        machine.state = State::Running;
-        machine.clock.thaw(now);
-        machine.incarnation += 1;
-        machine.disturbed_at = None;
-        machine.check_began = None;
-        machine.shutting_down = false;
-        machine.shut_down = false;
-        machine.wake_at = None;
-        let incarnation = machine.incarnation;
+        let host = &mut self.hosts[process];
+        host.state = State::Running;
+        host.clock.thaw(now);
+        host.incarnation += 1;
+        host.disturbed_at = None;
+        host.check_began = None;
+        host.shutting_down = false;
+        host.shut_down = false;
+        host.wake_at = None;
+        let incarnation = host.incarnation;
         self.note(Some(process), Kind::Alive, || format!("starts ({incarnation})"));
         incarnation
     }
@@ -153,32 +153,32 @@ impl World {
     /// Kills the process. The caller drops the returned wakers after it has unlocked the world.
     #[must_use]
     pub(crate) fn kill(&mut self, process: usize) -> Vec<Waker> {
-        let machine = &mut self.machines[process];
-        machine.state = State::Dead;
-        machine.users = 0;
-        machine.shutting_down = false;
-        let sleepers = std::mem::take(&mut machine.sleepers);
+        let host = &mut self.hosts[process];
+        host.state = State::Dead;
+        host.users = 0;
+        host.shutting_down = false;
+        let sleepers = std::mem::take(&mut host.sleepers);
         self.note(Some(process), Kind::Dead, || "dies".into());
-        self.referee.process_died(self.now, process);
+        self.checker.process_died(self.now, process);
         sleepers.into_values().collect()
     }
 
     pub(crate) fn pause(&mut self, process: usize, length: Duration, frozen: bool) {
         let now = self.now;
-        let machine = &mut self.machines[process];
-        if machine.state != State::Running {
+        let host = &mut self.hosts[process];
+        if host.state != State::Running {
             return;
         }
-        machine.state = State::Paused;
-        machine.disturbed_at = Some(now + length);
-        machine.late_until = machine.late_until.max(now + length + machine.recovery);
+        host.state = State::Paused;
+        host.disturbed_at = Some(now + length);
+        host.late_until = host.late_until.max(now + length + host.recovery);
         if frozen {
-            machine.clock.freeze(now);
+            host.clock.freeze(now);
             self.counts.add("freezes");
         } else {
             self.counts.add("pauses");
         }
-        let incarnation = self.machines[process].incarnation;
+        let incarnation = self.hosts[process].incarnation;
         self.events.add(now + length, Event::Resume { process, incarnation });
         let how = if frozen { "is frozen" } else { "is paused" };
         self.note(Some(process), Kind::Paused, || how.into());
@@ -187,33 +187,33 @@ impl World {
     /// Resumes the process. Returns whether it was paused.
     pub(crate) fn resume(&mut self, process: usize) -> bool {
         let now = self.now;
-        let machine = &mut self.machines[process];
-        if machine.state != State::Paused {
+        let host = &mut self.hosts[process];
+        if host.state != State::Paused {
             return false;
         }
-        machine.state = State::Running;
-        machine.wake_at = None;
-        machine.disturbed_at = Some(now);
-        machine.clock.thaw(now);
+        host.state = State::Running;
+        host.wake_at = None;
+        host.disturbed_at = Some(now);
+        host.clock.thaw(now);
         self.note(Some(process), Kind::Resumed, || "resumes".into());
         true
     }
 
-    /// Sets the wall clock. It only jumps forward if the machine also freezes during the run. A
+    /// Sets the wall clock. It only jumps forward if the host also freezes during the run. A
     /// pause that neither clock counts is outside the promise.
     pub(crate) fn jump(&mut self, process: usize, micros: i64) {
         let is_frozen_once = self.plan.faults.iter().any(
             |fault| matches!(fault.kind, FaultKind::Freeze { process: whose, .. } if whose == process),
         );
         let micros = if is_frozen_once { micros.abs() } else { micros };
-        self.machines[process].clock.jump(micros);
-        self.machines[process].disturbed_at = Some(self.now);
+        self.hosts[process].clock.jump(micros);
+        self.hosts[process].disturbed_at = Some(self.now);
         self.counts.add("wall clock jumps");
         self.note(Some(process), Kind::Fault, || format!("wall clock set by {micros} us"));
     }
 }
 
-impl Machine {
+impl Host {
     pub(crate) fn new(plan: &Plan, number: usize) -> Self {
         let process = &plan.processes[number];
         let wall = EPOCH + process.wall_offset;

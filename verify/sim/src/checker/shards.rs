@@ -10,17 +10,17 @@ use leaselock::internals::record::{Kind, Record};
 use leaselock::{HolderId, LeaseStatus, LeaseWatch};
 
 use super::guards::is_trusted;
-use super::{Check, Referee, Writer};
+use super::{Check, Checker, Writer};
 use crate::clock::Time;
 use crate::events::{Event, Events};
-use crate::machine::{Machine, State};
+use crate::host::{Host, State};
 use crate::plan::Plan;
 use crate::world::World;
 
 /// A shard with the token under which a worker got it.
 type ShardToken = (u32, u64);
 
-/// The group, as the referee tracks it.
+/// The group, as the checker tracks it.
 #[derive(Debug, Default)]
 pub(super) struct ShardGroup {
     /// Every assignment that was ever on record.
@@ -69,7 +69,7 @@ struct TrackedShard {
     over: bool,
 }
 
-impl Referee {
+impl Checker {
     /// A write of the group's record has landed.
     pub(super) fn shards_landed(&mut self, now: Time, writer: Writer, body: &Bytes) {
         let process = writer.process;
@@ -198,28 +198,23 @@ impl Referee {
     }
 
     /// Whether each shard has a worker that may trust its guard.
-    fn all_shards_attended(&self, now: Time, count: u32, machines: &[Machine]) -> bool {
+    fn all_shards_attended(&self, now: Time, count: u32, hosts: &[Host]) -> bool {
         let guards = self.shards.guards.iter();
         let trusted = guards
-            .filter(|guard| !guard.over && is_trusted(guard.process, &guard.status, now, machines));
+            .filter(|guard| !guard.over && is_trusted(guard.process, &guard.status, now, hosts));
         let attended: std::collections::BTreeSet<_> = trusted.map(|guard| guard.held.0).collect();
         attended.len() == count as usize
     }
 
     /// Judges the status of all guards at the same instant.
-    fn judge_shards(
-        &mut self,
-        now: Time,
-        answers: Vec<(usize, LeaseStatus)>,
-        machines: &[Machine],
-    ) {
+    fn judge_shards(&mut self, now: Time, answers: Vec<(usize, LeaseStatus)>, hosts: &[Host]) {
         for (number, status) in answers {
             self.shards.guards[number].status = status;
         }
         let mut trusted = BTreeMap::new();
         for number in 0..self.shards.guards.len() {
             let guard = &self.shards.guards[number];
-            if guard.over || !is_trusted(guard.process, &guard.status, now, machines) {
+            if guard.over || !is_trusted(guard.process, &guard.status, now, hosts) {
                 continue;
             }
             let (process, held) = (guard.process, guard.held);
@@ -258,7 +253,7 @@ impl Referee {
         &mut self,
         now: Time,
         (id, died): (HolderId, Time),
-        machines: &[Machine],
+        hosts: &[Host],
         events: &mut Events,
     ) {
         let Some(dead) = self.shards.members.get(&id) else {
@@ -270,7 +265,7 @@ impl Referee {
         // A worker that joins or recovers from now on has no earlier deadline than this.
         let mut next_check = now + self.until_shards_move();
         for (&survivor, member) in &self.shards.members {
-            let Some(undisturbed) = self.undisturbed_since(now, member, machines) else { continue };
+            let Some(undisturbed) = self.undisturbed_since(now, member, hosts) else { continue };
             let since = since.max(undisturbed);
             let hidden_until = self.hidden_until(survivor, id, since);
             let visible = dead.reported.map_or(hidden_until, |reported| reported.min(hidden_until));
@@ -289,21 +284,16 @@ impl Referee {
 
     /// Since when a worker has been running with a store that answers, which is the condition of promise 4. `None`
     /// if it does not work now.
-    fn undisturbed_since(
-        &self,
-        now: Time,
-        member: &GroupMember,
-        machines: &[Machine],
-    ) -> Option<Time> {
-        let machine = &machines[member.process];
-        let disturbed = machine.disturbed_at.unwrap_or_default().max(machine.late_until);
+    fn undisturbed_since(&self, now: Time, member: &GroupMember, hosts: &[Host]) -> Option<Time> {
+        let host = &hosts[member.process];
+        let disturbed = host.disturbed_at.unwrap_or_default().max(host.late_until);
         // A disturbance may cost a worker its session, and "a holder that lost its lease writes nothing more". This
         // excuses only that worker, and only if it stopped renewing around the time of the disturbance.
         let renewed = self.sessions.last_renewal(member.session).sent;
         let has_lost_session =
             !disturbed.is_zero() && now >= renewed + self.ttl && disturbed + self.ttl >= renewed;
         let works = !member.is_dead
-            && machine.state == State::Running
+            && host.state == State::Running
             && !self.sessions.is_over(member.session)
             && !has_lost_session;
         works.then_some(disturbed.max(member.joined))
@@ -336,25 +326,23 @@ impl Referee {
 impl World {
     /// The guards of shards to poll now. The caller polls them after it has unlocked the world.
     pub(crate) fn shards_to_poll(&mut self) -> Vec<(usize, Arc<LeaseWatch>)> {
-        if !std::mem::take(&mut self.referee.shards.poll_pending) {
+        if !std::mem::take(&mut self.checker.shards.poll_pending) {
             return Vec::new();
         }
-        let guards = self.referee.shards.guards.iter().enumerate();
+        let guards = self.checker.shards.guards.iter().enumerate();
         guards
-            .filter(|(_, guard)| {
-                !guard.over && self.machines[guard.process].state == State::Running
-            })
+            .filter(|(_, guard)| !guard.over && self.hosts[guard.process].state == State::Running)
             .map(|(number, guard)| (number, Arc::clone(&guard.watch)))
             .collect()
     }
 
     pub(crate) fn judge_polled_shards(&mut self, answers: Vec<(usize, LeaseStatus)>) {
-        self.referee.judge_shards(self.now, answers, &self.machines);
+        self.checker.judge_shards(self.now, answers, &self.hosts);
     }
 
     pub(crate) fn all_shards_attended(&self) -> bool {
         let count = self.plan.shards.unwrap_or_default();
-        self.referee.all_shards_attended(self.now, count, &self.machines)
+        self.checker.all_shards_attended(self.now, count, &self.hosts)
     }
 }
 

@@ -6,7 +6,7 @@ use leaselock::HolderId;
 use leaselock::internals::record::{EndReason, HolderEntry, Kind, Mode, Record, Ticket};
 
 use super::landing::{Writer, call_of};
-use super::{Referee, TrackedLock};
+use super::{Checker, TrackedLock};
 use crate::clock::Time;
 use crate::events::Events;
 use crate::plan::SessionLock;
@@ -36,7 +36,7 @@ impl TrackedLock {
         Self::polled(member.kind(), format!("{}.lock", member.name()))
     }
 
-    /// A lock whose guards the referee polls.
+    /// A lock whose guards the checker polls.
     pub(super) fn polled(kind: Kind, key: String) -> Self {
         let history_unchecked = kind != Kind::Lock;
         Self { queue: Some(Queue::default()), history_unchecked, ..Self::new(kind, key) }
@@ -63,7 +63,7 @@ impl<'a> Change<'a> {
     }
 }
 
-impl Referee {
+impl Checker {
     /// Checks a write of a record with a queue, before it replaces the old record.
     pub(super) fn judge_queue(
         &mut self,

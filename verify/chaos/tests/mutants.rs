@@ -1,11 +1,11 @@
-//! The referee detects a lock that does not keep its promises.
+//! The checker detects a lock that does not keep its promises.
 
 use std::process::Command;
 
 /// Runs chaos in a directory with a part of the lock switched off. Returns its output.
-fn sabotaged(kind: &str) -> String {
+fn run_with_mutant(kind: &str) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_leaselock-chaos"));
-    command.args(["--store", "file", "--seconds", "90", "--sabotage", kind]);
+    command.args(["--store", "file", "--seconds", "90", "--mutant", kind]);
     let output = command.output().expect("starts");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let error = String::from_utf8_lossy(&output.stderr);
@@ -20,15 +20,15 @@ fn overlaps(text: &str) {
 
 #[test]
 fn workers_without_a_lock_overlap() {
-    overlaps(&sabotaged("no-lock"));
+    overlaps(&run_with_mutant("no-lock"));
 }
 
 #[test]
 fn workers_without_a_watchdog_overlap() {
-    overlaps(&sabotaged("no-watchdog"));
+    overlaps(&run_with_mutant("no-watchdog"));
 }
 
 #[test]
 fn workers_with_too_different_clocks_overlap() {
-    overlaps(&sabotaged("clocks"));
+    overlaps(&run_with_mutant("clocks"));
 }

@@ -1,4 +1,4 @@
-//! The referee. It sees every write that lands and everything that users observe, and checks what
+//! The checker. It sees every write that lands and everything that users observe, and checks what
 //! `docs/PROTOCOL.md` promises. It judges only by facts: the objects on the store, the status of
 //! guards, and the true time.
 
@@ -6,7 +6,6 @@ mod calls;
 mod guards;
 mod history;
 mod knowledge;
-mod landing;
 mod latch;
 mod local_handoff;
 mod multi_lock;
@@ -16,6 +15,7 @@ mod quorum;
 mod sessions;
 mod shards;
 mod table;
+mod writes;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -40,10 +40,10 @@ use table::Table;
 
 pub(crate) use calls::{Mode, Outcome};
 pub(crate) use guards::Observer;
-pub(crate) use landing::Writer;
 pub(crate) use latch::{LatchCall, Latches};
 pub(crate) use local_handoff::HandoffGroup;
 pub(crate) use sessions::Claim;
+pub(crate) use writes::Writer;
 
 /// A broken promise.
 #[derive(Clone, Debug)]
@@ -75,7 +75,7 @@ pub(crate) enum Check {
 }
 
 #[derive(Debug)]
-pub(crate) struct Referee {
+pub(crate) struct Checker {
     locks: Vec<TrackedLock>,
     guards: Vec<TrackedGuard>,
     calls: Vec<TrackedCall>,
@@ -94,7 +94,7 @@ pub(crate) struct Referee {
     shards: ShardGroup,
 }
 
-/// A lock, or work that runs once, as the referee tracks it.
+/// A lock, or work that runs once, as the checker tracks it.
 #[derive(Debug)]
 struct TrackedLock {
     kind: Kind,
@@ -188,7 +188,7 @@ enum CallState {
     Dead,
 }
 
-impl Referee {
+impl Checker {
     pub(crate) fn new(plan: &Plan, options: &Options) -> Self {
         let locks = (0..plan.locks)
             .map(|number| TrackedLock::new(Kind::Lock, format!("{}.lock", Plan::name(number))))
@@ -239,7 +239,7 @@ impl Referee {
         std::mem::take(&mut self.counts)
     }
 
-    /// Drops all guards. They own clocks, which own the world, which owns the referee.
+    /// Drops all guards. They own clocks, which own the world, which owns the checker.
     pub(crate) fn forget_guards(&mut self) {
         self.guards.clear();
         self.shards.forget_guards();

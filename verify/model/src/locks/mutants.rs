@@ -17,11 +17,11 @@ use crate::locks::shared::Shared;
 use crate::locks::store::{Body, Fate, Operation};
 use crate::locks::world::{State, World};
 
-use Sabotage as S;
+use Mutant as M;
 
 /// A mistake that others have made, or that is easy to make.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Sabotage {
+pub(super) enum Mutant {
     /// A process believes every refusal of a write.
     NoReadBack,
     /// A lease counts from the answer to its write.
@@ -155,9 +155,9 @@ pub(super) enum Sabotage {
 impl Driver<'_> {
     /// The clocks that the machine sees. Stopped ones hide from it that a lease is over.
     pub(super) fn time_for_machine(&self) -> ClockReading {
-        match (self.config.sabotage, self.input) {
-            (Some(S::HandedOnAfterLoss), Input::Exit(..))
-            | (Some(S::LateVoteCounts), Input::Applied(_))
+        match (self.config.mutant, self.input) {
+            (Some(M::HandedOnAfterLoss), Input::Exit(..))
+            | (Some(M::LateVoteCounts), Input::Applied(_))
                 if !self.node.calls.is_empty() =>
             {
                 self.config.clock(self.context.at.process, 0)
@@ -166,20 +166,20 @@ impl Driver<'_> {
         }
     }
 
-    pub(super) fn sabotage_call(&self, call: &mut AcquireRequest) {
-        match (self.config.sabotage, call.role) {
-            (Some(S::OnePermitEach), _) => call.access.permits = 1,
-            (Some(S::IssuedTokenCounts), Role::Vote(floor)) => {
+    pub(super) fn mutate_call(&self, call: &mut AcquireRequest) {
+        match (self.config.mutant, call.role) {
+            (Some(M::OnePermitEach), _) => call.access.permits = 1,
+            (Some(M::IssuedTokenCounts), Role::Vote(floor)) => {
                 call.role = Role::Join(FencingToken::new(floor.get() + 1).expect("is small"))
             }
-            (Some(S::RepairIssuesToken), Role::Join(_)) => call.role = Role::Single,
+            (Some(M::RepairIssuesToken), Role::Join(_)) => call.role = Role::Single,
             _ => {}
         }
     }
 
-    pub(super) fn sabotage_read(&self, read: &mut Read, sent: u8) {
-        let (Some(sabotage), Some(record), last_modified) = (
-            self.config.sabotage,
+    pub(super) fn mutate_read(&self, read: &mut Read, sent: u8) {
+        let (Some(mutant), Some(record), last_modified) = (
+            self.config.mutant,
             read.record.as_mut().map(std::sync::Arc::make_mut),
             &mut read.last_modified,
         ) else {
@@ -189,102 +189,102 @@ impl Driver<'_> {
         let evidence = self.node.local.snapshot().evidence(self.judge.now, None, &sessions);
         let known = self.node.local.snapshot().record();
         for lease in record.holders.iter_mut().filter(|it| CallId::of(it.id).process != process) {
-            match (sabotage, known.and_then(|known| known.entry(lease.id))) {
-                (S::NoContenderMargin, _) => {
+            match (mutant, known.and_then(|known| known.entry(lease.id))) {
+                (M::NoContenderMargin, _) => {
                     lease.ttl = self.config.ttl * 2 - takeover_delay(self.config.ttl)
                 }
-                (S::TimerNotReset, Some(seen)) => {
+                (M::TimerNotReset, Some(seen)) => {
                     read.received = evidence.observations.since(seen).unwrap_or(read.received)
                 }
-                (S::RenewalIgnored, Some(seen)) if seen.provisional_ttl.is_some() => {
+                (M::RenewalIgnored, Some(seen)) if seen.provisional_ttl.is_some() => {
                     *lease = seen.clone()
                 }
                 _ => {}
             }
         }
-        match sabotage {
-            S::TimerFromSend => read.received = self.config.clock(process, sent).boot,
-            S::ResultIgnored => record.done = None,
-            S::NoRetentionMargin if record.done.is_some() => {
+        match mutant {
+            M::TimerFromSend => read.received = self.config.clock(process, sent).boot,
+            M::ResultIgnored => record.done = None,
+            M::NoRetentionMargin if record.done.is_some() => {
                 *last_modified = last_modified
                     .zip(self.config.store_clock)
                     .map(|(stamp, margin)| stamp.minus(margin))
             }
-            S::HistoryIgnored => record.history.retain(|it| it.token.get() == 1),
-            S::ReaderPasses if self.config.program(process).mode == Mode::Shared => {
+            M::HistoryIgnored => record.history.retain(|it| it.token.get() == 1),
+            M::ReaderPasses if self.config.program(process).mode == Mode::Shared => {
                 record.waiters.retain(|ticket| ticket.mode == Mode::Shared)
             }
-            S::RepairRemovesHolder if self.joins() => record.holders.clear(),
+            M::RepairRemovesHolder if self.joins() => record.holders.clear(),
             _ => {}
         }
     }
 
-    pub(super) fn sabotage_write(&self, write: &mut Write) {
-        let Some(sabotage) = self.config.sabotage else { return };
+    pub(super) fn mutate_write(&self, write: &mut Write) {
+        let Some(mutant) = self.config.mutant else { return };
         let record = Arc::make_mut(&mut write.record);
-        if sabotage == S::NonceReused {
+        if mutant == M::NonceReused {
             record.nonce = Nonce::from_random(self.context.at.process.into());
         }
         let Some((before, lease)) = write.before.as_ref().zip(record.holders.first_mut()) else {
             return;
         };
-        match (sabotage, before.entry(lease.id)) {
-            (S::TokensNotReserved, _) => record.token = lease.token,
-            (S::RepairLowersCounter, _) if self.joins() => record.token = lease.token,
-            (S::FirstTtlKept, Some(old)) => lease.provisional_ttl = old.provisional_ttl,
-            (S::ReleasedWithoutToken, None) if before.ticket(lease.id).is_some() => {
+        match (mutant, before.entry(lease.id)) {
+            (M::TokensNotReserved, _) => record.token = lease.token,
+            (M::RepairLowersCounter, _) if self.joins() => record.token = lease.token,
+            (M::FirstTtlKept, Some(old)) => lease.provisional_ttl = old.provisional_ttl,
+            (M::ReleasedWithoutToken, None) if before.ticket(lease.id).is_some() => {
                 (lease.token, record.token) = (before.token, before.token)
             }
             _ => {}
         }
     }
 
-    pub(super) fn sabotage_notice(&self, notice: &mut Event) {
-        let Some(sabotage) = self.config.sabotage else { return };
-        match (sabotage, &mut *notice) {
-            (S::DeadlineFromResponse, Event::Renewed(guard, _))
-            | (S::ExtendedWithoutAnswer, Event::RenewalFailed(guard, _)) => {
+    pub(super) fn mutate_notice(&self, notice: &mut Event) {
+        let Some(mutant) = self.config.mutant else { return };
+        match (mutant, &mut *notice) {
+            (M::DeadlineFromResponse, Event::Renewed(guard, _))
+            | (M::ExtendedWithoutAnswer, Event::RenewalFailed(guard, _)) => {
                 *notice = Event::Renewed(*guard, self.judge.now)
             }
-            (_, Event::Reply(_, Ok(Reply::Granted(lease)))) => self.sabotage_lease(sabotage, lease),
+            (_, Event::Reply(_, Ok(Reply::Granted(lease)))) => self.mutate_lease(mutant, lease),
             _ => {}
         }
     }
 
-    fn sabotage_lease(&self, sabotage: Sabotage, lease: &mut Grant) {
+    fn mutate_lease(&self, mutant: Mutant, lease: &mut Grant) {
         let (now, is_handed_on) = (self.judge.now, lease.entry != lease.request.id);
         let known = self.node.local.snapshot().record();
-        match (sabotage, self.input) {
-            (S::DeadlineFromResponse | S::LateVoteCounts, _)
-            | (S::FirstWriteForgotten, Input::Conflict(_))
-            | (S::CountedFromRead, Input::Read(..)) => lease.valid_from = now,
-            (S::LeaseRestartedByHandoff, _) if is_handed_on => lease.valid_from = now,
-            (S::HandedOnAfterLoss, _) if now.since(lease.valid_from) >= self.config.ttl => {
+        match (mutant, self.input) {
+            (M::DeadlineFromResponse | M::LateVoteCounts, _)
+            | (M::FirstWriteForgotten, Input::Conflict(_))
+            | (M::CountedFromRead, Input::Read(..)) => lease.valid_from = now,
+            (M::LeaseRestartedByHandoff, _) if is_handed_on => lease.valid_from = now,
+            (M::HandedOnAfterLoss, _) if now.since(lease.valid_from) >= self.config.ttl => {
                 lease.valid_from = now
             }
-            (S::TokenNotAdvanced, _) => {
+            (M::TokenNotAdvanced, _) => {
                 let entry = known.and_then(|known| known.entry(lease.entry));
                 lease.token = entry.map_or(lease.token, |entry| entry.token);
             }
-            (S::SessionTrusted, _) => lease.provisional_ttl = None,
-            (S::EnteredUnverified, _) => (lease.session, lease.valid_from) = (None, now),
+            (M::SessionTrusted, _) => lease.provisional_ttl = None,
+            (M::EnteredUnverified, _) => (lease.session, lease.valid_from) = (None, now),
             _ => {}
         }
     }
 
     /// Lets a process drop its machine while that still has something to remove from the record.
-    pub(super) fn sabotage_node(&mut self) {
+    pub(super) fn mutate_node(&mut self) {
         let has_lost =
             || self.outputs.iter().any(|it| matches!(it, Output::Milestone(Milestone::Lost)));
         let is_write = |it: &Output| matches!(it, Output::Send(Operation::Write(..)));
         let writes = self.outputs.iter().any(is_write);
-        let drops = match (self.config.sabotage, self.input) {
-            (Some(S::TicketLeft), Input::Cancel(_)) => writes,
-            (Some(S::NotChecked), Input::Cancel(_)) | (Some(S::CheckedOnce), Input::Read(..)) => {
+        let drops = match (self.config.mutant, self.input) {
+            (Some(M::TicketLeft), Input::Cancel(_)) => writes,
+            (Some(M::NotChecked), Input::Cancel(_)) | (Some(M::CheckedOnce), Input::Read(..)) => {
                 !self.node.local.has_unflushed_writes() && !self.node.is_reading
             }
-            (Some(S::ReleaseNotRetried), Input::Unknown | Input::Failed) => true,
-            (Some(S::LostEntryKept), _) => writes && has_lost(),
+            (Some(M::ReleaseNotRetried), Input::Unknown | Input::Failed) => true,
+            (Some(M::LostEntryKept), _) => writes && has_lost(),
             _ => false,
         };
         if drops && self.context.at.is_lock() && self.node.tasks() == 0 {
@@ -302,38 +302,38 @@ impl World {
     /// Whether this update lands over any version.
     pub(super) fn ignores_condition(&self, state: &State, at: Address, record: &Record) -> bool {
         let (exists, is_held) = (state.object(at.key).is_some(), !record.holders.is_empty());
-        match self.config.sabotage {
-            Some(S::IfMatchIgnored) => exists,
-            Some(S::ReleaseByDelete) => !is_held,
-            Some(S::RenewalRecreates) => !exists && record.holders.iter().any(|it| it.renewals > 0),
-            Some(S::ResultOfAnotherRun) => record.done.is_some(),
-            Some(S::EndedUnconditionally) => !at.is_lock() && !is_held,
-            Some(S::RenewalRevives) => !at.is_lock() && is_held,
+        match self.config.mutant {
+            Some(M::IfMatchIgnored) => exists,
+            Some(M::ReleaseByDelete) => !is_held,
+            Some(M::RenewalRecreates) => !exists && record.holders.iter().any(|it| it.renewals > 0),
+            Some(M::ResultOfAnotherRun) => record.done.is_some(),
+            Some(M::EndedUnconditionally) => !at.is_lock() && !is_held,
+            Some(M::RenewalRevives) => !at.is_lock() && is_held,
             _ => false,
         }
     }
 
     /// Whether an overdue holder takes an unchanged record for a renewal.
     pub(super) fn only_reads(&self, state: &State, at: Address, expected: Option<u64>) -> bool {
-        self.config.has(S::ReadRevives)
+        self.config.has(M::ReadRevives)
             && expected == state.version(at.key)
             && state.guards(at).iter().any(|it| !it.is_released && !self.works(state, at, it))
     }
 
-    pub(super) fn sabotage_outcome(&self, outcome: Input, sent: &Body, fate: Fate) -> Input {
+    pub(super) fn mutate_outcome(&self, outcome: Input, sent: &Body, fate: Fate) -> Input {
         let is_result = sent.record.done.is_some();
         let was_refused = fate == Fate::ReadBack && matches!(outcome, Input::Applied(_));
-        let is_denied = match self.config.sabotage {
-            Some(S::NoReadBack) => was_refused,
-            Some(S::RefusedResultBelieved) => was_refused && is_result,
-            Some(S::UnclearWriteIgnored) => matches!(outcome, Input::Unknown),
-            Some(S::UnknownResultDenied) => matches!(outcome, Input::Unknown) && is_result,
+        let is_denied = match self.config.mutant {
+            Some(M::NoReadBack) => was_refused,
+            Some(M::RefusedResultBelieved) => was_refused && is_result,
+            Some(M::UnclearWriteIgnored) => matches!(outcome, Input::Unknown),
+            Some(M::UnknownResultDenied) => matches!(outcome, Input::Unknown) && is_result,
             _ => false,
         };
         if is_denied { Input::Failed } else { outcome }
     }
 
-    pub(super) fn sabotage_verdict(
+    pub(super) fn mutate_verdict(
         &self,
         state: &State,
         at: Address,
@@ -342,7 +342,7 @@ impl World {
         let mut waiters = state.record(Key::Lock(0)).into_iter().flat_map(|it| &it.waiters);
         match **verdict {
             Response::Query(Ok(QueryResult::Session(id, None)))
-                if self.config.has(S::TicketWithoutLease) && waiters.any(|it| it.session == id) =>
+                if self.config.has(M::TicketWithoutLease) && waiters.any(|it| it.session == id) =>
             {
                 let until = self.config.clock(at.process, state.tick).boot.plus(self.config.ttl);
                 Shared::new(Response::Query(Ok(QueryResult::Session(

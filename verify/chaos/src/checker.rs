@@ -32,13 +32,13 @@ struct Shared {
 
 /// Dropping it ends the server.
 #[derive(Debug)]
-pub(crate) struct Referee {
+pub(crate) struct Checker {
     address: SocketAddr,
     shared: Arc<Shared>,
     accepting: Option<JoinHandle<()>>,
 }
 
-impl Referee {
+impl Checker {
     /// Listens on a free loopback port.
     pub(crate) fn start(stores: Vec<Arc<StoreRun>>) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
@@ -60,7 +60,7 @@ impl Referee {
     }
 }
 
-impl Drop for Referee {
+impl Drop for Checker {
     fn drop(&mut self) {
         self.shared.over.store(true, Ordering::SeqCst);
         for connection in self.shared.connections().values() {

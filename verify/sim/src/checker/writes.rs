@@ -7,11 +7,11 @@ use leaselock::internals::record::{EndReason, HolderEntry, Kind, Record};
 use super::local_handoff::HandoffLease;
 use super::quorum::QuorumRole;
 use super::shards::ShardGroup;
-use super::{Acquisition, HandoffGroup, Latches, Referee};
+use super::{Acquisition, Checker, HandoffGroup, Latches};
 use crate::clock::Time;
 use crate::events::Events;
 use crate::faults::breaks_now;
-use crate::machine::Machine;
+use crate::host::Host;
 
 /// Author of a write.
 #[derive(Clone, Copy, Debug)]
@@ -32,7 +32,7 @@ impl Writer {
     }
 }
 
-impl Referee {
+impl Checker {
     /// A write of a record has landed.
     #[allow(clippy::too_many_arguments, reason = "what is known of a write")]
     pub(crate) fn landed(
@@ -42,7 +42,7 @@ impl Referee {
         key: &str,
         before: Option<&Bytes>,
         body: &Bytes,
-        machines: &[Machine],
+        hosts: &[Host],
         events: &mut Events,
     ) {
         let process = writer.process;
@@ -64,7 +64,7 @@ impl Referee {
             }
         };
         if before.is_some() != self.locks[lock].record.is_some() {
-            self.violate(now, "the referee knows which records exist", || key.to_owned());
+            self.violate(now, "the checker knows which records exist", || key.to_owned());
         }
         if record.kind != self.locks[lock].kind {
             let kinds = (self.locks[lock].kind, record.kind);
@@ -86,9 +86,9 @@ impl Referee {
         self.retire(now, lock, writer, &record);
         self.locks[lock].record = Some(record);
         self.note_reserved(lock);
-        self.check_trust(now, lock, machines);
+        self.check_trust(now, lock, hosts);
         if entered && self.locks[lock].queue.is_none() {
-            self.check_losses_reported(now, lock, machines);
+            self.check_losses_reported(now, lock, hosts);
         }
     }
 

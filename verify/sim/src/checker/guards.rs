@@ -10,24 +10,24 @@ use leaselock::{HolderId, LeasePhase, LeaseStatus, LeaseWatch, LossReason, Relea
 
 use super::history::UserEvent;
 use super::quorum::QuorumRole;
-use super::{Acquisition, CallState, Claim, Referee, TrackedGuard};
+use super::{Acquisition, CallState, Checker, Claim, TrackedGuard};
 use crate::clock::{Time, with_fixed_reading};
-use crate::machine::{Machine, State};
+use crate::host::{Host, State};
 
 /// Time in which the renewal task notices a clock jump or a pause. It checks the clocks every
 /// second.
 pub(super) const NOTICING: Duration = Duration::from_millis(1200);
 
-/// How the referee follows the status of a guard.
+/// How the checker follows the status of a guard.
 #[derive(Debug)]
 pub(crate) enum Observer {
     /// The renewal task updates this watch.
     Watch(LeaseWatch),
-    /// A guard under a session has no renewal task, so the referee polls it.
+    /// A guard under a session has no renewal task, so the checker polls it.
     Polled(Arc<LeaseWatch>),
 }
 
-impl Referee {
+impl Checker {
     /// A call has acquired a lock.
     #[allow(clippy::too_many_arguments, reason = "what is known of a guard")]
     pub(crate) fn guard_begins(
@@ -39,9 +39,9 @@ impl Referee {
         ttl: Duration,
         observer: Observer,
         status: LeaseStatus,
-        machines: &[Machine],
+        hosts: &[Host],
     ) -> usize {
-        let id = self.find_handoff_lease(now, call, (id, token), &status, machines);
+        let id = self.find_handoff_lease(now, call, (id, token), &status, hosts);
         let tracked = &mut self.calls[call];
         let handoff_token = tracked.group.map(|_| token);
         tracked.state = CallState::Acquired(id);
@@ -82,27 +82,21 @@ impl Referee {
             busy: false,
             handoff_token,
         });
-        self.judge_entry(now, self.guards.len() - 1, token, machines);
-        self.check_trust(now, lock, machines);
+        self.judge_entry(now, self.guards.len() - 1, token, hosts);
+        self.check_trust(now, lock, hosts);
         self.guards.len() - 1
     }
 
     /// A holder has checked its guard.
-    pub(crate) fn guard_checked(
-        &mut self,
-        now: Time,
-        number: usize,
-        held: bool,
-        machines: &[Machine],
-    ) {
-        self.refresh(now, number, machines);
+    pub(crate) fn guard_checked(&mut self, now: Time, number: usize, held: bool, hosts: &[Host]) {
+        self.refresh(now, number, hosts);
         let guard = &self.guards[number];
         let (lock, user, id, process) = (guard.lock, guard.user, guard.id, guard.process);
         if !held {
             self.guards[number].said_lost = true;
             return;
         }
-        let (said_lost, trusted) = (guard.said_lost, trusts(guard, now, machines));
+        let (said_lost, trusted) = (guard.said_lost, trusts(guard, now, hosts));
         let status = format!("{:?}", guard.status);
         if said_lost {
             self.violate(now, "a lost guard is never held again", || format!("p{process}'s {id}"));
@@ -116,7 +110,7 @@ impl Referee {
         let recording = &mut self.locks[lock].recording;
         recording.add(user, UserEvent::Trusted(token));
         self.guards[number].last_check = recording.reserve_slot();
-        self.check_trust(now, lock, machines);
+        self.check_trust(now, lock, hosts);
     }
 
     /// A holder has sent a heartbeat. This may have moved its deadline.
@@ -130,9 +124,9 @@ impl Referee {
         now: Time,
         number: usize,
         reason: &LossReason,
-        machines: &[Machine],
+        hosts: &[Host],
     ) {
-        self.guard_ends(now, number, machines);
+        self.guard_ends(now, number, hosts);
         self.handoff_holder_left(now, number, Some(reason));
         self.judge_loss(now, number, reason);
     }
@@ -144,17 +138,17 @@ impl Referee {
         number: usize,
         observer: Observer,
         status: LeaseStatus,
-        machines: &[Machine],
+        hosts: &[Host],
     ) {
-        self.refresh(now, number, machines);
+        self.refresh(now, number, hosts);
         let guard = &mut self.guards[number];
         let (lock, id, process) = (guard.lock, guard.id, guard.process);
-        if trusts(guard, now, machines) {
+        if trusts(guard, now, hosts) {
             self.violate(now, "a detached lease is not held", || format!("p{process}'s {id}"));
         }
         let guard = &mut self.guards[number];
         (guard.observer, guard.status, guard.said_lost) = (observer, status, false);
-        self.check_trust(now, lock, machines);
+        self.check_trust(now, lock, hosts);
     }
 
     /// A detached lease was released, or the library reported it lost.
@@ -171,8 +165,8 @@ impl Referee {
     }
 
     /// A guard has ended, some time after its holder checked it last.
-    pub(crate) fn guard_ends(&mut self, now: Time, number: usize, machines: &[Machine]) {
-        self.refresh(now, number, machines);
+    pub(crate) fn guard_ends(&mut self, now: Time, number: usize, hosts: &[Host]) {
+        self.refresh(now, number, hosts);
         self.guard_disappears(number);
         self.handoff_holder_left(now, number, None);
         let guard = &self.guards[number];
@@ -194,12 +188,12 @@ impl Referee {
         now: Time,
         number: usize,
         release: Option<&ReleaseOutcome>,
-        machines: &[Machine],
+        hosts: &[Host],
     ) {
-        self.refresh(now, number, machines);
+        self.refresh(now, number, hosts);
         let guard = &self.guards[number];
         let (lock, user, id, process) = (guard.lock, guard.user, guard.id, guard.process);
-        if trusts(guard, now, machines) {
+        if trusts(guard, now, hosts) {
             self.violate(now, "a released guard is not held", || format!("p{process}'s {id}"));
         }
         self.guards[number].over = true;
@@ -239,20 +233,20 @@ impl Referee {
     }
 
     /// Checks the guards of a resumed process. They may be wrong only now.
-    pub(crate) fn process_resumed(&mut self, now: Time, process: usize, machines: &[Machine]) {
+    pub(crate) fn process_resumed(&mut self, now: Time, process: usize, hosts: &[Host]) {
         for lock in 0..self.locks.len() {
             if self
                 .guards
                 .iter()
                 .any(|guard| !guard.over && (guard.lock, guard.process) == (lock, process))
             {
-                self.check_trust(now, lock, machines);
+                self.check_trust(now, lock, hosts);
             }
         }
     }
 
     /// Checks that at most one guard of a lock is trusted, and that its acquisition is on record.
-    pub(super) fn check_trust(&mut self, now: Time, lock: usize, machines: &[Machine]) {
+    pub(super) fn check_trust(&mut self, now: Time, lock: usize, hosts: &[Host]) {
         if self.locks[lock].queue.is_some() || self.locks[lock].quorum_role == QuorumRole::Member {
             return self.sessions.request_poll();
         }
@@ -261,9 +255,9 @@ impl Referee {
             if self.guards[number].lock != lock || self.guards[number].over {
                 continue;
             }
-            self.refresh(now, number, machines);
+            self.refresh(now, number, hosts);
             let guard = &self.guards[number];
-            if !trusts(guard, now, machines) {
+            if !trusts(guard, now, hosts) {
                 continue;
             }
             let (id, process) = (guard.id, guard.process);
@@ -294,19 +288,19 @@ impl Referee {
 
     /// Checks that all earlier guards were reported lost when a new holder enters. This holds only
     /// for running processes.
-    pub(super) fn check_losses_reported(&mut self, now: Time, lock: usize, machines: &[Machine]) {
+    pub(super) fn check_losses_reported(&mut self, now: Time, lock: usize, hosts: &[Host]) {
         for number in 0..self.guards.len() {
             let guard = &self.guards[number];
             if guard.lock != lock || guard.over {
                 continue;
             }
-            self.refresh(now, number, machines);
+            self.refresh(now, number, hosts);
             let guard = &self.guards[number];
-            let machine = &machines[guard.process];
+            let host = &hosts[guard.process];
             let excused = self.locks[lock].acquisitions.get(&guard.id);
-            let calm = machine.disturbed_at.is_none_or(|at| now > at + NOTICING);
+            let calm = host.disturbed_at.is_none_or(|at| now > at + NOTICING);
             if is_live(&guard.status)
-                && machine.state == State::Running
+                && host.state == State::Running
                 && calm
                 && excused.is_none_or(|acquisition| acquisition.excused.is_none())
             {
@@ -369,9 +363,9 @@ impl Referee {
     /// Updates the status of a guard from its watch. It does not poll the guard, because that would
     /// read the clocks. The watch of a shared lease may read them too, so they return a fixed
     /// reading.
-    pub(super) fn refresh(&mut self, now: Time, number: usize, machines: &[Machine]) {
+    pub(super) fn refresh(&mut self, now: Time, number: usize, hosts: &[Host]) {
         let guard = &mut self.guards[number];
-        let reading = machines[guard.process].clock.reading(now);
+        let reading = hosts[guard.process].clock.reading(now);
         let Observer::Watch(watch) = &mut guard.observer else { return };
         let was_live = is_live(&guard.status);
         let mut revived = None;
@@ -401,20 +395,15 @@ pub(super) fn is_live(status: &LeaseStatus) -> bool {
 }
 
 /// Whether a running process would trust the guard, by its own clocks.
-pub(super) fn trusts(guard: &TrackedGuard, now: Time, machines: &[Machine]) -> bool {
-    is_trusted(guard.process, &guard.status, now, machines)
+pub(super) fn trusts(guard: &TrackedGuard, now: Time, hosts: &[Host]) -> bool {
+    is_trusted(guard.process, &guard.status, now, hosts)
 }
 
 /// Whether a running process would trust a lease with this status.
-pub(super) fn is_trusted(
-    process: usize,
-    status: &LeaseStatus,
-    now: Time,
-    machines: &[Machine],
-) -> bool {
-    let machine = &machines[process];
-    let reading = machine.clock.reading(now);
-    machine.state == State::Running
+pub(super) fn is_trusted(process: usize, status: &LeaseStatus, now: Time, hosts: &[Host]) -> bool {
+    let host = &hosts[process];
+    let reading = host.clock.reading(now);
+    host.state == State::Running
         && is_live(status)
         && reading.boot.since_origin() < status.boot_deadline
         && reading.wall < WallTime::from(status.wall_deadline)

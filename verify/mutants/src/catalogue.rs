@@ -1,6 +1,6 @@
-//! The sabotages: mistakes that others have made, or that are easy to make.
+//! The mutants: mistakes that others have made, or that are easy to make.
 
-pub(crate) struct Sabotage {
+pub(crate) struct Mutant {
     pub(crate) name: &'static str,
     /// The faulty behaviour.
     pub(crate) what: &'static str,
@@ -12,7 +12,7 @@ pub(crate) enum How {
     Library(&'static [Edit]),
     /// Edits that the simulation detects rarely or never. This test of `tests/it` does.
     Tested(&'static [Edit], &'static str),
-    /// A fault of the simulated store: a value of the simulation's option `--sabotage`.
+    /// A fault of the simulated store: a value of the simulation's option `--mutant`.
     Store(&'static str),
 }
 
@@ -32,8 +32,8 @@ pub(crate) struct Edit {
     pub(crate) to: &'static str,
 }
 
-const fn library(name: &'static str, what: &'static str, edits: &'static [Edit]) -> Sabotage {
-    Sabotage { name, what, how: How::Library(edits) }
+const fn library(name: &'static str, what: &'static str, edits: &'static [Edit]) -> Mutant {
+    Mutant { name, what, how: How::Library(edits) }
 }
 
 const fn tested(
@@ -41,19 +41,19 @@ const fn tested(
     what: &'static str,
     test: &'static str,
     edits: &'static [Edit],
-) -> Sabotage {
-    Sabotage { name, what, how: How::Tested(edits, test) }
+) -> Mutant {
+    Mutant { name, what, how: How::Tested(edits, test) }
 }
 
-const fn store(name: &'static str, what: &'static str) -> Sabotage {
-    Sabotage { name, what, how: How::Store(name) }
+const fn store(name: &'static str, what: &'static str) -> Mutant {
+    Mutant { name, what, how: How::Store(name) }
 }
 
 const fn edit(file: &'static str, from: &'static str, to: &'static str) -> Edit {
     Edit { file, from, to }
 }
 
-pub(crate) const ALL: &[Sabotage] = &[
+pub(crate) const ALL: &[Mutant] = &[
     library(
         "no-read-back",
         "a refused write counts as another process's write, without a read",

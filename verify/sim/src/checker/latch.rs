@@ -1,6 +1,6 @@
 //! Latches and the rounds of a barrier: who has arrived, and what calls return.
 //!
-//! The referee derives possible arrivals from the calls, not from the record.
+//! The checker derives possible arrivals from the calls, not from the record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use leaselock::LatchInfo;
 use leaselock::internals::record::{Kind, Record};
 
-use super::Referee;
+use super::Checker;
 use crate::clock::Time;
 use crate::plan::Plan;
 use crate::world::World;
@@ -84,7 +84,7 @@ impl Latches {
     }
 }
 
-impl Referee {
+impl Checker {
     /// A write of a latch has landed.
     pub(super) fn latch_landed(&mut self, now: Time, process: usize, name: &str, body: &Bytes) {
         let promise = "every record that the library writes is readable";
@@ -122,10 +122,10 @@ impl World {
             Ok(info) => info.as_ref(),
             Err(error) => return self.judge_error(call.process, "a latch", error.kind()),
         };
-        let latch = &self.referee.latches.by_name[&call.name];
+        let latch = &self.checker.latches.by_name[&call.name];
         let is_open = info.is_none_or(|info| info.is_open);
         // A waiter notices an open latch at its next poll, and every wait ends with a poll.
-        let heard = self.now.saturating_sub(Duration::from_secs(1) + self.referee.round_trip * 4);
+        let heard = self.now.saturating_sub(Duration::from_secs(1) + self.checker.round_trip * 4);
         let since = if self.faults_ended() { call.began.max(heard) } else { call.began };
         let shown =
             info.iter().flat_map(|info| &info.members).map(|arrival| arrival.member.clone());

@@ -5,7 +5,7 @@ use leaselock::HolderId;
 use leaselock::internals::record::{Kind, Record};
 
 use super::landing::call_of;
-use super::{Acquisition, CallState, Referee, TrackedLock};
+use super::{Acquisition, CallState, Checker, TrackedLock};
 use crate::clock::Time;
 use crate::plan::Plan;
 
@@ -36,7 +36,7 @@ impl TrackedLock {
     }
 }
 
-impl Referee {
+impl Checker {
     /// The records of a lock.
     pub(super) fn records_of(&self, lock: usize) -> Vec<usize> {
         match self.locks[lock].quorum_role {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use leaselock::ErrorKind;
 use object_store::{Attribute, Attributes};
 
-use super::Referee;
+use super::Checker;
 use crate::clock::Time;
 use crate::world::World;
 
@@ -25,7 +25,7 @@ pub(super) struct Table {
     given: Row,
 }
 
-impl Referee {
+impl Checker {
     /// Returns the number of a new row.
     pub(crate) fn new_row(&mut self) -> Row {
         self.table.given += 1;
@@ -109,8 +109,8 @@ impl World {
             _ => self.count("rows refused otherwise"),
         }
         let now = self.now;
-        self.referee.table.refused.insert(row);
-        self.referee.check_table(now);
+        self.checker.table.refused.insert(row);
+        self.checker.check_table(now);
     }
 
     /// A claim of the table has failed.
@@ -122,7 +122,7 @@ impl World {
     }
 
     fn judge_fence(&mut self, token: u64, by: u64) {
-        let highest = self.referee.table.token;
+        let highest = self.checker.table.token;
         if by <= token || by > highest {
             self.violate("only a later holder fences out an earlier one", || {
                 format!("{token} was refused for {by}, where {highest} is")

@@ -8,12 +8,12 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
 /// One contender's handle of the file.
-pub struct Referee(File);
+pub struct Checker(File);
 
-impl Referee {
+impl Checker {
     /// All processes that pass the same `name` share a file.
     pub fn of(name: &str) -> Result<Self> {
-        let directory = std::env::var("PEERS_REFEREE").context("PEERS_REFEREE")?;
+        let directory = std::env::var("PEERS_CHECKER").context("PEERS_CHECKER")?;
         std::fs::create_dir_all(&directory)?;
         let path = std::path::Path::new(&directory).join(name.replace('/', "-"));
         let open = OpenOptions::new().create(true).append(true).open(path)?;

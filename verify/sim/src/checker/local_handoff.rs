@@ -3,10 +3,10 @@
 use leaselock::{HolderId, LeaseStatus, LossReason, Owner};
 
 use super::guards::{is_live, trusts};
-use super::{Acquisition, CallState, Check, Referee};
+use super::{Acquisition, CallState, Check, Checker};
 use crate::clock::Time;
 use crate::events::{Event, Events};
-use crate::machine::{Machine, State};
+use crate::host::{Host, State};
 
 /// A process hands a lease on for at most 5 s before other processes get a chance (hazard H29).
 /// The rest allows for rounding of the simulated clocks.
@@ -56,7 +56,7 @@ impl HandoffLease {
     }
 }
 
-impl Referee {
+impl Checker {
     /// Notes that a call may share its group's lease.
     pub(crate) fn call_joins_group(&mut self, call: usize, group: HandoffGroup) {
         self.calls[call].group = Some(group);
@@ -85,7 +85,7 @@ impl Referee {
         call: usize,
         (id, token): (HolderId, u64),
         status: &LeaseStatus,
-        machines: &[Machine],
+        hosts: &[Host],
     ) -> HolderId {
         let (lock, Some(group)) = (self.calls[call].lock, self.calls[call].group) else {
             return id;
@@ -114,9 +114,9 @@ impl Referee {
             return lease;
         }
         let (reserved, began) = (handoff.reserved, handoff.began);
-        let machine = &machines[process];
+        let host = &hosts[process];
         self.counts.add("hand-offs inside a process");
-        if !is_live(status) && !machine.shutting_down {
+        if !is_live(status) && !host.shutting_down {
             self.violate(now, "a lock that is handed on is held", || {
                 format!("p{process} acquired {token}: {:?}", status.phase)
             });
@@ -126,9 +126,9 @@ impl Referee {
                 format!("p{process} acquired {token} of {reserved}")
             });
         }
-        let calm = |began: &Time| machine.disturbed_at.is_none_or(|at| at < *began);
+        let calm = |began: &Time| host.disturbed_at.is_none_or(|at| at < *began);
         if let Some(began) = began.filter(calm) {
-            let clock = &machine.clock;
+            let clock = &host.clock;
             if clock.boot(now).since(clock.boot(began)) > MAX_BATCH {
                 self.violate(now, "a process hands a lock on for at most 5 s", || {
                     format!("p{process} has held since {:.6} s", began.as_secs_f64())
@@ -139,19 +139,13 @@ impl Referee {
     }
 
     /// Checks that a new guard has a larger token than all trusted guards before it.
-    pub(super) fn judge_entry(
-        &mut self,
-        now: Time,
-        number: usize,
-        token: u64,
-        machines: &[Machine],
-    ) {
+    pub(super) fn judge_entry(&mut self, now: Time, number: usize, token: u64, hosts: &[Host]) {
         let guard = &self.guards[number];
         let (lock, process) = (guard.lock, guard.process);
         let tracked = &mut self.locks[lock];
         let excused =
             tracked.acquisitions.get(&guard.id).and_then(|acquisition| acquisition.excused);
-        if tracked.queue.is_some() || excused.is_some() || !trusts(guard, now, machines) {
+        if tracked.queue.is_some() || excused.is_some() || !trusts(guard, now, hosts) {
             return;
         }
         let entered = tracked.highest_trusted;
@@ -232,7 +226,7 @@ impl Referee {
         &mut self,
         now: Time,
         (lock, id): (usize, HolderId),
-        machines: &[Machine],
+        hosts: &[Host],
         events: &mut Events,
     ) {
         let held = |number: &usize| {
@@ -242,8 +236,8 @@ impl Referee {
         let Some(acquisition) = self.locks[lock].acquisitions.get(&id) else { return };
         let Some(handoff) = &acquisition.handoff else { return };
         let group = handoff.group;
-        let machine = &machines[group.process];
-        let gone = machine.incarnation != group.incarnation || machine.state != State::Running;
+        let host = &hosts[group.process];
+        let gone = host.incarnation != group.incarnation || host.state != State::Running;
         let excused = acquisition.excused.is_some();
         if gone
             || handoff.lost
@@ -253,7 +247,7 @@ impl Referee {
             return;
         }
         let since = handoff.left.unwrap_or(acquisition.landed);
-        let late_until = machine.late_until.max(machine.disturbed_at.unwrap_or_default());
+        let late_until = host.late_until.max(host.disturbed_at.unwrap_or_default());
         if late_until > acquisition.landed {
             return;
         }

@@ -11,9 +11,9 @@ use leaselock::{HolderId, LeaseStatus, LeaseWatch, LossReason};
 use super::guards::{NOTICING, Observer, is_live, trusts};
 use super::landing::Writer;
 use super::queue::Queue;
-use super::{Acquisition, Referee};
+use super::{Acquisition, Checker};
 use crate::clock::Time;
-use crate::machine::{Machine, State};
+use crate::host::{Host, State};
 use crate::world::World;
 
 /// The share of a lock that a holder relies on.
@@ -106,7 +106,7 @@ impl Sessions {
     }
 }
 
-impl Referee {
+impl Checker {
     /// A write of a session's record has landed.
     pub(super) fn session_landed(&mut self, now: Time, writer: Writer, key: &str, body: &Bytes) {
         let Some(session) = session_of(key) else { return };
@@ -242,13 +242,13 @@ impl Referee {
     }
 
     /// The guards to poll, if an event may have affected one.
-    fn guards_to_poll(&mut self, machines: &[Machine]) -> Vec<(usize, Arc<LeaseWatch>)> {
+    fn guards_to_poll(&mut self, hosts: &[Host]) -> Vec<(usize, Arc<LeaseWatch>)> {
         if !std::mem::take(&mut self.sessions.poll_pending) {
             return Vec::new();
         }
         let guards = self.guards.iter().enumerate();
-        let there = guards
-            .filter(|(_, guard)| !guard.over && machines[guard.process].state == State::Running);
+        let there =
+            guards.filter(|(_, guard)| !guard.over && hosts[guard.process].state == State::Running);
         there
             .filter_map(|(number, guard)| match &guard.observer {
                 Observer::Polled(watch) => Some((number, Arc::clone(watch))),
@@ -258,14 +258,9 @@ impl Referee {
     }
 
     /// Judges the status of the polled guards, all at the same instant.
-    fn judge_answers(
-        &mut self,
-        now: Time,
-        answers: Vec<(usize, LeaseStatus)>,
-        machines: &[Machine],
-    ) {
+    fn judge_answers(&mut self, now: Time, answers: Vec<(usize, LeaseStatus)>, hosts: &[Host]) {
         for (number, status) in answers {
-            self.check_session_loss_reported(now, number, machines);
+            self.check_session_loss_reported(now, number, hosts);
             let guard = &mut self.guards[number];
             if !is_live(&guard.status) && is_live(&status) {
                 let (id, process) = (guard.id, guard.process);
@@ -277,22 +272,22 @@ impl Referee {
         }
         for lock in 0..self.locks.len() {
             if self.locks[lock].queue.is_some() {
-                self.check_trust_of_many(now, lock, machines);
+                self.check_trust_of_many(now, lock, hosts);
             }
         }
     }
 
     /// Checks that a guard without an entry or session on the store was reported lost, if its
     /// process runs.
-    fn check_session_loss_reported(&mut self, now: Time, number: usize, machines: &[Machine]) {
+    fn check_session_loss_reported(&mut self, now: Time, number: usize, hosts: &[Host]) {
         let guard = &self.guards[number];
-        let (id, process, machine) = (guard.id, guard.process, &machines[guard.process]);
-        let calm = machine.disturbed_at.is_none_or(|at| now > at + NOTICING);
+        let (id, process, host) = (guard.id, guard.process, &hosts[guard.process]);
+        let calm = host.disturbed_at.is_none_or(|at| now > at + NOTICING);
         let acquisition = self.locks[guard.lock].acquisitions.get(&id);
         let gone = acquisition.is_some_and(|acquisition| acquisition.left.is_some());
         let excused = acquisition.is_some_and(|acquisition| acquisition.excused.is_some());
         let over = gone || self.is_session_over(acquisition);
-        if over && calm && !excused && !guard.releasing && !guard.busy && !machine.shutting_down {
+        if over && calm && !excused && !guard.releasing && !guard.busy && !host.shutting_down {
             self.violate(now, "lost() completes before another holder may enter", || {
                 format!("p{process}'s {id}")
             });
@@ -300,11 +295,11 @@ impl Referee {
     }
 
     /// Checks that all trusted guards of a lock may hold it together, and that each is on record.
-    fn check_trust_of_many(&mut self, now: Time, lock: usize, machines: &[Machine]) {
+    fn check_trust_of_many(&mut self, now: Time, lock: usize, hosts: &[Host]) {
         let mut multi_lock: Vec<usize> = Vec::new();
         for number in 0..self.guards.len() {
             let guard = &self.guards[number];
-            if guard.lock != lock || guard.over || !trusts(guard, now, machines) {
+            if guard.lock != lock || guard.over || !trusts(guard, now, hosts) {
                 continue;
             }
             let (id, process) = (guard.id, guard.process);
@@ -367,12 +362,12 @@ impl Referee {
 impl World {
     /// The guards to poll now. The caller polls them after it has unlocked the world.
     pub(crate) fn guards_to_poll(&mut self) -> Vec<(usize, Arc<LeaseWatch>)> {
-        self.referee.guards_to_poll(&self.machines)
+        self.checker.guards_to_poll(&self.hosts)
     }
 
     /// Judges the status of the polled guards.
     pub(crate) fn judge_polled_guards(&mut self, answers: Vec<(usize, LeaseStatus)>) {
-        self.referee.judge_answers(self.now, answers, &self.machines);
+        self.checker.judge_answers(self.now, answers, &self.hosts);
     }
 }
 

@@ -1,13 +1,13 @@
-//! Two locks at once. The referee tracks them as two calls and two guards. Both guards are lost
+//! Two locks at once. The checker tracks them as two calls and two guards. Both guards are lost
 //! together.
 
 use leaselock::{HolderId, Owner};
 
 use super::landing::call_of;
-use super::{Acquisition, Mode, Referee};
+use super::{Acquisition, Checker, Mode};
 use crate::clock::Time;
 
-impl Referee {
+impl Checker {
     /// Registers a call for the first two locks. Returns the first of its two numbers, one for each
     /// lock.
     pub(crate) fn calls_begin(

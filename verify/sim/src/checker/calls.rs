@@ -5,10 +5,10 @@ use leaselock::{ErrorKind, HolderId};
 use super::history::UserEvent;
 use super::landing::call_of;
 use super::quorum::QuorumRole;
-use super::{CallState, Check, Referee, TrackedCall};
+use super::{CallState, Check, Checker, TrackedCall};
 use crate::clock::Time;
 use crate::events::{Event, Events};
-use crate::machine::{Machine, State};
+use crate::host::{Host, State};
 
 /// How a user acquires a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ impl Outcome {
     }
 }
 
-impl Referee {
+impl Checker {
     pub(crate) fn call_begins(
         &mut self,
         now: Time,
@@ -204,20 +204,14 @@ impl Referee {
         }
     }
 
-    pub(crate) fn check(
-        &mut self,
-        now: Time,
-        check: Check,
-        machines: &[Machine],
-        events: &mut Events,
-    ) {
+    pub(crate) fn check(&mut self, now: Time, check: Check, hosts: &[Host], events: &mut Events) {
         match check {
-            Check::Orphan { lock, id } => self.check_orphan(now, lock, id, machines, events),
+            Check::Orphan { lock, id } => self.check_orphan(now, lock, id, hosts, events),
             Check::Successor { lock, id, renewals, died, waiter } => {
-                self.check_successor(now, lock, id, renewals, (died, waiter), machines);
+                self.check_successor(now, lock, id, renewals, (died, waiter), hosts);
             }
             Check::Shards { member, died } => {
-                self.check_shards_moved(now, (member, died), machines, events);
+                self.check_shards_moved(now, (member, died), hosts, events);
             }
         }
     }
@@ -229,27 +223,27 @@ impl Referee {
         id: HolderId,
         renewals: u64,
         (died, waiter): (Time, Option<usize>),
-        machines: &[Machine],
+        hosts: &[Host],
     ) {
         let there = self.locks[lock].record.as_ref().and_then(|record| record.entry(id));
         let only = waiter.map(|waiter| &self.calls[waiter]);
         let waiter = self.calls.iter().find(|call| {
-            let machine = &machines[call.process];
+            let host = &hosts[call.process];
             // "Conditional writes must work. The library checks that", and cannot write before. But a waiter must
             // not put the check off until the lease has ended.
-            let is_checking = machine.checks_until > died
-                && machine.check_began.is_some_and(|began| began <= died + self.grace());
+            let is_checking = host.checks_until > died
+                && host.check_began.is_some_and(|began| began <= died + self.grace());
             call.lock == lock
                 && only.is_none_or(|only| std::ptr::eq(only, *call))
                 && call.mode == Mode::Forever
                 && call.with.is_none()
                 && call.state == CallState::Pending
                 && call.began < died
-                && call.incarnation == machine.incarnation
-                && machine.state == State::Running
-                && machine.late_until <= died
+                && call.incarnation == host.incarnation
+                && host.state == State::Running
+                && host.late_until <= died
                 && !is_checking
-                && machine.disturbed_at.is_none_or(|at| at <= died)
+                && host.disturbed_at.is_none_or(|at| at <= died)
         });
         let Some(waiter) = waiter else { return };
         self.counts.add("successions checked");
@@ -281,7 +275,7 @@ impl Referee {
         now: Time,
         lock: usize,
         id: HolderId,
-        machines: &[Machine],
+        hosts: &[Host],
         events: &mut Events,
     ) {
         let tracked = &self.locks[lock];
@@ -291,7 +285,7 @@ impl Referee {
             (Some(lease), _) => {
                 let Some(acquisition) = tracked.acquisitions.get(&id) else { return };
                 if acquisition.handoff.is_some() {
-                    return self.check_unused(now, (lock, id), machines, events);
+                    return self.check_unused(now, (lock, id), hosts, events);
                 }
                 (lease.ttl, lease.session, acquisition.landed, acquisition.call)
             }
@@ -306,8 +300,8 @@ impl Referee {
         };
         let waits = record.entry(id).is_none();
         let Some(call) = call.map(|call| &self.calls[call]) else { return };
-        let machine = &machines[call.process];
-        let gone = machine.incarnation != call.incarnation || machine.state == State::Dead;
+        let host = &hosts[call.process];
+        let gone = host.incarnation != call.incarnation || host.state == State::Dead;
         if gone {
             return;
         }
@@ -332,7 +326,7 @@ impl Referee {
             // follows.
             return;
         }
-        let late_until = machine.late_until.max(machine.disturbed_at.unwrap_or_default());
+        let late_until = host.late_until.max(host.disturbed_at.unwrap_or_default());
         // A process tries to undo an entry for at least 0.9 of its lease. Its clock may be fast,
         // and it pauses between attempts. After that the entry expires.
         let patience = ttl.mul_f64(0.7);
@@ -350,14 +344,14 @@ impl Referee {
             return;
         }
         let mut is_watched = false;
-        if machine.state == State::Paused || late_until > since {
+        if host.state == State::Paused || late_until > since {
             is_watched = now < since + self.ttl;
             if is_watched {
                 self.watch_orphan(now.max(late_until), lock, id, events);
             }
             // The process needs some time after its recovery.
             let settled = late_until + std::time::Duration::from_secs_f64(3.9 * self.slow_second);
-            if machine.state == State::Paused || now < settled + self.round_trip * 8 {
+            if host.state == State::Paused || now < settled + self.round_trip * 8 {
                 return;
             }
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use leaselock::internals::record::{Payload, Record};
 
-use super::Referee;
+use super::Checker;
 use crate::clock::Time;
 
 /// Every result that was ever on record.
@@ -25,7 +25,7 @@ struct Recorded {
     until: Option<Time>,
 }
 
-impl Referee {
+impl Checker {
     /// Checks what a write does to the result on record.
     pub(super) fn judge_results(&mut self, now: Time, lock: usize, process: usize, new: &Record) {
         let tracked = &self.locks[lock];

@@ -2,13 +2,13 @@
 //! library.
 //!
 //! ```text
-//! cargo run -p leaselock-sabotage                       all sabotages
-//! cargo run -p leaselock-sabotage -- NAME…              those whose names contain one of the words
-//! cargo run -p leaselock-sabotage -- --part 7/3         every third one, starting with the second (7 mod 3 = 1)
-//! cargo run -p leaselock-sabotage -- --seeds 50000      up to 50,000 seeds for each instead of 20,000
+//! cargo run -p leaselock-mutants                        all mutants
+//! cargo run -p leaselock-mutants -- NAME…               those whose names contain one of the words
+//! cargo run -p leaselock-mutants -- --part 7/3          every third one, starting with the second (7 mod 3 = 1)
+//! cargo run -p leaselock-mutants -- --seeds 50000       up to 50,000 seeds for each instead of 20,000
 //! ```
 //!
-//! The copy is in `target/sabotage`.
+//! The copy is in `target/mutant-sources`.
 
 mod catalogue;
 
@@ -17,7 +17,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Output};
 
-use catalogue::{ALL, Edit, How, Sabotage};
+use catalogue::{ALL, Edit, How, Mutant};
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
@@ -35,15 +35,15 @@ const COPIED: &[&str] = &[
 /// The members of the workspace to copy. The copied manifest has no others.
 const MEMBERS: &[&str] =
     &["crates/check", "crates/directory", "tests/support", "verify/history", "verify/sim"];
-/// The packages that each sabotage builds again. They are built with few optimisations, because most
-/// sabotages are detected soon.
+/// The packages that each mutant builds again. They are built with few optimisations, because most
+/// mutants are detected soon.
 const REBUILT: &[&str] = &["leaselock", "leaselock-sim"];
 
 fn main() -> ExitCode {
     match run() {
         Ok(0) => ExitCode::SUCCESS,
         Ok(missed) => {
-            eprintln!("{missed} sabotages were not detected");
+            eprintln!("{missed} mutants were not detected");
             ExitCode::FAILURE
         }
         Err(error) => {
@@ -73,23 +73,23 @@ fn run() -> Result<usize> {
         .iter()
         .enumerate()
         .filter(|(place, _)| place % parts == part % parts)
-        .map(|(_, sabotage)| sabotage)
-        .filter(|sabotage| {
-            words.is_empty() || words.iter().any(|word| sabotage.name.contains(word.as_str()))
+        .map(|(_, mutant)| mutant)
+        .filter(|mutant| {
+            words.is_empty() || words.iter().any(|word| mutant.name.contains(word.as_str()))
         })
         .collect();
     if wanted.is_empty() {
-        return Err("no sabotage has such a name".into());
+        return Err("no mutant has such a name".into());
     }
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize()?;
     let copy = LibraryCopy::new(&root)?;
     let mut missed = 0;
-    println!("{:<36} detected by the simulation, or by a test", "sabotage");
-    for sabotage in wanted {
-        let verdict = copy.detect(sabotage, &seeds)?;
+    println!("{:<36} detected by the simulation, or by a test", "mutant");
+    for mutant in wanted {
+        let verdict = copy.detect(mutant, &seeds)?;
         missed += usize::from(verdict.is_none());
         let verdict = verdict.unwrap_or_else(|| "NOT DETECTED".to_owned());
-        println!("{:<36} {verdict}   ({})", sabotage.name, sabotage.what);
+        println!("{:<36} {verdict}   ({})", mutant.name, mutant.what);
     }
     Ok(missed)
 }
@@ -104,8 +104,9 @@ struct LibraryCopy {
 impl LibraryCopy {
     fn new(root: &Path) -> Result<Self> {
         // Cargo identifies a package by its path in the workspace. In a common target folder, it would link
-        // the sabotaged library into the model and the simulation.
-        let (sources, target) = (root.join("target/sabotage"), root.join("target/sabotaged"));
+        // the mutated library into the model and the simulation.
+        let (sources, target) =
+            (root.join("target/mutant-sources"), root.join("target/mutant-build"));
         if sources.exists() {
             fs::remove_dir_all(&sources)?;
         }
@@ -123,21 +124,21 @@ impl LibraryCopy {
         Ok(Self { root: root.to_owned(), sources, target })
     }
 
-    /// Runs the sabotaged library. Returns `None` if nothing detects the mistake.
-    fn detect(&self, sabotage: &Sabotage, seeds: &str) -> Result<Option<String>> {
-        let edits = sabotage.how.edits();
+    /// Runs the mutated library. Returns `None` if nothing detects the mistake.
+    fn detect(&self, mutant: &Mutant, seeds: &str) -> Result<Option<String>> {
+        let edits = mutant.how.edits();
         for edit in edits {
             self.apply(edit)?;
         }
-        let verdict = match sabotage.how {
+        let verdict = match mutant.how {
             How::Library(_) => self.simulate(seeds, &[]),
-            How::Store(name) => self.simulate(seeds, &["--sabotage", name]),
+            How::Store(name) => self.simulate(seeds, &["--mutant", name]),
             How::Tested(_, test) => self.test(test),
         };
         for edit in edits {
             fs::copy(self.root.join(edit.file), self.sources.join(edit.file))?;
         }
-        verdict.map_err(|error| format!("{}: {error}", sabotage.name).into())
+        verdict.map_err(|error| format!("{}: {error}", mutant.name).into())
     }
 
     fn simulate(&self, seeds: &str, options: &[&str]) -> Result<Option<String>> {
@@ -172,7 +173,7 @@ impl LibraryCopy {
 
     fn cargo(&self, command: &str) -> Command {
         let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-        // Each sabotage changes only a few functions.
+        // Each mutant changes only a few functions.
         cargo.current_dir(&self.sources).env("CARGO_INCREMENTAL", "1");
         cargo.args([command, "--offline", "--target-dir"]).arg(&self.target);
         cargo
@@ -257,12 +258,12 @@ mod tests {
     fn each_edit_replaces_a_text_that_occurs_once() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         let mut lost = Vec::new();
-        for sabotage in ALL {
-            for edit in sabotage.how.edits() {
+        for mutant in ALL {
+            for edit in mutant.how.edits() {
                 let text = fs::read_to_string(root.join(edit.file)).unwrap();
                 let found = text.matches(edit.from).count();
                 if found != 1 {
-                    let (name, file, from) = (sabotage.name, edit.file, edit.from);
+                    let (name, file, from) = (mutant.name, edit.file, edit.from);
                     lost.push(format!("{name} in {file}, {found} times:\n{from}"));
                 }
                 assert_ne!(edit.from, edit.to);

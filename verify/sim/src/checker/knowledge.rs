@@ -3,10 +3,10 @@
 
 use leaselock::internals::record::{EndReason, HolderEntry, PastHolder};
 
-use super::{CallState, Referee, Writer};
+use super::{CallState, Checker, Writer};
 use crate::clock::Time;
 
-impl Referee {
+impl Checker {
     /// A holder has confirmed its lock, by a read that was sent after `began`.
     pub(crate) fn confirmed(&mut self, now: Time, number: usize, began: Time) {
         self.counts.add("confirmations");

@@ -5,8 +5,8 @@ use leaselock::{FencingToken, HolderId};
 
 use crate::locks::events::Milestone;
 use crate::locks::guard::Guard;
+use crate::locks::mutants::Mutant;
 use crate::locks::node::{Address, CallId, Key};
-use crate::locks::sabotage::Sabotage;
 use crate::locks::store::{Body, Object, Operation};
 use crate::locks::world::{State, World};
 
@@ -15,7 +15,7 @@ const MOST_REQUESTS: usize = 100;
 
 described! {
     /// A property that always holds.
-    Promise {
+    Invariant {
         HolderIsAlone: "an exclusive holder is alone",
         PermitsWithinLimit: "held permits stay within the limit",
         EntryIsOnRecord: "a guard's entry is on record",
@@ -49,7 +49,7 @@ described! {
     }
 }
 
-/// A fact about the past that a promise needs.
+/// A fact about the past that an invariant needs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Note {
     Left(HolderId),
@@ -70,7 +70,7 @@ pub(super) struct Past {
     /// The largest token of an exclusive guard, and the largest counter of the lock's record.
     pub(super) granted: Option<FencingToken>,
     counter: Option<FencingToken>,
-    pub(super) broken: Option<Promise>,
+    pub(super) broken: Option<Invariant>,
 }
 
 impl Past {
@@ -80,7 +80,7 @@ impl Past {
         }
         if let Note::Recorded(token) | Note::Refused(token) = note {
             let is_both = self.has(Note::Recorded(token)) && self.has(Note::Refused(token));
-            self.check(!is_both, Promise::RefusedIsNeverRecorded);
+            self.check(!is_both, Invariant::RefusedIsNeverRecorded);
         }
     }
 
@@ -92,8 +92,8 @@ impl Past {
         self.has(Note::Undone(call)) && !self.has(Note::Excused(call))
     }
 
-    pub(super) fn check(&mut self, holds: bool, promise: Promise) {
-        self.broken = self.broken.or((!holds).then_some(promise));
+    pub(super) fn check(&mut self, holds: bool, invariant: Invariant) {
+        self.broken = self.broken.or((!holds).then_some(invariant));
     }
 }
 
@@ -105,11 +105,11 @@ impl World {
         let mut calls = state.objects.iter().flat_map(|(_, object)| &object.body.calls);
         state
             .past
-            .check(!calls.any(|call| state.past.is_undone(*call)), Promise::AbandonedStaysOut);
-        state.past.check(requests < MOST_REQUESTS, Promise::MachineRests);
+            .check(!calls.any(|call| state.past.is_undone(*call)), Invariant::AbandonedStaysOut);
+        state.past.check(requests < MOST_REQUESTS, Invariant::MachineRests);
     }
 
-    fn broken_by_guards(&mut self, state: &State) -> Option<Promise> {
+    fn broken_by_guards(&mut self, state: &State) -> Option<Invariant> {
         let (mut holders, mut writers, mut permits, mut broken) = (0, 0, 0, None);
         let guards =
             state.nodes.iter().flat_map(|(at, node)| node.guards.iter().map(|it| (*at, it)));
@@ -120,10 +120,10 @@ impl World {
             let record = state.record(at.key);
             if record.is_none_or(|record| record.entry(guard.entry).is_none()) {
                 broken = Some(match record {
-                    _ if !at.is_lock() => Promise::EndedSessionNotTrusted,
-                    Some(record) if record.done.is_some() => Promise::FinishedWorkRests,
-                    _ if self.config.renews_late => Promise::NoneContinuesAfterAnother,
-                    _ => Promise::EntryIsOnRecord,
+                    _ if !at.is_lock() => Invariant::EndedSessionNotTrusted,
+                    Some(record) if record.done.is_some() => Invariant::FinishedWorkRests,
+                    _ if self.config.renews_late => Invariant::NoneContinuesAfterAnother,
+                    _ => Invariant::EntryIsOnRecord,
                 });
             }
             if at.key == Key::Lock(0) {
@@ -136,23 +136,23 @@ impl World {
         if self.config.kind == Kind::Semaphore {
             self.events.note(holders > 1, Milestone::PermitsTogether);
             return (permits > self.config.limit())
-                .then_some(Promise::PermitsWithinLimit)
+                .then_some(Invariant::PermitsWithinLimit)
                 .or(broken);
         }
         self.events.note(holders > 1, Milestone::ReadTogether);
-        (writers > 0 && holders > 1).then_some(Promise::HolderIsAlone).or(broken)
+        (writers > 0 && holders > 1).then_some(Invariant::HolderIsAlone).or(broken)
     }
 
     /// Whether work goes on under this guard, and no operator has overridden its lease.
     pub(super) fn works(&self, state: &State, at: Address, guard: &Guard) -> bool {
-        (!guard.is_released || self.config.has(Sabotage::TrustedUntilAcknowledged))
+        (!guard.is_released || self.config.has(Mutant::TrustedUntilAcknowledged))
             && self.judge(state, at.process).is_valid(guard)
             && !state.past.has(Note::Overridden(guard.entry))
     }
 
     pub(super) fn check_grant(&self, state: &mut State, at: Address, guard: &Guard) {
         if self.works(state, at, guard) {
-            state.past.check(Some(guard.token) > state.past.granted, Promise::TokensRise);
+            state.past.check(Some(guard.token) > state.past.granted, Invariant::TokensRise);
             // Holders beside each other may learn of their entries in any order.
             if guard.mode == Mode::Exclusive && self.config.kind != Kind::Semaphore {
                 state.past.granted = Some(guard.token);
@@ -171,23 +171,23 @@ impl World {
         let (old, new) = (before.map(|it| &*it.body.record), &*after.record);
         if let Key::Session(_) = key {
             let reopens = old.is_some_and(|old| old.holders.len() < new.holders.len());
-            return state.past.check(!reopens, Promise::SessionStaysEnded);
+            return state.past.check(!reopens, Invariant::SessionStaysEnded);
         }
         let past = &mut state.past;
         for lease in
             new.holders.iter().filter(|it| old.is_none_or(|old| old.entry(it.id).is_none()))
         {
-            past.check(!past.has(Note::Left(lease.id)), Promise::LeftNeverReturns);
-            past.check(Some(lease.token) > past.counter, Promise::TokensRise);
+            past.check(!past.has(Note::Left(lease.id)), Invariant::LeftNeverReturns);
+            past.check(Some(lease.token) > past.counter, Invariant::TokensRise);
             let waiters = old.iter().flat_map(|old| &old.waiters);
             let mut ahead = waiters.take_while(|ticket| ticket.id != lease.id);
-            past.check(ahead.all(|it| new.ticket(it.id).is_none()), Promise::NoWaiterPassed);
+            past.check(ahead.all(|it| new.ticket(it.id).is_none()), Invariant::NoWaiterPassed);
         }
         if !self.is_quorum() {
             past.counter = past.counter.max(Some(new.token));
         }
         if let Some(before) = before {
-            past.check(new.token >= before.body.record.token, Promise::CounterNeverFalls);
+            past.check(new.token >= before.body.record.token, Invariant::CounterNeverFalls);
             check_removals(state, writer, &before.body, new);
             self.check_result(state, before, new);
         }
@@ -201,13 +201,13 @@ impl World {
         let age = self.config.tick * u32::from(state.tick - before.written);
         past.check(
             old.done.is_none() || retention.is_some_and(|it| age >= it),
-            Promise::ResultStays,
+            Invariant::ResultStays,
         );
         if let Some(done) = &new.done {
             let is_first = !past.notes.iter().any(|note| matches!(note, Note::Recorded(_)));
-            past.check(is_first || retention.is_some(), Promise::OneResult);
+            past.check(is_first || retention.is_some(), Invariant::OneResult);
             let is_own = old.holders.iter().any(|lease| lease.token == done.token);
-            past.check(is_own, Promise::OnlyTheRunRecords);
+            past.check(is_own, Invariant::OnlyTheRunRecords);
             past.add(Note::Recorded(done.token));
         }
     }
@@ -239,7 +239,7 @@ fn check_removals(state: &mut State, writer: Option<u8>, before: &Body, new: &Re
         let shows_break = matches!(ended, Some(EndReason::Broken | EndReason::Finished));
         state
             .past
-            .check(shows_break || old.break_of(lease.id).is_none(), Promise::MarkedEndsAsBroken);
+            .check(shows_break || old.break_of(lease.id).is_none(), Invariant::MarkedEndsAsBroken);
     }
     let holders =
         old.holders.iter().map(|it| (it.id, it.session.is_some() && it.provisional_ttl.is_none()));
@@ -249,7 +249,7 @@ fn check_removals(state: &mut State, writer: Option<u8>, before: &Body, new: &Re
         if lives_by_session && is_removed && writer.is_some_and(|writer| writer != call.process) {
             let session = state.record(Key::Session(call.process));
             let has_ended = session.is_none_or(|session| session.holders.is_empty());
-            state.past.check(has_ended, Promise::OnlyDeadRemoved);
+            state.past.check(has_ended, Invariant::OnlyDeadRemoved);
         }
     }
 }
