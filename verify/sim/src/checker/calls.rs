@@ -3,8 +3,8 @@
 use leaselock::{ErrorKind, HolderId};
 
 use super::history::UserEvent;
-use super::landing::call_of;
 use super::quorum::QuorumRole;
+use super::writes::call_of;
 use super::{CallState, Check, Checker, TrackedCall};
 use crate::clock::Time;
 use crate::events::{Event, Events};

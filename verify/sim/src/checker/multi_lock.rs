@@ -3,7 +3,7 @@
 
 use leaselock::{HolderId, Owner};
 
-use super::landing::call_of;
+use super::writes::call_of;
 use super::{Acquisition, Checker, Mode};
 use crate::clock::Time;
 

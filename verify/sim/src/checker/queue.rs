@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use leaselock::HolderId;
 use leaselock::internals::record::{EndReason, HolderEntry, Kind, Mode, Record, Ticket};
 
-use super::landing::{Writer, call_of};
+use super::writes::{Writer, call_of};
 use super::{Checker, TrackedLock};
 use crate::clock::Time;
 use crate::events::Events;

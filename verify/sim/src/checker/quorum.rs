@@ -4,7 +4,7 @@
 use leaselock::HolderId;
 use leaselock::internals::record::{Kind, Record};
 
-use super::landing::call_of;
+use super::writes::call_of;
 use super::{Acquisition, CallState, Checker, TrackedLock};
 use crate::clock::Time;
 use crate::plan::Plan;

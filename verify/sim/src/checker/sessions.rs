@@ -9,8 +9,8 @@ use leaselock::internals::record::{EndReason, HolderEntry, Kind, Mode, Record};
 use leaselock::{HolderId, LeaseStatus, LeaseWatch, LossReason};
 
 use super::guards::{NOTICING, Observer, is_live, trusts};
-use super::landing::Writer;
 use super::queue::Queue;
+use super::writes::Writer;
 use super::{Acquisition, Checker};
 use crate::clock::Time;
 use crate::host::{Host, State};
