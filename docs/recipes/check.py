@@ -169,7 +169,7 @@ def verify_units(sandbox, *units):
         skipped.append("systemd-analyze verify: not installed")
         return
     code = sandbox.run(["systemd-analyze", "verify", "--man=no", *(str(sandbox.folder / unit) for unit in units)])
-    # Warnings about other units of this machine do not count.
+    # Warnings about other units of this host do not count.
     relevant = [line for line in sandbox.output.splitlines() if pathlib.Path(units[0]).stem in line]
     expect((code, relevant), (0, []), "systemd-analyze verify")
 

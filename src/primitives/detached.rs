@@ -6,7 +6,7 @@
 //! Finding the entry in the record does not prove that the lease is valid, because a contender may
 //! be about to take it over. Resuming therefore renews the entry: the renewal changes the version,
 //! so that such a takeover fails. Until the renewal is acknowledged there is no guard, so a failed
-//! or cancelled attempt releases nothing, and the owner of the id can try again (hazard H28).
+//! or cancelled attempt releases nothing, and the owner of the id can try again (hazard H38).
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};

@@ -28,7 +28,7 @@ pub fn introduction(about: &About) -> String {
         .collect();
     let option = if about.quick { " --quick" } else { "" };
     let mut text = format!(
-        "`benches/run.sh{option}` measured this on {} at commit {}, in {} s. The machine has {} cores ({}) \
+        "`benches/run.sh{option}` measured this on {} at commit {}, in {} s. The host has {} cores ({}) \
          and {}. Versions: {}.",
         about.date,
         about.commit,

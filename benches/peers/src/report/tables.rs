@@ -107,7 +107,7 @@ fn latency(summary: &Summary<'_>) -> Table {
 /// Only the cases without a hold: they show the lock's own time.
 fn contention(summary: &Summary<'_>) -> Table {
     let mut table = Table::new([
-        "8 processes, 1 lock, distant store",
+        "8 processes, 1 lock, high-latency store",
         "per s",
         "of the baton's rate",
         "Jain",
