@@ -1,4 +1,8 @@
 //! The worlds of fenced objects and latches, and the mutants to find in them.
+//!
+//! A world is a number of processes with a budget of faults, small enough to explore completely.
+//! Each mutant is paired with a world in which it must break an invariant. If it does not, the
+//! invariants are too weak or the world is too small.
 
 use crate::fence::{FenceMutant, FenceWorld};
 use crate::latch::{LatchMutant, LatchWorld};

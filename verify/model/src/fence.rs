@@ -2,8 +2,8 @@
 //! `leaselock::internals::protocol::fencing`, and each may pause at any time.
 //!
 //! The model assumes the worst lock: a new holder may acquire it at any moment, and the old one
-//! learns nothing. It assumes only that tokens rise, and uses no clock. Any write may land, land
-//! without an answer, land long after its sender has read back, or never.
+//! learns nothing. It assumes only that tokens rise, and uses no clock. Any write may be applied
+//! with an answer, without one, long after its sender has read back, or never.
 
 use std::collections::BTreeSet;
 
@@ -128,12 +128,12 @@ pub(crate) enum Step {
     Read(u8),
     Send(u8),
     /// A write reaches the store and is answered.
-    Land(usize),
+    Arrive(usize),
     /// A write reaches the store, but its answer is lost.
     LandUnanswered(usize),
     /// A write is lost.
     Lose(usize),
-    /// The sender times out, and its write may still land.
+    /// The sender times out, and its write may still be applied.
     TimeOut(u8),
     ReadBack(u8),
     Put(u8),
@@ -215,8 +215,8 @@ impl FenceWorld {
         process.phase = Phase::Ready(write, self.sends);
     }
 
-    /// The sender knows that its write has landed and is still current.
-    fn write_landed(&self, state: &mut State, write: &Write) {
+    /// The sender knows that its write has been applied and is still current.
+    fn write_applied(&self, state: &mut State, write: &Write) {
         if write.puts {
             state.acknowledged.insert(write.tag);
         }
@@ -264,7 +264,7 @@ impl FenceWorld {
         true
     }
 
-    fn land(&self, state: &mut State, flight: usize, answered: bool) {
+    fn arrive(&self, state: &mut State, flight: usize, answered: bool) {
         let write = state.in_flight.remove(flight);
         let applied = self.apply(state, &write);
         let process = &mut state.processes[usize::from(write.process)];
@@ -274,7 +274,7 @@ impl FenceWorld {
         }
         let sends = *sends;
         match (answered, applied) {
-            (true, true) => self.write_landed(state, &write),
+            (true, true) => self.write_applied(state, &write),
             _ => self.unclear(state, write, sends),
         }
     }
@@ -296,9 +296,10 @@ impl FenceWorld {
         if found.as_ref().and_then(|object| object.metadata.last_write())
             == Some(write_id(write.tag))
         {
-            self.write_landed(state, &write);
+            self.write_applied(state, &write);
         } else if there == expected && write.condition.is_some() {
-            // The write may still land. The sender retries, or gives up without knowing the result.
+            // The write may still be applied. The sender retries, or gives up without knowing the
+            // result.
             let process = &mut state.processes[usize::from(write.process)];
             process.phase = if sends > 0 { Phase::Ready(write, sends) } else { Phase::Done };
         } else {
@@ -344,7 +345,7 @@ impl Model for FenceWorld {
             }
         }
         for flight in 0..state.in_flight.len() {
-            steps.push(Step::Land(flight));
+            steps.push(Step::Arrive(flight));
             if state.faults > 0 {
                 steps.extend([Step::LandUnanswered(flight), Step::Lose(flight)]);
             }
@@ -366,10 +367,10 @@ impl Model for FenceWorld {
                 state.in_flight.push(write.clone());
                 state.processes[usize::from(number)].phase = Phase::Sent(write, sends - 1);
             }
-            Step::Land(flight) => self.land(&mut state, flight, true),
+            Step::Arrive(flight) => self.arrive(&mut state, flight, true),
             Step::LandUnanswered(flight) => {
                 state.faults -= 1;
-                self.land(&mut state, flight, false);
+                self.arrive(&mut state, flight, false);
             }
             Step::Lose(flight) => {
                 state.faults -= 1;
@@ -404,7 +405,7 @@ impl Model for FenceWorld {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always(
-                "no write lands after a later holder has claimed",
+                "no write is applied after a later holder has claimed",
                 |_, state: &State| !state.overwrote_claim,
             ),
             Property::always("no acknowledged write is lost", |_, state: &State| {

@@ -1,8 +1,9 @@
 //! Latches, and barriers with a latch for each round. Members use the shipped decisions of
 //! `leaselock::internals::protocol::latch`.
 //!
-//! A write may land, land without an answer, land long after its sender has read again, or never. A
-//! member may crash and restart with only its name and the number of its round. A person may delete a record.
+//! A write may be applied with an answer, without one, long after its sender has read again, or
+//! never. A member may crash and restart with only its name and the number of its round. A person
+//! may delete a record.
 //!
 //! Every step uses up some of the world's limits, so every path ends. At its end all members must have
 //! passed, unless a person interfered.
@@ -89,7 +90,7 @@ pub(crate) enum Step {
     /// A waiter finds its latch open.
     Pass(usize),
     /// A write reaches the store. Its sender gets the answer, unless it has timed out.
-    Land(usize),
+    Arrive(usize),
     /// A write whose sender has timed out is lost.
     Lose(usize),
     TimeOut(usize),
@@ -111,14 +112,14 @@ impl LatchWorld {
         Some(Record::decode(bytes).expect("every written record is readable"))
     }
 
-    fn is_on_record(&self, state: &State, number: usize) -> bool {
+    fn is_in_record(&self, state: &State, number: usize) -> bool {
         let record = self.record(state, &state.members[number]);
         record.iter().flat_map(|record| &record.arrived).any(|one| one.member == number.to_string())
     }
 
     fn read(&self, state: &mut State, number: usize) {
         let found = self.record(state, &state.members[number]);
-        let again = self.has(LatchMutant::CountedTwice) && self.is_on_record(state, number);
+        let again = self.has(LatchMutant::CountedTwice) && self.is_in_record(state, number);
         let name = if again { format!("{number} again") } else { number.to_string() };
         let member = &mut state.members[number];
         (member.begun, member.phase) = (member.round + 1, Phase::Waiting);
@@ -132,7 +133,7 @@ impl LatchWorld {
         state.in_flight.sort();
     }
 
-    fn land(&self, state: &mut State, write: Write) {
+    fn arrive(&self, state: &mut State, write: Write) {
         let applied =
             state.latches[write.latch] == write.condition || self.has(LatchMutant::Unconditional);
         if write.is_awaited {
@@ -194,7 +195,7 @@ impl Model for LatchWorld {
             }
         }
         for (flight, write) in state.in_flight.iter().enumerate() {
-            steps.push(Step::Land(flight));
+            steps.push(Step::Arrive(flight));
             steps.extend((!write.is_awaited).then_some(Step::Lose(flight)));
         }
         if state.deletions > 0 {
@@ -214,9 +215,9 @@ impl Model for LatchWorld {
                 member.phase =
                     if member.round < self.rounds { Phase::Arriving } else { Phase::Passed };
             }
-            Step::Land(flight) => {
+            Step::Arrive(flight) => {
                 let write = state.in_flight.remove(flight);
-                self.land(&mut state, write);
+                self.arrive(&mut state, write);
             }
             Step::Lose(flight) => drop(state.in_flight.remove(flight)),
             Step::TimeOut(number) => {
@@ -244,12 +245,15 @@ impl Model for LatchWorld {
             Property::always("no process waits forever", |world: &Self, state: &State| {
                 !world.is_stuck(state)
             }),
-            Property::always("every waiting member is on record", |world: &Self, state: &State| {
-                let mut waiting = (0..world.members)
-                    .filter(|number| state.members[*number].phase == Phase::Waiting);
-                state.deletions < world.deletions
-                    || waiting.all(|number| world.is_on_record(state, number))
-            }),
+            Property::always(
+                "every waiting member is in the record",
+                |world: &Self, state: &State| {
+                    let mut waiting = (0..world.members)
+                        .filter(|number| state.members[*number].phase == Phase::Waiting);
+                    state.deletions < world.deletions
+                        || waiting.all(|number| world.is_in_record(state, number))
+                },
+            ),
             Property::sometimes("all members have passed", |_, state: &State| all_passed(state)),
             Property::sometimes("a write is in flight when a round ends", |_, state: &State| {
                 state.in_flight.iter().any(|write| write.latch < state.members[write.member].round)

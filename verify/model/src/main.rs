@@ -37,7 +37,7 @@ fn main() -> ExitCode {
             (None, None) => "holds".to_owned(),
         };
         failed |= verdict != "holds";
-        println!("  {name:<40} {:>10} states  {verdict}", checked.states);
+        println!("  {name:<44} {:>10} states  {verdict}", checked.states);
         print_violation(&checked);
         for (what, count) in checked.events {
             *events.entry(what).or_insert(0) += count;
@@ -57,7 +57,7 @@ fn main() -> ExitCode {
         println!("events, each with the number of worlds in which it happened:");
         for (what, count) in events {
             let warning = if count == 0 { "  NEVER HAPPENED: the checks prove little" } else { "" };
-            println!("  {what:<48} {count:>2}{warning}");
+            println!("  {what:<50} {count:>2}{warning}");
             failed |= count == 0;
         }
     }
@@ -73,13 +73,13 @@ fn main() -> ExitCode {
     for (name, checked) in broken {
         match &checked.violation {
             Some(violation) => println!(
-                "  {name:<40} after {:>2} steps: {}",
+                "  {name:<44} after {:>2} steps: {}",
                 violation.steps.len(),
                 violation.property
             ),
             None => {
                 failed = true;
-                println!("  {name:<40} NOT FOUND in {} states", checked.states);
+                println!("  {name:<44} NOT FOUND in {} states", checked.states);
             }
         }
         if !words.is_empty() {

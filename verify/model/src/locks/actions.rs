@@ -1,4 +1,12 @@
-//! What may happen next: the actions of callers, timers, the network and operators.
+//! What may happen next in a state: the actions of callers, timers, the network and operators.
+//!
+//! [`World::actions`] lists the actions that a state and its remaining budget allow, and the search
+//! tries each of them with [`World::act`]. Most actions become one input for one state machine. A
+//! request that can only succeed is completed as part of the action that sent it, so that it adds
+//! no states.
+//!
+//! These are the steps of the search. The `Action` of the library's machine is another type, which
+//! names a request to send.
 
 use leaselock::HolderId;
 use leaselock::internals::machine::Role;
@@ -6,10 +14,10 @@ use leaselock::internals::protocol::expiry::session::add_breaks;
 use leaselock::internals::protocol::lock::{break_lease, remove};
 use leaselock::internals::record::{EndReason, Kind, Nonce, PendingBreak, Record};
 
-use crate::locks::events::Milestone;
 use crate::locks::invariants::Note;
+use crate::locks::milestones::Milestone;
 use crate::locks::mutants::Mutant;
-use crate::locks::node::{Address, CallId, Ending, Input, Key, Node, Output};
+use crate::locks::node::{AcquisitionId, Address, Ending, Input, Key, Node, Output};
 use crate::locks::quorum::QuorumAction;
 use crate::locks::shared::Shared;
 use crate::locks::store::{Body, Fate, Operation, Stage};
@@ -19,12 +27,12 @@ const LOCK: Key = Key::Lock(0);
 /// No process draws this nonce. Each write with it changes more than the nonce.
 const OPERATOR: Nonce = Nonce::from_random(u128::MAX);
 
-/// The first number is that of a process. The second one is the place of its call or guard.
+/// The first number is that of a process. The second one is the index of its acquisition or guard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
-    Call(u8),
+    Acquire(u8),
     Cancel(u8, u8),
-    Order(u8, u8, u8),
+    Submit(u8, u8, u8),
     Exit(u8, u8, Ending),
     /// A waiter reads a record that has changed.
     Poll(u8),
@@ -34,7 +42,7 @@ pub(super) enum Action {
     Take(u8),
     /// A process restarts without its memory.
     Crash(u8),
-    /// With the place of the request.
+    /// With the index of the request.
     Request(Address, u8, Fate),
     Quorum(u8, QuorumAction),
     /// A watchdog frees the lease of its crashed holder.
@@ -87,8 +95,8 @@ impl World {
             let (program, node) =
                 (self.config.program(process), state.node(Address::lock(process)));
             let has_task = node.is_none_or(|node| node.tasks() < program.tasks);
-            if has_task && state.process(process).calls < program.calls {
-                actions.push(Action::Call(process));
+            if has_task && state.process(process).acquisitions < program.acquisitions {
+                actions.push(Action::Acquire(process));
             }
             if let Some(node) = node {
                 self.actions_of(state, process, node, &mut actions);
@@ -99,7 +107,7 @@ impl World {
         let creates =
             state.requests.iter().any(|it| matches!(it.operation, Operation::Write(None, _)));
         let budget = &state.budget;
-        // Time does not matter before the first call, or after the last one.
+        // Time does not matter before the first acquisition, or after the last one.
         let is_running =
             !state.nodes.is_empty() || (!actions.is_empty() && !state.objects.is_empty());
         let others = [
@@ -119,8 +127,8 @@ impl World {
         }
         let (config, budget, judge) = (&self.config, &state.budget, self.judge(state, process));
         let mut allow = |is_possible: bool, action| actions.extend(is_possible.then_some(action));
-        for call in 0..node.calls.len() as u8 {
-            allow(budget.cancels > 0, Action::Cancel(process, call));
+        for acquisition in 0..node.acquisitions.len() as u8 {
+            allow(budget.cancels > 0, Action::Cancel(process, acquisition));
         }
         for (place, guard) in (0..).zip(&node.guards).filter(|(_, guard)| !guard.is_released) {
             let (is_live, is_trusted) = (judge.loss(guard).is_none(), judge.trusts(guard));
@@ -132,23 +140,26 @@ impl World {
             );
             allow(is_trusted && budget.cancels > 0, exit(Ending::Abandon));
             allow(is_trusted && config.kind == Kind::Once, exit(Ending::Finish));
-            for order in 0..config.orders.len() as u8 {
-                allow(is_live && budget.orders > 0, Action::Order(process, place, order));
+            for op in 0..config.ops.len() as u8 {
+                allow(is_live && budget.ops > 0, Action::Submit(process, place, op));
             }
         }
-        let may_take = config.program(process).shares_host && node.local.can_accept_offer();
-        allow(may_take && state.left.is_some(), Action::Take(process));
+        let may_take = config.program(process).shares_host && node.machine.can_accept_offer();
+        allow(may_take && state.offer.is_some(), Action::Take(process));
         allow(budget.crashes > 0 && !node.is_idle(), Action::Crash(process));
     }
 
     fn may_poll(&mut self, state: &State, process: u8, node: &Node) -> bool {
-        let (at, known) = (Address::lock(process), node.local.snapshot().record());
+        let (at, known) = (Address::lock(process), node.machine.snapshot().record());
         let reads = |output: &Output| matches!(output, Output::Send(Operation::Read(_)));
         !self.config.is_timed
-            && !node.calls.is_empty()
+            && !node.acquisitions.is_empty()
             && (known.map(|it| it.nonce) != state.record(LOCK).map(|it| it.nonce)
                 || (self.config.has(Mutant::NonceReused) && known != state.record(LOCK)))
-            && !state.requests.iter().any(|it| it.at == at && it.is_awaited() && it.may_land())
+            && !state
+                .requests
+                .iter()
+                .any(|it| it.at == at && it.is_awaited() && it.may_be_applied())
             && self.transition(state, at, &Input::Poll).1.iter().any(reads)
     }
 
@@ -187,30 +198,31 @@ impl World {
 
     fn apply(&mut self, state: &mut State, action: Action) {
         let (process, input) = match action {
-            Action::Call(process) => {
-                state.process_mut(process).calls += 1;
-                let id = CallId { process, serial: state.process(process).calls, part: 0 };
-                (process, Input::Want(id, Shared::new(Role::Single)))
+            Action::Acquire(process) => {
+                state.process_mut(process).acquisitions += 1;
+                let id =
+                    AcquisitionId { process, serial: state.process(process).acquisitions, part: 0 };
+                (process, Input::Acquire(id, Shared::new(Role::Single)))
             }
-            Action::Cancel(process, call) => {
+            Action::Cancel(process, acquisition) => {
                 state.budget.cancels -= 1;
-                (process, Input::Cancel(call))
+                (process, Input::Cancel(acquisition))
             }
-            Action::Order(process, guard, order) => {
-                state.budget.orders -= 1;
-                (process, Input::Order(guard, order))
+            Action::Submit(process, guard, op) => {
+                state.budget.ops -= 1;
+                (process, Input::Submit(guard, op))
             }
             Action::Exit(process, guard, ending) => {
                 state.budget.cancels -= u8::from(ending == Ending::Abandon);
-                (process, Input::Exit(guard, ending))
+                (process, Input::Release(guard, ending))
             }
             Action::Poll(process) => (process, Input::Poll),
             Action::Take(process) => {
-                let saved = state.left.take().expect("a lease was left");
+                let offer = state.offer.take().expect("a lease was left");
                 if self.config.has(Mutant::LeftLeaseKept) && state.waits(process) {
-                    state.left = Some(saved.clone());
+                    state.offer = Some(offer.clone());
                 }
-                (process, Input::Load(saved))
+                (process, Input::AcceptOffer(offer))
             }
             Action::Wake(at) => return self.feed(state, at, Input::Wake),
             Action::Crash(process) => {
@@ -241,7 +253,7 @@ impl World {
 
     pub(super) fn expire(&mut self, state: &mut State, id: HolderId) {
         if let Some(found) = state.record(LOCK).filter(|record| record.entry(id).is_some()) {
-            self.events.note(true, Milestone::Witnessed);
+            self.milestones.note(true, Milestone::Witnessed);
             let record = remove(found, id, EndReason::Expired, self.config.store_time(state.tick));
             self.write_as_operator(state, LOCK, record);
         }
@@ -266,7 +278,7 @@ impl World {
             state.budget.marks -= 1;
             state.record(LOCK).expect("is held").holders[0].id
         });
-        let key = Key::Session(CallId::of(id).process);
+        let key = Key::Session(AcquisitionId::of(id).process);
         state.breaking = (self.config.is_fair && !is_second).then_some(id);
         if !self.config.is_fair || is_second != self.config.has(Mutant::MarkedFirst) {
             return self.write_break(state, id, self.config.has(Mutant::FreedAtOnce));
@@ -281,14 +293,14 @@ impl World {
         let (marks, now) =
             ([PendingBreak { id, by: None, reason: None }], self.config.store_time(state.tick));
         if let Some(found) = state.record(LOCK).filter(|record| record.entry(id).is_some()) {
-            self.events.note(true, Milestone::Broken);
+            self.milestones.note(true, Milestone::Broken);
             let record = break_lease(found, &marks, |_| at_once, now);
             self.write_as_operator(state, LOCK, record);
         }
     }
 
     fn delete(&mut self, state: &mut State) {
-        self.events.note(true, Milestone::Deleted);
+        self.milestones.note(true, Milestone::Deleted);
         state.budget.deletions -= 1;
         let (_, object) = state.objects.remove(0);
         for lease in &object.body.record.holders {

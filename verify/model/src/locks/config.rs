@@ -1,4 +1,8 @@
 //! The configuration of a world: its processes, clocks and bounds.
+//!
+//! A [`Config`] describes the lock and the store. Each process follows a [`Program`], which says
+//! how fast its clock runs and how often it acquires the lock. The [`Budget`] limits the ticks and
+//! faults on one path, which keeps the number of states finite.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,17 +39,18 @@ pub(crate) struct Config {
     pub(super) budget: Budget,
     /// The first actions of every path. Their requests succeed at once.
     pub(super) opening: &'static [Action],
-    /// What guards may order.
-    pub(super) orders: &'static [LeaseOp],
+    /// What guards may ask for.
+    pub(super) ops: &'static [LeaseOp],
     /// The kind of every failure of the store.
     pub(super) failure: ErrorKind,
-    /// Turns the store-clock rule on. Every stamp is too early by this margin.
+    /// Turns the store-clock rule on. Every Last-Modified time is too early by this margin.
     pub(super) store_clock: Option<Duration>,
     /// How long the result of work that runs once is kept.
     pub(super) retention: Option<Duration>,
-    /// Whether every call queues, under a session.
+    /// Whether every acquisition queues, under a session.
     pub(super) is_fair: bool,
-    /// Whether the record begins with a history of brief holds. First leases and ticket objects need it.
+    /// Whether the record begins with a history of brief holds. Provisional leases and ticket
+    /// objects need it.
     pub(super) is_busy: bool,
     /// Whether only timers start polls and retries. Otherwise waiters poll at any time, and retry at once.
     pub(super) is_timed: bool,
@@ -62,13 +67,13 @@ pub(crate) struct Config {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Program {
     pub(super) rate: u32,
-    /// Its calls in all, and how many of them may wait or hold at once.
-    pub(super) calls: u8,
+    /// Its acquisitions in all, and how many of them may wait or hold at once.
+    pub(super) acquisitions: u8,
     pub(super) tasks: usize,
     pub(super) wait: Wait,
     pub(super) mode: Mode,
     pub(super) permits: u32,
-    pub(super) hands_off: bool,
+    pub(super) local_handoff: bool,
     /// Whether it takes a ticket only after half of its TTL, even in a fair world.
     pub(super) queues_late: bool,
     /// Whether it shares a host with the other such processes.
@@ -84,12 +89,12 @@ pub(super) struct Budget {
     pub(super) delays: u8,
     /// The same for reads, and for requests about ticket objects.
     pub(super) slow_reads: u8,
-    /// Requests that fail, time out, or land without an answer.
+    /// Requests that fail, time out, or are applied without an answer.
     pub(super) faults: u8,
     pub(super) duplicates: u8,
     /// Callers that give up.
     pub(super) cancels: u8,
-    pub(super) orders: u8,
+    pub(super) ops: u8,
     pub(super) crashes: u8,
     /// Breaks that remove the entry, and breaks that wait for its holder.
     pub(super) breaks: u8,
@@ -126,21 +131,21 @@ impl Config {
         START.plus(self.tick * u32::from(tick))
     }
 
-    /// The terms of all calls of a process after this number of restarts.
-    pub(super) fn terms(&self, process: u8, life: u8) -> Arc<LeaseConfig> {
+    /// The lease config of all acquisitions of a process after this number of restarts.
+    pub(super) fn lease_config(&self, process: u8, life: u8) -> Arc<LeaseConfig> {
         let never = PollPolicy::new().shortest(HOUR).longest(HOUR).reads_in_first_minute(None);
         let options = LockOptions {
             ttl: Some(self.ttl),
             identity: self.has_identity.then(|| process.to_string()),
             no_store_clock: self.store_clock.is_none(),
-            no_local_handoff: !self.program(process).hands_off,
+            no_local_handoff: !self.program(process).local_handoff,
             no_queue: self.program(process).queues_late,
             polling: if self.is_timed { PollPolicy::new() } else { never },
             ..LockOptions::default()
         };
-        let terms = options.check().expect("the options are valid");
+        let lease_config = options.check().expect("the options are valid");
         let process = HolderId::from_random(life.into());
         let identity = options.identity.map(|name| Identity { name, process });
-        Arc::new(LeaseConfig { owner: Owner::default(), identity, ..terms })
+        Arc::new(LeaseConfig { owner: Owner::default(), identity, ..lease_config })
     }
 }

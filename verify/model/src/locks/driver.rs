@@ -1,4 +1,12 @@
-//! Runs one machine for one input, as the library's `driver` does.
+//! Runs one state machine for one input, as the library's `driver` does with tasks and timers.
+//!
+//! A [`Driver`] gives the input to the node's [`RecordMachine`], and then polls it until it has
+//! nothing more to do. The machine's actions become requests for the simulated store, and its
+//! events update the node's acquisitions and guards. Whatever concerns the rest of the world is
+//! returned as a list of outputs.
+//!
+//! Nothing here changes the world, and a counter takes the place of random numbers. The same node,
+//! input and [`Circumstances`] therefore always give the same result, and the world can cache it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,16 +26,16 @@ use leaselock::internals::record::{EndReason, Kind, Mode, Record, StoredResult};
 use leaselock::{Error, ErrorKind, HolderId, LossReason, Payload, ReleaseOutcome, Result};
 
 use crate::locks::config::Config;
-use crate::locks::events::Milestone;
 use crate::locks::guard::{Guard, Judge};
 use crate::locks::invariants::{Invariant, Note};
+use crate::locks::milestones::Milestone;
 use crate::locks::mutants::Mutant;
-use crate::locks::node::{Address, CallId, Ending, Input, Key, Node, Output};
+use crate::locks::node::{AcquisitionId, Address, Ending, Input, Key, Node, Output};
 use crate::locks::shared::Shared;
 use crate::locks::store::{Body, Object, Operation, from_version, to_version};
 
-/// Calls of `next` for one input after which the machine counts as spinning.
-const MOST_STEPS: usize = 64;
+/// Calls of `poll_action` for one input after which the machine counts as spinning.
+const MOST_ACTIONS: usize = 64;
 /// The same for its writes and new ids on one path.
 const MOST_DRAWN: u64 = 24;
 
@@ -45,9 +53,9 @@ pub(super) struct Circumstances {
 /// One transition.
 pub(super) struct Driver<'a> {
     pub(super) config: &'a Config,
-    pub(super) context: Circumstances,
+    pub(super) circumstances: Circumstances,
     pub(super) judge: Judge<'a>,
-    pub(super) terms: Arc<LeaseConfig>,
+    pub(super) lease_config: Arc<LeaseConfig>,
     pub(super) input: &'a Input,
     pub(super) node: Node,
     pub(super) outputs: Vec<Output>,
@@ -55,7 +63,7 @@ pub(super) struct Driver<'a> {
 
 /// The process, as its machine sees it.
 struct Process<'a> {
-    context: Circumstances,
+    circumstances: Circumstances,
     judge: Judge<'a>,
     guards: &'a [Guard],
     counter: Counter,
@@ -77,10 +85,10 @@ impl Driver<'_> {
         let lost = self.node.guards.iter().filter(|guard| self.judge.has_expired(guard));
         let lost: Vec<_> = lost.filter(|it| !it.is_released).map(|guard| guard.entry).collect();
         self.give_input();
-        self.deliver();
-        let rests = (0..MOST_STEPS).any(|_| self.advance());
+        self.handle_events();
+        let rests = (0..MOST_ACTIONS).any(|_| self.advance());
         self.check(rests && self.node.drawn < MOST_DRAWN, Invariant::MachineRests);
-        if self.node.calls.is_empty() && self.node.guards.is_empty() {
+        if self.node.acquisitions.is_empty() && self.node.guards.is_empty() {
             // Its time to wake may be that of something which it has just finished.
             self.advance();
         }
@@ -91,68 +99,74 @@ impl Driver<'_> {
         (self.node, self.outputs)
     }
 
-    /// Takes one step. Returns whether the machine rests.
+    /// Starts the next action, if there is one. Returns whether the machine rests.
     fn advance(&mut self) -> bool {
-        let (step, wake, now) = self.with(|local, moment| {
-            (local.poll_action(moment), moment.poll_timeout(), moment.now.boot)
-        });
-        let rests = step.is_none() && wake.is_none_or(|wake| wake > now);
+        let (action, wake, now) = self
+            .with_machine(|machine, cx| (machine.poll_action(cx), cx.poll_timeout(), cx.now.boot));
+        let rests = action.is_none() && wake.is_none_or(|wake| wake > now);
         self.node.wake = wake;
-        step.into_iter().for_each(|step| self.start(step));
-        self.deliver();
+        if let Some(action) = action {
+            self.start(action);
+        }
+        self.handle_events();
         rests
     }
 
-    fn with<T>(&mut self, call: impl FnOnce(&mut RecordMachine, &mut Context<'_>) -> T) -> T {
-        let (context, now) = (self.context, self.time_for_machine());
+    fn with_machine<T>(
+        &mut self,
+        run: impl FnOnce(&mut RecordMachine, &mut Context<'_>) -> T,
+    ) -> T {
+        let (circumstances, now) = (self.circumstances, self.time_for_machine());
         let counter = Counter {
-            origin: u64::from(context.at.process) << 24 | u64::from(context.life) << 16,
+            origin: u64::from(circumstances.at.process) << 24 | u64::from(circumstances.life) << 16,
             drawn: self.node.drawn.into(),
             repeats_ids: self.config.has(Mutant::IdKept),
             pauses: self.config.is_timed,
         };
         let judge = Judge { now, ..self.judge };
-        let mut process = Process { context, judge, guards: &self.node.guards, counter };
-        let output = call(&mut self.node.local, &mut Context::new(now, &mut process));
+        let mut process = Process { circumstances, judge, guards: &self.node.guards, counter };
+        let output = run(&mut self.node.machine, &mut Context::new(now, &mut process));
         self.node.drawn = process.counter.drawn.into_inner();
         output
     }
 
     fn give_input(&mut self) {
         let failure = || Error::new(self.config.failure, "");
-        let answer = match self.input {
-            Input::Want(id, role) => return self.want(*id, **role),
-            Input::Cancel(call) => {
-                let (number, id, _) = self.node.calls.remove(usize::from(*call));
+        let response = match self.input {
+            Input::Acquire(id, role) => return self.acquire(*id, **role),
+            Input::Cancel(acquisition) => {
+                let (number, id, _) = self.node.acquisitions.remove(usize::from(*acquisition));
                 self.node.abandoned.push((id, self.judge.now.boot));
-                return self.with(|local, moment| local.cancel(number, moment));
+                return self.with_machine(|machine, cx| machine.cancel(number, cx));
             }
-            Input::Order(guard, order) => {
+            Input::Submit(guard, op) => {
                 let guard = &mut self.node.guards[usize::from(*guard)];
-                let order = self.config.orders[usize::from(*order)].clone();
-                if order == LeaseOp::Downgrade {
+                let op = self.config.ops[usize::from(*op)].clone();
+                if op == LeaseOp::Downgrade {
                     guard.mode = Mode::Shared;
                 }
-                self.node.local.submit(guard.number, order);
+                self.node.machine.submit(guard.number, op);
                 return;
             }
-            Input::Exit(guard, ending) => return self.exit(usize::from(*guard), *ending),
-            Input::Poll => return self.node.local.poll_now(),
+            Input::Release(guard, ending) => return self.release(usize::from(*guard), *ending),
+            Input::Poll => return self.node.machine.poll_now(),
             Input::Wake => return,
             Input::CheckSession => {
-                let reads_first = !self.config.has(Mutant::EndedUnconditionally);
+                let needs_fresh_read = !self.config.has(Mutant::EndedUnconditionally);
                 let (request, total) = (self.config.ttl, self.config.ttl);
-                self.node.local.update(Update {
-                    needs_fresh_read: reads_first,
+                self.node.machine.update(Update {
+                    needs_fresh_read,
                     expect_present: true,
                     request_timeout: request,
                     total_timeout: total,
                 });
                 return;
             }
-            Input::Load(saved) => {
-                let terms = Arc::clone(&self.terms);
-                self.with(|local, moment| local.accept_offer((**saved).clone(), &terms, moment));
+            Input::AcceptOffer(offer) => {
+                let lease_config = Arc::clone(&self.lease_config);
+                self.with_machine(|machine, cx| {
+                    machine.accept_offer((**offer).clone(), &lease_config, cx)
+                });
                 return;
             }
             Input::Read(_, served, true) => {
@@ -165,50 +179,50 @@ impl Driver<'_> {
             Input::ReadFailed => Response::Read(Err(failure())),
             Input::Applied(version) => Response::Write(WriteOutcome::Applied(to_version(*version))),
             Input::Conflict(found) => {
-                Response::Write(WriteOutcome::Conflict(self.read(found, self.context.tick)))
+                Response::Write(WriteOutcome::Conflict(self.read(found, self.circumstances.tick)))
             }
             Input::Unknown => Response::Write(WriteOutcome::Unknown(failure())),
             Input::Failed => Response::Write(WriteOutcome::Failed(failure())),
-            Input::Answer(answer) => (**answer).clone(),
+            Input::Response(response) => (**response).clone(),
         };
-        self.node.is_reading &= !matches!(answer, Response::Read(_));
-        self.with(|local, moment| local.handle_response(answer, moment));
+        self.node.is_reading &= !matches!(response, Response::Read(_));
+        self.with_machine(|machine, cx| machine.handle_response(response, cx));
     }
 
-    fn want(&mut self, id: CallId, role: Role) {
+    fn acquire(&mut self, id: AcquisitionId, role: Role) {
         let (config, program) = (self.config, self.config.program(id.process));
         let (mode, permits, limit) = (program.mode, program.permits, config.limit());
-        let share = Access {
+        let access = Access {
             mode,
             permits,
             limit,
             session: None,
             queue: config.is_fair && !program.queues_late,
         };
-        let (kind, share, wait) = match self.context.at.key {
-            Key::Lock(_) => (config.kind, share, program.wait),
+        let (kind, access, wait) = match self.circumstances.at.key {
+            Key::Lock(_) => (config.kind, access, program.wait),
             Key::Session(_) => (Kind::Session, Access::EXCLUSIVE, Wait::Try),
         };
-        let (terms, since) = (Arc::clone(&self.terms), self.judge.now);
-        let mut call = AcquireRequest {
+        let (lease_config, since) = (Arc::clone(&self.lease_config), self.judge.now);
+        let mut request = AcquireRequest {
             id: id.first_id(),
             kind,
-            access: share,
-            config: terms,
+            access,
+            config: lease_config,
             role,
             since,
             wait,
         };
-        self.mutate_call(&mut call);
-        let number = self.with(|local, moment| local.acquire(call, moment));
-        self.node.calls.push((number, id, role));
+        self.mutate_request(&mut request);
+        let number = self.with_machine(|machine, cx| machine.acquire(request, cx));
+        self.node.acquisitions.push((number, id, role));
     }
 
-    fn exit(&mut self, guard: usize, ending: Ending) {
+    fn release(&mut self, guard: usize, ending: Ending) {
         let guard = &mut self.node.guards[guard];
         guard.loss = self.judge.loss(guard).filter(|loss| *loss != LossReason::Expired);
         guard.is_released = true;
-        let exit = match ending {
+        let kind = match ending {
             Ending::Release => ReleaseKind::Release,
             Ending::Abandon => ReleaseKind::Abandon,
             Ending::Finish => {
@@ -219,7 +233,7 @@ impl Driver<'_> {
                 )
             }
         };
-        let number = self.node.local.release(guard.number, exit);
+        let number = self.node.machine.release(guard.number, kind);
         if ending == Ending::Finish {
             self.node.finishing = number.map(|number| (number, guard.token));
         }
@@ -228,19 +242,20 @@ impl Driver<'_> {
     fn store_now(&self, served: u8) -> Option<StoreTimeBounds> {
         self.config.store_clock.map(|_| StoreTimeBounds {
             at_least: self.config.store_time(served),
-            at_most: self.config.store_time(self.context.tick),
+            at_most: self.config.store_time(self.circumstances.tick),
             at: self.judge.now.boot,
         })
     }
 
     fn read(&self, found: &Option<Object>, served: u8) -> Box<Read> {
-        let stamp = |tick| Some(self.config.store_time(tick).minus(self.config.store_clock?));
+        let last_modified =
+            |tick| Some(self.config.store_time(tick).minus(self.config.store_clock?));
         let mut read = Read {
             is_unchanged: false,
             record: found.as_ref().map(|object| Record::clone(&object.body.record).into()),
             corruption: None,
             version: found.as_ref().map(|object| to_version(object.body.version)),
-            last_modified: found.as_ref().and_then(|object| stamp(object.written)),
+            last_modified: found.as_ref().and_then(|object| last_modified(object.written)),
             received: self.judge.now.boot,
             now: self.store_now(served),
         };
@@ -248,14 +263,14 @@ impl Driver<'_> {
         read.into()
     }
 
-    fn start(&mut self, step: Action) {
-        self.node.is_reading |= matches!(step, Action::Read { .. });
-        let operation = match step {
-            Action::Read { if_none_match: unless, .. } => {
-                Operation::Read(unless.as_ref().map(from_version))
+    fn start(&mut self, action: Action) {
+        self.node.is_reading |= matches!(action, Action::Read { .. });
+        let operation = match action {
+            Action::Read { if_none_match, .. } => {
+                Operation::Read(if_none_match.as_ref().map(from_version))
             }
             Action::Write(write) => self.write(write),
-            Action::Query(question, _) => return self.outputs.push(Output::Ask(question)),
+            Action::Query(query, _) => return self.outputs.push(Output::Query(query)),
             Action::CreateTicket(ticket, _) => Operation::CreateTicket(Shared::new(*ticket)),
             Action::ListTickets(id, turns, _) => {
                 Operation::ListTickets(id, Shared::new(turns), self.judge.now.boot)
@@ -277,10 +292,10 @@ impl Driver<'_> {
         Operation::Write(expected, Body::new(write.record, self.config))
     }
 
-    fn deliver(&mut self) {
-        for mut notice in self.node.local.take_events() {
-            self.mutate_notice(&mut notice);
-            match notice {
+    fn handle_events(&mut self) {
+        for mut event in self.node.machine.take_events() {
+            self.mutate_event(&mut event);
+            match event {
                 Event::Reply(number, reply) => self.reply(number, reply),
                 Event::Renewed(guard, sent) => self.extend(guard, sent),
                 Event::Lost(guard, reason) => self.lose(guard, reason),
@@ -290,15 +305,15 @@ impl Driver<'_> {
                     self.check(!is_used, Invariant::GuardsLearnTheirEnd);
                     self.node.guards.retain(|guard| guard.number != number);
                 }
-                Event::BreaksSeen(marks) => {
+                Event::BreaksSeen(breaks) => {
                     for guard in &mut self.node.guards {
-                        guard.broken.get_or_insert((marks[0].id, guard.sent));
+                        guard.broken.get_or_insert((breaks[0].id, guard.sent));
                     }
                 }
                 Event::TicketUsed(id) => {
                     self.outputs.push(Output::Send(Operation::DeleteTickets([id].into())))
                 }
-                Event::Offered(_, saved) => self.outputs.push(Output::Left(Shared::new(*saved))),
+                Event::Offered(_, offer) => self.outputs.push(Output::Offered(Shared::new(*offer))),
                 Event::TookOver(rule) => self.note(true, Milestone::of_takeover(rule)),
                 _ => {}
             }
@@ -315,9 +330,9 @@ impl Driver<'_> {
         if judge.loss(guard).is_some() && !judge.config.has(Mutant::LateAnswerRevives) {
             return self.note(true, Milestone::RenewedTooLate);
         }
-        let event = if judge.trusts(guard) { Milestone::Renewed } else { Milestone::Continued };
-        (guard.sent, guard.first_ttl) = (sent, None);
-        self.note(true, event);
+        let milestone = if judge.trusts(guard) { Milestone::Renewed } else { Milestone::Continued };
+        (guard.sent, guard.provisional_ttl) = (sent, None);
+        self.note(true, milestone);
     }
 
     fn lose(&mut self, number: OpId, reason: LossReason) {
@@ -329,17 +344,20 @@ impl Driver<'_> {
     }
 
     fn reply(&mut self, number: OpId, reply: Result<Reply>) {
-        if let Some(index) = self.node.calls.iter().position(|(call, ..)| *call == number) {
-            let (_, id, role) = self.node.calls.remove(index);
-            return self.end_call(number, id, role, reply);
+        if let Some(index) =
+            self.node.acquisitions.iter().position(|(acquisition, ..)| *acquisition == number)
+        {
+            let (_, id, role) = self.node.acquisitions.remove(index);
+            return self.end_acquisition(number, id, role, reply);
         }
-        if let Some((_, token)) = self.node.finishing.take_if(|(order, _)| *order == number) {
+        if let Some((_, token)) = self.node.finishing.take_if(|(op, _)| *op == number) {
             let is_found = reply.is_ok() && matches!(self.input, Input::Conflict(_));
-            let done = self.node.local.snapshot().record().and_then(|it| it.done.as_ref());
-            let event = done.map_or(Milestone::ResultRemembered, |_| Milestone::ResultFoundLanded);
-            self.note(is_found, event);
+            let done = self.node.machine.snapshot().record().and_then(|it| it.done.as_ref());
+            let milestone =
+                done.map_or(Milestone::ResultRemembered, |_| Milestone::ResultFoundApplied);
+            self.note(is_found, milestone);
             return match reply.map_err(|error| error.kind()) {
-                Ok(_) => self.outputs.push(Output::Reported(token, Invariant::RecordedIsOnRecord)),
+                Ok(_) => self.outputs.push(Output::Reported(token, Invariant::RecordedIsInRecord)),
                 Err(ErrorKind::Unconfirmed) => {}
                 Err(kind) => {
                     self.note(kind == ErrorKind::Lost, Milestone::ResultRefused);
@@ -347,7 +365,7 @@ impl Driver<'_> {
                 }
             };
         }
-        match (self.context.at.key, reply) {
+        match (self.circumstances.at.key, reply) {
             (Key::Session(owner), reply) => {
                 let verdict = reply.map(|_| self.verdict(owner));
                 self.outputs.push(Output::Verdict(Shared::new(Response::Query(verdict))));
@@ -361,65 +379,76 @@ impl Driver<'_> {
 
     fn verdict(&self, owner: u8) -> QueryResult {
         let renewed_by = self.judge.now.boot.plus(self.config.ttl / 3);
-        let alive = match status(self.node.local.snapshot(), &self.judge) {
+        let alive = match status(self.node.machine.snapshot(), &self.judge) {
             SessionStatus::Open(Expiry::AliveUntil(until)) => {
                 Some(SessionLiveness { until, renewed_by })
             }
             _ => None,
         };
-        QueryResult::Session(CallId::session(owner).first_id(), alive)
+        QueryResult::Session(AcquisitionId::session(owner).first_id(), alive)
     }
 
-    fn end_call(&mut self, number: OpId, id: CallId, role: Role, reply: Result<Reply>) {
+    fn end_acquisition(
+        &mut self,
+        number: OpId,
+        id: AcquisitionId,
+        role: Role,
+        reply: Result<Reply>,
+    ) {
         match reply {
             Ok(Reply::Granted(lease)) => return self.grant(number, id, lease),
-            Ok(Reply::Busy(known, until)) if role == Role::PreVote => {
-                return self.outputs.push(Output::Surveyed(known.token_floor(), until.is_none()));
+            Ok(Reply::Busy(snapshot, until)) if role == Role::PreVote => {
+                return self
+                    .outputs
+                    .push(Output::PreVoted(snapshot.token_floor(), until.is_none()));
             }
-            Ok(Reply::Busy(known, _)) => {
-                let mut holders = known.record().into_iter().flat_map(|record| &record.holders);
-                self.check(holders.all(|it| CallId::of(it.id) != id), Invariant::OwnWriteIsNoRival);
+            Ok(Reply::Busy(snapshot, _)) => {
+                let mut holders = snapshot.record().into_iter().flat_map(|record| &record.holders);
+                self.check(
+                    holders.all(|it| AcquisitionId::of(it.id) != id),
+                    Invariant::OwnWriteIsNoRival,
+                );
             }
             Ok(Reply::Done(done)) => {
                 self.note(true, Milestone::LearnedDone);
-                self.outputs.push(Output::Reported(done.token, Invariant::ReportedIsOnRecord));
+                self.outputs.push(Output::Reported(done.token, Invariant::ReportedIsInRecord));
             }
             _ => {}
         }
         self.node.abandoned.push((id, self.judge.now.boot));
     }
 
-    fn grant(&mut self, number: OpId, id: CallId, lease: Grant) {
+    fn grant(&mut self, number: OpId, id: AcquisitionId, lease: Grant) {
         let Grant {
-            request: call,
+            request,
             entry,
             token,
             valid_from: sent,
             session,
-            provisional_ttl: first_ttl,
+            provisional_ttl,
             renewals,
             ..
         } = lease;
-        let event = match self.input {
-            Input::Load(_) => Milestone::TakenFromProcess,
-            Input::Exit(..) if self.node.local.has_unflushed_writes() => {
+        let milestone = match self.input {
+            Input::AcceptOffer(_) => Milestone::TakenFromProcess,
+            Input::Release(..) if self.node.machine.has_unflushed_writes() => {
                 Milestone::HandedOnWhileRenewing
             }
-            _ if CallId::of(entry) != id && renewals > 0 => Milestone::HandedOnByRenewal,
-            _ if CallId::of(entry) != id => Milestone::HandedOn,
-            _ if renewals > 0 && session.is_some() => Milestone::RenewedBeforeEntering,
+            _ if AcquisitionId::of(entry) != id && renewals > 0 => Milestone::HandedOnByRenewal,
+            _ if AcquisitionId::of(entry) != id => Milestone::HandedOn,
+            _ if renewals > 0 && session.is_some() => Milestone::RenewedBeforeGrant,
             _ if renewals > 0 => Milestone::AcquiredLate,
             Input::Read(..) if session.is_none() => Milestone::LateWriteRecognised,
             _ => Milestone::Acquired,
         };
-        self.note(true, event);
+        self.note(true, milestone);
         let guard = Guard {
             number,
             entry,
             token,
-            mode: call.access.mode,
+            mode: request.access.mode,
             sent,
-            first_ttl,
+            provisional_ttl,
             has_session: session.is_some(),
             is_released: false,
             loss: None,
@@ -429,21 +458,23 @@ impl Driver<'_> {
         self.node.guards.push(guard);
     }
 
-    /// Reports the calls that the machine has undone. It may stop trying when their lease or session is over.
+    /// Reports the acquisitions that the machine has undone. It may stop trying when their lease or
+    /// session is over.
     fn report_undone(&mut self) {
         if !self.node.is_idle() {
             return;
         }
         for (id, since) in std::mem::take(&mut self.node.abandoned) {
-            let lacks_session = self.judge.held_session().is_none() && self.context.had_session;
+            let lacks_session =
+                self.judge.held_session().is_none() && self.circumstances.had_session;
             if self.judge.now.boot.since(since) < self.config.ttl && !lacks_session {
                 self.outputs.push(Output::Note(Note::Undone(id)));
             }
         }
     }
 
-    fn note(&mut self, happened: bool, event: Milestone) {
-        self.outputs.extend(happened.then_some(Output::Milestone(event)));
+    fn note(&mut self, happened: bool, milestone: Milestone) {
+        self.outputs.extend(happened.then_some(Output::Milestone(milestone)));
     }
 
     fn check(&mut self, holds: bool, invariant: Invariant) {
@@ -451,9 +482,9 @@ impl Driver<'_> {
     }
 }
 
-fn status(known: &Snapshot, judge: &Judge<'_>) -> SessionStatus {
-    let (found, margin) = (known.record(), judge.config.store_clock);
-    session::status(found, &known.evidence(judge.now, margin, &Sessions::new()))
+fn status(snapshot: &Snapshot, judge: &Judge<'_>) -> SessionStatus {
+    let (found, margin) = (snapshot.record(), judge.config.store_clock);
+    session::status(found, &snapshot.evidence(judge.now, margin, &Sessions::new()))
 }
 
 impl Environment for Process<'_> {
@@ -463,7 +494,7 @@ impl Environment for Process<'_> {
 
     fn store(&self) -> StoreProfile {
         let config = self.judge.config;
-        let program = config.program(self.context.at.process);
+        let program = config.program(self.circumstances.at.process);
         let margin = config.store_clock.filter(|_| !config.has(Mutant::NoStoreClockMargin));
         StoreProfile {
             round_trip: Duration::from_millis(1),
@@ -481,7 +512,7 @@ impl Environment for Process<'_> {
     }
 
     fn session_end(&self, session: HolderId) -> Option<BootTime> {
-        let is_own = session == CallId::session(self.context.at.process).first_id();
+        let is_own = session == AcquisitionId::session(self.circumstances.at.process).first_id();
         let (guard, config) = (self.judge.session.filter(|_| is_own)?, self.judge.config);
         if config.has(Mutant::EnteredUnverified) {
             return Some(self.judge.now.boot.plus(config.ttl));
@@ -490,23 +521,25 @@ impl Environment for Process<'_> {
     }
 
     fn shared_session(&mut self, _: Duration) -> Option<HolderId> {
-        self.judge.held_session().map(|_| CallId::session(self.context.at.process).first_id())
+        self.judge
+            .held_session()
+            .map(|_| AcquisitionId::session(self.circumstances.at.process).first_id())
     }
 
     fn host_waiters(&self, _: &LeaseConfig, _: BootTime) -> HostWaiters {
-        if self.context.is_awaited { HostWaiters::Waiting } else { HostWaiters::None }
+        if self.circumstances.is_awaited { HostWaiters::Waiting } else { HostWaiters::None }
     }
 
-    /// The only edit ends an expired session.
+    /// The only update ends an expired session.
     fn apply_update(
         &mut self,
         _: OpId,
-        known: &Snapshot,
+        snapshot: &Snapshot,
         now: ClockReading,
     ) -> Result<Option<Record>> {
-        let ends = matches!(status(known, &self.judge), SessionStatus::Open(Expiry::Expired(_)))
+        let ends = matches!(status(snapshot, &self.judge), SessionStatus::Open(Expiry::Expired(_)))
             && !self.judge.config.has(Mutant::SessionNotEnded);
-        let found = known.record().filter(|_| ends);
+        let found = snapshot.record().filter(|_| ends);
         Ok(found.map(|found| session::end(found, now.wall)))
     }
 }

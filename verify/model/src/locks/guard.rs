@@ -1,4 +1,9 @@
-//! The deadline of a guard. This restates `lease/state`, which is outside the machine.
+//! The model's lock guard, and the rules by which its process trusts it.
+//!
+//! A guard is valid for most of a TTL from the time at which its last confirmed write was sent.
+//! Under a session, the last renewal of the session counts instead. A [`Judge`] applies these rules
+//! with the clock and the session of one process. The library keeps them in `lease/state`, which is
+//! outside the state machine, so the model has to restate them.
 
 use std::time::Duration;
 
@@ -18,7 +23,7 @@ pub(super) struct Guard {
     pub(super) token: FencingToken,
     pub(super) mode: Mode,
     pub(super) sent: ClockReading,
-    pub(super) first_ttl: Option<Duration>,
+    pub(super) provisional_ttl: Option<Duration>,
     pub(super) has_session: bool,
     pub(super) is_released: bool,
     /// The loss that the machine has reported.
@@ -27,7 +32,7 @@ pub(super) struct Guard {
     pub(super) broken: Option<(HolderId, ClockReading)>,
 }
 
-/// The facts by which a process judges its guards.
+/// The facts by which a process checks its guards for expiry.
 #[derive(Clone, Copy)]
 pub(super) struct Judge<'a> {
     pub(super) config: &'a Config,
@@ -45,7 +50,7 @@ impl Judge<'_> {
     pub(super) fn is_valid(&self, guard: &Guard) -> bool {
         matches!(guard.loss, None | Some(LossReason::Broken { .. }))
             && !self.has_expired(guard)
-            && self.counts_from(guard).is_some_and(|sent| self.lasts(self.config.ttl, sent))
+            && self.measured_from(guard).is_some_and(|sent| self.lasts(self.config.ttl, sent))
     }
 
     pub(super) fn loss(&self, guard: &Guard) -> Option<LossReason> {
@@ -61,8 +66,8 @@ impl Judge<'_> {
     /// Whether its time is over for good. A lease with late renewals is only overdue.
     pub(super) fn has_expired(&self, guard: &Guard) -> bool {
         let lasts = |sent| self.config.renews_late || self.lasts(self.config.ttl, sent);
-        !self.counts_from(guard).is_some_and(lasts)
-            || guard.first_ttl.is_some_and(|ttl| !self.lasts(ttl, guard.sent))
+        !self.measured_from(guard).is_some_and(lasts)
+            || guard.provisional_ttl.is_some_and(|ttl| !self.lasts(ttl, guard.sent))
     }
 
     /// The last renewal of the session, while that is held.
@@ -70,7 +75,7 @@ impl Judge<'_> {
         self.session.filter(|session| self.trusts(session)).map(|session| session.sent)
     }
 
-    fn counts_from(&self, guard: &Guard) -> Option<ClockReading> {
+    fn measured_from(&self, guard: &Guard) -> Option<ClockReading> {
         if !guard.has_session {
             return Some(guard.sent);
         }

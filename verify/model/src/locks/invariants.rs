@@ -1,12 +1,17 @@
-//! What must hold after every write and in every state.
+//! The invariants: what must hold after every write and in every state.
+//!
+//! The checks of a state look at the guards that their processes trust, for example that an
+//! exclusive holder is alone. The checks of a write compare the record before and after it, for
+//! example that tokens rise. Some need facts that the record no longer shows, so each state carries
+//! a [`Past`]. That also keeps the first invariant that was broken, where the search finds it.
 
 use leaselock::internals::record::{EndReason, Kind, Mode, Record};
 use leaselock::{FencingToken, HolderId};
 
-use crate::locks::events::Milestone;
 use crate::locks::guard::Guard;
+use crate::locks::milestones::Milestone;
 use crate::locks::mutants::Mutant;
-use crate::locks::node::{Address, CallId, Key};
+use crate::locks::node::{AcquisitionId, Address, Key};
 use crate::locks::store::{Body, Object, Operation};
 use crate::locks::world::{State, World};
 
@@ -18,7 +23,7 @@ described! {
     Invariant {
         HolderIsAlone: "an exclusive holder is alone",
         PermitsWithinLimit: "held permits stay within the limit",
-        EntryIsOnRecord: "a guard's entry is on record",
+        EntryIsInRecord: "a guard's entry is in the record",
         NoneContinuesAfterAnother: "no holder continues after another",
         TokensRise: "tokens rise",
         CounterNeverFalls: "a record's counter never decreases",
@@ -31,11 +36,11 @@ described! {
         MachineRests: "no machine spins",
         WaitsEnd: "each entry delays waiters for a bounded time",
         OneResult: "at most one result is recorded",
-        ResultStays: "a result stays on record",
-        OnlyTheRunRecords: "only the run on record records a result",
-        RecordedIsOnRecord: "a result reported recorded is on record",
+        ResultStays: "a result stays in the record",
+        OnlyTheRunRecords: "only the run in the record records a result",
+        RecordedIsInRecord: "a result reported recorded is in the record",
         RefusedIsNeverRecorded: "a result reported refused is never recorded",
-        ReportedIsOnRecord: "a reported result is the one on record",
+        ReportedIsInRecord: "a reported result is the one in the record",
         FinishedWorkRests: "no process runs finished work",
         SessionStaysEnded: "an ended session never opens again",
         EndedSessionNotTrusted: "no process trusts an ended session",
@@ -55,11 +60,12 @@ pub(super) enum Note {
     Left(HolderId),
     /// An operator has removed the entry, and its holder may not know.
     Overridden(HolderId),
-    /// The machine has finished with a call that ended without a guard.
-    Undone(CallId),
+    /// The machine has finished with an acquisition that ended without a guard.
+    Undone(AcquisitionId),
     /// A request about its ticket object took longer than a process watches for the ticket (hazard H46).
-    Excused(CallId),
-    /// The run with this token has had its result on record, or has reported that it never will.
+    Excused(AcquisitionId),
+    /// The run with this token has had its result in the record, or has reported that it never
+    /// will.
     Recorded(FencingToken),
     Refused(FencingToken),
 }
@@ -88,8 +94,8 @@ impl Past {
         self.notes.contains(&note)
     }
 
-    pub(super) fn is_undone(&self, call: CallId) -> bool {
-        self.has(Note::Undone(call)) && !self.has(Note::Excused(call))
+    pub(super) fn is_undone(&self, acquisition: AcquisitionId) -> bool {
+        self.has(Note::Undone(acquisition)) && !self.has(Note::Excused(acquisition))
     }
 
     pub(super) fn check(&mut self, holds: bool, invariant: Invariant) {
@@ -102,10 +108,12 @@ impl World {
     pub(super) fn check_state(&mut self, state: &mut State, requests: usize) {
         let broken = self.broken_by_guards(state);
         state.past.broken = state.past.broken.or(broken);
-        let mut calls = state.objects.iter().flat_map(|(_, object)| &object.body.calls);
-        state
-            .past
-            .check(!calls.any(|call| state.past.is_undone(*call)), Invariant::AbandonedStaysOut);
+        let mut acquisitions =
+            state.objects.iter().flat_map(|(_, object)| &object.body.acquisitions);
+        state.past.check(
+            !acquisitions.any(|acquisition| state.past.is_undone(*acquisition)),
+            Invariant::AbandonedStaysOut,
+        );
         state.past.check(requests < MOST_REQUESTS, Invariant::MachineRests);
     }
 
@@ -123,23 +131,23 @@ impl World {
                     _ if !at.is_lock() => Invariant::EndedSessionNotTrusted,
                     Some(record) if record.done.is_some() => Invariant::FinishedWorkRests,
                     _ if self.config.renews_late => Invariant::NoneContinuesAfterAnother,
-                    _ => Invariant::EntryIsOnRecord,
+                    _ => Invariant::EntryIsInRecord,
                 });
             }
             if at.key == Key::Lock(0) {
                 holders += 1;
                 writers += u32::from(guard.mode == Mode::Exclusive);
                 permits += self.config.program(at.process).permits;
-                self.events.note(guard.loss.is_some(), Milestone::BrokenHolderWorks);
+                self.milestones.note(guard.loss.is_some(), Milestone::BrokenHolderWorks);
             }
         }
         if self.config.kind == Kind::Semaphore {
-            self.events.note(holders > 1, Milestone::PermitsTogether);
+            self.milestones.note(holders > 1, Milestone::PermitsTogether);
             return (permits > self.config.limit())
                 .then_some(Invariant::PermitsWithinLimit)
                 .or(broken);
         }
-        self.events.note(holders > 1, Milestone::ReadTogether);
+        self.milestones.note(holders > 1, Milestone::ReadTogether);
         (writers > 0 && holders > 1).then_some(Invariant::HolderIsAlone).or(broken)
     }
 
@@ -216,16 +224,20 @@ impl World {
     /// ticket may then return after its process has stopped watching. Only the bound on waits holds for it.
     pub(super) fn excuse_late_tickets(&self, state: &mut State) {
         for request in state.requests.iter().filter(|_| self.config.is_busy) {
-            let calls = match &request.operation {
-                Operation::Write(_, body) => body.calls.clone(),
-                Operation::DeleteTickets(ids) => ids.iter().copied().map(CallId::of).collect(),
+            let acquisitions = match &request.operation {
+                Operation::Write(_, body) => body.acquisitions.clone(),
+                Operation::DeleteTickets(ids) => {
+                    ids.iter().copied().map(AcquisitionId::of).collect()
+                }
                 _ => continue,
             };
-            let has_object = |call: &CallId| self.config.program(call.process).has_ticket_objects;
-            calls
+            let has_object = |acquisition: &AcquisitionId| {
+                self.config.program(acquisition.process).has_ticket_objects
+            };
+            acquisitions
                 .into_iter()
                 .filter(has_object)
-                .for_each(|call| state.past.add(Note::Excused(call)));
+                .for_each(|acquisition| state.past.add(Note::Excused(acquisition)));
         }
     }
 }
@@ -244,10 +256,13 @@ fn check_removals(state: &mut State, writer: Option<u8>, before: &Body, new: &Re
     let holders =
         old.holders.iter().map(|it| (it.id, it.session.is_some() && it.provisional_ttl.is_none()));
     let all = holders.chain(old.waiters.iter().map(|ticket| (ticket.id, true)));
-    for ((id, lives_by_session), call) in all.zip(&before.calls) {
+    for ((id, lives_by_session), acquisition) in all.zip(&before.acquisitions) {
         let is_removed = new.entry(id).is_none() && new.ticket(id).is_none();
-        if lives_by_session && is_removed && writer.is_some_and(|writer| writer != call.process) {
-            let session = state.record(Key::Session(call.process));
+        if lives_by_session
+            && is_removed
+            && writer.is_some_and(|writer| writer != acquisition.process)
+        {
+            let session = state.record(Key::Session(acquisition.process));
             let has_ended = session.is_none_or(|session| session.holders.is_empty());
             state.past.check(has_ended, Invariant::OnlyDeadRemoved);
         }

@@ -1,4 +1,5 @@
-//! Explores the state machine that ships, [`leaselock::internals::machine::Local`], in small worlds.
+//! Explores the state machine that ships, [`leaselock::internals::machine::RecordMachine`], in
+//! small worlds.
 //!
 //! Each process has one machine for each record: the lock, its own session, the sessions that it checks, or the
 //! members of a quorum. The model is all that surrounds them: callers, timers, guards, the network and the store.
@@ -8,9 +9,9 @@
 //! missing margin would show. A timer may run any time after it is due, or never: its process is paused.
 //!
 //! # Bounds
-//! Each world has a [budget](config::Budget) of ticks, delays and faults, and a number of calls. Within these, the
-//! search takes every order of events. It computes each transition of a machine once, and compares states by
-//! fingerprints of 64 bits.
+//! Each world has a [budget](config::Budget) of ticks, delays and faults, and a number of
+//! acquisitions. Within these, the search takes every order of events. It computes each transition
+//! of a machine once, and compares states by fingerprints of 64 bits.
 
 /// An enum whose variants have a description.
 macro_rules! described {
@@ -33,9 +34,9 @@ macro_rules! described {
 mod actions;
 mod config;
 mod driver;
-mod events;
 mod guard;
 mod invariants;
+mod milestones;
 mod mutants;
 mod node;
 mod progress;
@@ -73,7 +74,7 @@ pub(crate) fn check(config: Config) -> Checked {
             steps: path.into_iter().map(describe).collect(),
         }
     });
-    Checked { states, events: world.events.counts(), violation }
+    Checked { states, events: world.milestones.counts(), violation }
 }
 
 /// Returns the number of states, and the shortest path to a broken invariant.
@@ -113,7 +114,8 @@ fn summary(state: &State) -> String {
     let locks = state.objects.iter().filter(|(key, _)| matches!(key, Key::Lock(_)));
     let records = locks.map(|(key, object)| {
         let record = &object.body.record;
-        let processes: Vec<_> = object.body.calls.iter().map(|call| call.process).collect();
+        let processes: Vec<_> =
+            object.body.acquisitions.iter().map(|acquisition| acquisition.process).collect();
         let (holders, waiters) = processes.split_at(record.holders.len());
         format!("{key:?}: token {}, holders {holders:?}, waiters {waiters:?}", record.token)
     });

@@ -1,4 +1,9 @@
-//! Deliberate mistakes. The machine has no switches, so they change what it gets and what it gives.
+//! Mutants: deliberate mistakes, each of which must break an invariant. They test the model itself.
+//!
+//! The state machine that ships has no switches for mistakes. A mutant therefore changes what the
+//! machine receives or returns, so that the process behaves as if it had made the mistake. For
+//! example, it shortens the TTL in a record that a contender reads, which has the effect of a
+//! missing margin. Mutants of the store, of guards and of quorums are applied in those modules.
 
 use std::sync::Arc;
 
@@ -11,8 +16,8 @@ use leaselock::internals::protocol::expiry::{Sessions, takeover_delay};
 use leaselock::internals::record::{Mode, Nonce, Record};
 
 use crate::locks::driver::Driver;
-use crate::locks::events::Milestone;
-use crate::locks::node::{Address, CallId, Input, Key, Output};
+use crate::locks::milestones::Milestone;
+use crate::locks::node::{AcquisitionId, Address, Input, Key, Output};
 use crate::locks::shared::Shared;
 use crate::locks::store::{Body, Fate, Operation};
 use crate::locks::world::{State, World};
@@ -24,7 +29,7 @@ use Mutant as M;
 pub(super) enum Mutant {
     /// A process believes every refusal of a write.
     NoReadBack,
-    /// A lease counts from the answer to its write.
+    /// A lease is measured from the answer to its write.
     DeadlineFromResponse,
     /// A contender waits only for the TTL.
     NoContenderMargin,
@@ -50,8 +55,8 @@ pub(super) enum Mutant {
     IfMatchIgnored,
     /// A contender trusts the store's clock without a margin.
     NoStoreClockMargin,
-    /// A process abandons an acquisition and ignores its unclear write.
-    UnclearWriteIgnored,
+    /// A process abandons an acquisition and ignores its ambiguous write.
+    AmbiguousWriteIgnored,
     /// A late answer to a renewal revives a lost lease.
     LateAnswerRevives,
     /// An overdue holder continues because a read shows its entry.
@@ -62,27 +67,27 @@ pub(super) enum Mutant {
     ExtendedWithoutAnswer,
     /// A contender forgets the time of its first write when the store refuses a later one.
     FirstWriteForgotten,
-    /// An acquisition keeps its id although its entry may have been on record and removed.
+    /// An acquisition keeps its id although its entry may have been in the record and removed.
     IdKept,
     /// A run records its result although another run holds the record.
     ResultOfAnotherRun,
-    /// A run repeats work whose result is on record.
+    /// A run repeats work whose result is in the record.
     ResultIgnored,
     /// A run believes the refusal of its result.
     RefusedResultBelieved,
-    /// A run reports that its result was not recorded, although the write may still land.
+    /// A run reports that its result was not recorded, although the write may still be applied.
     UnknownResultDenied,
     /// A result expires by the store's clock without a margin.
     NoRetentionMargin,
     /// A hand-off keeps the old token.
     TokenNotAdvanced,
-    /// A hand-off uses tokens whose reservation is not on record.
+    /// A hand-off uses tokens whose reservation is not in the record.
     TokensNotReserved,
     /// A hand-off treats a lost lease as held.
     HandedOnAfterLoss,
-    /// A lease counts from its hand-off.
+    /// A lease is measured from its hand-off.
     LeaseRestartedByHandoff,
-    /// A lease that a process has taken stays on offer to others of its machine.
+    /// A lease that a process has taken stays on offer to others of its host.
     LeftLeaseKept,
     /// A contender takes over from an expired session without ending it.
     SessionNotEnded,
@@ -90,7 +95,7 @@ pub(super) enum Mutant {
     EndedUnconditionally,
     /// A renewal re-creates an ended session.
     RenewalRevives,
-    /// A new holder does not check its session, and its lease counts from its entry.
+    /// A new holder does not check its session, and its lease is measured from its entry.
     EnteredUnverified,
     /// A ticket has no lease, and stays valid after the end of its session.
     TicketWithoutLease,
@@ -104,15 +109,16 @@ pub(super) enum Mutant {
     TicketLeft,
     /// A process does not retry a release without an answer, although its session continues.
     ReleaseNotRetried,
-    /// A holder counts its first lease from the read that showed the entry.
-    CountedFromRead,
+    /// A holder measures its provisional lease from the read that showed the entry.
+    MeasuredFromRead,
     /// A holder relies on its session, and does not renew its entry.
     SessionTrusted,
-    /// A contender takes over by the first lease that it saw, although the entry was renewed since.
+    /// A contender takes over by the provisional lease that it saw, although the entry was renewed
+    /// since.
     RenewalIgnored,
-    /// A renewal does not end the first lease.
-    FirstTtlKept,
-    /// A process leaves its entry on record after it has lost the lock.
+    /// A renewal does not end the provisional lease.
+    ProvisionalTtlKept,
+    /// A process leaves its entry in the record after it has lost the lock.
     LostEntryKept,
     /// A release adds tickets that had their turn.
     HistoryIgnored,
@@ -122,7 +128,7 @@ pub(super) enum Mutant {
     ListedEarly,
     /// A process does not check the record after it has given up its ticket object.
     NotChecked,
-    /// The check ends although a release with an old list may still land.
+    /// The check ends although a release with an old list may still be applied.
     CheckedOnce,
     /// The check removes the entry of a guard.
     GuardIgnored,
@@ -156,23 +162,23 @@ impl Driver<'_> {
     /// The clocks that the machine sees. Stopped ones hide from it that a lease is over.
     pub(super) fn time_for_machine(&self) -> ClockReading {
         match (self.config.mutant, self.input) {
-            (Some(M::HandedOnAfterLoss), Input::Exit(..))
+            (Some(M::HandedOnAfterLoss), Input::Release(..))
             | (Some(M::LateVoteCounts), Input::Applied(_))
-                if !self.node.calls.is_empty() =>
+                if !self.node.acquisitions.is_empty() =>
             {
-                self.config.clock(self.context.at.process, 0)
+                self.config.clock(self.circumstances.at.process, 0)
             }
             _ => self.judge.now,
         }
     }
 
-    pub(super) fn mutate_call(&self, call: &mut AcquireRequest) {
-        match (self.config.mutant, call.role) {
-            (Some(M::OnePermitEach), _) => call.access.permits = 1,
+    pub(super) fn mutate_request(&self, request: &mut AcquireRequest) {
+        match (self.config.mutant, request.role) {
+            (Some(M::OnePermitEach), _) => request.access.permits = 1,
             (Some(M::IssuedTokenCounts), Role::Vote(floor)) => {
-                call.role = Role::Join(FencingToken::new(floor.get() + 1).expect("is small"))
+                request.role = Role::Join(FencingToken::new(floor.get() + 1).expect("is small"))
             }
-            (Some(M::RepairIssuesToken), Role::Join(_)) => call.role = Role::Single,
+            (Some(M::RepairIssuesToken), Role::Join(_)) => request.role = Role::Single,
             _ => {}
         }
     }
@@ -185,10 +191,12 @@ impl Driver<'_> {
         ) else {
             return;
         };
-        let (process, sessions) = (self.context.at.process, Sessions::new());
-        let evidence = self.node.local.snapshot().evidence(self.judge.now, None, &sessions);
-        let known = self.node.local.snapshot().record();
-        for lease in record.holders.iter_mut().filter(|it| CallId::of(it.id).process != process) {
+        let (process, sessions) = (self.circumstances.at.process, Sessions::new());
+        let evidence = self.node.machine.snapshot().evidence(self.judge.now, None, &sessions);
+        let known = self.node.machine.snapshot().record();
+        for lease in
+            record.holders.iter_mut().filter(|it| AcquisitionId::of(it.id).process != process)
+        {
             match (mutant, known.and_then(|known| known.entry(lease.id))) {
                 (M::NoContenderMargin, _) => {
                     lease.ttl = self.config.ttl * 2 - takeover_delay(self.config.ttl)
@@ -208,7 +216,7 @@ impl Driver<'_> {
             M::NoRetentionMargin if record.done.is_some() => {
                 *last_modified = last_modified
                     .zip(self.config.store_clock)
-                    .map(|(stamp, margin)| stamp.minus(margin))
+                    .map(|(time, margin)| time.minus(margin))
             }
             M::HistoryIgnored => record.history.retain(|it| it.token.get() == 1),
             M::ReaderPasses if self.config.program(process).mode == Mode::Shared => {
@@ -223,7 +231,7 @@ impl Driver<'_> {
         let Some(mutant) = self.config.mutant else { return };
         let record = Arc::make_mut(&mut write.record);
         if mutant == M::NonceReused {
-            record.nonce = Nonce::from_random(self.context.at.process.into());
+            record.nonce = Nonce::from_random(self.circumstances.at.process.into());
         }
         let Some((before, lease)) = write.before.as_ref().zip(record.holders.first_mut()) else {
             return;
@@ -231,7 +239,7 @@ impl Driver<'_> {
         match (mutant, before.entry(lease.id)) {
             (M::TokensNotReserved, _) => record.token = lease.token,
             (M::RepairLowersCounter, _) if self.joins() => record.token = lease.token,
-            (M::FirstTtlKept, Some(old)) => lease.provisional_ttl = old.provisional_ttl,
+            (M::ProvisionalTtlKept, Some(old)) => lease.provisional_ttl = old.provisional_ttl,
             (M::ReleasedWithoutToken, None) if before.ticket(lease.id).is_some() => {
                 (lease.token, record.token) = (before.token, before.token)
             }
@@ -239,12 +247,12 @@ impl Driver<'_> {
         }
     }
 
-    pub(super) fn mutate_notice(&self, notice: &mut Event) {
+    pub(super) fn mutate_event(&self, event: &mut Event) {
         let Some(mutant) = self.config.mutant else { return };
-        match (mutant, &mut *notice) {
+        match (mutant, &mut *event) {
             (M::DeadlineFromResponse, Event::Renewed(guard, _))
             | (M::ExtendedWithoutAnswer, Event::RenewalFailed(guard, _)) => {
-                *notice = Event::Renewed(*guard, self.judge.now)
+                *event = Event::Renewed(*guard, self.judge.now)
             }
             (_, Event::Reply(_, Ok(Reply::Granted(lease)))) => self.mutate_lease(mutant, lease),
             _ => {}
@@ -253,11 +261,11 @@ impl Driver<'_> {
 
     fn mutate_lease(&self, mutant: Mutant, lease: &mut Grant) {
         let (now, is_handed_on) = (self.judge.now, lease.entry != lease.request.id);
-        let known = self.node.local.snapshot().record();
+        let known = self.node.machine.snapshot().record();
         match (mutant, self.input) {
             (M::DeadlineFromResponse | M::LateVoteCounts, _)
             | (M::FirstWriteForgotten, Input::Conflict(_))
-            | (M::CountedFromRead, Input::Read(..)) => lease.valid_from = now,
+            | (M::MeasuredFromRead, Input::Read(..)) => lease.valid_from = now,
             (M::LeaseRestartedByHandoff, _) if is_handed_on => lease.valid_from = now,
             (M::HandedOnAfterLoss, _) if now.since(lease.valid_from) >= self.config.ttl => {
                 lease.valid_from = now
@@ -281,25 +289,25 @@ impl Driver<'_> {
         let drops = match (self.config.mutant, self.input) {
             (Some(M::TicketLeft), Input::Cancel(_)) => writes,
             (Some(M::NotChecked), Input::Cancel(_)) | (Some(M::CheckedOnce), Input::Read(..)) => {
-                !self.node.local.has_unflushed_writes() && !self.node.is_reading
+                !self.node.machine.has_unflushed_writes() && !self.node.is_reading
             }
             (Some(M::ReleaseNotRetried), Input::Unknown | Input::Failed) => true,
             (Some(M::LostEntryKept), _) => writes && has_lost(),
             _ => false,
         };
-        if drops && self.context.at.is_lock() && self.node.tasks() == 0 {
-            (self.node.local, self.node.guards, self.node.wake) = Default::default();
+        if drops && self.circumstances.at.is_lock() && self.node.tasks() == 0 {
+            (self.node.machine, self.node.guards, self.node.wake) = Default::default();
             self.outputs.retain(|output| !is_write(output));
         }
     }
 
     fn joins(&self) -> bool {
-        self.node.calls.iter().any(|(.., role)| matches!(role, Role::Join(_)))
+        self.node.acquisitions.iter().any(|(.., role)| matches!(role, Role::Join(_)))
     }
 }
 
 impl World {
-    /// Whether this update lands over any version.
+    /// Whether this update is applied over any version.
     pub(super) fn ignores_condition(&self, state: &State, at: Address, record: &Record) -> bool {
         let (exists, is_held) = (state.object(at.key).is_some(), !record.holders.is_empty());
         match self.config.mutant {
@@ -326,7 +334,7 @@ impl World {
         let is_denied = match self.config.mutant {
             Some(M::NoReadBack) => was_refused,
             Some(M::RefusedResultBelieved) => was_refused && is_result,
-            Some(M::UnclearWriteIgnored) => matches!(outcome, Input::Unknown),
+            Some(M::AmbiguousWriteIgnored) => matches!(outcome, Input::Unknown),
             Some(M::UnknownResultDenied) => matches!(outcome, Input::Unknown) && is_result,
             _ => false,
         };

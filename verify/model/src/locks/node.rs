@@ -1,4 +1,8 @@
-//! One machine with its callers and guards, and what goes into it and comes out.
+//! A node: the state machine of one record in one process, with its acquisitions and guards.
+//!
+//! A node changes only when the driver gives it an [`Input`], such as a new acquisition, a timer or
+//! the store's answer. The result is a new node and a list of [`Output`]s, such as requests to
+//! send. An [`Address`] names a node by its process and its record.
 
 use std::fmt;
 use std::rc::Rc;
@@ -7,9 +11,9 @@ use leaselock::clock::BootTime;
 use leaselock::internals::machine::{HandoffOffer, OpId, Query, RecordMachine, Response, Role};
 use leaselock::{FencingToken, HolderId};
 
-use crate::locks::events::Milestone;
 use crate::locks::guard::{Guard, Judge};
 use crate::locks::invariants::{Invariant, Note};
+use crate::locks::milestones::Milestone;
 use crate::locks::shared::Shared;
 use crate::locks::store::{Object, Operation};
 
@@ -27,9 +31,9 @@ pub(super) struct Address {
     pub(super) key: Key,
 }
 
-/// A call. All of its ids begin with these numbers.
+/// An acquisition. All of its ids begin with these numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct CallId {
+pub(super) struct AcquisitionId {
     pub(super) process: u8,
     pub(super) serial: u8,
     /// Distinguishes the votes and joins of a round.
@@ -38,17 +42,18 @@ pub(super) struct CallId {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Node {
-    pub(super) local: RecordMachine,
+    pub(super) machine: RecordMachine,
     /// How many random numbers it has drawn.
     pub(super) drawn: u64,
     pub(super) wake: Option<BootTime>,
     pub(super) is_reading: bool,
-    pub(super) calls: Vec<(OpId, CallId, Role)>,
+    pub(super) acquisitions: Vec<(OpId, AcquisitionId, Role)>,
     pub(super) guards: Vec<Guard>,
-    /// The order that records a result, with the token of its run.
+    /// The operation that records a result, with the token of its run.
     pub(super) finishing: Option<(OpId, FencingToken)>,
-    /// Calls that ended without a guard, until the machine has undone them. Each has the time of its end.
-    pub(super) abandoned: Vec<(CallId, BootTime)>,
+    /// Acquisitions that ended without a guard, until the machine has undone them. Each has the
+    /// time of its end.
+    pub(super) abandoned: Vec<(AcquisitionId, BootTime)>,
 }
 
 /// How a guard ends.
@@ -59,18 +64,18 @@ pub(super) enum Ending {
     Finish,
 }
 
-/// News for a machine. Calls and guards are named by their place in the node.
+/// An input for a machine. Acquisitions and guards are named by their index in the node.
 #[derive(Clone, Hash)]
 pub(super) enum Input {
-    Want(CallId, Shared<Role>),
+    Acquire(AcquisitionId, Shared<Role>),
     Cancel(u8),
-    Order(u8, u8),
-    Exit(u8, Ending),
+    Submit(u8, u8),
+    Release(u8, Ending),
     Poll,
     Wake,
     /// The process wants to know whether this session of another one is alive.
     CheckSession,
-    Load(Shared<HandoffOffer>),
+    AcceptOffer(Shared<HandoffOffer>),
     /// The object, the tick at which the store read it, and whether the machine has this version.
     Read(Option<Object>, u8, bool),
     ReadFailed,
@@ -78,19 +83,19 @@ pub(super) enum Input {
     Conflict(Option<Object>),
     Unknown,
     Failed,
-    Answer(Shared<Response>),
+    Response(Shared<Response>),
 }
 
 /// What a node asks of its world, or reports to it.
 pub(super) enum Output {
     Send(Operation),
-    Ask(Query),
+    Query(Query),
     /// The answer to [`Input::CheckSession`].
     Verdict(Shared<Response>),
     Granted(Box<Guard>),
     /// The tokens of a member are not larger than this one. It may be free.
-    Surveyed(FencingToken, bool),
-    Left(Shared<HandoffOffer>),
+    PreVoted(FencingToken, bool),
+    Offered(Shared<HandoffOffer>),
     Note(Note),
     /// A caller has learned that the run with this token has a result.
     Reported(FencingToken, Invariant),
@@ -125,8 +130,8 @@ impl fmt::Debug for Address {
     }
 }
 
-impl CallId {
-    /// The call that opens the only session of a process.
+impl AcquisitionId {
+    /// The acquisition that opens the only session of a process.
     pub(super) const fn session(process: u8) -> Self {
         Self { process, serial: u8::MAX, part: 0 }
     }
@@ -145,25 +150,25 @@ impl CallId {
 }
 
 impl Node {
-    /// The calls that wait, and the guards in use.
+    /// The acquisitions that wait, and the guards in use.
     pub(super) fn tasks(&self) -> usize {
-        self.calls.len() + self.guards.iter().filter(|guard| !guard.is_released).count()
+        self.acquisitions.len() + self.guards.iter().filter(|guard| !guard.is_released).count()
     }
 
-    /// Whether it does nothing more without a new call.
+    /// Whether it does nothing more without a new acquisition.
     pub(super) fn is_idle(&self) -> bool {
-        self.calls.is_empty()
+        self.acquisitions.is_empty()
             && self.guards.is_empty()
             && self.wake.is_none()
             && !self.is_reading
-            && !self.local.has_unflushed_writes()
+            && !self.machine.has_unflushed_writes()
     }
 
     /// Whether the timer of its process has a reason to run it.
     pub(super) fn is_due(&self, process: u8, judge: &Judge<'_>) -> bool {
-        let session = CallId::session(process).first_id();
+        let session = AcquisitionId::session(process).first_id();
         self.wake.is_some_and(|wake| wake <= judge.now.boot)
             || self.guards.iter().any(|guard| judge.loss(guard) != guard.loss)
-            || (self.local.uses_session(session) && judge.held_session().is_none())
+            || (self.machine.uses_session(session) && judge.held_session().is_none())
     }
 }

@@ -13,7 +13,7 @@ use crate::locks::node::{Address, Ending, Key};
 use crate::locks::store::Fate;
 use crate::locks::world::{State, World};
 
-/// How long a newcomer leaves a free lock to a waiter that has announced itself.
+/// How long a newcomer leaves a free lock to a waiter that has set the waiter hint.
 const GIVE_WAY: Duration = Duration::from_secs(5);
 const MOST_ACTIONS: usize = 1000;
 
@@ -27,13 +27,13 @@ impl World {
         if self.is_quorum() {
             return self.check_undisturbed_round(state);
         }
-        let waiting = waiting_calls(state);
+        let waiting = waiting_acquisitions(state);
         if waiting == 0 || duty(state, actions).is_some() {
             return None;
         }
         let (mut state, mut path, end) =
             (state.clone(), Vec::new(), state.tick + self.patience(state));
-        while waiting_calls(&state) == waiting && state.past.broken.is_none() {
+        while waiting_acquisitions(&state) == waiting && state.past.broken.is_none() {
             let action = duty(&state, &self.actions(&state)).unwrap_or(Action::Tick);
             if (action == Action::Tick && state.tick == end) || path.len() == MOST_ACTIONS {
                 return Some((Invariant::WaitsEnd, path));
@@ -44,7 +44,7 @@ impl World {
         Some((state.past.broken?, path))
     }
 
-    /// The ticks for which the entries on record may delay waiters.
+    /// The ticks for which the entries in the record may delay waiters.
     fn patience(&self, state: &State) -> u8 {
         let tick = self.config.tick * SLOW_RATE / 1_000_000;
         let ticks = |time: Duration| time.as_micros().div_ceil(tick.as_micros()) as u8;
@@ -59,16 +59,19 @@ impl World {
             None if it.session.is_some() => session,
             first => lease(first.unwrap_or(it.ttl)),
         });
-        let calls = state.object(Key::Lock(0)).into_iter().flat_map(|it| &it.body.calls);
-        let dead = calls.skip(record.holders.len()).filter(|call| !state.waits(call.process));
+        let acquisitions =
+            state.object(Key::Lock(0)).into_iter().flat_map(|it| &it.body.acquisitions);
+        let dead = acquisitions
+            .skip(record.holders.len())
+            .filter(|acquisition| !state.waits(acquisition.process));
         let way = record.wanted_since.map_or(0, |_| ticks(GIVE_WAY));
         holders.chain(dead.map(|_| session)).sum::<u8>().max(way) + pauses
     }
 }
 
-fn waiting_calls(state: &State) -> usize {
+fn waiting_acquisitions(state: &State) -> usize {
     let locks = state.nodes.iter().filter(|(at, _)| at.is_lock());
-    locks.map(|(_, node)| node.calls.len()).sum()
+    locks.map(|(_, node)| node.acquisitions.len()).sum()
 }
 
 /// The next action of a sound network and of processes that run. Holders release, unless they are broken.

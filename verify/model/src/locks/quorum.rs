@@ -1,24 +1,25 @@
 //! A lock over several stores. Each member has a machine. The rounds above them restate the library's `quorum`.
 //!
-//! A contender surveys members, proposes one token, and votes with it. It holds the lock while a majority of its
-//! guards is valid, and may join other members. A member that is down is one that gets no request, or fails it.
+//! A contender reads the members in a pre-vote, proposes one token, and votes with it. It holds the
+//! lock while a majority of its guards is valid, and may join other members. A member that is down
+//! is one that gets no request, or fails it.
 
 use leaselock::FencingToken;
 use leaselock::internals::machine::Role;
 
 use crate::locks::actions::Action;
-use crate::locks::events::Milestone;
 use crate::locks::guard::Guard;
 use crate::locks::invariants::Invariant;
+use crate::locks::milestones::Milestone;
 use crate::locks::mutants::Mutant;
-use crate::locks::node::{Address, CallId, Ending, Input, Key};
+use crate::locks::node::{AcquisitionId, Address, Ending, Input, Key};
 use crate::locks::shared::Shared;
 use crate::locks::world::{State, World};
 
 /// Sets of members have one bit for each.
 #[derive(Clone, Copy, Default, Hash)]
 pub(super) struct Round {
-    surveyed: u8,
+    pre_voted: u8,
     /// The free members that have had no vote yet.
     open: u8,
     joined: u8,
@@ -33,8 +34,8 @@ pub(super) struct Round {
 /// The numbers are those of members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum QuorumAction {
-    /// The first survey begins a round.
-    Survey(u8),
+    /// The first pre-vote begins a round.
+    PreVote(u8),
     Vote(u8),
     Join(u8),
     /// The contender gives up its round, or releases the lock.
@@ -68,7 +69,7 @@ impl World {
 
     pub(super) fn quorum_actions(&self, state: &State, process: u8, actions: &mut Vec<Action>) {
         let this = state.process(process);
-        if this.round.is_none() && this.calls == self.config.program(process).calls {
+        if this.round.is_none() && this.acquisitions == self.config.program(process).acquisitions {
             return;
         }
         let round = this.round.unwrap_or_default();
@@ -78,24 +79,27 @@ impl World {
             let is_open = round.open & 1 << member != 0;
             let is_unused =
                 state.node(Address::member(process, member)).is_none_or(|it| it.tasks() == 0);
-            allow(round.surveyed & 1 << member == 0 && !round.is_won, QuorumAction::Survey(member));
+            allow(
+                round.pre_voted & 1 << member == 0 && !round.is_won,
+                QuorumAction::PreVote(member),
+            );
             allow(is_open && round.is_proposed, QuorumAction::Vote(member));
             allow(
                 round.is_won && !is_open && is_unused && state.budget.joins > 0,
                 QuorumAction::Join(member),
             );
         }
-        let has_read_all = round.surveyed.count_ones() == u32::from(self.config.members);
+        let has_read_all = round.pre_voted.count_ones() == u32::from(self.config.members);
         allow(round.is_proposed || has_read_all, QuorumAction::End);
     }
 
     pub(super) fn apply_to_quorum(&mut self, state: &mut State, process: u8, action: QuorumAction) {
         let this = &mut state.processes[usize::from(process)];
-        this.calls += u8::from(this.round.is_none());
+        this.acquisitions += u8::from(this.round.is_none());
         let round = this.round.get_or_insert_default();
         let (member, part, role) = match action {
-            QuorumAction::Survey(member) => {
-                round.surveyed |= 1 << member;
+            QuorumAction::PreVote(member) => {
+                round.pre_voted |= 1 << member;
                 (member, member, Role::PreVote)
             }
             QuorumAction::Vote(member) => {
@@ -110,14 +114,18 @@ impl World {
             }
             QuorumAction::End => return self.end_round(state, process),
         };
-        let want = Input::Want(CallId { process, serial: this.calls, part }, Shared::new(role));
-        self.feed(state, Address::member(process, member), want);
+        let acquire = Input::Acquire(
+            AcquisitionId { process, serial: this.acquisitions, part },
+            Shared::new(role),
+        );
+        self.feed(state, Address::member(process, member), acquire);
     }
 
     fn end_round(&mut self, state: &mut State, process: u8) {
         let round = state.process_mut(process).round.take().unwrap_or_default();
-        let is_pending = state.requests.iter().any(|it| it.at.process == process && it.may_land());
-        self.events.note(is_pending && !round.is_won, Milestone::VoteAfterRound);
+        let is_pending =
+            state.requests.iter().any(|it| it.at.process == process && it.may_be_applied());
+        self.milestones.note(is_pending && !round.is_won, Milestone::VoteAfterRound);
         if round.is_won || !self.config.has(Mutant::RoundNotUndone) {
             self.leave_members(state, process, u8::MAX);
         }
@@ -126,16 +134,16 @@ impl World {
     fn leave_members(&mut self, state: &mut State, process: u8, members: u8) {
         for member in (0..self.config.members).filter(|member| members & 1 << member != 0) {
             let at = Address::member(process, member);
-            if state.node(at).is_some_and(|node| !node.calls.is_empty()) {
+            if state.node(at).is_some_and(|node| !node.acquisitions.is_empty()) {
                 self.feed(state, at, Input::Cancel(0));
             }
             if let Some(guard) = state.guards(at).iter().position(|guard| !guard.is_released) {
-                self.feed(state, at, Input::Exit(guard as u8, Ending::Release));
+                self.feed(state, at, Input::Release(guard as u8, Ending::Release));
             }
         }
     }
 
-    pub(super) fn count_survey(
+    pub(super) fn count_pre_vote(
         &self,
         state: &mut State,
         at: Address,
@@ -159,10 +167,11 @@ impl World {
         let others =
             self.members_with(state, at.process, |it| it.entry != new.entry && judge.trusts(it));
         let is_below = state.record(at.key).is_some_and(|record| new.token < record.token);
-        self.events.note(is_below, Milestone::JoinedBelowCounter);
+        self.milestones.note(is_below, Milestone::JoinedBelowCounter);
         let rivals = state.nodes.iter().filter(|(other, _)| other.process != at.process);
         let mut votes = rivals.flat_map(|(_, node)| &node.guards);
-        self.events.note(votes.any(|vote| vote.token == new.token), Milestone::VotesWithOneToken);
+        self.milestones
+            .note(votes.any(|vote| vote.token == new.token), Milestone::VotesWithOneToken);
         let (Key::Lock(member), Some(round)) = (at.key, &mut state.process_mut(at.process).round)
         else {
             return;
@@ -192,12 +201,12 @@ impl World {
                     state.past.check(round.token() > state.past.granted, Invariant::TokensRise);
                     state.past.granted = round.token();
                 }
-                self.events.note(true, Milestone::MajorityAcquired);
-                self.events
+                self.milestones.note(true, Milestone::MajorityAcquired);
+                self.milestones
                     .note(!self.is_enough(held & !round.joined), Milestone::HeldByOthersThanVoted);
                 let has_failed = state.budget.faults < self.config.budget.faults;
-                self.events.note(
-                    has_failed && round.surveyed & !round.open & !held != 0,
+                self.milestones.note(
+                    has_failed && round.pre_voted & !round.open & !held != 0,
                     Milestone::HeldDespiteFailure,
                 );
             }
@@ -225,7 +234,7 @@ impl World {
         let (mut state, mut path) = (state.clone(), Vec::new());
         state.process_mut(0).life += 1;
         for action in
-            members.clone().map(QuorumAction::Survey).chain(members.map(QuorumAction::Vote))
+            members.clone().map(QuorumAction::PreVote).chain(members.map(QuorumAction::Vote))
         {
             let open = state.process(0).round.unwrap_or_default().open;
             if !matches!(action, QuorumAction::Vote(member) if open & 1 << member == 0) {

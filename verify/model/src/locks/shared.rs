@@ -1,4 +1,8 @@
 //! Large values that many states share, and that compare by a fingerprint.
+//!
+//! The search copies and hashes millions of states, which mostly contain the same few machines and
+//! records. [`Shared`] keeps such a value behind a reference count, with a 64-bit hash that is
+//! computed once. Copying and hashing it then cost the same whatever its size.
 
 use std::fmt::{Debug, Write};
 use std::hash::{BuildHasher, Hash, Hasher};

@@ -1,4 +1,11 @@
-//! The store, and the fates of requests. The read-back of an unclear write restates that of `storage`.
+//! The model's object store, and the network on the way to it.
+//!
+//! A request stays in the state while it is in flight, and its [`Stage`] says how far it has come.
+//! The search chooses its [`Fate`] among those that the budget allows: it may complete, be delayed,
+//! fail, be applied without an answer, or be applied twice.
+//!
+//! After an ambiguous write, the library reads the record back to learn the outcome. That happens
+//! in `storage`, outside the state machine, so the model restates it here.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -10,9 +17,9 @@ use leaselock::internals::protocol::admission::{ListedTickets, SeenIds};
 use leaselock::internals::record::{Nonce, Record, Ticket};
 
 use crate::locks::config::{ANY, Config};
-use crate::locks::events::Milestone;
+use crate::locks::milestones::Milestone;
 use crate::locks::mutants::Mutant;
-use crate::locks::node::{Address, CallId, Input, Key};
+use crate::locks::node::{AcquisitionId, Address, Input, Key};
 use crate::locks::shared::Shared;
 use crate::locks::world::{State, World, set};
 
@@ -21,8 +28,8 @@ pub(super) struct Body {
     pub(super) record: Arc<Record>,
     /// A digest, as the ETags of S3 are.
     pub(super) version: u64,
-    /// The calls of its holders, then those of its waiters.
-    pub(super) calls: Vec<CallId>,
+    /// The acquisitions of its holders, then those of its waiters.
+    pub(super) acquisitions: Vec<AcquisitionId>,
 }
 
 #[derive(Clone, Hash)]
@@ -59,7 +66,7 @@ pub(super) enum Stage {
     /// The store has read this object at this tick. The answer is on its way.
     Served(Option<Object>, u8),
     /// The store has applied the write. The sender does not know yet.
-    Landed,
+    Applied,
     /// The write is on its way, and its sender no longer waits.
     Orphaned,
 }
@@ -72,11 +79,11 @@ pub(super) enum Fate {
     Delay,
     /// The store reads now, and the answer comes later.
     Serve,
-    /// The write lands, and the answer is late, lost or wrong.
-    LandUnheard,
-    /// The write lands, and a copy of it stays on its way.
-    LandTwice,
-    /// The sender reads its write back. If that shows no change, the write may still land.
+    /// The write is applied, and the answer is late, lost or wrong.
+    ApplyUnheard,
+    /// The write is applied, and a duplicate of it stays on its way.
+    ApplyTwice,
+    /// The sender reads its write back. If that shows no change, the write may still be applied.
     ReadBack,
     /// The sender gets no answer, and cannot read its write back.
     TimeOut,
@@ -91,8 +98,9 @@ impl Body {
             Arc::make_mut(&mut digested).nonce = Nonce::from_random(0);
         }
         let holders = record.holders.iter().map(|lease| lease.id);
-        let calls = holders.chain(record.waiters.iter().map(|it| it.id)).map(CallId::of).collect();
-        Shared::new(Self { record, version: Shared::new(digested).fingerprint(), calls })
+        let acquisitions =
+            holders.chain(record.waiters.iter().map(|it| it.id)).map(AcquisitionId::of).collect();
+        Shared::new(Self { record, version: Shared::new(digested).fingerprint(), acquisitions })
     }
 }
 
@@ -110,8 +118,8 @@ impl Request {
         !matches!(self.stage, Stage::Orphaned)
     }
 
-    pub(super) fn may_land(&self) -> bool {
-        matches!(self.operation, Operation::Write(..)) && !matches!(self.stage, Stage::Landed)
+    pub(super) fn may_be_applied(&self) -> bool {
+        matches!(self.operation, Operation::Write(..)) && !matches!(self.stage, Stage::Applied)
     }
 }
 
@@ -119,7 +127,8 @@ impl World {
     pub(super) fn send(&mut self, state: &mut State, at: Address, operation: Operation) {
         let is_write = matches!(operation, Operation::Write(..));
         let reads = |it: &Request| it.at == at && matches!(it.operation, Operation::Read(_));
-        self.events.note(is_write && state.requests.iter().any(reads), Milestone::ReadMadeVoid);
+        self.milestones
+            .note(is_write && state.requests.iter().any(reads), Milestone::ReadInvalidated);
         let is_slow = is_write && at.is_lock() && state.budget.delays == ANY;
         let stage = if is_slow { Stage::Delayed(0) } else { Stage::Sent };
         let index = state.requests.partition_point(|other| other.at <= at);
@@ -136,16 +145,16 @@ impl World {
         let may_fail = budget.faults > 0;
         match (&request.operation, &request.stage) {
             (_, Stage::Orphaned | Stage::Served(..)) => {}
-            (_, Stage::Landed) => allow(true, &[Fate::ReadBack, Fate::TimeOut]),
+            (_, Stage::Applied) => allow(true, &[Fate::ReadBack, Fate::TimeOut]),
             // A session is opened like any lock, and the worlds of locks explore that.
             (Operation::Write(None, _), _) if !request.at.is_lock() => {}
             (Operation::Write(expected, _), _) => {
-                let lands = *expected == state.version(request.at.key);
+                let is_accepted = *expected == state.version(request.at.key);
                 allow(is_new && budget.delays > 0, &[Fate::Delay]);
-                allow(may_fail && lands, &[Fate::LandUnheard, Fate::ReadBack]);
-                allow(may_fail && !lands, &[Fate::TimeOut]);
+                allow(may_fail && is_accepted, &[Fate::ApplyUnheard, Fate::ReadBack]);
+                allow(may_fail && !is_accepted, &[Fate::TimeOut]);
                 allow(may_fail, &[Fate::Fail]);
-                allow(budget.duplicates > 0 && lands, &[Fate::LandTwice]);
+                allow(budget.duplicates > 0 && is_accepted, &[Fate::ApplyTwice]);
             }
             (Operation::Read(_), _) if !self.config.is_busy => {
                 allow(is_new && budget.slow_reads > 0, &[Fate::Delay]);
@@ -163,10 +172,10 @@ impl World {
         let (at, is_write) = (request.at, matches!(request.operation, Operation::Write(..)));
         match fate {
             Fate::Complete | Fate::Serve => {}
-            _ if matches!(request.stage, Stage::Landed) => {}
+            _ if matches!(request.stage, Stage::Applied) => {}
             Fate::Delay if is_write => state.budget.delays -= u8::from(state.budget.delays != ANY),
             Fate::Delay => state.budget.slow_reads -= 1,
-            Fate::LandTwice => state.budget.duplicates -= 1,
+            Fate::ApplyTwice => state.budget.duplicates -= 1,
             _ => state.budget.faults -= 1,
         }
         let (stage, answer) = match (&request.operation, fate) {
@@ -185,7 +194,7 @@ impl World {
             }
             (operation, _) => {
                 let answer = self.serve_tickets(state, operation, fate);
-                (None, answer.map(|answer| Input::Answer(Shared::new(answer))))
+                (None, answer.map(|answer| Input::Response(Shared::new(answer))))
             }
         };
         if let Some(stage) = stage {
@@ -222,39 +231,39 @@ impl World {
             (Fate::ReadBack, _) => {
                 let answer = read_back(state, at.key, expected, body);
                 let event = match answer {
-                    Input::Applied(_) => Milestone::FoundLanded,
+                    Input::Applied(_) => Milestone::FoundApplied,
                     Input::Conflict(_) => Milestone::FoundReplaced,
                     _ => Milestone::StayedUnknown,
                 };
-                self.events.note(true, event);
-                (request.may_land().then_some(Stage::Orphaned), Some(answer))
+                self.milestones.note(true, event);
+                (request.may_be_applied().then_some(Stage::Orphaned), Some(answer))
             }
-            (_, Stage::Landed) => (None, applied),
+            (_, Stage::Applied) => (None, applied),
             (_, Stage::Orphaned) => {
-                let has_landed = self.put(state, at, expected, body);
-                self.events.note(has_landed, Milestone::LateWriteLanded);
-                self.events.note(!has_landed, Milestone::CopyRefused);
+                let is_applied = self.put(state, at, expected, body);
+                self.milestones.note(is_applied, Milestone::LateWriteApplied);
+                self.milestones.note(!is_applied, Milestone::DuplicateRefused);
                 (None, None)
             }
             _ if self.only_reads(state, at, expected) => (None, expected.map(Input::Applied)),
             _ if !self.put(state, at, expected, body) => {
-                self.events.note(true, Milestone::FoundRefused);
+                self.milestones.note(true, Milestone::FoundRefused);
                 if !at.is_lock() {
                     let is_open = state.record(at.key).map(|it| !it.holders.is_empty());
                     let is_own = at == Address::session(at.process);
-                    self.events
+                    self.milestones
                         .note(is_own && is_open == Some(false), Milestone::LateRenewalRefused);
-                    self.events.note(!is_own && is_open == Some(true), Milestone::EndRefused);
+                    self.milestones.note(!is_own && is_open == Some(true), Milestone::EndRefused);
                 }
                 (None, Some(read_back(state, at.key, expected, body)))
             }
-            (Fate::LandUnheard, _) => (Some(Stage::Landed), None),
-            (Fate::LandTwice, _) => (Some(Stage::Orphaned), applied),
+            (Fate::ApplyUnheard, _) => (Some(Stage::Applied), None),
+            (Fate::ApplyTwice, _) => (Some(Stage::Orphaned), applied),
             _ => (None, applied),
         }
     }
 
-    /// A conditional write reaches the store. Returns whether it lands.
+    /// A conditional write reaches the store. Returns whether it is applied.
     fn put(
         &mut self,
         state: &mut State,
@@ -300,9 +309,10 @@ impl World {
                 continue;
             };
             if *expected != state.version(at.key) {
-                let is_undone = body.calls.iter().any(|call| state.past.is_undone(*call));
-                self.events.note(true, Milestone::LateWriteRefused);
-                self.events.note(is_undone, Milestone::AbandonedWriteRefused);
+                let is_undone =
+                    body.acquisitions.iter().any(|acquisition| state.past.is_undone(*acquisition));
+                self.milestones.note(true, Milestone::LateWriteRefused);
+                self.milestones.note(is_undone, Milestone::AbandonedWriteRefused);
                 state.requests.remove(index);
             }
         }
@@ -340,7 +350,7 @@ impl World {
     }
 }
 
-/// What the sender of a write concludes from the present record.
+/// What the sender of a write concludes from the current record.
 fn read_back(state: &State, key: Key, expected: Option<u64>, sent: &Body) -> Input {
     match state.object(key) {
         Some(found) if found.body.record.nonce == sent.record.nonce => {

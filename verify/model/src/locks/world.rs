@@ -1,4 +1,9 @@
-//! The state of a world, and the way from its machines to its store.
+//! The state of a world, and the way from its state machines to its store.
+//!
+//! A [`State`] is one point of the search: the time, the nodes, the stored objects and the requests
+//! in flight. The [`World`] holds what all states have in common, which is the configuration and a
+//! cache of the transitions of nodes. [`World::feed`] gives an input to one node and carries out
+//! its outputs: it sends requests, answers queries and checks invariants.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -13,11 +18,11 @@ use leaselock::{Error, ErrorKind, FencingToken, HolderId, Result};
 
 use crate::locks::config::{Budget, Config};
 use crate::locks::driver::{Circumstances, Driver};
-use crate::locks::events::{Events, Milestone};
 use crate::locks::guard::{Guard, Judge};
 use crate::locks::invariants::{Note, Past};
+use crate::locks::milestones::{Milestone, Milestones};
 use crate::locks::mutants::Mutant;
-use crate::locks::node::{Address, CallId, Input, Key, Node, Output, Transition};
+use crate::locks::node::{AcquisitionId, Address, Input, Key, Node, Output, Transition};
 use crate::locks::quorum::Round;
 use crate::locks::shared::{Shared, fingerprint};
 use crate::locks::store::{Object, Request, Stage};
@@ -36,7 +41,7 @@ pub(super) struct State {
     pub(super) requests: Vec<Request>,
     pub(super) tickets: Vec<Shared<Ticket>>,
     /// The lease that a process has left to others of its host.
-    pub(super) left: Option<Shared<HandoffOffer>>,
+    pub(super) offer: Option<Shared<HandoffOffer>>,
     /// The entry that a watchdog is going to free.
     pub(super) witnessed: Option<HolderId>,
     /// The entry whose break has had the first of two writes.
@@ -46,8 +51,8 @@ pub(super) struct State {
 
 #[derive(Clone, Copy, Default, Hash)]
 pub(super) struct ProcessState {
-    /// The number of its calls so far, and of its restarts.
-    pub(super) calls: u8,
+    /// The number of its acquisitions so far, and of its restarts.
+    pub(super) acquisitions: u8,
     pub(super) life: u8,
     pub(super) had_session: bool,
     pub(super) round: Option<Round>,
@@ -56,16 +61,16 @@ pub(super) struct ProcessState {
 /// A world, with all transitions of machines that it has computed.
 pub(super) struct World {
     pub(super) config: Config,
-    pub(super) events: Events,
+    pub(super) milestones: Milestones,
     pub(super) nodes: HashMap<u64, Shared<Node>, FixedState>,
     transitions: HashMap<u64, Transition, FixedState>,
-    terms: HashMap<(u8, u8), Arc<LeaseConfig>, FixedState>,
+    lease_config: HashMap<(u8, u8), Arc<LeaseConfig>, FixedState>,
 }
 
 impl World {
     pub(super) fn new(config: Config) -> Self {
-        let (events, nodes, transitions, terms) = Default::default();
-        Self { config, events, nodes, transitions, terms }
+        let (milestones, nodes, transitions, lease_config) = Default::default();
+        Self { config, milestones, nodes, transitions, lease_config }
     }
 
     pub(super) fn processes(&self) -> std::ops::Range<u8> {
@@ -84,18 +89,20 @@ impl World {
         let awaits = |other| other != at.process && shares_host(other) && state.waits(other);
         let is_awaited = shares_host(at.process) && self.processes().any(awaits);
         let ProcessState { life, had_session, .. } = *state.process(at.process);
-        let context = Circumstances { at, life, had_session, tick: state.tick, is_awaited };
+        let circumstances = Circumstances { at, life, had_session, tick: state.tick, is_awaited };
         let session = state.guards(Address::session(at.process)).first();
         let session = session.map(|it| (it.sent.boot, it.broken.map(|(id, sent)| (id, sent.boot))));
-        let key = fingerprint((state.node(at), context, session, input));
+        let key = fingerprint((state.node(at), circumstances, session, input));
         if let Some(known) = self.transitions.get(&key) {
             return known.clone();
         }
-        let terms = self.terms.entry((at.process, life));
-        let terms = Arc::clone(terms.or_insert_with(|| self.config.terms(at.process, life)));
+        let lease_config = self.lease_config.entry((at.process, life));
+        let lease_config =
+            Arc::clone(lease_config.or_insert_with(|| self.config.lease_config(at.process, life)));
         let node = state.node(at).map(|node| Node::clone(node)).unwrap_or_default();
         let (config, judge, outputs) = (&self.config, self.judge(state, at.process), Vec::new());
-        let (node, outputs) = Driver { config, context, judge, terms, input, node, outputs }.run();
+        let (node, outputs) =
+            Driver { config, circumstances, judge, lease_config, input, node, outputs }.run();
         let node = Shared::new(node);
         let node = self.nodes.entry(node.fingerprint()).or_insert(node).clone();
         self.transitions.entry(key).or_insert((node, Rc::from(outputs))).clone()
@@ -109,36 +116,38 @@ impl World {
         for output in outputs.iter() {
             match output {
                 Output::Send(operation) => self.send(state, at, operation.clone()),
-                Output::Ask(question) => self.ask(state, at, *question),
+                Output::Query(query) => self.ask(state, at, *query),
                 Output::Verdict(answer) => {
                     let answer = self.mutate_verdict(state, at, answer);
-                    self.feed(state, lock, Input::Answer(answer));
+                    self.feed(state, lock, Input::Response(answer));
                 }
                 Output::Granted(_) if !at.is_lock() => {
                     self.tell(state, lock, Ok(QueryResult::SessionOpened))
                 }
                 Output::Granted(guard) if self.is_quorum() => self.count_vote(state, at, guard),
                 Output::Granted(guard) => self.check_grant(state, at, guard),
-                Output::Surveyed(floor, is_free) => self.count_survey(state, at, *floor, *is_free),
-                Output::Left(saved) => {
-                    state.left = Some(saved.clone());
+                Output::PreVoted(floor, is_free) => {
+                    self.count_pre_vote(state, at, *floor, *is_free)
+                }
+                Output::Offered(offer) => {
+                    state.offer = Some(offer.clone());
                     if self.config.has(Mutant::WitnessAfterLeaving) {
-                        state.witnessed = saved.record.as_ref().map(|it| it.holders[0].id);
+                        state.witnessed = offer.record.as_ref().map(|it| it.holders[0].id);
                     }
                 }
                 Output::Note(note) => state.past.add(*note),
                 Output::Reported(token, invariant) => {
                     state.past.check(state.past.has(Note::Recorded(*token)), *invariant)
                 }
-                Output::Milestone(event) => self.events.note(true, *event),
+                Output::Milestone(event) => self.milestones.note(true, *event),
                 Output::Broke(invariant) => state.past.check(false, *invariant),
             }
         }
     }
 
-    fn ask(&mut self, state: &mut State, at: Address, question: Query) {
+    fn ask(&mut self, state: &mut State, at: Address, query: Query) {
         let process = at.process;
-        match question {
+        match query {
             Query::InitialToken(_) => {
                 // The store's time has passed all tokens when a record is deleted.
                 let deletions = self.config.budget.deletions - state.budget.deletions;
@@ -147,7 +156,7 @@ impl World {
                 self.tell(state, at, Ok(QueryResult::InitialToken(token)));
             }
             Query::Session { id, .. } => {
-                let key = Key::Session(CallId::of(id).process);
+                let key = Key::Session(AcquisitionId::of(id).process);
                 self.feed(state, Address { process, key }, Input::CheckSession);
             }
             Query::OpenSession(..) if state.process(process).had_session => {
@@ -155,25 +164,26 @@ impl World {
             }
             Query::OpenSession(..) => {
                 state.process_mut(process).had_session = true;
-                let want = Input::Want(CallId::session(process), Shared::new(Role::Single));
-                self.feed(state, Address::session(process), want);
+                let acquire =
+                    Input::Acquire(AcquisitionId::session(process), Shared::new(Role::Single));
+                self.feed(state, Address::session(process), acquire);
             }
             Query::StoreTime => self.tell(state, at, Ok(QueryResult::StoreTime(None))),
             Query::CheckStore => unreachable!("the store is checked"),
         }
     }
 
-    fn tell(&mut self, state: &mut State, at: Address, fact: Result<QueryResult>) {
-        self.feed(state, at, Input::Answer(Shared::new(Response::Query(fact))));
+    fn tell(&mut self, state: &mut State, at: Address, result: Result<QueryResult>) {
+        self.feed(state, at, Input::Response(Shared::new(Response::Query(result))));
     }
 
     pub(super) fn crash(&mut self, state: &mut State, process: u8) {
-        self.events.note(true, Milestone::Crashed);
+        self.milestones.note(true, Milestone::Crashed);
         if self.config.has_watchdog {
             state.witnessed = state.guards(Address::lock(process)).first().map(|it| it.entry);
         }
         state.nodes.retain(|(at, _)| at.process != process);
-        state.requests.retain(|it| it.at.process != process || it.may_land());
+        state.requests.retain(|it| it.at.process != process || it.may_be_applied());
         for request in state.requests.iter_mut().filter(|it| it.at.process == process) {
             request.stage = Stage::Orphaned;
         }
@@ -187,18 +197,19 @@ impl World {
             let (program, session) = (self.config.program(process), Address::session(process));
             let is_own = |at: Address| at.process == process && at != session;
             let this = state.process(process);
-            if this.calls < program.calls
+            if this.acquisitions < program.acquisitions
                 || this.round.is_some()
-                || (program.shares_host && state.left.is_some())
+                || (program.shares_host && state.offer.is_some())
                 || state.nodes.iter().any(|(at, node)| is_own(*at) && !node.is_idle())
                 || state.requests.iter().any(|it| is_own(it.at) && it.is_awaited())
             {
                 continue;
             }
             state.nodes.retain(|(at, _)| !is_own(*at));
-            let mut named = state.object(Key::Lock(0)).into_iter().flat_map(|it| &it.body.calls);
+            let mut named =
+                state.object(Key::Lock(0)).into_iter().flat_map(|it| &it.body.acquisitions);
             if !program.has_ticket_objects
-                && named.all(|call| call.process != process)
+                && named.all(|acquisition| acquisition.process != process)
                 && state.requests.iter().all(|it| it.at.process != process)
                 && state.node(session).is_some()
             {
@@ -226,9 +237,9 @@ impl State {
         self.node(at).map_or(&[], |node| &node.guards)
     }
 
-    /// Whether a call of this process waits.
+    /// Whether an acquisition of this process waits.
     pub(super) fn waits(&self, process: u8) -> bool {
-        self.node(Address::lock(process)).is_some_and(|node| !node.calls.is_empty())
+        self.node(Address::lock(process)).is_some_and(|node| !node.acquisitions.is_empty())
     }
 
     pub(super) fn object(&self, key: Key) -> Option<&Object> {

@@ -1,4 +1,8 @@
-//! The worlds of the machine, and the mutants to find in them.
+//! The worlds in which the state machine is explored, and the mutants to find in them.
+//!
+//! One world with every feature and every fault would have too many states. So each world combines
+//! a few processes with a small budget of faults, and aims at one case. It names a milestone that
+//! shows that this case occurred. Each mutant names the world in which it must break an invariant.
 
 use std::time::Duration;
 
@@ -6,12 +10,12 @@ use leaselock::ErrorKind;
 use leaselock::internals::machine::{LeaseOp, Wait};
 use leaselock::internals::record::{Kind, Mode};
 
-use crate::locks::actions::Action::{self, Call, Exit, Quorum, Take};
+use crate::locks::actions::Action::{self, Acquire, Exit, Quorum, Take};
 use crate::locks::config::{ANY, BOOTED, Budget, Config, FAST_RATE, Program, SLOW_RATE};
-use crate::locks::events::{Milestone, Milestone as E};
+use crate::locks::milestones::{Milestone, Milestone as Seen};
 use crate::locks::mutants::{Mutant, Mutant as M};
 use crate::locks::node::Ending::Release;
-use crate::locks::quorum::QuorumAction::{Survey, Vote};
+use crate::locks::quorum::QuorumAction::{PreVote, Vote};
 
 /// This tick shows a missing contender margin. After one tick the slow holder still trusts its lease (8.93 s of
 /// 9 s). A contender without its margin would already take over (10.07 s of 10 s).
@@ -25,26 +29,26 @@ const ENDS_ALL: Duration = Duration::from_millis(14_500);
 const LASTS_ONE: Duration = Duration::from_millis(8_400);
 /// Half of [`TICK`], for renewals and hand-offs in the middle of a lease.
 const FINE_TICK: Duration = Duration::from_millis(4_750);
-/// The same for a first lease of 3 s.
-const FIRST_TICK: Duration = Duration::from_millis(1_425);
-/// The margin of a cloud's stamps.
-const STAMPS: Option<Duration> = Some(Duration::from_secs(3));
+/// The same for a provisional lease of 3 s.
+const PROVISIONAL_TICK: Duration = Duration::from_millis(1_425);
+/// The margin of a cloud's Last-Modified times.
+const STORE_MARGIN: Option<Duration> = Some(Duration::from_secs(3));
 
 const SLOW: Program = Program {
     rate: SLOW_RATE,
-    calls: 1,
+    acquisitions: 1,
     tasks: 1,
     wait: Wait::Forever,
     mode: Mode::Exclusive,
     permits: 1,
-    hands_off: true,
+    local_handoff: true,
     queues_late: false,
     shares_host: false,
     has_ticket_objects: false,
 };
 const FAST: Program = Program { rate: FAST_RATE, ..SLOW };
-const SLOW_TWICE: Program = Program { calls: 2, ..SLOW };
-const FAST_TWICE: Program = Program { calls: 2, ..FAST };
+const SLOW_TWICE: Program = Program { acquisitions: 2, ..SLOW };
+const FAST_TWICE: Program = Program { acquisitions: 2, ..FAST };
 const SLOW_TRY: Program = Program { wait: Wait::Try, ..SLOW };
 const FAST_TRY: Program = Program { wait: Wait::Try, ..FAST };
 const IMPATIENT: Program = Program { wait: Wait::Until(BOOTED.plus(FINE_TICK)), ..FAST };
@@ -53,7 +57,7 @@ const READER: Program = Program { mode: Mode::Shared, ..FAST };
 const ON_HOST: Program = Program { shares_host: true, ..SLOW };
 const BY_OBJECT: Program = Program { has_ticket_objects: true, ..FAST };
 
-const FIRST_HOLDS: &[Action] = &[Call(0)];
+const FIRST_HOLDS: &[Action] = &[Acquire(0)];
 
 /// A budget with only these items.
 macro_rules! budget {
@@ -67,7 +71,7 @@ const NOTHING: Budget = Budget {
     faults: 0,
     duplicates: 0,
     cancels: 0,
-    orders: 0,
+    ops: 0,
     crashes: 0,
     breaks: 0,
     marks: 0,
@@ -83,7 +87,7 @@ const LOCK: Config = Config {
     tick: TICK,
     budget: NOTHING,
     opening: &[],
-    orders: &[LeaseOp::Renew(None)],
+    ops: &[LeaseOp::Renew(None)],
     failure: ErrorKind::Unavailable,
     store_clock: None,
     retention: None,
@@ -114,7 +118,7 @@ fn locks() -> Vec<Row> {
     let usual = budget!(ticks: 2, delays: ANY, faults: 1);
     let crash = Budget { crashes: 1, ..usual };
     let quick = Config { tick: LONGER_TICK, ..LOCK };
-    let stamped = Config { store_clock: STAMPS, ..LOCK };
+    let stamped = Config { store_clock: STORE_MARGIN, ..LOCK };
     let again = Config { processes: &[SLOW_TWICE, FAST], ..LOCK };
     let three = Config { processes: &[SLOW, FAST, FAST], tick: LONGER_TICK, ..LOCK };
     let exact = Config {
@@ -123,67 +127,77 @@ fn locks() -> Vec<Row> {
         store_clock: Some(Duration::ZERO),
         ..LOCK
     };
-    let confirming = Config { orders: &[LeaseOp::Confirm], ..LOCK };
+    let confirming = Config { ops: &[LeaseOp::Confirm], ..LOCK };
     vec![
-        ("observation", E::TakenOver, LOCK, budget!(ticks: 2, delays: 1, faults: 1, orders: 1)),
-        ("two faults", E::LateWriteLanded, quick, budget!(ticks: 1, delays: ANY, faults: 2)),
-        ("giving up", E::AbandonedWriteRefused, quick, Budget { ticks: 1, cancels: 1, ..usual }),
+        ("observation", Seen::TakenOver, LOCK, budget!(ticks: 2, delays: 1, faults: 1, ops: 1)),
+        ("two faults", Seen::LateWriteApplied, quick, budget!(ticks: 1, delays: ANY, faults: 2)),
+        ("giving up", Seen::AbandonedWriteRefused, quick, Budget { ticks: 1, cancels: 1, ..usual }),
         (
             "store clock",
-            E::TakenByStoreClock,
+            Seen::TakenByStoreClock,
             Config { processes: &[SLOW_TRY, FAST_TRY], ..stamped },
             usual,
         ),
-        ("both rules", E::TakenByStoreClock, stamped, usual),
-        ("longer tick", E::TakenOver, quick, usual),
+        ("both rules", Seen::TakenByStoreClock, stamped, usual),
+        ("longer tick", Seen::TakenOver, quick, usual),
         (
             "fine tick",
-            E::TakenOver,
+            Seen::TakenOver,
             Config { tick: FINE_TICK, ..LOCK },
             budget!(ticks: 3, delays: ANY),
         ),
-        ("fine tick, a fault", E::LateWriteLanded, exact, budget!(ticks: 3, delays: 2, faults: 1)),
+        (
+            "fine tick, a fault",
+            Seen::LateWriteApplied,
+            exact,
+            budget!(ticks: 3, delays: 2, faults: 1),
+        ),
         (
             "only timers",
-            E::TakenOver,
+            Seen::TakenOver,
             Config { is_timed: true, ..LOCK },
             budget!(ticks: 3, delays: 1, faults: 1),
         ),
         (
             "a limited wait",
-            E::AcquisitionUndone,
+            Seen::AcquisitionUndone,
             Config { processes: &[SLOW, IMPATIENT], ..quick },
             Budget { ticks: 1, ..usual },
         ),
-        ("a crash", E::Crashed, LOCK, crash),
+        ("a crash", Seen::Crashed, LOCK, crash),
         (
             "a known crash",
-            E::TakenAfterCrash,
+            Seen::TakenAfterCrash,
             Config { has_identity: true, ..again },
             budget!(ticks: 1, delays: 1, faults: 1, crashes: 1),
         ),
-        ("a break", E::Broken, quick, Budget { ticks: 1, breaks: 1, ..usual }),
-        ("sleep: late renewals", E::Continued, Config { renews_late: true, ..LOCK }, usual),
+        ("a break", Seen::Broken, quick, Budget { ticks: 1, breaks: 1, ..usual }),
+        ("sleep: late renewals", Seen::Continued, Config { renews_late: true, ..LOCK }, usual),
         (
             "watchdog: a crash",
-            E::Witnessed,
+            Seen::Witnessed,
             Config { has_watchdog: true, ..LOCK },
             budget!(ticks: 1, delays: ANY, faults: 1, crashes: 1),
         ),
-        ("a deletion", E::Deleted, quick, Budget { ticks: 1, deletions: 1, ..usual }),
-        ("slow reads", E::TakenOver, LOCK, budget!(ticks: 2, faults: 1, slow_reads: 1)),
+        ("a deletion", Seen::Deleted, quick, Budget { ticks: 1, deletions: 1, ..usual }),
+        ("slow reads", Seen::TakenOver, LOCK, budget!(ticks: 2, faults: 1, slow_reads: 1)),
         (
             "a slow confirmation",
-            E::ReadMadeVoid,
+            Seen::ReadInvalidated,
             confirming,
-            budget!(ticks: 2, delays: 1, slow_reads: 1, orders: 1),
+            budget!(ticks: 2, delays: 1, slow_reads: 1, ops: 1),
         ),
-        ("three processes", E::HandedOver, three, budget!(ticks: 1, delays: ANY)),
-        ("a write sent twice", E::CopyRefused, quick, Budget { ticks: 1, duplicates: 1, ..usual }),
-        ("acquired again", E::TakenOver, again, budget!(ticks: 2, delays: ANY)),
+        ("three processes", Seen::HandedOver, three, budget!(ticks: 1, delays: ANY)),
+        (
+            "a write sent twice",
+            Seen::DuplicateRefused,
+            quick,
+            Budget { ticks: 1, duplicates: 1, ..usual },
+        ),
+        ("acquired again", Seen::TakenOver, again, budget!(ticks: 2, delays: ANY)),
         (
             "crash and return",
-            E::Crashed,
+            Seen::Crashed,
             Config { tick: LONGER_TICK, ..again },
             budget!(ticks: 1, delays: ANY, crashes: 1),
         ),
@@ -196,64 +210,71 @@ fn once() -> Vec<Row> {
     let once = Config { kind: Kind::Once, ..LOCK };
     let quick = Config { tick: LONGER_TICK, ..once };
     // Without its margin, the store's clock would show the result as expired after one tick.
-    let kept = Config { retention: Some(once.ttl), store_clock: STAMPS, ..once };
+    let kept = Config { retention: Some(once.ttl), store_clock: STORE_MARGIN, ..once };
     let denied = Config { failure: ErrorKind::PermissionDenied, ..quick };
     vec![
-        ("once: a result", E::ResultRefused, once, usual),
-        ("once: access denied", E::Recorded, denied, Budget { faults: 2, ..short }),
+        ("once: a result", Seen::ResultRefused, once, usual),
+        ("once: access denied", Seen::Recorded, denied, Budget { faults: 2, ..short }),
         (
             "once: a result for a while",
-            E::ResultRemembered,
+            Seen::ResultRemembered,
             Config { tick: ENDS_ALL, ..kept },
             short,
         ),
-        ("once: nearly expired", E::ResultPast, kept, budget!(ticks: 2, delays: ANY)),
+        ("once: nearly expired", Seen::ResultPast, kept, budget!(ticks: 2, delays: ANY)),
         (
             "once: renewals of one process",
-            E::ResultRedone,
+            Seen::ResultRedone,
             Config { processes: &[SLOW], ..once },
-            budget!(ticks: 1, delays: ANY, faults: 3, orders: 1),
+            budget!(ticks: 1, delays: ANY, faults: 3, ops: 1),
         ),
-        ("once: a crash", E::Crashed, quick, Budget { crashes: 1, ..short }),
-        ("once: a break", E::Broken, quick, Budget { breaks: 1, ..short }),
+        ("once: a crash", Seen::Crashed, quick, Budget { crashes: 1, ..short }),
+        ("once: a break", Seen::Broken, quick, Budget { breaks: 1, ..short }),
         (
             "once: acquired again",
-            E::Retried,
+            Seen::Retried,
             Config { processes: &[SLOW_TWICE, FAST], ..quick },
             budget!(ticks: 1, delays: 1, faults: 1),
         ),
     ]
 }
 
-/// Several calls in one process, or on one host.
+/// Several acquisitions in one process, or on one host.
 fn handoffs() -> Vec<Row> {
     let line = Config {
         processes: &[TWO_TASKS, FAST],
         tick: FINE_TICK,
-        opening: &[Call(0), Call(0)],
+        opening: &[Acquire(0), Acquire(0)],
         ..LOCK
     };
     // Only a process that has held the lock reserves tokens with an acquisition.
     let returning = Config {
-        processes: &[Program { calls: 3, ..TWO_TASKS }, FAST_TWICE],
-        opening: &[Call(0), Exit(0, 0, Release), Call(1), Call(0), Call(0), Exit(1, 0, Release)],
+        processes: &[Program { acquisitions: 3, ..TWO_TASKS }, FAST_TWICE],
+        opening: &[
+            Acquire(0),
+            Exit(0, 0, Release),
+            Acquire(1),
+            Acquire(0),
+            Acquire(0),
+            Exit(1, 0, Release),
+        ],
         ..line
     };
     let host = Config {
-        processes: &[Program { calls: 2, ..ON_HOST }, ON_HOST, FAST_TRY],
-        opening: &[Call(0), Call(1), Exit(0, 0, Release), Take(1), Call(0)],
+        processes: &[Program { acquisitions: 2, ..ON_HOST }, ON_HOST, FAST_TRY],
+        opening: &[Acquire(0), Acquire(1), Exit(0, 0, Release), Take(1), Acquire(0)],
         store_clock: Some(Duration::ZERO),
         ..line
     };
     let back = Config {
-        processes: &[Program { calls: 2, ..ON_HOST }, ON_HOST],
+        processes: &[Program { acquisitions: 2, ..ON_HOST }, ON_HOST],
         tick: ENDS_ALL,
         opening: FIRST_HOLDS,
         ..LOCK
     };
     let together = Config { processes: &[TWO_TASKS, FAST], tick: LONGER_TICK, ..LOCK };
     let apart =
-        Config { processes: &[Program { hands_off: false, ..TWO_TASKS }, FAST], ..together };
+        Config { processes: &[Program { local_handoff: false, ..TWO_TASKS }, FAST], ..together };
     let readers = Config {
         kind: Kind::RwLock,
         processes: &[Program { mode: Mode::Shared, ..TWO_TASKS }, FAST],
@@ -264,77 +285,88 @@ fn handoffs() -> Vec<Row> {
     vec![
         (
             "hand-off: tokens from acquisition",
-            E::HandedOnWhileRenewing,
+            Seen::HandedOnWhileRenewing,
             returning,
             budget!(ticks: 3, delays: 1),
         ),
         (
             "hand-off: tokens from a renewal",
-            E::HandedOnByRenewal,
+            Seen::HandedOnByRenewal,
             Config { tick: TICK, ..line },
             budget!(ticks: 2, delays: 1, faults: 1),
         ),
         (
             "hand-off: giving up",
-            E::HandedOnByRenewal,
+            Seen::HandedOnByRenewal,
             together,
             budget!(delays: ANY, faults: 1, cancels: 1),
         ),
-        ("hand-off: between processes", E::TakenFromProcess, host, budget!(ticks: 3, delays: 1)),
+        ("hand-off: between processes", Seen::TakenFromProcess, host, budget!(ticks: 3, delays: 1)),
         (
             "hand-off: between processes, a crash",
-            E::TakenFromProcess,
+            Seen::TakenFromProcess,
             back,
             budget!(ticks: 1, delays: 1, crashes: 1),
         ),
         (
             "hand-off: between processes, a fault",
-            E::TakenFromProcess,
+            Seen::TakenFromProcess,
             back,
             budget!(delays: 1, faults: 1, cancels: 1),
         ),
         (
             "hand-off: between processes, a slow read",
-            E::TakenFromProcess,
+            Seen::TakenFromProcess,
             back,
             budget!(delays: 1, faults: 1, slow_reads: 1),
         ),
-        ("hand-off: a mark", E::BrokenHolderWorks, line, budget!(delays: ANY, faults: 1, marks: 1)),
         (
-            "two calls: an old record",
-            E::TakenByStoreClock,
-            Config { store_clock: STAMPS, tick: ENDS_ALL, ..apart },
+            "hand-off: a mark",
+            Seen::BrokenHolderWorks,
+            line,
+            budget!(delays: ANY, faults: 1, marks: 1),
+        ),
+        (
+            "two acquisitions: an old record",
+            Seen::TakenByStoreClock,
+            Config { store_clock: STORE_MARGIN, tick: ENDS_ALL, ..apart },
             budget!(ticks: 1, slow_reads: 1),
         ),
         (
-            "two calls: store clock",
-            E::SeveralIntents,
-            Config { store_clock: STAMPS, ..permits },
+            "two acquisitions: store clock",
+            Seen::SeveralIntents,
+            Config { store_clock: STORE_MARGIN, ..permits },
             budget!(ticks: 1, slow_reads: 1),
         ),
         (
-            "two calls: a void read",
-            E::ReadMadeVoid,
+            "two acquisitions: an invalidated read",
+            Seen::ReadInvalidated,
             apart,
             budget!(ticks: 1, delays: 1, slow_reads: 1),
         ),
-        ("two calls: a fault", E::LateWriteLanded, apart, budget!(ticks: 1, delays: 1, faults: 1)),
         (
-            "two calls: readers",
-            E::SeveralIntents,
+            "two acquisitions: a fault",
+            Seen::LateWriteApplied,
+            apart,
+            budget!(ticks: 1, delays: 1, faults: 1),
+        ),
+        (
+            "two acquisitions: readers",
+            Seen::SeveralIntents,
             readers,
             budget!(delays: 1, faults: 1, cancels: 1),
         ),
-        ("two calls: permits", E::SeveralIntents, permits, budget!(ticks: 1, delays: 2)),
+        ("two acquisitions: permits", Seen::SeveralIntents, permits, budget!(ticks: 1, delays: 2)),
     ]
 }
 
 fn sessions() -> Vec<Row> {
     let held = Config { opening: FIRST_HOLDS, ..FAIR };
     let twice = Config { processes: &[SLOW_TWICE, FAST_TWICE], ..held };
-    let three = Config { processes: &[SLOW, FAST, FAST], opening: &[Call(0), Call(1)], ..FAIR };
+    let three =
+        Config { processes: &[SLOW, FAST, FAST], opening: &[Acquire(0), Acquire(1)], ..FAIR };
     let rwlock =
-        |processes| Config { kind: Kind::RwLock, processes, orders: &[LeaseOp::Downgrade], ..held };
+        |processes| Config { kind: Kind::RwLock, processes, ops: &[LeaseOp::Downgrade], ..held };
     let permits = Config {
         kind: Kind::Semaphore,
         processes: &[Program { permits: 2, ..SLOW }, FAST, FAST],
@@ -343,164 +375,176 @@ fn sessions() -> Vec<Row> {
     vec![
         (
             "sessions: a fair lock, a crash",
-            E::HandedToDeadWaiter,
+            Seen::HandedToDeadWaiter,
             FAIR,
             budget!(ticks: 2, delays: 1, crashes: 1),
         ),
-        ("sessions: slow renewals", E::EndRefused, held, budget!(ticks: 2, delays: 2)),
+        ("sessions: slow renewals", Seen::EndRefused, held, budget!(ticks: 2, delays: 2)),
         (
             "sessions: late renewals",
-            E::Continued,
+            Seen::Continued,
             Config { renews_late: true, ..held },
             budget!(ticks: 2, delays: 2),
         ),
         (
             "sessions: a fault",
-            E::TakenFromEndedSession,
+            Seen::TakenFromEndedSession,
             held,
             budget!(ticks: 2, delays: 1, faults: 1),
         ),
         (
             "sessions: more faults",
-            E::WaiterGaveUp,
+            Seen::WaiterGaveUp,
             FAIR,
             budget!(delays: ANY, faults: 2, cancels: 1),
         ),
         (
             "sessions: a break",
-            E::Broken,
+            Seen::Broken,
             held,
             budget!(delays: ANY, faults: 1, breaks: 1, cancels: 1),
         ),
         (
             "sessions: a deletion",
-            E::Deleted,
+            Seen::Deleted,
             held,
             budget!(ticks: 1, delays: 1, faults: 1, deletions: 1),
         ),
-        ("sessions: acquired twice", E::HandedOver, twice, budget!(ticks: 2)),
-        ("sessions: twice, a fault", E::LateWriteLanded, twice, budget!(delays: ANY, faults: 1)),
+        ("sessions: acquired twice", Seen::HandedOver, twice, budget!(ticks: 2)),
+        (
+            "sessions: twice, a fault",
+            Seen::LateWriteApplied,
+            twice,
+            budget!(delays: ANY, faults: 1),
+        ),
         (
             "sessions: three in turn",
-            E::HandedOver,
+            Seen::HandedOver,
             Config { opening: &[], ..three },
             budget!(ticks: 1, delays: 1),
         ),
         (
             "sessions: three, a slow renewal",
-            E::LateRenewalRefused,
+            Seen::LateRenewalRefused,
             three,
             budget!(ticks: 2, delays: 1),
         ),
-        ("sessions: three, a fault", E::LateWriteLanded, three, budget!(ticks: 1, faults: 1)),
-        ("sessions: three, a crash", E::DeadWaiterSkipped, three, budget!(ticks: 2, crashes: 1)),
+        ("sessions: three, a fault", Seen::LateWriteApplied, three, budget!(ticks: 1, faults: 1)),
+        ("sessions: three, a crash", Seen::DeadWaiterSkipped, three, budget!(ticks: 2, crashes: 1)),
         (
             "sessions: three, giving up",
-            E::WaiterGaveUp,
+            Seen::WaiterGaveUp,
             three,
             budget!(ticks: 1, delays: 1, cancels: 1),
         ),
         (
             "sessions: a reader and a writer",
-            E::AdmittedByDowngrade,
+            Seen::AdmittedByDowngrade,
             rwlock(&[SLOW, READER]),
-            budget!(ticks: 2, faults: 1, orders: 1),
+            budget!(ticks: 2, faults: 1, ops: 1),
         ),
         (
             "sessions: a writer and two readers",
-            E::ReadTogether,
+            Seen::ReadTogether,
             rwlock(&[SLOW, READER, READER]),
-            budget!(ticks: 1, orders: 1),
+            budget!(ticks: 1, ops: 1),
         ),
         (
             "sessions: two writers and a reader",
-            E::ReadTogether,
+            Seen::ReadTogether,
             rwlock(&[SLOW, READER, FAST]),
-            budget!(ticks: 1, orders: 1),
+            budget!(ticks: 1, ops: 1),
         ),
         (
             "sessions: a late ticket",
-            E::LeftSession,
+            Seen::LeftSession,
             Config {
                 processes: &[SLOW_TWICE, SLOW, Program { queues_late: true, ..FAST }],
-                opening: &[Call(0), Call(1), Call(2)],
+                opening: &[Acquire(0), Acquire(1), Acquire(2)],
                 ..FAIR
             },
             budget!(ticks: 1),
         ),
-        ("sessions: permits", E::PermitsTogether, permits, budget!(ticks: 2)),
+        ("sessions: permits", Seen::PermitsTogether, permits, budget!(ticks: 2)),
     ]
 }
 
-/// Entries under a session that end by time: first leases, tickets from objects, and marked entries.
+/// Entries under a session that end by time: provisional leases, tickets from objects, and marked
+/// entries.
 fn grants() -> Vec<Row> {
     // No session needs a renewal within the ticks of these worlds.
     let busy = Config { is_busy: true, ttl: Duration::from_secs(60), opening: FIRST_HOLDS, ..FAIR };
     let two = Config {
         processes: &[FAST_TWICE, SLOW],
-        tick: FIRST_TICK,
-        opening: &[Call(0), Call(1), Exit(0, 0, Release)],
+        tick: PROVISIONAL_TICK,
+        opening: &[Acquire(0), Acquire(1), Exit(0, 0, Release)],
         ..busy
     };
     let stamped =
         Config { store_clock: Some(Duration::ZERO), processes: &[SLOW, SLOW, FAST], ..two };
-    let three = Config { processes: &[FAST, SLOW, FAST], opening: &[Call(0), Call(1)], ..two };
+    let three =
+        Config { processes: &[FAST, SLOW, FAST], opening: &[Acquire(0), Acquire(1)], ..two };
     let again = Config { processes: &[FAST_TWICE, SLOW, FAST], ..two };
     // After one tick, a list is old, and a process stops watching for its ticket.
     let objects = |processes| Config { processes, tick: Duration::from_secs(11), ..busy };
     let one = objects(&[SLOW, SLOW, BY_OBJECT]);
-    let twice = objects(&[SLOW, SLOW, Program { calls: 2, ..BY_OBJECT }]);
+    let twice = objects(&[SLOW, SLOW, Program { acquisitions: 2, ..BY_OBJECT }]);
     let returning = objects(&[SLOW_TWICE, SLOW, BY_OBJECT]);
     let marked = Config { opening: FIRST_HOLDS, ..LOCK };
     vec![
         (
-            "first lease: two in turn",
-            E::FirstLeaseTaken,
+            "provisional lease: two in turn",
+            Seen::ProvisionalLeaseTaken,
             two,
             budget!(ticks: 4, delays: 1, faults: 1),
         ),
         (
-            "first lease: store clock",
-            E::TakenByStoreClock,
+            "provisional lease: store clock",
+            Seen::TakenByStoreClock,
             stamped,
             budget!(ticks: 3, delays: 1, faults: 1),
         ),
         (
-            "first lease: three in turn",
-            E::FirstLeaseTaken,
+            "provisional lease: three in turn",
+            Seen::ProvisionalLeaseTaken,
             three,
-            budget!(ticks: 3, crashes: 1, orders: 1),
+            budget!(ticks: 3, crashes: 1, ops: 1),
         ),
-        ("first lease: three, one again", E::FirstLeaseTaken, again, budget!(ticks: 3)),
-        ("tickets: three wait", E::TicketAdded, returning, budget!(delays: 1, slow_reads: 1)),
+        (
+            "provisional lease: three, one again",
+            Seen::ProvisionalLeaseTaken,
+            again,
+            budget!(ticks: 3),
+        ),
+        ("tickets: three wait", Seen::TicketAdded, returning, budget!(delays: 1, slow_reads: 1)),
         (
             "tickets: giving up",
-            E::ReturnedRemoved,
+            Seen::ReturnedRemoved,
             one,
             budget!(ticks: 1, cancels: 1, slow_reads: 1),
         ),
-        ("tickets: a crash", E::TicketReturned, one, budget!(ticks: 1, crashes: 1, faults: 1)),
+        ("tickets: a crash", Seen::TicketReturned, one, budget!(ticks: 1, crashes: 1, faults: 1)),
         (
             "tickets: three, giving up",
-            E::TicketReturned,
+            Seen::TicketReturned,
             one,
             budget!(ticks: 1, delays: 1, cancels: 1),
         ),
         (
             "tickets: twice, giving up",
-            E::TicketAdded,
+            Seen::TicketAdded,
             twice,
             budget!(delays: 1, faults: 1, cancels: 1),
         ),
         (
             "mark: own lease",
-            E::BrokenHolderWorks,
+            Seen::BrokenHolderWorks,
             marked,
             budget!(ticks: 2, delays: ANY, faults: 1, marks: 1),
         ),
         (
             "mark: under a session",
-            E::BrokenHolderWorks,
+            Seen::BrokenHolderWorks,
             Config { opening: FIRST_HOLDS, ..FAIR },
             budget!(ticks: 2, delays: 1, marks: 1),
         ),
@@ -510,73 +554,73 @@ fn grants() -> Vec<Row> {
 fn quorums() -> Vec<Row> {
     // Members are equivalent, so the first contender may as well begin with the last ones.
     const WON: &[Action] =
-        &[Quorum(0, Survey(1)), Quorum(0, Survey(2)), Quorum(0, Vote(1)), Quorum(0, Vote(2))];
+        &[Quorum(0, PreVote(1)), Quorum(0, PreVote(2)), Quorum(0, Vote(1)), Quorum(0, Vote(2))];
     let two = Config {
         members: 3,
         processes: &[SLOW_TRY, FAST_TRY],
         tick: ENDS_ALL,
-        store_clock: STAMPS,
+        store_clock: STORE_MARGIN,
         opening: &WON[..2],
         ..LOCK
     };
     let rounds = Config {
-        processes: &[Program { calls: 2, ..SLOW_TRY }, FAST_TRY],
+        processes: &[Program { acquisitions: 2, ..SLOW_TRY }, FAST_TRY],
         opening: &WON[..3],
         ..two
     };
     let three = Config {
         processes: &[SLOW_TRY, FAST_TRY, FAST_TRY],
         opening: &[
-            Quorum(0, Survey(1)),
-            Quorum(0, Survey(2)),
-            Quorum(1, Survey(0)),
-            Quorum(1, Survey(1)),
+            Quorum(0, PreVote(1)),
+            Quorum(0, PreVote(2)),
+            Quorum(1, PreVote(0)),
+            Quorum(1, PreVote(1)),
         ],
         ..two
     };
     let five = Config {
         members: 5,
         opening: &[
-            Quorum(0, Survey(2)),
-            Quorum(0, Survey(3)),
-            Quorum(0, Survey(4)),
+            Quorum(0, PreVote(2)),
+            Quorum(0, PreVote(3)),
+            Quorum(0, PreVote(4)),
             Quorum(0, Vote(4)),
-            Quorum(1, Survey(0)),
-            Quorum(1, Survey(1)),
+            Quorum(1, PreVote(0)),
+            Quorum(1, PreVote(1)),
         ],
         ..two
     };
     let won = Config { opening: WON, ..two };
     vec![
-        ("quorum: two contend", E::VotesWithOneToken, two, budget!(ticks: 1, joins: 1)),
-        ("quorum: a late vote", E::VoteAfterRound, two, budget!(delays: 2)),
+        ("quorum: two contend", Seen::VotesWithOneToken, two, budget!(ticks: 1, joins: 1)),
+        ("quorum: a late vote", Seen::VoteAfterRound, two, budget!(delays: 2)),
         (
             "quorum: an outage",
-            E::HeldDespiteFailure,
+            Seen::HeldDespiteFailure,
             Config { failure: ErrorKind::PermissionDenied, ..two },
             budget!(faults: 1, joins: 1),
         ),
         (
             "quorum: a late answer",
-            E::AcquiredLate,
+            Seen::AcquiredLate,
             Config { opening: &WON[..3], ..two },
             budget!(ticks: 1, faults: 1),
         ),
         (
             "quorum: repairs",
-            E::HeldByOthersThanVoted,
+            Seen::HeldByOthersThanVoted,
             Config { tick: LASTS_ONE, ..won },
             budget!(ticks: 2, joins: 2),
         ),
         (
             "quorum: sleep",
-            E::Continued,
+            Seen::Continued,
             Config { renews_late: true, ..won },
             budget!(ticks: 1, joins: 1),
         ),
-        ("quorum: two rounds", E::MajorityAcquired, rounds, budget!(joins: 1)),
-        ("quorum: three contend", E::VotesWithOneToken, three, NOTHING),
-        ("quorum: five members", E::VotesWithOneToken, five, NOTHING),
+        ("quorum: two rounds", Seen::MajorityAcquired, rounds, budget!(joins: 1)),
+        ("quorum: three contend", Seen::VotesWithOneToken, three, NOTHING),
+        ("quorum: five members", Seen::VotesWithOneToken, five, NOTHING),
     ]
 }
 
@@ -612,7 +656,7 @@ const MUTANTS: &[(&str, Mutant, &str)] = &[
     ("ETag reused", M::ETagReused, "giving up"),
     ("If-Match ignored", M::IfMatchIgnored, "observation"),
     ("no store-clock margin", M::NoStoreClockMargin, "store clock"),
-    ("unclear write ignored", M::UnclearWriteIgnored, "giving up"),
+    ("ambiguous write ignored", M::AmbiguousWriteIgnored, "giving up"),
     ("late answer revives", M::LateAnswerRevives, "observation"),
     ("extended without an answer", M::ExtendedWithoutAnswer, "observation"),
     ("first write forgotten", M::FirstWriteForgotten, "fine tick, a fault"),
@@ -671,9 +715,17 @@ const MUTANTS: &[(&str, Mutant, &str)] = &[
     ("mark: freed at once", M::FreedAtOnce, "mark: under a session"),
     ("mark: before the session has it", M::MarkedFirst, "mark: under a session"),
     ("mark: the deadline moves on", M::DeadlineMoved, "mark: under a session"),
-    ("first lease: counted from the read", M::CountedFromRead, "first lease: two in turn"),
-    ("first lease: session trusted", M::SessionTrusted, "first lease: two in turn"),
-    ("first lease: renewal ignored", M::RenewalIgnored, "first lease: two in turn"),
-    ("first lease: kept by the renewal", M::FirstTtlKept, "first lease: three in turn"),
-    ("first lease: lost entry kept", M::LostEntryKept, "first lease: two in turn"),
+    (
+        "provisional lease: measured from the read",
+        M::MeasuredFromRead,
+        "provisional lease: two in turn",
+    ),
+    ("provisional lease: session trusted", M::SessionTrusted, "provisional lease: two in turn"),
+    ("provisional lease: renewal ignored", M::RenewalIgnored, "provisional lease: two in turn"),
+    (
+        "provisional lease: kept by the renewal",
+        M::ProvisionalTtlKept,
+        "provisional lease: three in turn",
+    ),
+    ("provisional lease: lost entry kept", M::LostEntryKept, "provisional lease: two in turn"),
 ];

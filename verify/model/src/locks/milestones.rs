@@ -1,9 +1,14 @@
-//! Interesting events. An invariant that always holds proves nothing if they never happen.
+//! Milestones: interesting events, such as a takeover or a late write, that must occur sometimes.
+//!
+//! An invariant proves nothing about a case that never arises. So the search records which
+//! milestones it has reached on any path, and each world names one that it must reach. Some are
+//! reported by the driver or the store. The others are found here, by comparing a record before and
+//! after a write.
 
 use leaselock::internals::protocol::expiry::ExpiryRule;
 use leaselock::internals::record::{EndReason, Kind};
 
-use crate::locks::node::{Address, CallId};
+use crate::locks::node::{AcquisitionId, Address};
 use crate::locks::store::Body;
 use crate::locks::world::{State, World};
 
@@ -20,10 +25,10 @@ described! {
         Continued: "continued after a late renewal",
         Witnessed: "freed by a watchdog",
         AcquiredLate: "acquired late, renewed before use",
-        FoundLanded: "unclear write had landed",
-        FoundRefused: "unclear write was refused",
-        StayedUnknown: "unclear write stayed unknown",
-        LateWriteLanded: "late write landed",
+        FoundApplied: "ambiguous write had been applied",
+        FoundRefused: "ambiguous write was refused",
+        StayedUnknown: "ambiguous write stayed unknown",
+        LateWriteApplied: "late write was applied",
         LateWriteRefused: "late write refused",
         LateWriteRecognised: "late write recognised",
         AcquisitionUndone: "abandoned acquisition undone",
@@ -32,7 +37,7 @@ described! {
         Deleted: "record deleted",
         Crashed: "crashed",
         Recorded: "result recorded",
-        ResultFoundLanded: "unacknowledged result found on record",
+        ResultFoundApplied: "unacknowledged result found in the record",
         ResultRemembered: "unacknowledged result found in the history",
         ResultRefused: "result refused, the run was taken over",
         ResultRedone: "result sent again after an own renewal",
@@ -56,17 +61,17 @@ described! {
         HandedOnByRenewal: "handed on with tokens of a renewal",
         HandedOnWhileRenewing: "handed on during a renewal",
         AcquiredAfterHandoff: "acquired after hand-offs of another",
-        TakenFromProcess: "taken from another process of the machine",
+        TakenFromProcess: "taken from another process of the host",
         TakenByStoreClock: "taken over by the store's clock",
         TakenAfterCrash: "taken over by identity",
-        FoundReplaced: "unclear write was replaced",
-        CopyRefused: "copy of a write refused",
-        ReadMadeVoid: "read made void by a write",
+        FoundReplaced: "ambiguous write was replaced",
+        DuplicateRefused: "duplicate of a write refused",
+        ReadInvalidated: "read invalidated by a write",
         SeveralIntents: "several intents in one write",
-        Announced: "waiter announced itself",
+        WaiterHintSet: "waiter hint set",
         LeftSession: "granted entry left its session",
-        FirstLeaseTaken: "a first lease is taken over",
-        RenewedBeforeEntering: "a waiter renews before it enters",
+        ProvisionalLeaseTaken: "a provisional lease is taken over",
+        RenewedBeforeGrant: "a waiter renews before its grant",
         LostEntryRenewed: "a lost entry was renewed",
         TicketAdded: "a release adds a ticket",
         TicketReturned: "a ticket returns after its end",
@@ -83,7 +88,7 @@ described! {
 
 /// The events of one world, one bit for each.
 #[derive(Default)]
-pub(super) struct Events(u128);
+pub(super) struct Milestones(u128);
 
 impl Milestone {
     pub(super) fn of_takeover(rule: ExpiryRule) -> Self {
@@ -95,9 +100,9 @@ impl Milestone {
     }
 }
 
-impl Events {
-    pub(super) fn note(&mut self, happened: bool, event: Milestone) {
-        self.0 |= u128::from(happened) << event as u32;
+impl Milestones {
+    pub(super) fn note(&mut self, happened: bool, milestone: Milestone) {
+        self.0 |= u128::from(happened) << milestone as u32;
     }
 
     pub(super) fn counts(&self) -> Vec<(&'static str, u64)> {
@@ -106,26 +111,33 @@ impl Events {
 }
 
 impl World {
-    /// Notes the events of a write that has landed.
+    /// Notes the events of a write that has been applied.
     pub(super) fn note_write(&mut self, state: &State, writer: u8, before: &Body, after: &Body) {
         let (old, new) = (&before.record, &after.record);
         if new.kind == Kind::Session {
-            return self.events.note(new.holders.is_empty(), Milestone::SessionEnded);
+            return self.milestones.note(new.holders.is_empty(), Milestone::SessionEnded);
         }
-        self.events.note(old.done.is_none() && new.done.is_some(), Milestone::Recorded);
-        self.events.note(old.done.is_some() && new.done.is_none(), Milestone::ResultPast);
-        self.events.note(old.wanted_since < new.wanted_since, Milestone::Announced);
-        let is_changed = |call: &&CallId| before.calls.contains(call) != after.calls.contains(call);
-        let changed = before.calls.iter().chain(&after.calls).filter(is_changed);
-        self.events
+        self.milestones.note(old.done.is_none() && new.done.is_some(), Milestone::Recorded);
+        self.milestones.note(old.done.is_some() && new.done.is_none(), Milestone::ResultPast);
+        self.milestones.note(old.wanted_since < new.wanted_since, Milestone::WaiterHintSet);
+        let is_changed = |acquisition: &&AcquisitionId| {
+            before.acquisitions.contains(acquisition) != after.acquisitions.contains(acquisition)
+        };
+        let changed = before.acquisitions.iter().chain(&after.acquisitions).filter(is_changed);
+        self.milestones
             .note(changed.filter(|it| it.process == writer).count() > 1, Milestone::SeveralIntents);
-        for call in after.calls.iter().filter(is_changed).filter(|call| call.process != writer) {
-            self.events.note(true, Milestone::TicketAdded);
-            self.events.note(!state.waits(call.process), Milestone::TicketReturned);
+        for acquisition in after
+            .acquisitions
+            .iter()
+            .filter(is_changed)
+            .filter(|acquisition| acquisition.process != writer)
+        {
+            self.milestones.note(true, Milestone::TicketAdded);
+            self.milestones.note(!state.waits(acquisition.process), Milestone::TicketReturned);
         }
-        for call in before.calls[old.holders.len()..].iter().filter(is_changed) {
-            self.events.note(call.process == writer, Milestone::WaiterGaveUp);
-            self.events.note(call.process != writer, Milestone::DeadWaiterSkipped);
+        for acquisition in before.acquisitions[old.holders.len()..].iter().filter(is_changed) {
+            self.milestones.note(acquisition.process == writer, Milestone::WaiterGaveUp);
+            self.milestones.note(acquisition.process != writer, Milestone::DeadWaiterSkipped);
         }
         self.note_old_holders(state, writer, before, after);
         self.note_new_holders(state, writer, before, after);
@@ -133,60 +145,62 @@ impl World {
 
     fn note_old_holders(&mut self, state: &State, writer: u8, before: &Body, after: &Body) {
         for lease in &before.record.holders {
-            let (is_first, guards) =
+            let (is_provisional, guards) =
                 (lease.provisional_ttl.is_some(), state.guards(Address::lock(writer)));
             if let Some(kept) = after.record.entry(lease.id) {
                 let is_lost = guards.iter().any(|it| self.judge(state, writer).has_expired(it));
-                self.events.note(
-                    is_first && kept.provisional_ttl.is_none() && is_lost,
+                self.milestones.note(
+                    is_provisional && kept.provisional_ttl.is_none() && is_lost,
                     Milestone::LostEntryRenewed,
                 );
-                self.events.note(kept.session != lease.session, Milestone::LeftSession);
+                self.milestones.note(kept.session != lease.session, Milestone::LeftSession);
                 continue;
             }
             let has_object = self.config.program(writer).has_ticket_objects;
-            let event = match after.record.history_entry(lease.id).map(|tenure| &tenure.ended) {
-                Some(EndReason::Expired) if is_first => Milestone::FirstLeaseTaken,
+            let milestone = match after.record.history_entry(lease.id).map(|past| &past.ended) {
+                Some(EndReason::Expired) if is_provisional => Milestone::ProvisionalLeaseTaken,
                 Some(EndReason::Expired) if lease.session.is_some() => {
                     Milestone::TakenFromEndedSession
                 }
-                Some(EndReason::Abandoned) if has_object && is_first && guards.is_empty() => {
+                Some(EndReason::Abandoned) if has_object && is_provisional && guards.is_empty() => {
                     Milestone::ReturnedRemoved
                 }
                 Some(EndReason::Abandoned) => Milestone::AcquisitionUndone,
                 _ => continue,
             };
-            self.events.note(true, event);
+            self.milestones.note(true, milestone);
         }
     }
 
     fn note_new_holders(&mut self, state: &State, writer: u8, before: &Body, after: &Body) {
         let (old, new) = (&before.record, &after.record);
         let holds = |body: &Body| {
-            body.calls[..body.record.holders.len()].iter().any(|it| it.process == writer)
+            body.acquisitions[..body.record.holders.len()].iter().any(|it| it.process == writer)
         };
-        for (_, call) in
-            new.holders.iter().zip(&after.calls).filter(|(it, _)| old.entry(it.id).is_none())
+        for (_, acquisition) in
+            new.holders.iter().zip(&after.acquisitions).filter(|(it, _)| old.entry(it.id).is_none())
         {
-            if call.process == writer {
+            if acquisition.process == writer {
                 let Some(last) = new.history.last() else { continue };
-                self.events.note(
+                self.milestones.note(
                     new.kind == Kind::Once && last.ended == EndReason::Released,
                     Milestone::Retried,
                 );
                 let was_handed_on = !self.is_quorum() && state.past.granted > Some(last.token);
-                self.events.note(was_handed_on, Milestone::AcquiredAfterHandoff);
+                self.milestones.note(was_handed_on, Milestone::AcquiredAfterHandoff);
                 continue;
             }
-            let event = match (holds(before), holds(after)) {
+            let milestone = match (holds(before), holds(after)) {
                 (true, true) => Milestone::AdmittedByDowngrade,
                 (true, false) => Milestone::HandedOver,
                 (false, _) => Milestone::AdmittedByWaiter,
             };
-            self.events.note(true, event);
-            self.events.note(state.process(call.process).life > 0, Milestone::HandedToDeadWaiter);
-            let is_lost = self.judge(state, call.process).held_session().is_none();
-            self.events.note(is_lost && state.waits(call.process), Milestone::AdmittedTooLate);
+            self.milestones.note(true, milestone);
+            self.milestones
+                .note(state.process(acquisition.process).life > 0, Milestone::HandedToDeadWaiter);
+            let is_lost = self.judge(state, acquisition.process).held_session().is_none();
+            self.milestones
+                .note(is_lost && state.waits(acquisition.process), Milestone::AdmittedTooLate);
         }
     }
 }
