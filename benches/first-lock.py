@@ -99,17 +99,17 @@ def start_proxy(port, delay):
 
 def forward(source, sink, delay):
     sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    under_way = queue.SimpleQueue()
+    in_flight = queue.SimpleQueue()
 
     def receive():
         with contextlib.suppress(OSError):
             while data := source.recv(65536):
-                under_way.put((time.perf_counter() + delay, data))
-        under_way.put(None)
+                in_flight.put((time.perf_counter() + delay, data))
+        in_flight.put(None)
 
     def send():
         with contextlib.suppress(OSError):
-            for due, data in iter(under_way.get, None):
+            for due, data in iter(in_flight.get, None):
                 time.sleep(max(0, due - time.perf_counter()))
                 sink.sendall(data)
             sink.shutdown(socket.SHUT_WR)

@@ -4,7 +4,7 @@
 //! Compares cycles of acquire and release with raw conditional requests. A warm cycle uses a lock that this
 //! store handle used before, and a cold cycle a lock of another handle. Both run on the library's thread and
 //! with `TaskRuntime::Current`, which saves two thread changes for each request. All cases run in turn in
-//! each round, so that load on the machine affects them equally. Prints medians.
+//! each round, so that load on the host affects them equally. Prints medians.
 //!
 //! For a directory it also prints the part of a warm cycle that the directory's own calls take.
 //! `python/benches/cycle.py` reads the third line of the output.

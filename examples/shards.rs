@@ -18,8 +18,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let url = format!("file://{}", directory.path().display());
     let output: PathBuf = directory.path().into();
 
-    // Each task is one machine, and opens the store itself. Every fifth shard is written twice, as after a
-    // crash.
+    // Each task is one host, and opens the store itself. Every fifth shard is written twice, as
+    // after a crash.
     let repeated = (0..SHARDS).filter(|shard| shard % 5 == 0);
     let tasks: Vec<_> = (0..SHARDS)
         .chain(repeated)

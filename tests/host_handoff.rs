@@ -1,4 +1,4 @@
-//! Processes of one machine that share a lock, some of which are killed, frozen or use other options.
+//! Processes of one host that share a lock, some of which are killed, frozen or use other options.
 //!
 //! Each process runs this test binary again, with its role in an environment variable. A file is the checker:
 //! each holder writes its token there, and finds it again while its guard is valid.
@@ -30,7 +30,7 @@ fn variable<T: std::str::FromStr>(name: &str) -> Option<T> {
 struct Contender(Child);
 
 impl Contender {
-    /// `host` is the number of its machine: each has a private folder of its own.
+    /// `host` numbers the simulated hosts, each of which has a private folder of its own.
     fn start(folder: &Path, host: usize, variables: &[(&str, &str)]) -> Self {
         let runtime = folder.join(format!("host{host}"));
         std::fs::create_dir_all(&runtime).unwrap();
@@ -111,7 +111,7 @@ fn folder() -> tempfile::TempDir {
     folder
 }
 
-/// Processes are killed and frozen, and their folders deleted. One machine has other options.
+/// Processes are killed and frozen, and their folders deleted. One host has other options.
 #[test]
 fn holders_exclude_each_other_despite_faults() {
     let folder = folder();
@@ -149,9 +149,9 @@ fn holders_exclude_each_other_despite_faults() {
     assert!(counts.iter().sum::<u64>() > 30, "{counts:?}");
 }
 
-/// Two machines have three processes each, and one has a single process.
+/// Two hosts have three processes each, and one has a single process.
 #[test]
-fn machines_take_turns() {
+fn hosts_take_turns() {
     let folder = folder();
     // The run is long, so that a stall during the turn of one host changes its share only a little.
     let variables = [(SECONDS, "25")];

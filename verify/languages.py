@@ -191,7 +191,7 @@ class Node(Sandbox, unittest.TestCase):
 
     def test_duplicates_pay_once(self):
         for job in [self.pay() for _ in range(3)]:
-            # On a slow machine, a duplicate may give up before the first one has paid.
+            # On a slow host, a duplicate may give up before the first one has paid.
             self.assertTrue(job.wait(PATIENCE) == 0 or "BusyError" in job.output(), job.output())
         self.ends(self.pay(), 0, self.RECEIPT)
         self.assertEqual(self.provider.keys, [self.KEY])

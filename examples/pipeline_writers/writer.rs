@@ -44,7 +44,7 @@ pub(crate) async fn append(table: &Table, shard: &Shard, source: &Source) -> Res
         // This process may pause here, and write after another worker has taken over. Readers ignore such a
         // batch.
         table.objects.put_new(batch(shard.number(), shard.token(), number), rows.text()).await?;
-        // `Ok` proves that this batch landed before any other worker took over. So it counts.
+        // `Ok` proves that this batch was applied before any other worker took over. So it counts.
         shard.confirm().await?;
         source.acknowledge(rows);
         number += 1;

@@ -113,7 +113,7 @@ fn broken() -> LossReason {
 }
 
 #[tokio::test]
-async fn h47_waiter_enters_only_when_the_broken_holder_has_stopped() {
+async fn h47_waiter_acquires_only_when_the_broken_holder_has_stopped() {
     for (kind, same_process) in KINDS.into_iter().flat_map(|kind| [(kind, false), (kind, true)]) {
         let world = World::new();
         let store = world.process().await;
@@ -131,7 +131,7 @@ async fn h47_waiter_enters_only_when_the_broken_holder_has_stopped() {
         drop(guard);
         run_ready_tasks().await;
         world.assert_ended_as_broken().await;
-        drop(world.clock.passing(next).await.expect("enters"));
+        drop(world.clock.passing(next).await.expect("acquires"));
     }
 }
 
@@ -327,14 +327,14 @@ async fn repeated_breaks_do_not_prolong_the_wait_for_a_holder_that_hangs() {
     assert!(!next.is_finished());
 
     world.clock.pass(POLL).await;
-    assert!(next.is_finished(), "the wait counts from the first break");
+    assert!(next.is_finished(), "the wait is measured from the first break");
 }
 
 #[tokio::test]
 async fn h48_history_shows_a_break_that_has_reached_only_the_session() {
     let world = World::new();
     let guard = world.process().await.lock("x").fair().acquire().await.expect("is free");
-    let _never_lands = world.start_slow_break(force_lock).await;
+    let _never_applied = world.start_slow_break(force_lock).await;
     world.clock.pass(RENEWAL).await;
     assert!(!guard.is_held());
     assert!(!world.info().await.holders[0].broken);

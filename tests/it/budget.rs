@@ -192,12 +192,12 @@ async fn waiting_costs_one_conditional_read_per_poll_and_one_write() {
     clock.pass(Duration::from_secs(60)).await;
     let minute = objects.counts();
     assert_eq!(clock.now().boot.since(began), Duration::from_secs(60));
-    // A renewal of the holder meets the announcement, and reads it back.
+    // A renewal of the holder meets the waiter hint, and reads it back.
     assert_eq!(minute.gets, 2, "only the first read is unconditional: {minute:?}");
     assert!((20..=30).contains(&minute.conditional_gets), "{minute:?}");
     assert_eq!(minute.creates + minute.overwrites, 0, "{minute:?}");
     let others = minute.updates - guard.watch().status().renewals;
-    assert_eq!(others, 2, "the announcement, and the renewal that it refused: {minute:?}");
+    assert_eq!(others, 2, "the waiter hint, and the renewal that it refused: {minute:?}");
     waiting.abort();
 }
 
@@ -333,8 +333,10 @@ async fn hundred_readers_or_permits_of_one_process_share_their_requests() {
             true => store.rwlock("x").read().await,
             false => store.semaphore("x", 100).acquire().await,
         };
-        let guards =
-            clock.passing(futures::future::try_join_all((0..100).map(enter))).await.expect("enter");
+        let guards = clock
+            .passing(futures::future::try_join_all((0..100).map(enter)))
+            .await
+            .expect("acquire");
         assert!(guards.is_sorted_by(|one, next| one.token() < next.token()));
         assert_eq!(objects.counts().total(), 3, "a read, the session, and one write");
         objects.reset();

@@ -16,7 +16,7 @@ use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::timing::{BEYOND_STALL, EXPIRING_TTL, FAST_RENEWAL, SHORT_TTL};
 
-/// Long enough for a slow and busy machine.
+/// Long enough for a slow and busy host.
 const LONG: Duration = Duration::from_secs(60);
 
 on_every_store!(

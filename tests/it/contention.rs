@@ -1,4 +1,4 @@
-//! Many processes that want one lock on a distant store, in simulated time.
+//! Many processes that want one lock on a high-latency store, in simulated time.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -149,7 +149,7 @@ impl Contention {
 }
 
 #[tokio::test]
-async fn turn_on_a_distant_store_costs_one_write_and_few_requests() {
+async fn turn_on_a_high_latency_store_costs_one_write_and_few_requests() {
     let contention = Contention::new().await;
     let stop = contention.start(None);
     contention.pass(Duration::from_secs(3)).await;
@@ -254,7 +254,7 @@ async fn processes_without_ticket_objects_take_turns_with_others() {
 
 /// Batches of hand-offs last longer where a request takes long.
 #[tokio::test]
-async fn process_with_many_tasks_lets_others_in_on_a_distant_store() {
+async fn process_with_many_tasks_lets_others_in_on_a_high_latency_store() {
     let interval = Duration::from_secs(1);
     let contention = Contention::of_two(interval / 2, Some(interval)).await;
     let stop = contention.start(None);
@@ -347,18 +347,19 @@ async fn holder_and_waiter(
 }
 
 #[tokio::test]
-async fn first_lease_counts_from_the_ticket_and_ends_with_a_renewal() {
+async fn provisional_lease_is_measured_from_the_ticket_and_ends_with_a_renewal() {
     let (clock, raw) = (ManualClock::new(), Arc::new(InMemory::new()));
-    let first_ttl = || record_in(&raw, "x.lock").expect("is there").holders[0].provisional_ttl;
+    let provisional_ttl =
+        || record_in(&raw, "x.lock").expect("is there").holders[0].provisional_ttl;
     let queued = clock.now();
     let (held, waiting) = holder_and_waiter(&clock, &raw).await;
     held.release().await.expect("releases");
     let guard = clock.passing(waiting).await.expect("no panic");
-    let ttl = first_ttl().expect("is a first lease");
+    let ttl = provisional_ttl().expect("is a provisional lease");
     assert_eq!(clock.now().boot.since(queued.boot) + guard.remaining(), ttl / 10 * 9);
     clock.pass(ttl).await;
     assert!(guard.is_held());
-    assert_eq!(first_ttl(), None);
+    assert_eq!(provisional_ttl(), None);
 }
 
 #[tokio::test]
@@ -390,8 +391,8 @@ async fn lock_is_free_again_after_its_first_renewal_was_confirmed_too_late() {
     assert!(guard.remaining() <= Duration::from_secs(3), "{:?}", guard.remaining());
     slow.hold_put_answers();
     clock.pass(Duration::from_secs(3)).await;
-    assert!(!guard.is_held(), "the first lease is over");
-    assert!(slow.held() > 0, "the renewal has landed");
+    assert!(!guard.is_held(), "the provisional lease is over");
+    assert!(slow.held() > 0, "the renewal has been applied");
     slow.release_puts();
     let soon = Duration::from_secs(6);
     let next = clock.passing(other.lock("x").fair().acquire_timeout(soon)).await;
@@ -441,22 +442,22 @@ async fn ticket_object_of_a_dead_waiter_is_deleted_with_its_entry() {
     let (id, since) = ("0b6f2f5e-6c0f-4a53-9d0e-3b0b6a1f7c21", contention.clock.now().wall);
     let name = format!("{id}.{id}.30000.{}.4000000000000000.4711.host.dead", since.micros());
     let dead = Path::from(format!(".leaselock/queue/x.lock/{name}"));
-    let on_record = Arc::<AtomicU64>::default();
-    let counter = Arc::clone(&on_record);
+    let in_record = Arc::<AtomicU64>::default();
+    let counter = Arc::clone(&in_record);
     contention.objects.on_put(move |_, _, body| {
         counter.fetch_add(u64::from(String::from_utf8_lossy(body).contains(id)), Ordering::Relaxed);
     });
     let objects = contention.objects.as_store();
     contention.clock.passing(objects.put(&dead, "".into())).await.expect("is created");
     contention.pass(Duration::from_secs(10)).await;
-    assert!(on_record.load(Ordering::Relaxed) > 0, "no release added the ticket");
+    assert!(in_record.load(Ordering::Relaxed) > 0, "no release added the ticket");
     assert!(!contention.ticket_objects().await.contains(&dead));
     stop.store(true, Ordering::Relaxed);
     contention.pass(Duration::from_secs(10)).await;
 }
 
 #[tokio::test]
-async fn waiters_queue_on_record_if_no_holder_can_list_their_ticket_objects() {
+async fn waiters_queue_in_the_record_if_no_holder_can_list_their_ticket_objects() {
     let hold = Duration::from_millis(20);
     let contention = Contention { hold, ..Contention::new().await };
     contention.objects.deny_lists();

@@ -33,7 +33,7 @@ async fn detached_lease_passes_from_process_to_process(test_store: TestStore) {
     let detached = lock.acquire().await.expect("free").detach().await.expect("is held");
     let second = test_store.open().await.lock("x");
     assert!(second.try_acquire().await.is_busy(), "it is still held");
-    let guard = second.resume(detached.holder).await.expect("is on record");
+    let guard = second.resume(detached.holder).await.expect("is in the record");
     assert_eq!((guard.token(), guard.id()), (detached.token, detached.holder));
     assert!(guard.is_held());
     guard.renew().await.expect("renews");
@@ -46,7 +46,7 @@ async fn detached_lease_passes_from_process_to_process(test_store: TestStore) {
         .lock("x")
         .release_detached(detached.holder)
         .await
-        .expect("is on record");
+        .expect("is in the record");
     let next = second.acquire().await.expect("free");
     assert!(next.token() > detached.token);
     next.release().await.expect("releases");
@@ -56,9 +56,9 @@ async fn resumed_lease_excludes_others_beyond_its_first_ttl(test_store: TestStor
     let lock = test_store.open().await.lock("x").ttl(SHORT_TTL).auto_renew(false);
     let detached = lock.acquire().await.expect("free").detach().await.expect("is held");
     let guard =
-        test_store.open().await.lock("x").resume(detached.holder).await.expect("is on record");
+        test_store.open().await.lock("x").resume(detached.holder).await.expect("is in the record");
     let other = test_store.open().await.lock("x");
-    // The wait is longer than the TTL. The renewal task renews a resumed lease.
+    // The wait is longer than the TTL. The driver task renews a resumed lease.
     let waited = other.acquire_timeout(SHORT_TTL * 5 / 4).await;
     assert!(waited.is_busy(), "two holders");
     assert!(guard.is_held());
@@ -131,18 +131,18 @@ async fn detach_costs_nothing_and_resume_one_read_and_one_write() {
     world.objects.reset();
     let detached = guard.detach().await.expect("is held");
     assert_eq!(world.objects.counts(), Counts::default());
-    let guard = world.lock().await.resume(detached.holder).await.expect("is on record");
+    let guard = world.lock().await.resume(detached.holder).await.expect("is in the record");
     let once = Counts { gets: 1, updates: 1, ..Counts::default() };
     assert_eq!(world.objects.counts(), once);
     let detached = guard.detach().await.expect("is held");
     world.objects.reset();
-    world.lock().await.release_detached(detached.holder).await.expect("is on record");
+    world.lock().await.release_detached(detached.holder).await.expect("is in the record");
     assert_eq!(world.objects.counts(), once);
     assert!(world.is_free().await);
 }
 
 #[tokio::test]
-async fn resumed_lease_counts_from_before_its_write() {
+async fn resumed_lease_is_measured_from_before_its_write() {
     let world = World::new();
     let detached = world.detached().await;
     world.objects.hold_put_answers();
@@ -151,7 +151,7 @@ async fn resumed_lease_counts_from_before_its_write() {
     world.objects.wait_for_held(1).await;
     world.clock.pass(SECOND).await;
     world.objects.release_puts();
-    let guard = resuming.await.expect("no panic").expect("is on record");
+    let guard = resuming.await.expect("no panic").expect("is in the record");
     assert_eq!(guard.remaining(), TTL / 10 * 9 - SECOND);
 }
 
@@ -175,7 +175,7 @@ async fn expired_lease_can_be_resumed_until_it_is_taken_over() {
     let world = World::new();
     let detached = world.detached().await;
     world.clock.advance(10 * TTL);
-    let guard = world.lock().await.resume(detached.holder).await.expect("is still on record");
+    let guard = world.lock().await.resume(detached.holder).await.expect("is still in the record");
     assert!(guard.remaining() > TTL / 2);
     assert_eq!(guard.token(), detached.token);
     world.clock.advance(TTL);
@@ -217,7 +217,7 @@ async fn released_lease_cannot_be_resumed_and_a_second_release_succeeds() {
 
 /// The failed resumption neither holds nor releases the lease.
 #[tokio::test]
-async fn failed_resume_leaves_the_lease_on_record() {
+async fn failed_resume_leaves_the_lease_in_the_record() {
     for kind in [FailKind::BeforeGeneric, FailKind::BeforeDenied] {
         let world = World::new();
         let detached = world.detached().await;
@@ -228,7 +228,8 @@ async fn failed_resume_leaves_the_lease_on_record() {
         run_ready_tasks().await;
         world.objects.fail_next_puts(0, kind);
         assert_eq!(world.renewals(detached.holder), Some(0));
-        let guard = world.lock().await.resume(detached.holder).await.expect("is still on record");
+        let guard =
+            world.lock().await.resume(detached.holder).await.expect("is still in the record");
         assert_eq!(guard.token(), detached.token);
         guard.release().await.expect("releases");
     }
@@ -242,7 +243,8 @@ async fn renewal_without_a_response_is_recognised() {
         let detached = world.detached().await;
         world.objects.fail_next_puts(1, kind);
         let lock = world.lock().await;
-        let guard = world.clock.passing(lock.resume(detached.holder)).await.expect("has landed");
+        let guard =
+            world.clock.passing(lock.resume(detached.holder)).await.expect("has been applied");
         assert_eq!(world.renewals(detached.holder), Some(1));
         guard.renew().await.expect("continues from that renewal");
         assert_eq!(world.renewals(detached.holder), Some(2));
@@ -250,9 +252,10 @@ async fn renewal_without_a_response_is_recognised() {
     }
 }
 
-/// A dropped call neither releases the lease nor hinders the next call, however late its renewal lands.
+/// A dropped call neither releases the lease nor hinders the next call, however late its renewal is
+/// applied.
 #[tokio::test]
-async fn dropped_resume_leaves_the_lease_on_record() {
+async fn dropped_resume_leaves_the_lease_in_the_record() {
     let world = World::new();
     let detached = world.detached().await;
     world.objects.hold_put_answers();
@@ -265,7 +268,7 @@ async fn dropped_resume_leaves_the_lease_on_record() {
     run_ready_tasks().await;
     assert_eq!(world.renewals(detached.holder), Some(1));
     assert!(!world.is_free().await, "the dropped call released it");
-    let guard = world.lock().await.resume(detached.holder).await.expect("is on record");
+    let guard = world.lock().await.resume(detached.holder).await.expect("is in the record");
     guard.release().await.expect("releases");
     assert!(world.is_free().await);
 }
@@ -282,7 +285,7 @@ async fn dropped_resume_does_not_renew_a_lease_that_was_resumed_since() {
     world.objects.wait_for_held(1).await;
     drop(resuming);
     let other = world.clock.process(Arc::clone(&world.raw) as _).open().await.expect("opens");
-    let guard = other.lock("x").resume(detached.holder).await.expect("is on record");
+    let guard = other.lock("x").resume(detached.holder).await.expect("is in the record");
     world.objects.release_puts();
     run_ready_tasks().await;
     assert_eq!(world.renewals(detached.holder), Some(1));
@@ -314,8 +317,8 @@ async fn resume_fails_when_the_response_is_later_than_the_lease() {
 async fn second_resume_ends_the_first_one() {
     let world = World::new();
     let detached = world.detached().await;
-    let first = world.lock().await.resume(detached.holder).await.expect("is on record");
-    let second = world.lock().await.resume(detached.holder).await.expect("is on record");
+    let first = world.lock().await.resume(detached.holder).await.expect("is in the record");
+    let second = world.lock().await.resume(detached.holder).await.expect("is in the record");
     world.clock.advance(SECOND);
     assert_eq!(first.renew().await.expect_err("is the other's").kind(), ErrorKind::Lost);
     assert_eq!(first.lost().await, LossReason::Cloned);
@@ -348,7 +351,7 @@ async fn detach_waits_for_the_current_write() {
     world.objects.reset();
     run_ready_tasks().await;
     assert_eq!((world.renewals(holder), world.objects.counts().writes()), (renewals, 0));
-    let guard = world.lock().await.resume(detached.holder).await.expect("is on record");
+    let guard = world.lock().await.resume(detached.holder).await.expect("is in the record");
     guard.release().await.expect("releases");
 }
 
@@ -410,7 +413,7 @@ async fn resume_refuses_another_ttl_and_sets_the_payload() {
     assert_eq!(world.renewals(detached.holder), Some(0));
     let payload = Payload::from_json_str("{\"step\": 2}").expect("is JSON");
     let resuming = lock.ttl(TTL).payload(payload.clone());
-    let guard = resuming.resume(detached.holder).await.expect("is on record");
+    let guard = resuming.resume(detached.holder).await.expect("is in the record");
     assert_eq!(world.record().payload, Some(payload));
     guard.release().await.expect("releases");
 }
@@ -438,7 +441,7 @@ async fn release_of_a_detached_lease_grants_the_next_waiter() {
     let waiter = store.lock("x").ttl(TTL).fair();
     let waiting = tokio::spawn(async move { waiter.acquire().await });
     eventually("the waiter is in the queue", || !world.record().waiters.is_empty()).await;
-    world.lock().await.release_detached(detached.holder).await.expect("is on record");
+    world.lock().await.release_detached(detached.holder).await.expect("is in the record");
     assert_eq!(world.record().holders.len(), 1, "the release itself grants the lock");
     let guard = world.clock.passing(waiting).await.expect("no panic").expect("acquires");
     assert!(guard.token() > detached.token);

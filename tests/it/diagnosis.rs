@@ -93,7 +93,7 @@ async fn unavailable_store_is_unclear_and_not_failed() {
     assert_eq!(diagnosis.findings[0].verdict, Verdict::Unclear, "{diagnosis:?}");
 }
 
-/// The connector sends such a request again, and the store refuses the copy (hazard H1).
+/// The connector sends such a request again, and the store refuses the duplicate (hazard H1).
 #[tokio::test]
 async fn writes_whose_responses_were_lost_fail_no_check() {
     let Some(test_store) = TestStore::on(Backend::Ministack) else { return };

@@ -23,7 +23,7 @@ use leaselock_test_support::timing::{FAST_RENEWAL, SHORT_TTL};
 use tokio::sync::mpsc;
 
 const SECOND: Duration = Duration::from_secs(1);
-/// Long enough for a slow and busy machine.
+/// Long enough for a slow and busy host.
 const LONG: Duration = Duration::from_secs(60);
 
 on_every_store!(
@@ -132,7 +132,7 @@ async fn crashed_leader_is_replaced(test_store: TestStore) {
     let mut observer = candidate.observe();
     assert_eq!(next_leader(&mut observer).await, None);
     let term = crashed_leader(&test_store).await;
-    assert_eq!(next_leader(&mut observer).await.expect("is on record").term, term);
+    assert_eq!(next_leader(&mut observer).await.expect("is in the record").term, term);
     let leading = win_election(&candidate).await;
     assert!(leading.term() > term);
     // The observer may first report that the lease has ended.
@@ -185,7 +185,7 @@ async fn observer_sees_every_change_in_order(test_store: TestStore) {
 async fn observer_sees_a_crash_by_the_stores_clock(test_store: TestStore) {
     let term = crashed_leader(&test_store).await;
     let mut observer = election(&test_store).await.observe();
-    assert_eq!(next_leader(&mut observer).await.expect("is on record").term, term);
+    assert_eq!(next_leader(&mut observer).await.expect("is in the record").term, term);
     if test_store.backend() == Backend::Memory {
         // A store in memory has no clock, so only a successor ends this leadership.
         assert!(tokio::time::timeout(SHORT_TTL * 3 / 2, observer.next()).await.is_err());
@@ -304,16 +304,17 @@ async fn election_uses_the_lock_of_its_name(test_store: TestStore) {
     let leader = election.leader().await.expect("reads").expect("leads");
     assert_eq!((leader.term, leader.owner.label.as_str()), (guard.token(), "by hand"));
     guard.release().await.expect("releases");
-    // After a release, the minimum hold time keeps the entry on record, but the entry has no leader.
+    // After a release, the minimum hold time keeps the entry in the record, but the entry has no
+    // leader.
     let brief = store.lock("x").min_hold(SECOND * 60).acquire().await.expect("acquires");
     brief.release().await.expect("releases");
     assert_eq!(state(&election).await, LockState::Held);
     assert_eq!(election.leader().await.expect("reads"), None);
     // An unreadable record is an error, not the absence of a leader.
     test_store.put("x.lock", b"nonsense").await;
-    let error = election.leader().await.expect_err("is damaged");
+    let error = election.leader().await.expect_err("is corrupt");
     assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
-    let error = election.lead(async |_| ()).await.expect_err("is damaged");
+    let error = election.lead(async |_| ()).await.expect_err("is corrupt");
     assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
 }
 

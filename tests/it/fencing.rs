@@ -310,7 +310,7 @@ async fn store_without_metadata_is_refused() {
 }
 
 #[tokio::test]
-async fn damaged_token_is_reported_and_left_unchanged() {
+async fn corrupt_token_is_reported_and_left_unchanged() {
     // The second token is larger than any that a lock issues.
     for token in ["many", "4503599627370497"] {
         let test_store = TestStore::on(Backend::Memory).expect("is always there");
@@ -459,8 +459,8 @@ async fn own_writes_are_recognised_after_every_failure() {
 
 /// The response to a put is lost, and a later holder claims the object before the writer can read it.
 #[tokio::test]
-async fn put_before_a_later_claim_succeeds_only_if_it_landed() {
-    for (kind, landed) in [(FailKind::AfterGeneric, true), (FailKind::BeforeGeneric, false)] {
+async fn put_before_a_later_claim_succeeds_only_if_it_was_applied() {
+    for (kind, applied) in [(FailKind::AfterGeneric, true), (FailKind::BeforeGeneric, false)] {
         let fixture = Fixture::new().await;
         let mut claimed = fixture.fence().claim("x").await.expect("claims");
         claimed.put("1").await.expect("puts");
@@ -474,11 +474,11 @@ async fn put_before_a_later_claim_succeeds_only_if_it_landed() {
         });
         eventually("the writer reads the object", || fixture.counting.counts().gets > 0).await;
         let later = successor.claim("x").await.expect("claims");
-        let expected = if landed { "2" } else { "1" };
+        let expected = if applied { "2" } else { "1" };
         assert_eq!(later.bytes().expect("is there"), expected);
         fixture.counting.fail_gets(false);
         let (result, mut claimed) = writing.await.expect("does not panic");
-        if landed {
+        if applied {
             result.expect("was written before the later claim");
         } else {
             assert_fenced(result, guard.token());
@@ -514,13 +514,13 @@ async fn put_before_many_later_writes_is_unconfirmed() {
 }
 
 #[tokio::test]
-async fn dropped_put_lands_and_does_not_block_the_next() {
+async fn dropped_put_is_applied_and_does_not_block_the_next() {
     let fixture = Fixture::new().await;
     let mut claimed = fixture.fence().claim("x").await.expect("claims");
     fixture.counting.hold_put_answers();
     {
         let mut dropped = Box::pin(claimed.put("dropped"));
-        let held = eventually("it has landed", || fixture.counting.held() > 0);
+        let held = eventually("it has been applied", || fixture.counting.held() > 0);
         tokio::select! {
             _ = &mut dropped => panic!("its response is held back"),
             () = held => {}
@@ -545,7 +545,7 @@ async fn put_during_an_outage_is_unconfirmed_and_the_claim_stays_valid() {
     let error = claimed.put("1").await.expect_err("is refused");
     assert_eq!(error.kind(), ErrorKind::Unconfirmed, "{error:?}");
     fixture.counting.fail_gets(false);
-    claimed.put("2").await.expect("continues from the write that landed");
+    claimed.put("2").await.expect("continues from the write that was applied");
     assert_eq!(content(&fixture.uncounted_objects(), &"x".into()).await.expect("is there"), "2");
     let error = {
         fixture.counting.fail_gets(true);

@@ -84,7 +84,7 @@ async fn handoff_keeps_the_order_raises_tokens_and_needs_no_request() {
     assert!(acquire(&world.process().await).await.token() > last);
 }
 
-/// The second guard of a lease, and the token of the first one, which is still on record.
+/// The second guard of a lease, and the token of the first one, which is still in the record.
 async fn handed_off(store: &Store) -> (LockGuard, FencingToken) {
     let first = acquire(store).await;
     let token = first.token();
@@ -227,7 +227,7 @@ async fn cancelled_waiter_is_skipped() {
     assert!(last.await.expect("no panic").is_held());
 }
 
-/// Acquires the lock after its present holder.
+/// Acquires the lock after its current holder.
 async fn acquire_next(world: &World, store: &Store) -> LockGuard {
     let lock = lock(store);
     world.clock.passing(async { lock.acquire().await.expect("acquires") }).await

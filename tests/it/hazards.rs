@@ -31,7 +31,7 @@ impl World {
         Self {
             objects: CountingStore::in_memory().ignoring(".leaselock"),
             clock: ManualClock::new(),
-            // On the test's own thread, the result does not depend on the machine's load.
+            // On the test's own thread, the result does not depend on the host's load.
             runtime: TaskRuntime::Current,
         }
     }
@@ -47,8 +47,8 @@ impl World {
             .expect("opens")
     }
 
-    /// The store dates objects by the machine's real clock, not by the manual one. The store-clock rule is
-    /// therefore off here, and has its own tests.
+    /// The store dates objects by the host's real clock, not by the manual one. The store-clock
+    /// rule is therefore off here, and has its own tests.
     async fn lock(&self) -> Lock {
         self.process(&self.clock).await.lock("x").ttl(TTL).store_clock(false)
     }
@@ -96,7 +96,7 @@ async fn h1_error_after_the_commit_counts_as_success() {
 }
 
 #[tokio::test]
-async fn h1_conflict_with_its_own_first_copy_counts_as_success() {
+async fn h1_conflict_of_a_duplicate_with_its_original_counts_as_success() {
     assert_cycle_survives(FailKind::AfterPrecondition).await;
     assert_cycle_survives(FailKind::AfterAlreadyExists).await;
 }
@@ -111,10 +111,10 @@ async fn h6_write_that_fails_before_the_commit_is_sent_again() {
     assert_cycle_survives(FailKind::BeforeGeneric).await;
 }
 
-// ------------------------------------------------- H2: a write that lands after its caller gave up
+// -------------------------------------------- H2: a write that is applied after its caller gave up
 
 #[tokio::test]
-async fn h2_acquisition_that_lands_late_is_refused() {
+async fn h2_acquisition_that_arrives_late_is_refused() {
     let world = World::new();
     drop(world.acquire().await);
     let observer = world.lock().await;
@@ -131,12 +131,12 @@ async fn h2_acquisition_that_lands_late_is_refused() {
     }
     let given_up = attempt.await.expect("no panic").expect_err("no answer");
     assert_eq!(given_up.kind(), ErrorKind::Unavailable);
-    assert!(world.objects.abandoned() >= 1, "a write is under way");
+    assert!(world.objects.abandoned() >= 1, "a write is in flight");
     // The network recovers and the library cleans up. Only then the old write arrives.
     world.objects.release_puts();
     world.clock.passing(store.shutdown()).await;
-    let landed = world.objects.land_abandoned().await;
-    assert!(landed.iter().all(Result::is_err), "the store refuses them: {landed:?}");
+    let results = world.objects.apply_abandoned().await;
+    assert!(results.iter().all(Result::is_err), "the store refuses them: {results:?}");
     assert!(!is_held(&observer).await);
 }
 
@@ -197,7 +197,7 @@ async fn h7_wall_clock_ends_the_lease_if_the_monotonic_clock_froze() {
     assert!(!guard.is_held());
 }
 
-/// The renewal task reads both clocks once a second, which alone is too late for a short lease.
+/// The driver task reads both clocks once a second, which alone is too late for a short lease.
 #[tokio::test]
 async fn h7_loss_is_reported_in_time_if_the_monotonic_clock_lags() {
     let world = World::new();
@@ -281,7 +281,7 @@ async fn h11_lease_is_lost_at_its_deadline_while_a_renewal_hangs() {
     world.objects.fail_gets(true);
     let lost = tokio::spawn(guard.lost());
     let mut warned = false;
-    // Renewals land, but their answers do not arrive. The old deadline counts.
+    // Renewals are applied, but their answers do not arrive. The old deadline counts.
     for _ in 0..53 {
         world.pass(SECOND / 2).await;
         warned |= guard.watch().status().phase == LeasePhase::AtRisk;
@@ -423,7 +423,7 @@ async fn h16_release_continues_after_its_future_is_dropped() {
     eventually_free(&world, &world.lock().await).await;
 }
 
-// ------------------------------------------------ H17: a renewal task that holds a hung job's lock
+// ------------------------------------------------ H17: a driver task that holds a hung job's lock
 
 #[tokio::test]
 async fn h17_lease_ends_at_its_maximum_hold() {

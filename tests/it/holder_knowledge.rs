@@ -1,4 +1,4 @@
-//! What a holder can learn: a proof that it is on record, the hold before, and who waits.
+//! What a holder can learn: a proof that it is in the record, the hold before, and who waits.
 
 use std::time::Duration;
 
@@ -10,12 +10,12 @@ use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
 
 on_every_store!(
-    confirmation_proves_that_the_guard_is_on_record,
+    confirmation_proves_that_the_guard_is_in_the_record,
     guard_knows_how_the_hold_before_ended,
     holder_learns_of_a_queue,
 );
 
-async fn confirmation_proves_that_the_guard_is_on_record(test_store: TestStore) {
+async fn confirmation_proves_that_the_guard_is_in_the_record(test_store: TestStore) {
     let (store, operator) = (test_store.open().await, test_store.open().await);
     let session = store.session().open().await.expect("opens");
     for guard in [
@@ -93,7 +93,7 @@ async fn holder_of_a_plain_lock_learns_of_waiters_without_a_read() {
 }
 
 #[tokio::test]
-async fn waiter_without_a_ticket_announces_itself_with_one_write() {
+async fn waiter_without_a_ticket_sets_the_waiter_hint_with_one_write() {
     let (clock, objects) = (ManualClock::new(), CountingStore::in_memory().ignoring(".leaselock"));
     let open = async || clock.process(objects.as_store()).open().await.expect("opens");
     let guard = open().await.lock("x").acquire().await.expect("free");
@@ -103,7 +103,7 @@ async fn waiter_without_a_ticket_announces_itself_with_one_write() {
     assert_eq!(guard.wanted_since(), None);
     clock.pass(Duration::from_secs(20)).await;
     assert!(guard.wanted_since().is_some(), "{:?}", objects.counts());
-    // One creation, one announcement and three renewals, one of which met the announcement.
+    // One creation, one waiter hint and three renewals, one of which met the waiter hint.
     assert!(objects.counts().writes() <= 6, "{:?}", objects.counts());
     clock.passing(guard.release()).await.expect("releases");
     let next = clock.passing(waits).await.expect("no panic").expect("free");
@@ -118,7 +118,7 @@ async fn guard_knows_of_a_crash_after_any_number_of_abandoned_holds() {
     let crashed = open().await.lock("x").auto_renew(false).acquire().await.expect("free");
     let lock = open().await.lock("x");
     for _ in 0..20 {
-        // The caller gives up while the answer to its write is under way.
+        // The caller gives up while the answer to its write is in flight.
         objects.hold_put_answers();
         tokio::select! {
             _ = lock.acquire() => panic!("the answer is held"),

@@ -61,14 +61,14 @@ async fn let_threads_run() {
     tokio::time::sleep(Duration::from_millis(2)).await;
 }
 
-/// Begins an acquisition of `one` that lands without an answer, and that `other` reads and then breaks.
-/// Also returns the id that the acquisition had in the record.
+/// Begins an acquisition of `one` whose write is applied without an answer, and that `other` reads
+/// and then breaks. Also returns the id that the acquisition had in the record.
 async fn break_before_its_answer(
     one: &Process,
     other: &Process,
 ) -> (JoinHandle<Result<LockGuard>>, HolderId) {
-    let landed = Arc::new(Mutex::new(None));
-    let (first_id, objects) = (Arc::clone(&landed), one.objects.clone());
+    let written = Arc::new(Mutex::new(None));
+    let (first_id, objects) = (Arc::clone(&written), one.objects.clone());
     one.objects.on_put(move |_, _, body| {
         let record = Record::decode(body).expect("is a record");
         first_id.lock().expect("no panic").get_or_insert(record.holders[0].id);
@@ -77,10 +77,10 @@ async fn break_before_its_answer(
     });
     one.objects.fail_next_puts(1, FailKind::AfterGeneric);
     let acquiring = one.acquiring();
-    other.pass_until("the write has landed", || one.objects.counts().creates == 1).await;
+    other.pass_until("the write has been applied", || one.objects.counts().creates == 1).await;
     assert!(other.finds_it_held().await);
     other.lock.break_lease(Break::force()).await.expect("breaks");
-    let id = landed.lock().expect("no panic").take().expect("was written");
+    let id = written.lock().expect("no panic").take().expect("was written");
     one.objects.on_put(|_, _, _| {});
     (acquiring, id)
 }
@@ -123,8 +123,8 @@ async fn own_earlier_write_that_refuses_a_later_one_is_adopted() {
     // writes another body.
     one.pass_until("a second write", || one.objects.abandoned() >= 3 && one.objects.held() == 1)
         .await;
-    let landed = one.objects.land_abandoned().await;
-    assert!(landed[0].is_ok(), "{landed:?}");
+    let results = one.objects.apply_abandoned().await;
+    assert!(results[0].is_ok(), "{results:?}");
     one.objects.release_puts();
     one.pass_until("it acquires", || acquiring.is_finished()).await;
     let guard = acquiring.await.expect("no panic").expect("acquires");

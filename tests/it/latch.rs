@@ -14,7 +14,7 @@ use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
 
 const SECOND: Duration = Duration::from_secs(1);
-/// Generous, because machines are slow and busy.
+/// Generous, because hosts are slow and busy.
 const LONG: Duration = Duration::from_secs(120);
 
 on_every_store!(
@@ -261,19 +261,19 @@ async fn arrival_without_an_answer_fails_and_can_be_repeated() {
     let arriving = tokio::spawn(async move { arriving.arrive("b").await });
     world.0.wait_for_held(1).await;
     world.0.fail_gets(true);
-    let error = clock.passing(arriving).await.expect("no panic").expect_err("in doubt");
+    let error = clock.passing(arriving).await.expect("no panic").expect_err("is ambiguous");
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error:?}");
     world.0.fail_gets(false);
     world.0.release_puts();
     assert_arrival(latch.arrive("b").await.expect("again"), 2, 2);
-    // An outage without a write in doubt is reported as an outage.
+    // An outage without an ambiguous write is reported as an outage.
     world.0.fail_gets(true);
     let error = clock.passing(latch.arrive("c")).await.expect_err("no answer");
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error:?}");
 }
 
 #[tokio::test]
-async fn arrival_that_lands_late_counts_once() {
+async fn arrival_that_is_written_late_counts_once() {
     let world = World::new();
     let clock = ManualClock::new();
     let barrier = world.process(&clock).await.barrier("x", 2).round(0);
@@ -290,8 +290,8 @@ async fn arrival_that_lands_late_counts_once() {
     world.0.release_puts();
     let arrival = clock.passing(arriving).await.expect("no panic").expect("arrives");
     assert_arrival(arrival, 2, 2);
-    let landed = world.0.land_abandoned().await;
-    assert!(!landed.is_empty() && landed.iter().all(Result::is_err), "{landed:?}");
+    let results = world.0.apply_abandoned().await;
+    assert!(!results.is_empty() && results.iter().all(Result::is_err), "{results:?}");
     let info = barrier.inspect().await.expect("reads");
     assert_eq!(members(&info), ["a", "b"]);
 }

@@ -152,7 +152,7 @@ fn each_call_recognises_its_write_without_the_stores_answer() {
 }
 
 #[test]
-fn lease_counts_from_before_its_write() {
+fn lease_is_measured_from_before_its_write() {
     let (store, clock) = (CountingStore::in_memory().ignoring(".leaselock"), ManualClock::new());
     let leases = process(store.as_store(), "", &clock);
     let (late, slow) = (Duration::from_secs(5), clock.clone());
@@ -224,7 +224,7 @@ async fn late_write_of_a_dropped_call_belongs_to_the_next_call() {
     store.hold_puts();
     assert!(leases.acquire(&request()).now_or_never().is_none(), "the write is held");
     store.release_puts();
-    assert!(store.land_abandoned().await.remove(0).is_ok());
+    assert!(store.apply_abandoned().await.remove(0).is_ok());
     let lease = try_acquire(&leases).await.expect("its own");
     // The next call has another identity.
     assert!(try_acquire(&leases).await.is_none());
@@ -369,7 +369,7 @@ async fn late_save(objects: Arc<dyn ObjectStore>, prefix: &str) {
     let fence = frozen.fence(&first.objects());
     let mut late = fence.claim("state").await.expect("claims");
     late.put("first").await.expect("saves");
-    first.confirm(&frozen).await.expect("is on record");
+    first.confirm(&frozen).await.expect("is in the record");
 
     assert!(try_acquire(&second).await.is_none());
     clock.advance(takeover_delay(TTL));
@@ -490,7 +490,7 @@ async fn readers_share_a_lock_that_a_writer_holds_alone(test_store: TestStore) {
 }
 
 #[test]
-fn only_a_request_with_equal_terms_continues_a_dropped_call() {
+fn only_a_request_with_an_equal_config_continues_a_dropped_acquisition() {
     let (store, _, leases) = world();
     let read = LeaseRequest::read("x");
     store.hold_put_answers();
@@ -651,18 +651,18 @@ fn record_of(store: &CountingStore) -> Record {
     Record::decode(&at_once(object.bytes()).expect("is read")).expect("is a record")
 }
 
-/// Drops an acquisition during its write, which then lands. The next call would continue it.
-fn land_dropped_call(store: &CountingStore, leases: &LeaseStore) {
+/// Drops an acquisition during its write, which is then applied. The next call would continue it.
+fn apply_dropped_acquisition(store: &CountingStore, leases: &LeaseStore) {
     store.hold_puts();
     assert!(leases.acquire(&request()).now_or_never().is_none(), "the write is held");
     store.release_puts();
-    assert!(at_once(store.land_abandoned()).remove(0).is_ok());
+    assert!(at_once(store.apply_abandoned()).remove(0).is_ok());
 }
 
 #[test]
 fn dropped_call_is_not_continued_after_a_break_of_its_entry() {
     let (store, clock, leases) = world();
-    land_dropped_call(&store, &leases);
+    apply_dropped_acquisition(&store, &leases);
     let operator = process(store.as_store(), "", &clock);
     let outcome = at_once(operator.break_lease("x", Break::force())).expect("breaks");
     assert_eq!(outcome.pending, Some(TTL));
@@ -673,7 +673,7 @@ fn dropped_call_is_not_continued_after_a_break_of_its_entry() {
 #[test]
 fn dropped_call_is_not_continued_after_the_end_of_its_entry() {
     let (store, clock, leases) = world();
-    land_dropped_call(&store, &leases);
+    apply_dropped_acquisition(&store, &leases);
     let ended = record_of(&store).holders[0].id;
     let operator = process(store.as_store(), "", &clock);
     at_once(operator.break_lease("x", Break::force().now())).expect("breaks");

@@ -20,7 +20,7 @@ use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
 
 const SECOND: Duration = Duration::from_secs(1);
-/// Generous, because machines are slow and busy.
+/// Generous, because hosts are slow and busy.
 const LONG: Duration = Duration::from_secs(60);
 
 on_every_store!(

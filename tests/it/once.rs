@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 /// For tests with manual clocks.
 const TTL: Duration = Duration::from_secs(2);
 const SECOND: Duration = Duration::from_secs(1);
-/// Generous, because machines are slow and busy.
+/// Generous, because hosts are slow and busy.
 const LONG: Duration = Duration::from_secs(60);
 
 on_every_store!(
@@ -378,13 +378,13 @@ async fn break_stops_only_a_run_and_forget_erases_only_a_result(test_store: Test
 
     // Only `Break::force` replaces an unreadable record.
     test_store.put("y.once", b"nonsense").await;
-    let damaged = test_store.open().await.once("y");
-    let error = damaged.forget(Forget::force()).await.expect_err("cannot read it");
+    let corrupt = test_store.open().await.once("y");
+    let error = corrupt.forget(Forget::force()).await.expect_err("cannot read it");
     assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
-    let error = damaged.break_lease(Break::expecting(token)).await.expect_err("needs force");
+    let error = corrupt.break_lease(Break::expecting(token)).await.expect_err("needs force");
     assert_eq!(error.kind(), ErrorKind::UnreadableRecord);
-    assert!(damaged.break_lease(Break::force()).await.expect("repairs").repaired);
-    drop(start_run(&damaged).await);
+    assert!(corrupt.break_lease(Break::force()).await.expect("repairs").repaired);
+    drop(start_run(&corrupt).await);
 }
 
 #[tokio::test]
@@ -651,14 +651,14 @@ async fn result_with_a_lost_answer_is_recorded_once() {
 }
 
 #[tokio::test]
-async fn result_in_doubt_is_reported_as_unconfirmed() {
+async fn ambiguous_write_of_a_result_is_reported_as_unconfirmed() {
     let world = World::new();
     let clock = ManualClock::new();
     let once = world.process(&clock).await.once("x").ttl(TTL);
     let run = start_run(&once).await;
     world.0.fail_next_puts(1, FailKind::AfterGeneric);
     world.0.fail_gets(true);
-    let error = clock.passing(run.finish(&1)).await.expect_err("is in doubt");
+    let error = clock.passing(run.finish(&1)).await.expect_err("is ambiguous");
     assert_eq!(error.kind(), ErrorKind::Unconfirmed, "{error:?}");
     world.0.fail_gets(false);
     let start = once.try_start().await.expect("reads");
@@ -685,8 +685,8 @@ async fn result_that_arrives_after_another_run_is_refused() {
     let outcome = clock.passing(once.run(async |_| Ok::<_, Infallible>(2))).await;
     assert!(matches!(outcome, Ok(Outcome::Ran(2))), "{outcome:?}");
     // The first write arrives only now.
-    let landed = world.0.land_abandoned().await;
-    assert!(!landed.is_empty() && landed.iter().all(Result::is_err), "{landed:?}");
+    let results = world.0.apply_abandoned().await;
+    assert!(!results.is_empty() && results.iter().all(Result::is_err), "{results:?}");
     let done = once.inspect().await.expect("reads").done.expect("is done");
     assert_eq!(stored(&done), "2");
 }
@@ -704,7 +704,7 @@ async fn shutdown_releases_a_run_and_waits_for_a_result_in_flight() {
     world.0.wait_for_held(1).await;
     let shutdown = tokio::spawn(async move { store.shutdown().await });
     run_ready_tasks().await;
-    assert!(!shutdown.is_finished(), "a write is under way");
+    assert!(!shutdown.is_finished(), "a write is in flight");
     world.0.release_puts();
     finishing.await.expect("records");
     clock.passing(async { shutdown.await.expect("no panic") }).await;

@@ -44,7 +44,7 @@ async fn waiter_with_a_short_ttl_cuts_no_renewal_short() {
 }
 
 #[tokio::test]
-async fn endless_orders_let_other_calls_enter() {
+async fn endless_operations_let_other_acquisitions_succeed() {
     for renews in [false, true] {
         let (clock, objects, store) = process().await;
         let permits = store.semaphore("x", 2);

@@ -129,7 +129,7 @@ async fn locks_of_lost_guards_are_free_as_soon_as_their_session_is_held_again() 
         let info = world.other.lock(guard.name()).inspect().await.expect("reads");
         assert!(!guard.is_held() && info.holders.is_empty(), "{info:?}");
     }
-    patient.confirm().await.expect("is still on record");
+    patient.confirm().await.expect("is still in the record");
 }
 
 #[tokio::test]

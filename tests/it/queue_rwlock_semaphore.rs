@@ -45,7 +45,7 @@ on_every_store!(
     shutdown_releases_everything,
 );
 
-/// Long enough for a slow machine.
+/// Long enough for a slow host.
 const LONG: Duration = Duration::from_secs(60);
 
 /// Waits until the queue has this length.

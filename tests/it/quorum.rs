@@ -29,7 +29,7 @@ use object_store::memory::InMemory;
 
 const TTL: Duration = Duration::from_secs(30);
 const SECOND: Duration = Duration::from_secs(1);
-/// Generous, because machines are slow and busy.
+/// Generous, because hosts are slow and busy.
 const LONG: Duration = Duration::from_secs(60);
 
 struct Member {
@@ -476,7 +476,7 @@ async fn slow_member_does_not_delay_acquire_and_joins_later() {
 }
 
 #[tokio::test]
-async fn write_that_lands_after_the_release_is_undone() {
+async fn write_that_is_applied_after_the_release_is_undone() {
     let world = World::of(3);
     world.members[2].objects.hold_puts();
     let guard = world.acquire().await;
@@ -565,7 +565,7 @@ async fn entry_at_a_minority_is_undone() {
 }
 
 #[tokio::test]
-async fn writes_that_land_after_a_cancelled_attempt_are_undone() {
+async fn writes_that_are_applied_after_a_cancelled_attempt_are_undone() {
     let world = World::of(3);
     drop(world.acquire().await);
     world.pass(SECOND).await;
@@ -583,7 +583,7 @@ async fn writes_that_land_after_a_cancelled_attempt_are_undone() {
     }
     world.pass(10 * SECOND).await;
     for member in &world.members[1..] {
-        member.objects.land_abandoned().await;
+        member.objects.apply_abandoned().await;
     }
     assert_eq!(world.holders(), [None; 3]);
     assert!(world.acquire().await.is_held());

@@ -329,15 +329,15 @@ fn documents_that_are_no_records_are_refused() {
 }
 
 #[test]
-fn record_that_grows_too_large_loses_its_oldest_tenures() {
+fn record_that_grows_too_large_loses_its_oldest_history_entries() {
     let mut document = value(UNKNOWN_FIELDS);
-    let tenure = document["history"][0].clone();
+    let entry = document["history"][0].clone();
     let reason = serde_json::Value::from("x".repeat(1000));
     let history = (0..16).map(|_| {
-        let mut tenure = tenure.clone();
-        tenure["reason"] = reason.clone();
-        tenure["by"] = reason.clone();
-        tenure
+        let mut entry = entry.clone();
+        entry["reason"] = reason.clone();
+        entry["by"] = reason.clone();
+        entry
     });
     document["history"] = history.collect();
     document["from_the_future"] = "y".repeat(224_608).into();

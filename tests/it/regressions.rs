@@ -22,7 +22,7 @@ use object_store::memory::InMemory;
 
 const LONG: Duration = Duration::from_secs(20);
 
-/// Uses the machine's own clock, because a manual one hides tasks that never sleep.
+/// Uses the host's own clock, because a manual one hides tasks that never sleep.
 fn on(objects: &CountingStore) -> StoreBuilder {
     Store::from_object_store(objects.as_store()).check_preconditions(false)
 }
@@ -67,7 +67,7 @@ async fn renewal_task_of_a_lost_lease_ends_with_its_guard() {
     tokio::time::timeout(LONG, guard.lost()).await.expect("is lost");
     let watch = guard.watch();
     drop(guard);
-    // The renewal task has a clone of the store, which the counting store's handles include.
+    // The driver task has a clone of the store, which the counting store's handles include.
     drop((store, watch));
     eventually("the task is gone", || objects.handles() <= 1).await;
 }
@@ -257,7 +257,7 @@ impl Clock for MeddlingClock {
     }
 }
 
-/// The machine sleeps while the first write of the session is on its way.
+/// The host sleeps while the first write of the session is on its way.
 #[tokio::test]
 async fn session_that_opens_too_late_is_reported_as_unavailable() {
     let clock = Arc::new(MeddlingClock::default());
@@ -286,7 +286,7 @@ fn guard_dropped_during_the_close_of_its_session_does_not_block_it() {
     };
     let (session, guard) = futures::executor::block_on(opened);
     *clock.victim.lock().expect("no panic") = Some(guard);
-    // The machine has slept for an hour, so that the lease is lost and its watchers end.
+    // The host has slept for an hour, so that the lease is lost and its watchers end.
     *clock.ahead.lock().expect("no panic") = Duration::from_secs(3600);
     let (send, closed) = mpsc::channel();
     let closer = thread::Builder::new().name("closer".into()).spawn(move || {

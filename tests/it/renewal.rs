@@ -248,13 +248,13 @@ async fn renewals_are_a_third_of_the_ttl_apart() {
     assert!(apart.iter().all(|apart| range.contains(apart)), "{apart:?}");
 }
 
-/// A renewal lands and its answer is lost. The next renewal finds the change in the record.
+/// A renewal is applied and its answer is lost. The next renewal finds the change in the record.
 #[tokio::test]
 async fn renewal_with_a_lost_answer_is_recognised_by_the_next() {
     let world = World::new();
     let guard = world.acquire_without_renewal().await;
     renew_with_a_lost_answer(&world, &guard).await;
-    assert_eq!(world.record().holders[0].renewals, 1, "it has landed");
+    assert_eq!(world.record().holders[0].renewals, 1, "it has been applied");
     for renewals in 2..5 {
         guard.renew().await.expect("recognises its own");
         assert_eq!(world.record().holders[0].renewals, renewals);
@@ -262,8 +262,9 @@ async fn renewal_with_a_lost_answer_is_recognised_by_the_next() {
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
 }
 
-/// The write lands, and another process rewrites the record. Only then the answer arrives, and reports a
-/// conflict, as after a request that was sent twice. The version is new, and the entry is still its own.
+/// The write is applied, and another process rewrites the record. Only then the answer arrives, and
+/// reports a conflict, as after a request that was sent twice. The version is new, and the entry is
+/// still its own.
 #[tokio::test]
 async fn h27_renewal_with_a_lost_answer_is_recognised_in_a_rewritten_record() {
     let world = World::new();
@@ -273,7 +274,7 @@ async fn h27_renewal_with_a_lost_answer_is_recognised_in_a_rewritten_record() {
     let renewal = async { guard.renew().await };
     let others = async {
         world.objects.wait_for_held(1).await;
-        assert_eq!(world.record().holders[0].renewals, 1, "it has landed");
+        assert_eq!(world.record().holders[0].renewals, 1, "it has been applied");
         rewrite(&world.raw, 0x0123);
         world.objects.release_puts();
     };
@@ -471,7 +472,7 @@ async fn release_delayed_past_the_lease_writes_nothing() {
     let guard = world.acquire_without_renewal().await;
     world.clock.advance(Duration::from_secs(24));
     world.objects.hold_puts();
-    // The renewal task executes the command even if its caller stops waiting.
+    // The driver task executes the command even if its caller stops waiting.
     assert!(guard.renew().now_or_never().is_none());
     world.objects.wait_for_held(1).await;
     let releasing = tokio::spawn(guard.release());
@@ -495,7 +496,7 @@ async fn release_with_a_lost_answer_is_recognised_after_a_takeover() {
     let _successor = store.lock("x").acquire().await.expect("is free");
     world.objects.fail_gets(false);
     let released = world.passing(releasing).await.expect("no panic");
-    assert_eq!(released.expect("has landed"), ReleaseOutcome::Released);
+    assert_eq!(released.expect("has been applied"), ReleaseOutcome::Released);
 }
 
 #[tokio::test]
@@ -556,7 +557,7 @@ async fn first_write_without_an_answer_is_repeated_under_the_same_id() {
     let guard = world.passing(lock.acquire()).await.expect("acquires");
     let bodies = bodies.lock().expect("no panic");
     assert_eq!(bodies.len(), 2);
-    // The first one might have landed in place of the second.
+    // The first one might have been applied in place of the second.
     assert!(
         bodies.iter().all(|body| String::from_utf8_lossy(body).contains(&guard.id().to_string()))
     );

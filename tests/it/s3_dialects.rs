@@ -34,7 +34,7 @@ async fn server_that_compares_etags_without_quotes_holds_locks() {
     fence.put_fenced("table", "1").await.expect("writes");
     fence.put_fenced("table", "2").await.expect("writes over it");
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
-    // The note tells the next process that the server wants no quotes.
+    // The check cache tells the next process that the server wants no quotes.
     let second = Store::builder(url).open().await.expect("opens");
     let guard = second.lock("x").acquire().await.expect("acquires");
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);

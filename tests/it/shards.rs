@@ -51,7 +51,7 @@ async fn shards_move_to_a_new_worker_and_back(test_store: TestStore) {
         let got = second.next().await.expect("is a member");
         assert_eq!(got.number(), number);
         assert!(got.token() > token);
-        got.confirm().await.expect("is on record");
+        got.confirm().await.expect("is in the record");
         std::mem::forget(got);
     }
     let members = group.members().await.expect("reads");
@@ -136,7 +136,7 @@ impl Group {
         shards.iter().all(|shard| at_work.get(shard).is_some_and(|(worker, _)| *worker != former))
     }
 
-    async fn is_on_record(&self, worker: usize) -> bool {
+    async fn is_in_record(&self, worker: usize) -> bool {
         let object = self.objects.get(&"x.lock".into()).await.expect("is there");
         let record = Record::decode(&object.bytes().await.expect("is read")).expect("is a record");
         record.holders.iter().any(|member| member.owner.label == worker.to_string())
@@ -144,7 +144,7 @@ impl Group {
 
     /// Lets time pass until the others have removed a dead worker, and returns the time since its `death`.
     async fn time_to_remove(&self, worker: usize, death: BootTime) -> Duration {
-        while self.is_on_record(worker).await {
+        while self.is_in_record(worker).await {
             assert!(self.clock.now().boot.since(death) < TTL * 10, "{worker} is still a member");
             self.clock.pass(STEP).await;
         }
@@ -217,7 +217,7 @@ async fn confirmations_delay_no_update() {
     let _other = group.start(1).await;
     for _ in 0..TTL.as_secs() * 10 {
         group.clock.advance(Duration::from_millis(100));
-        shards[0].confirm().await.expect("is on record");
+        shards[0].confirm().await.expect("is in the record");
     }
     let revoked = shards.iter().filter(|shard| shard.is_revoked());
     assert_eq!(revoked.count(), 1, "another worker has joined");
@@ -237,14 +237,15 @@ async fn outage_of_reads_costs_few_requests() {
 
 #[tokio::test]
 async fn shards_of_a_dead_worker_move_without_the_time_of_the_store() {
-    // The stamps of this store are in the future, so only observations count.
+    // The Last-Modified times of this store are in the future, so only observations count.
     let group = Group::new(64);
     let mut workers = Vec::new();
     for number in 0..6 {
         workers.push(group.start(number).await);
         group.settles(number + 1).await;
     }
-    // Its lease counts from its last renewal. At a random moment, the rest of the lease would be random too.
+    // Its lease is measured from its last renewal. At a random moment, the rest of the lease would
+    // be random too.
     workers[2].reset();
     while workers[2].counts().updates == 0 {
         group.clock.pass(Duration::from_millis(250)).await;
@@ -391,9 +392,10 @@ async fn last_worker_gets_the_shards_of_all_others_within_two_leases() {
     assert!(took <= TTL * 2, "{took:?}");
 }
 
-/// A worker that joins writes into the sessions of those that should give up shards, which changes their stamps.
+/// A worker that joins writes into the sessions of those that should give up shards, which changes
+/// their Last-Modified times.
 #[tokio::test]
-async fn h39_news_for_a_dead_worker_do_not_delay_its_removal() {
+async fn h39_notifications_for_a_dead_worker_do_not_delay_its_removal() {
     // The watcher reads every second renewal, so it matters which one is the last.
     for further_renewals in 0..2 {
         let group = Group::new(16);
@@ -405,7 +407,8 @@ async fn h39_news_for_a_dead_worker_do_not_delay_its_removal() {
         group.clock.pass(TTL / 3).await;
         group.start(2).await;
 
-        // The lease of 30.65 s, the margin of 3 s for the store's stamps, and a pause if the newcomer watches it now.
+        // The lease of 30.65 s, the margin of 3 s for the store's Last-Modified times, and a pause
+        // if the newcomer watches it now.
         let took = group.time_to_remove(1, death).await;
         assert!(took <= Duration::from_secs(38), "{took:?}");
     }

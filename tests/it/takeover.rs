@@ -13,7 +13,7 @@ use leaselock_test_support::counting::{CountingStore, FailKind};
 /// An allowance for the test's clock, which advances in steps of 0.1 s.
 const STEPS: Duration = Duration::from_millis(200);
 
-/// The clock of a machine whose wall clock is wrong by a number of seconds.
+/// The clock of a host whose wall clock is wrong by a number of seconds.
 #[derive(Debug)]
 struct WrongClock(ManualClock, i64);
 

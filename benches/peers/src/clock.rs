@@ -1,10 +1,10 @@
-//! The clock that all processes of this machine share.
+//! The clock that all processes of this host share.
 
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// Nanoseconds since the machine started, with suspended time.
+/// Nanoseconds since the host started, with suspended time.
 pub type Nanos = u64;
 
 /// `CLOCK_BOOTTIME`: monotonic, equal in all processes, and the clock of leaselock's deadlines.

@@ -22,7 +22,7 @@ pub enum Kind {
     Leaselock,
     /// leaselock with its queue.
     Fair,
-    /// leaselock whose processes hand the lock on inside their machine.
+    /// leaselock whose processes hand the lock on inside their host.
     OneMachine,
     /// leaselock with `try_acquire` in a loop.
     Newcomer,

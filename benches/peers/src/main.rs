@@ -8,7 +8,7 @@ mod contention;
 mod footprint;
 mod latency_proxy;
 mod lock_client;
-mod machine;
+mod host;
 mod plan;
 mod record;
 mod checker;
@@ -124,7 +124,7 @@ async fn measure(options: Options) -> Result<()> {
     let plan = if options.quick { Plan::quick() } else { Plan::full() };
     let mut run = Run::new(plan, options.competitors);
     let began = clock::now();
-    let load = machine::load();
+    let load = host::load();
     if options.update {
         run.results = Results::read(&options.to)?;
         run.results.remove(&options.only);
@@ -137,7 +137,7 @@ async fn measure(options: Options) -> Result<()> {
             eprintln!("{scenario} ({} s)", clock::since(began).as_secs());
             scenarios::run(scenario, &mut run).await?;
             // Written after each scenario, so that an interrupted run leaves results.
-            let about = machine::about(run.plan.quick, clock::since(began), &load)?;
+            let about = host::about(run.plan.quick, clock::since(began), &load)?;
             if options.update {
                 let mut update = format!("{} at commit {}", about.date, about.commit);
                 if let Some(before) = about.versions.get("before") {

@@ -30,7 +30,7 @@ pub struct Plan {
     pub latency_cycles: usize,
     pub latency_handoffs: usize,
     pub latency_window: Duration,
-    /// How long a rate is measured on a distant store.
+    /// How long a rate is measured on a high-latency store.
     pub cloud_window: Duration,
 }
 

@@ -17,7 +17,7 @@ pub struct Results {
     pub failures: Vec<Failure>,
 }
 
-/// The date, the machine and the software of a run.
+/// The date, the host and the software of a run.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct About {
     pub date: String,

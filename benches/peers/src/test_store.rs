@@ -9,7 +9,7 @@ use leaselock::directory::DirectoryStore;
 use object_store::ObjectStore;
 use object_store::memory::InMemory;
 
-/// An object store on this machine.
+/// An object store on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TestStore {
     Memory,

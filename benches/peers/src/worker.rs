@@ -112,9 +112,9 @@ impl Worker {
         rank: usize,
         count: usize,
     ) -> Result<Self> {
-        // On a distant store, each process stands for a machine of its own.
-        let is_distant = matches!(competitor.store, Some(TestStore::Delayed(_)));
-        let between_processes = !is_distant || competitor.kind == Kind::OneMachine;
+        // On a high-latency store, each process stands for a host of its own.
+        let has_high_latency = matches!(competitor.store, Some(TestStore::Delayed(_)));
+        let between_processes = !has_high_latency || competitor.kind == Kind::OneMachine;
         let mut child = program(competitor)?
             .arg(ttl.as_millis().to_string())
             .env("LEASELOCK_HOST_HANDOFF", between_processes.to_string())

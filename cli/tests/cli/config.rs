@@ -302,7 +302,7 @@ fn on_lost_can_be_configured() {
     let script =
         "trap ': >termed; exit' TERM; rm -r ../locks/etl.lock#; while :; do sleep 0.02; done";
     for (on_lost, is_asked) in [("kill", false), ("term", true)] {
-        // The grace is the time that a busy machine has for the trap.
+        // The grace is the time that a busy host has for the trap.
         let times = "ttl = '9s'\nkill-grace = '3s'";
         home.write(&format!("store = {:?}\n{times}\non-lost = {on_lost:?}", home.store()));
         assert_code(&home.output(&["run", "etl", "--", "sh", "-c", script]), 120);

@@ -38,7 +38,8 @@ pub(crate) fn first_process() -> Option<&'static [&'static str]> {
         command.status().is_ok_and(|status| status.success())
     });
     if found.is_none() {
-        // Skipped even in CI, because the machine's owner decides this. The tests of subreapers cover the same code.
+        // Skipped even in CI, because the host's owner decides this. The tests of subreapers cover
+        // the same code.
         eprintln!("skipped: no namespace can be made here");
     }
     found

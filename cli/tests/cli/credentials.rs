@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use crate::container::first_process;
 use crate::support::{Sandbox, assert_code, boot, finish, stderr, under};
 
-/// A permanent error is not retried for 30 s. The rest is time for busy machines.
+/// A permanent error is not retried for 30 s. The rest is time for busy hosts.
 const SOON: Duration = Duration::from_secs(15);
 
 /// A server that gives every request the same answer, and keeps the heads of the requests.

@@ -102,7 +102,7 @@ fn check_that_hangs_ends_with_a_signal_to_the_waiter() {
 #[test]
 fn check_that_hangs_ends_with_the_wait() {
     let sandbox = held();
-    // On a busy machine, a wait can end before its first question.
+    // On a busy host, a wait can end before its first question.
     wait_for("a question", || {
         let arguments = ["run", "--wait", "1s", "--dead-if", HANGS, "x", "--", "true"];
         assert_code(&sandbox.output(&arguments), 75);
@@ -132,7 +132,7 @@ fn quorums_and_shards_refuse_the_option() {
 }
 
 #[test]
-fn renewal_by_another_job_puts_that_job_on_record() {
+fn renewal_by_another_job_puts_that_job_in_the_record() {
     let sandbox = Sandbox::new();
     let acquire = ["acquire", "--ttl", "1h", "--owner", "job-1", "--handle", "lease", "x"];
     assert_code(&sandbox.output(&acquire), 0);

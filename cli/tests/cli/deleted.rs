@@ -19,15 +19,15 @@ fn start(sandbox: &Sandbox, command: &str, kind: &[&str], script: &str) -> Runni
     Running::start(&mut sandbox.leaselock(&words.concat()))
 }
 
-/// Waits for the job, damages its record, and expects the job to be stopped after one renewal.
+/// Waits for the job, corrupts its record, and expects the job to be stopped after one renewal.
 #[track_caller]
-fn assert_noticed(sandbox: &Sandbox, kind: &[&str], damage: impl FnOnce()) {
+fn assert_noticed(sandbox: &Sandbox, kind: &[&str], corrupt: impl FnOnce()) {
     let job = pid_in(&sandbox.file("pid"));
-    damage();
-    let damaged = boot();
+    corrupt();
+    let corrupted_at = boot();
 
     wait_for("the end of the job", || {
-        assert!(boot() - damaged < ONE_RENEWAL, "{kind:?}: the job still runs");
+        assert!(boot() - corrupted_at < ONE_RENEWAL, "{kind:?}: the job still runs");
         (!lives(job)).then_some(())
     });
 }

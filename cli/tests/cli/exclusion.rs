@@ -81,7 +81,7 @@ struct Contest<'a> {
 }
 
 impl Contest<'_> {
-    /// Whether enough has happened for a proof. A slow machine needs longer.
+    /// Whether enough has happened for a proof. A slow host needs longer.
     fn is_enough(&self, began: Duration) -> bool {
         let passed = boot() - began;
         if passed > LONGEST {
@@ -130,7 +130,7 @@ impl Contest<'_> {
         command.args(["run", "--quiet", "--json", "--no-check", "--ttl", &ttl, "counter", "--"]);
         command.args(["sh", "increment", &sleep.as_secs_f64().to_string()]);
         command.stdout(Stdio::null()).stderr(Stdio::piped());
-        // Every third run is like a process of another machine.
+        // Every third run is like a process of another host.
         if !round.is_multiple_of(3) {
             command.env("LEASELOCK_HOST_HANDOFF", "true");
         }
@@ -313,7 +313,7 @@ fn no_increment_is_lost_during_store_errors(backend: Backend) {
 /// The record shows only the holders that acquired the lock at the store.
 #[test]
 #[cfg(target_os = "linux")]
-fn loops_of_one_machine_hand_the_lock_on_without_a_request() {
+fn loops_of_one_host_hand_the_lock_on_without_a_request() {
     let sandbox = Sandbox::new();
     let script = r#"for _ in 1 2 3 4 5 6 7 8 9 10; do
         LEASELOCK_HOST_HANDOFF=true "$0" run a -- sh -c 'echo "$LEASELOCK_TOKEN" >> tokens; sleep 0.02' || exit
@@ -328,7 +328,7 @@ fn loops_of_one_machine_hand_the_lock_on_without_a_request() {
     let shown = sandbox.show("a");
     assert_eq!(shown["state"], "free");
     let history = shown["history"].as_array().unwrap();
-    let at_store: Vec<_> = history.iter().filter_map(|tenure| tenure["token"].as_u64()).collect();
+    let at_store: Vec<_> = history.iter().filter_map(|past| past["token"].as_u64()).collect();
     let first = at_store.iter().min().unwrap();
     let mut later = tokens.iter().filter(|token| *token > first);
     assert!(later.any(|token| !at_store.contains(token)), "{tokens:?}, {at_store:?}");

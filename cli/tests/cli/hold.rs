@@ -53,7 +53,7 @@ impl Hold {
         self.input.as_ref().unwrap().write_all(text.as_ref()).unwrap();
     }
 
-    /// Skips events that depend on the speed of the machine.
+    /// Skips events that depend on the speed of the host.
     #[track_caller]
     fn expect(&mut self, name: &str) -> Value {
         loop {
@@ -314,7 +314,7 @@ fn deleted_record_is_a_loss_even_after_a_waiter_was_reported() {
 }
 
 #[test]
-fn waiter_of_this_machine_gets_no_hand_off_after_a_crash() {
+fn waiter_of_this_host_gets_no_hand_off_after_a_crash() {
     let sandbox = Sandbox::new();
     let start =
         || Hold::start_with(&sandbox, &["--ttl", "8s"], &[("LEASELOCK_HOST_HANDOFF", "true")]);
@@ -323,7 +323,7 @@ fn waiter_of_this_machine_gets_no_hand_off_after_a_crash() {
     let mut second = start();
     first.expect("wanted");
     first.write("release\n");
-    // It has waited, so it heads the line of this machine.
+    // It has waited, so it heads the queue of this host.
     second.expect("held");
     let mut third = start();
     wait_for("the waiter", || line_of(&sandbox.file("log")).contains("waiting").then_some(()));

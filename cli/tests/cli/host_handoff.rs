@@ -1,4 +1,5 @@
-//! Several runs on one machine: whom the record names, without and with the hand-off between processes.
+//! Several runs on one host: whom the record names, without and with the hand-off between
+//! processes.
 
 use std::fs;
 use std::os::unix::fs::FileTypeExt;
@@ -26,10 +27,10 @@ fn end(sandbox: &Sandbox, name: &str, run: Running) {
     assert_code(&run.output(), 0);
 }
 
-/// Waits until the machine's folder has `count` lines, in which processes wait for a hand-off.
+/// Waits until the host's folder has `count` queues, in which processes wait for a hand-off.
 fn wait_for_lines(sandbox: &Sandbox, count: usize) {
     wait_for("a line for each store", || {
-        let entries = fs::read_dir(sandbox.machine()).ok()?.flatten();
+        let entries = fs::read_dir(sandbox.host_folder()).ok()?.flatten();
         // A new line has the id of its process as its extension, until it is complete.
         let is_line =
             |entry: &fs::DirEntry| entry.path().extension().is_some_and(|it| it.len() == 16);
@@ -57,7 +58,7 @@ fn third_run(sandbox: &Sandbox, variables: &[(&str, &str)]) -> Running {
     third
 }
 
-/// A run that waits has a kernel lock: on its bell, or on a file of its line.
+/// A run that waits has a kernel lock: on its wake-up pipe, or on a file of its queue.
 fn wait_until_it_waits(run: &Running) {
     let pid = format!(" {} ", run.pid());
     wait_for("the run waits", || fs::read_to_string("/proc/locks").ok()?.find(&pid));
@@ -96,9 +97,10 @@ fn lease_that_processes_may_hand_off_is_not_freed_for_the_death_of_one() {
     end(&sandbox, "third", run);
 }
 
-/// `tests/it/bell.rs` shows that a bell wakes its waiters. Some kinds of lock cannot be made to poll rarely enough.
+/// `tests/it/wake_up_pipe.rs` shows that a wake-up pipe wakes its waiters. Some kinds of lock
+/// cannot be made to poll rarely enough.
 #[test]
-fn by_default_a_waiter_of_each_kind_listens_at_a_bell() {
+fn by_default_a_waiter_of_each_kind_listens_on_a_wake_up_pipe() {
     let of_run = KINDS.into_iter().filter(|kind| !kind.contains(&"--shards"));
     for kind in of_run.map(|kind| [&["run"], kind].concat()).chain([vec!["elect"]]) {
         let sandbox = Sandbox::new();
@@ -109,7 +111,7 @@ fn by_default_a_waiter_of_each_kind_listens_at_a_bell() {
 
         let waiter = Running::start(&mut sandbox.leaselock(&arguments));
         wait_until_it_waits(&waiter);
-        for entry in fs::read_dir(sandbox.machine()).unwrap() {
+        for entry in fs::read_dir(sandbox.host_folder()).unwrap() {
             assert!(entry.unwrap().file_type().unwrap().is_fifo(), "{kind:?}");
         }
     }

@@ -107,7 +107,7 @@ fn cmd_of_a_frozen_wrapper_ends_within_the_lease() {
     wait_for("the child's end", || (!lives(child)).then_some(()));
     assert!(boot() < end, "dead {:?} after the lease's end", boot() - end);
     let last = last_beat(&sandbox);
-    assert!(enter(&sandbox) > last, "the next holder enters while the wrapper is frozen");
+    assert!(enter(&sandbox) > last, "the next holder acquires while the wrapper is frozen");
     run.signal(Signal::SIGCONT);
     let output = run.output();
     assert_code(&output, 120);
@@ -127,7 +127,7 @@ fn frozen_cmd_is_killed_before_it_continues() {
             wait_for("the stop", || (pid == child || is_stopped(pid)).then_some(()));
         }
         let entered = enter(&sandbox);
-        // Read after the next holder, because a last write may have been under way.
+        // Read after the next holder, because a last write may have been in flight.
         let last = last_beat(&sandbox);
         assert!(entered > last);
         assert!(lives(child));

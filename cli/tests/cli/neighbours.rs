@@ -52,7 +52,7 @@ fn cmd_ends_politely_when_another_process_waits() {
 fn cmd_starts_again_when_its_shards_change() {
     let sandbox = Sandbox::new();
     let worker = |number: u32| {
-        // The last line of each file has the present shards.
+        // The last line of each file has the current shards.
         let script = format!(
             "echo $LEASELOCK_SHARDS $(echo \"$LEASELOCK_TOKENS\" | wc -l) >> of-{number}
              trap exit TERM; while :; do sleep 0.05; done"

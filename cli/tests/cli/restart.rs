@@ -33,7 +33,7 @@ fn crash(running: Running) {
 }
 
 #[test]
-fn any_machine_gets_the_lock_of_a_crashed_run() {
+fn any_host_gets_the_lock_of_a_crashed_run() {
     for options in KINDS {
         let sandbox = Sandbox::new();
         crash(start(&sandbox, options, WORK));
@@ -55,7 +55,7 @@ fn crash_frees_a_quorum() {
     assert_code(&finish(&mut run(&members[0], &[&stores[..], &["-w", "20s"]].concat(), "")), 0);
 }
 
-/// The second and the third run get the lease from a process of their machine, if that ends in time.
+/// The second and the third run get the lease from a process of their host, if that ends in time.
 #[test]
 fn crash_after_a_handoff_frees_the_lock() {
     let sandbox = Sandbox::new();
@@ -118,7 +118,7 @@ fn pkill_finds_only_the_wrapper() {
 }
 
 #[test]
-fn run_does_not_list_the_processes_of_the_machine() {
+fn run_does_not_list_the_processes_of_the_host() {
     if !there_is("strace") {
         return;
     }
@@ -155,7 +155,7 @@ fn crash_frees_the_lock_after_its_minimum_hold() {
     assert_code(&finish(&mut run(&sandbox, &["-n"], "")), 0);
 }
 
-/// An identity counts on the whole machine, where the tests of another checkout may run.
+/// An identity counts on the whole host, where the tests of another checkout may run.
 fn identity(test: &str) -> String {
     test.chars().chain(env!("CARGO_MANIFEST_DIR").chars().rev().take(30)).collect()
 }

@@ -15,7 +15,7 @@ use crate::support::{
     stdout, wait_for,
 };
 
-/// Records the present holders, enters, and stays until it may leave.
+/// Records the current holders, enters, and stays until it may leave.
 const STAY: &str = "echo $$ > pid.$1; ls in.* > seen.$1 2>/dev/null
 echo $LEASELOCK_TOKEN ${LEASELOCK_PERMITS-none} > new.$1; mv new.$1 in.$1
 while ! [ -e go.$1 ]; do sleep 0.02; done; rm in.$1";

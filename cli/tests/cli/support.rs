@@ -14,7 +14,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// The timeout for conditions, long enough for a busy machine.
+/// The timeout for conditions, long enough for a busy host.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The options for each kind of lock on one store. With `b`, a run holds two locks.
@@ -76,8 +76,8 @@ impl Sandbox {
         self.files().join(name)
     }
 
-    /// The folder in which the processes of a machine know each other's leases.
-    pub(crate) fn machine(&self) -> PathBuf {
+    /// The folder in which the processes of a host know each other's leases.
+    pub(crate) fn host_folder(&self) -> PathBuf {
         self.file(&format!("leaselock-{}", nix::unistd::geteuid()))
     }
 

@@ -40,7 +40,7 @@ fn control_s_during_the_wait_does_not_keep_the_lock() {
     let (run, mut keyboard) =
         at_terminal(&sandbox, &["run", "--ttl", SHORT_TTL_ARG, "a", "--", "true"]);
     keyboard.write_all(b"\x13").unwrap();
-    // A waiter announces itself after its first message.
+    // A waiter sets the waiter hint after its first message.
     wait_for("a long wait", || sandbox.record("a").text().contains("wanted_since").then_some(()));
     holder.signal(Signal::SIGTERM);
     assert_code(&run.output(), 0);

@@ -8,7 +8,7 @@ use super::supervisor::{Event, History};
 use crate::source::{ROWS, Rows, text};
 use crate::table::{Error, Table};
 
-/// For a busy machine, and for stores whose clock shows whole seconds.
+/// For a busy host, and for stores whose clock shows whole seconds.
 const SLACK: Duration = Duration::from_secs(5);
 
 /// The result of a run. Its text form is a summary with a conclusion.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use leaselock::clock::{Clock, SystemClock};
 
-/// The time on a clock that all processes of this machine share.
+/// The time on a clock that all processes of this host share.
 pub(crate) fn now() -> Duration {
     SystemClock.now().boot.since_origin()
 }

@@ -24,7 +24,7 @@ struct State {
 }
 
 impl ManualClock {
-    /// A clock in the year 2026, on a machine that started an hour ago.
+    /// A clock in the year 2026, on a host that started an hour ago.
     pub fn new() -> Self {
         let clock = Self::default();
         clock.state().boot = Duration::from_secs(3600);

@@ -286,7 +286,7 @@ impl CountingStore {
     }
 
     /// Forwards every held write and response, and holds no more. A write whose caller was dropped is not
-    /// forwarded: see [`CountingStore::land_abandoned`].
+    /// forwarded: see [`CountingStore::apply_abandoned`].
     pub fn release_puts(&self) {
         self.shared.gate.send_replace(Gate::default());
     }
@@ -303,14 +303,14 @@ impl CountingStore {
         let _ = waiting.wait_for(|held| *held >= n).await;
     }
 
-    /// The number of held writes whose caller was dropped, and that have not landed.
+    /// The number of held writes whose caller was dropped, and that have not been applied.
     pub fn abandoned(&self) -> usize {
         self.shared.state().abandoned.len()
     }
 
     /// Forwards the held writes whose callers were dropped, in that order and with their conditions. These
-    /// are writes that land late.
-    pub async fn land_abandoned(&self) -> Vec<Result<PutResult>> {
+    /// are writes that are applied late.
+    pub async fn apply_abandoned(&self) -> Vec<Result<PutResult>> {
         let writes = std::mem::take(&mut self.shared.state().abandoned);
         let mut results = Vec::with_capacity(writes.len());
         for Abandoned { path, payload, options } in writes {
@@ -346,7 +346,7 @@ impl CountingStore {
         self.shared.state().slow = Some((clock.clone(), time));
     }
 
-    /// From now on, `clock` stamps the objects, and not the time of this machine.
+    /// From now on, `clock` stamps the objects, and not the time of this host.
     pub fn stamp_by(&self, clock: &ManualClock) {
         self.shared.state().stamps = Some((clock.clone(), BTreeMap::new()));
     }
@@ -411,7 +411,7 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// Keeps a held write for [`CountingStore::land_abandoned`] when its caller is dropped.
+/// Keeps a held write for [`CountingStore::apply_abandoned`] when its caller is dropped.
 struct Held<'a> {
     shared: &'a Shared,
     write: Option<Abandoned>,
@@ -700,7 +700,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn write_fails_before_or_after_it_lands() {
+    async fn write_fails_before_or_after_it_is_applied() {
         let store = CountingStore::in_memory();
         for (name, kind, written) in [
             ("a", FailKind::BeforeGeneric, false),
@@ -757,7 +757,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn abandoned_write_lands_late() {
+    async fn abandoned_write_is_applied_late() {
         let store = CountingStore::in_memory();
         let path = Path::from("a");
         store.hold_puts();
@@ -771,7 +771,7 @@ mod tests {
         store.release_puts();
         assert_eq!((store.abandoned(), store.held()), (1, 0));
         assert!(store.head(&path).await.is_err());
-        assert!(store.land_abandoned().await.remove(0).is_ok());
+        assert!(store.apply_abandoned().await.remove(0).is_ok());
         let body = store.get(&path).await.expect("the key").bytes().await.expect("its bytes");
         assert_eq!(body, "late");
         assert_eq!(store.abandoned(), 0);

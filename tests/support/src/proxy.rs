@@ -58,7 +58,8 @@ pub enum Fault {
     CloseBefore,
     /// Resets the connection (RST). Does not forward the request.
     ResetBefore,
-    /// Forwards the request after this delay, even if the client has disconnected: a write that lands late.
+    /// Forwards the request after this delay, even if the client has disconnected: a write that is
+    /// applied late.
     DelayBefore(Duration),
     /// Forwards the request without its preconditions, like a store that ignores them. These are `If-Match`,
     /// `If-None-Match`, `If-Modified-Since`, `If-Unmodified-Since`, `x-goog-if-generation-match` and
@@ -1442,7 +1443,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn delayed_write_lands_after_its_client_disconnects() {
+    async fn delayed_write_is_applied_after_its_client_disconnects() {
         let (store, addr) = Upstream::start().await;
         let proxy = FaultProxy::start(addr);
         proxy.on_put(1, Fault::DelayBefore(BEYOND_STALL));
@@ -1453,7 +1454,7 @@ mod tests {
         drop(client);
         proxy.cut_all();
         assert_eq!(store.version("/late"), 0);
-        eventually("the write lands", || store.version("/late") == 1).await;
+        eventually("the write is applied", || store.version("/late") == 1).await;
         eventually("the request is over", || proxy.in_flight() == 0).await;
         assert_eq!(proxy.log()[0].fault, "DelayBefore");
     }

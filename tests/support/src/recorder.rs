@@ -1,7 +1,7 @@
 //! A web proxy that forwards nothing. It notes the URL of each request, and answers with 403.
 //!
 //! It also ends the TLS of `https://` requests. So a test can see which object a client asks of Amazon or Azure,
-//! although no packet leaves the machine.
+//! although no packet leaves the host.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};

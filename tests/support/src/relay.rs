@@ -42,7 +42,7 @@ impl Relay {
         relay
     }
 
-    /// Stops forwarding on all present connections, and leaves them open. Returns their number.
+    /// Stops forwarding on all current connections, and leaves them open. Returns their number.
     pub fn forget(&self) -> usize {
         let connections = self.forgotten.receiver_count();
         self.forgotten.send_replace(());

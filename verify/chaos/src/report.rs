@@ -13,7 +13,7 @@ use crate::section::{CalmWait, SectionResults};
 use crate::store_run::{ProcessFault, StoreRun};
 use crate::tally::{Counts, NamedCounts};
 
-/// The time by which a busy machine may exceed the promised bound.
+/// The time by which a busy host may exceed the promised bound.
 const SLACK: Duration = Duration::from_secs(10);
 /// The longest check of a history. A linearizable history takes moments.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(120);
@@ -52,7 +52,7 @@ impl Outcome {
         if let Some(CalmWait { waited, bound }) = this.calm_wait()
             && waited > bound + SLACK
         {
-            let text = format!("the next holder entered {waited:?} after a crash, not {bound:?}");
+            let text = format!("the next holder acquired {waited:?} after a crash, not {bound:?}");
             this.violations.push(text);
         }
         if keeps_records(backend) && this.counts.records_deleted > 0 {

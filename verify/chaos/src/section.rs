@@ -13,7 +13,7 @@
 //!
 //! **Shared sections** admit several readers or holders of permits. An overlap then means more live
 //! and guarded workers than there is room for. Only the token of an exclusive holder makes smaller
-//! ones void. A worker that had to leave to make room is refused by its number instead.
+//! ones invalid. A worker that had to leave to make room is refused by its number instead.
 //!
 //! **Elections.** A run that lost its lease campaigns again. The tokens of its workers must rise.
 //!
@@ -47,7 +47,7 @@ pub(crate) trait RunFacts {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Accepted,
-    /// The token is void, or the run has ended.
+    /// The token is invalid, or the run has ended.
     Refused,
 }
 
@@ -131,7 +131,7 @@ pub(crate) struct Section {
     name: String,
     kind: LockKind,
     largest: u64,
-    /// The largest token of an exclusive holder. Smaller tokens are void.
+    /// The largest token of an exclusive holder. Smaller tokens are invalid.
     exclusive: u64,
     /// The permits of each token.
     permits: BTreeMap<u64, u32>,
@@ -211,9 +211,9 @@ impl Section {
             self.violation(format!("{user} got token {token} after its own token {before}"));
         }
         let is_exclusive = self.is_exclusive(permits);
-        let is_void = token <= self.exclusive || (is_exclusive && token <= self.largest);
+        let is_invalid = token <= self.exclusive || (is_exclusive && token <= self.largest);
         let is_new = self.permits.insert(token, permits).is_none();
-        if is_void || !is_new {
+        if is_invalid || !is_new {
             self.refuse_entry(user, (token, is_new), facts);
             return Verdict::Refused;
         }
@@ -587,7 +587,7 @@ mod tests {
         section.work(1, &Known::default());
         let known = Known { unguarded: vec![1], ..Known::default() };
         enter(&mut section, 2, 8, &known);
-        assert_eq!(section.work(1, &known), Verdict::Refused, "its token is void");
+        assert_eq!(section.work(1, &known), Verdict::Refused, "its token is invalid");
         assert_eq!(section.work(2, &known), Verdict::Accepted);
         assert_eq!(faults(&section), (0, 0, false));
         assert_eq!((section.results.outlived, section.results.stale), (1, 1));
@@ -682,7 +682,7 @@ mod tests {
         let mut late = runs(LockKind::RwLock, &[1, 1, all]);
         enter(&mut late, 2, 8, &known);
         enter(&mut late, 3, 9, &gone);
-        assert_eq!(late.work(2, &known), Verdict::Refused, "its token is void");
+        assert_eq!(late.work(2, &known), Verdict::Refused, "its token is invalid");
         assert_eq!((faults(&late), late.results.outlived), ((0, 0, false), 1));
         enter(&mut section, 3, 9, &known);
         assert_eq!(faults(&section), (1, 1, true));

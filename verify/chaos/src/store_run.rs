@@ -39,7 +39,7 @@ pub(crate) enum ProcessFault {
     KillAll,
     FreezeWrapper,
     FreezeWorker,
-    /// Like the suspend of a machine.
+    /// Like the suspend of a host.
     FreezeAll,
     /// Freezes wrapper and watchdog. The worker continues, and only tokens can refuse its work.
     FreezeGuards,

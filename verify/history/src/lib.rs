@@ -197,7 +197,7 @@ impl History {
     /// Splits the history into parts that can be checked alone, because the search takes quadratic
     /// time. Each part begins with a free lock.
     ///
-    /// A part ends when every holder is known to have ended. An acquisition that is still under way
+    /// A part ends when every holder is known to have ended. An acquisition that is still in flight
     /// continues in the next part. If that user already holds the lock, no other user held it in
     /// between. An end without a return, or with a late one, returns at the next larger token. It
     /// cannot happen later than that.

@@ -69,7 +69,7 @@ pub(crate) const ALL: &[Mutant] = &[
     tested(
         "resumed-from-response",
         "a resumed lease starts at the response to its renewal",
-        "detached::resumed_lease_counts_from_before_its_write",
+        "detached::resumed_lease_is_measured_from_before_its_write",
         &[edit(
             "src/primitives/detached.rs",
             "resume(config, entry, sent)",
@@ -304,7 +304,7 @@ pub(crate) const ALL: &[Mutant] = &[
     tested(
         "write-ids-ignored",
         "a write that landed and was overwritten counts as refused",
-        "fencing::put_before_a_later_claim_succeeds_only_if_it_landed",
+        "fencing::put_before_a_later_claim_succeeds_only_if_it_was_applied",
         &[edit(
             "src/protocol/fencing.rs",
             "if listed.contains(&write_id) {",
@@ -515,7 +515,7 @@ pub(crate) const ALL: &[Mutant] = &[
     tested(
         "first-lease-from-read",
         "a waiter counts its first lease from the read that showed its entry",
-        "contention::first_lease_counts_from_the_ticket_and_ends_with_a_renewal",
+        "contention::provisional_lease_is_measured_from_the_ticket_and_ends_with_a_renewal",
         &[
             edit("src/machine/acquire/pending.rs", "if let Some(own) = self.entry_in(record) {", "if let Some(mut own) = self.entry_in(record) {
                 if own.entry.provisional_ttl.is_some() {
@@ -526,7 +526,7 @@ pub(crate) const ALL: &[Mutant] = &[
     tested(
         "first-lease-kept",
         "a renewal under a session does not end the first lease",
-        "contention::first_lease_counts_from_the_ticket_and_ends_with_a_renewal",
+        "contention::provisional_lease_is_measured_from_the_ticket_and_ends_with_a_renewal",
         &[edit(
             "src/record/holder.rs",
             "self.provisional_ttl = None;",
@@ -552,7 +552,7 @@ pub(crate) const ALL: &[Mutant] = &[
     tested(
         "ticket-object-only",
         "a waiter relies on its ticket object although no holder takes it in",
-        "contention::waiters_queue_on_record_if_no_holder_can_list_their_ticket_objects",
+        "contention::waiters_queue_in_the_record_if_no_holder_can_list_their_ticket_objects",
         &[
             edit("src/machine/queueing/waiter.rs", "if skip_score < MAX_SKIP_SCORE", "if true || skip_score < MAX_SKIP_SCORE"),
         ],

@@ -1,6 +1,6 @@
-//! The checker. It sees every write that lands and everything that users observe, and checks what
-//! `docs/PROTOCOL.md` promises. It judges only by facts: the objects on the store, the status of
-//! guards, and the true time.
+//! The checker. It sees every write that is applied and everything that users observe, and checks
+//! what `docs/PROTOCOL.md` promises. It relies only on facts: the objects on the store, the status
+//! of guards, and the true time.
 
 mod calls;
 mod guards;
@@ -100,7 +100,7 @@ struct TrackedLock {
     kind: Kind,
     key: String,
     record: Option<Record>,
-    /// Every acquisition that was ever on record.
+    /// Every acquisition that was ever in the record.
     acquisitions: BTreeMap<HolderId, Acquisition>,
     highest: u64,
     /// The largest token of any trusted guard.
@@ -121,7 +121,7 @@ struct TrackedLock {
 #[derive(Clone, Debug)]
 struct Acquisition {
     sent: Time,
-    landed: Time,
+    applied: Time,
     left: Option<Time>,
     /// How it ended, if the author of that write proves it.
     ended: Option<EndReason>,

@@ -1,4 +1,9 @@
-//! The clocks of one process.
+//! The simulated clocks of one process.
+//!
+//! The simulation has one true time, which no process can read. A [`ClockControl`] derives a
+//! monotonic clock and a wall clock from it, with their own rate and offsets. The first can be
+//! frozen and the second can jump. The library sees them through [`SimClock`], whose sleeps
+//! register with the world and take no real time.
 
 use std::cell::Cell;
 use std::future::Future;

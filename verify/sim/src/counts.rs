@@ -1,4 +1,7 @@
-//! Event counters.
+//! Counts how often each kind of event happens, to show what the runs have exercised.
+//!
+//! The simulation adds its own events to [`Counts`] by name. A [`Meter`] receives the library's
+//! metrics and turns their counters into such counts too.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

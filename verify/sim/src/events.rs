@@ -1,4 +1,8 @@
-//! Future events, in the order of true time.
+//! The queue of future events, which drives the simulation.
+//!
+//! A run takes the earliest event, sets the true time to that of the event, and handles it, which
+//! usually schedules more. Events of the same instant keep the order in which they were added, so
+//! that a seed always gives the same run.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
@@ -12,7 +16,7 @@ use crate::objects::Reply;
 pub(crate) enum Event {
     /// A sleeper of this process may be due.
     Wake(usize),
-    /// A copy of a request reaches the store.
+    /// A request, or a duplicate of it, reaches the store.
     Arrive { request: u64, copy: usize },
     /// An answer reaches the process that sent the request.
     Answer { request: u64, reply: Reply },

@@ -1,4 +1,8 @@
-//! The fault schedule. It is an explicit list, so that faults can be removed one by one.
+//! The faults of a run: what goes wrong, and when.
+//!
+//! A fault occurs at a fixed time, or is tied to a certain request of a process, so that it can hit
+//! a moment as short as a write in flight. All faults are drawn before the run begins. They form an
+//! explicit list, so that shrinking can remove them one by one.
 
 use std::fmt;
 use std::time::Duration;
@@ -21,8 +25,8 @@ pub(crate) struct Fault {
 pub(crate) enum FaultTime {
     /// At this time.
     At(Time),
-    /// This long after a process's write number `nth`, counted from zero, has landed.
-    Landed { process: usize, nth: u64, after: Duration },
+    /// This long after a process's write number `nth`, counted from zero, has been applied.
+    Applied { process: usize, nth: u64, after: Duration },
     /// Together with a process's write number `nth`, counted from zero.
     Write { process: usize, nth: u64 },
     /// Together with a process's read number `nth`, counted from zero.
@@ -131,8 +135,12 @@ impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.time {
             FaultTime::At(at) => write!(f, "at {:.3} s: ", at.as_secs_f64())?,
-            FaultTime::Landed { process, nth, after } => {
-                write!(f, "{:.3} s after p{process}'s write {nth} landed: ", after.as_secs_f64())?;
+            FaultTime::Applied { process, nth, after } => {
+                write!(
+                    f,
+                    "{:.3} s after p{process}'s write {nth} was applied: ",
+                    after.as_secs_f64()
+                )?;
             }
             FaultTime::Write { process, nth } => write!(f, "p{process}'s write {nth}: ")?,
             FaultTime::Read { process, nth } => write!(f, "p{process}'s read {nth}: ")?,
@@ -214,7 +222,7 @@ fn draw(plan: &Plan, rng: &mut SmallRng) -> Fault {
             kind: FaultKind::Request(read_fate(plan, rng)),
         },
         6..=11 => Fault {
-            time: FaultTime::Landed { process, nth, after: after_landing(plan, process, rng) },
+            time: FaultTime::Applied { process, nth, after: delay_after_write(plan, process, rng) },
             kind: process_fault(plan, process, rng),
         },
         12..=13 => Fault { time: FaultTime::At(at), kind: process_fault(plan, process, rng) },
@@ -243,7 +251,7 @@ fn length(plan: &Plan, rng: &mut SmallRng) -> Duration {
 }
 
 /// At once, some time later, or just before or after the holder's deadline.
-fn after_landing(plan: &Plan, process: usize, rng: &mut SmallRng) -> Duration {
+fn delay_after_write(plan: &Plan, process: usize, rng: &mut SmallRng) -> Duration {
     let deadline = plan.ttl.mul_f64(0.9 * 1_000_000.0 / plan.processes[process].rate as f64);
     match rng.below(5) {
         0 | 1 => Duration::ZERO,
@@ -301,18 +309,18 @@ fn network_faults(plan: &Plan, rng: &mut SmallRng) -> FaultKind {
 pub(crate) fn slow_reader(plan: &Plan, rng: &mut SmallRng) -> Vec<Fault> {
     let fastest = (0..plan.processes.len()).max_by_key(|process| plan.processes[*process].rate);
     let lost = isolation(plan, rng);
-    let FaultTime::Landed { process, nth, .. } = lost.time else { return Vec::new() };
+    let FaultTime::Applied { process, nth, .. } = lost.time else { return Vec::new() };
     if !rng.chance(50) || nth == 0 || fastest == Some(process) {
         return Vec::new();
     }
     let network_faults = NetworkFaults::Slow(plan.ttl / 7);
     let kind = FaultKind::Network { process: fastest, length: plan.ttl * 2 / 3, network_faults };
-    let before = FaultTime::Landed { process, nth: nth - 1, after: Duration::ZERO };
+    let before = FaultTime::Applied { process, nth: nth - 1, after: Duration::ZERO };
     vec![Fault { time: before, kind }, lost]
 }
 
-/// Disconnects a holder right after its write has landed, for longer than its lease. If another
-/// process waits, the two clocks then race.
+/// Disconnects a holder right after its write has been applied, for longer than its lease. If
+/// another process waits, the two clocks then race.
 fn isolation(plan: &Plan, rng: &mut SmallRng) -> Fault {
     let slowest = (0..plan.processes.len()).min_by_key(|process| plan.processes[*process].rate);
     let process = slowest.unwrap_or_default();
@@ -323,7 +331,7 @@ fn isolation(plan: &Plan, rng: &mut SmallRng) -> Fault {
     let length = rng.between(plan.ttl, plan.ttl * 2);
     let network_faults = if rng.chance(80) { NetworkFaults::Cut } else { NetworkFaults::Mute };
     Fault {
-        time: FaultTime::Landed { process, nth, after },
+        time: FaultTime::Applied { process, nth, after },
         kind: FaultKind::Network { process: Some(process), length, network_faults },
     }
 }

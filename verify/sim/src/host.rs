@@ -1,4 +1,11 @@
-//! The host of each process: its clocks, sleepers, crashes and pauses.
+//! The host of each process: its clocks, its timers, and whether the process runs, is paused or is
+//! dead.
+//!
+//! Tasks that sleep leave their wakers here, and the host schedules an event for the earliest one.
+//! Timers may fire late, but never early. A host outlives the crashes of its process, and numbers
+//! each start as a new incarnation, so that answers for an earlier one are dropped. It also
+//! remembers when it was last disturbed, because the checker excuses missed deadlines around that
+//! time.
 
 use std::collections::BTreeMap;
 use std::task::Waker;

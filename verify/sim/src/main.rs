@@ -1,4 +1,7 @@
-//! Simulates many seeds, or one seed with a full timeline.
+//! The command that runs the simulation. `verify/README.md` shows how to use it.
+//!
+//! With `--seeds` it runs many seeds on several threads, prints what happened in them, and shrinks
+//! the first one that failed. With `--seed` it replays one run, and prints and draws its timeline.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

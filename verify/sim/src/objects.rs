@@ -1,4 +1,8 @@
-//! The objects of the store, and its answers.
+//! The simulated object store itself: a map of objects with conditional writes.
+//!
+//! It executes a request at once when that arrives, and dates objects by its own clock. Delays,
+//! losses and duplicates belong to the network, in `wire`. The store is correct unless a [`Mutant`]
+//! breaks it on purpose.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};

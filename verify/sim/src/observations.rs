@@ -1,4 +1,8 @@
-//! Observations that users and the run report to the checker, together with the hosts' clocks.
+//! The methods by which users and the run tell the checker what they have observed.
+//!
+//! The checker is a field of the world and cannot reach the rest of it. Most methods here therefore
+//! only add what it needs, such as the true time and the hosts with their clocks. The others delete
+//! records, follow shutdowns, and decide when a run is over.
 
 use std::time::Duration;
 
@@ -141,7 +145,7 @@ impl World {
         }
     }
 
-    /// A run learned that its result is not on record.
+    /// A run learned that its result is not in the record.
     pub(crate) fn result_is_refused(&mut self, guard: usize) {
         self.checker.reported_refused(self.now, guard);
     }
@@ -172,7 +176,7 @@ impl World {
         self.note(None, Kind::Fault, || format!("a person deletes {key}"));
     }
 
-    /// Age below which nobody deletes a record: 1 s for the resolution of time stamps, 2 s for the
+    /// Age below which nobody deletes a record: 1 s for the resolution of timestamps, 2 s for the
     /// differences between the store's hosts, and the time of its creation.
     fn youth(&self) -> Time {
         Duration::from_secs(3) + self.plan.round_trip() * 4

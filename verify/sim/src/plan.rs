@@ -1,4 +1,9 @@
-//! The setup that a seed determines: processes, clocks, distances, faults.
+//! The plan of a run: everything that is drawn from the seed before the run begins.
+//!
+//! It has the processes and their clocks, the behaviour of the store, the latency of the network,
+//! the habits of the users, and the faults. Each run uses only some of the library's features, so
+//! that different seeds try different combinations. A change to the order of the draws gives every
+//! seed another run.
 
 use std::time::Duration;
 
@@ -108,7 +113,7 @@ pub(crate) struct ProcessPlan {
 pub(crate) struct StorePlan {
     pub(crate) rate: Rate,
     pub(crate) wall_offset: i64,
-    /// Whether its time stamps have whole seconds.
+    /// Whether its timestamps have whole seconds.
     pub(crate) whole_seconds: bool,
     /// Largest clock difference between its hosts.
     pub(crate) skew: Duration,

@@ -1,4 +1,7 @@
-//! Summary of many runs.
+//! Summarises the counts of many runs, and finds the events that never happened.
+//!
+//! Runs without a violation prove little if, for example, no lease was ever taken over in them. So
+//! a long run also fails if one of the events listed here is missing.
 
 use crate::Counts;
 
@@ -23,10 +26,10 @@ const SOMETIMES: &[&str] = &[
     "losses: MaxHold",
     "losses: NoProgress",
     "losses: Denied",
-    "late writes that landed",
+    "late writes that were applied",
     "late writes that were refused",
     "requests duplicated",
-    "copies refused after their own commit",
+    "duplicates refused after their own commit",
     "requests lost",
     "answers lost",
     "errors before",
@@ -102,7 +105,7 @@ const SOMETIMES: &[&str] = &[
     "leases lost with waiters in the process",
     "lost guards kept",
     "shutdowns with a queue in the process",
-    "arrivals on record",
+    "arrivals in the record",
     "latches opened",
     "rounds of a barrier",
     "latch calls: open",
@@ -115,7 +118,7 @@ const SOMETIMES: &[&str] = &[
     "shards confirmed",
     "shards not confirmed",
     "dead workers replaced",
-    "sessions with news",
+    "sessions with notifications",
     "leaselock_takeovers_total observation",
     "leaselock_takeovers_total store_clock",
     "leaselock_ambiguous_writes_total won",

@@ -1,4 +1,8 @@
-//! Independent streams of random numbers.
+//! Independent streams of random numbers, all derived from the seed of the run.
+//!
+//! Each purpose, such as the route of a request or the timers of a host, has a stream of its own.
+//! With a single stream, one more draw anywhere would change every later one, and a failure could
+//! hardly be shrunk.
 
 use std::time::Duration;
 

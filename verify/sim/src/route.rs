@@ -1,4 +1,8 @@
-//! Route of one request, with its faults.
+//! Decides what the network does to one request, at the moment when it is sent.
+//!
+//! A [`Route`] says when the request reaches the store, which may be never or more than once, and
+//! what its sender hears. It begins as a plain round trip with a random latency. Each fault that
+//! hits the request then changes it.
 
 use std::time::Duration;
 
@@ -11,7 +15,8 @@ use crate::rng::Draw;
 /// Route of one request.
 #[derive(Clone, Debug)]
 pub(crate) struct Route {
-    /// Arrival times of its copies at the store, counted from the send. A lost request has none.
+    /// Arrival times of the request and its duplicates at the store, measured from the send. A lost
+    /// request has none.
     pub(crate) copies: Vec<Duration>,
     pub(crate) response: Response,
     /// Whether no fault affects it.

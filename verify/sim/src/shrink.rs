@@ -1,4 +1,8 @@
-//! Reduces a fault schedule to the faults that a violation needs.
+//! Reduces the faults of a failed run to those that its violation needs.
+//!
+//! Most faults of a run have nothing to do with its failure, and make the timeline hard to read.
+//! Shrinking repeats the same seed with fewer and fewer of them, and keeps each removal after which
+//! the same promise is still broken.
 
 use crate::{Options, Outcome, run};
 

@@ -1,4 +1,9 @@
-//! One run, from its seed to its outcome.
+//! The main loop of one run, from its seed to its outcome.
+//!
+//! It draws the plan, starts the processes, and handles one event after another. If an event
+//! concerns a process, that process runs until all of its tasks wait, and no simulated time passes
+//! meanwhile. The run ends at the first violation, or when the faults are over and all users have
+//! finished. A panic counts as a violation.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -1,4 +1,7 @@
-//! The store as one process reaches it: an [`ObjectStore`] for the library.
+//! The [`ObjectStore`] that the library gets in the simulation.
+//!
+//! It holds no objects. It hands each request of its process to the simulated network, in `wire`,
+//! and waits for the answer, which may never come.
 
 use std::fmt;
 

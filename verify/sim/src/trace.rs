@@ -1,4 +1,8 @@
-//! Event log: always as a digest, and on request as text and drawing.
+//! The log of a run's events, as a digest and on request as a timeline.
+//!
+//! The digest covers the time, the process and the kind of each event, but not its text. Equal
+//! digests show that a run repeats, or that a change to the code kept its behaviour. The texts are
+//! built only for a timeline, so runs without one do not pay for them.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 

@@ -1,4 +1,9 @@
-//! Requests on their way to the store, and answers on their way back.
+//! The simulated network: requests on their way to the store, and answers on their way back.
+//!
+//! The requests that a process makes in one step wait in an outbox, and are then sent in a fixed
+//! order. Each gets a route, which schedules its arrivals. On arrival the store executes it, the
+//! checker sees what was written, and the answer is scheduled unless a fault loses it. A request in
+//! flight still arrives if its sender has given up or died, which is how late writes come about.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,8 +67,9 @@ impl World {
         let (sender, receiver) = oneshot::channel();
         let host = &self.hosts[process];
         if host.state != State::Dead && host.incarnation == incarnation {
-            let order = QueuedRequest { process, incarnation, operator, operation, answer: sender };
-            self.outbox.push(order);
+            let queued =
+                QueuedRequest { process, incarnation, operator, operation, answer: sender };
+            self.outbox.push(queued);
         }
         receiver
     }
@@ -73,11 +79,11 @@ impl World {
     pub(crate) fn dispatch(&mut self) {
         let mut outbox = std::mem::take(&mut self.outbox);
         outbox.sort_by(|a, b| a.operation.key().cmp(b.operation.key()));
-        outbox.into_iter().for_each(|order| self.dispatch_one(order));
+        outbox.into_iter().for_each(|queued| self.dispatch_one(queued));
     }
 
-    fn dispatch_one(&mut self, order: QueuedRequest) {
-        let QueuedRequest { process, incarnation, operator, operation, answer } = order;
+    fn dispatch_one(&mut self, queued: QueuedRequest) {
+        let QueuedRequest { process, incarnation, operator, operation, answer } = queued;
         self.sent += 1;
         let number = self.sent;
         let (route, nth) = self.route(process, &operation);
@@ -170,7 +176,7 @@ impl World {
         (route, nth)
     }
 
-    /// A copy of a request reaches the store.
+    /// A request, or a duplicate of it, reaches the store.
     pub(crate) fn arrive(&mut self, number: u64, copy: usize) {
         let Some(request) = self.requests.get(&number) else { return };
         if copy > 0 {
@@ -184,15 +190,15 @@ impl World {
         let skew = self.plan.store.skew;
         let ahead = rng.up_to(skew * 2).as_micros() as i64 - skew.as_micros() as i64;
         if self.checker.is_from_before_a_deletion(&operation, sent) {
-            // `docs/PROTOCOL.md` promises nothing for such a create: it may land with an old token.
-            // So it is dropped.
+            // `docs/PROTOCOL.md` promises nothing for such a create: it may be applied with an old
+            // token. So it is dropped.
             self.counts.add("creates from before a deletion");
             self.note(Some(process), Kind::Lost, || format!("#{number} from before a deletion"));
             return;
         }
         let before = self.objects.get(operation.key()).map(|object| object.body.clone());
         let reply = self.objects.serve(&operation, self.now, ahead);
-        self.count_landing(&operation, &reply, number, given_up);
+        self.count_arrival(&operation, &reply, number, given_up);
         let fate = match &reply {
             Ok(_) => Kind::Applied,
             Err(_) => Kind::Refused,
@@ -206,7 +212,7 @@ impl World {
                 self.checker.table_written(self.now, process, body, attributes);
             }
             let operator = self.requests[&number].operator;
-            self.landed(Writer { process, operator, sent }, nth, &key, before.as_ref(), body);
+            self.applied(Writer { process, operator, sent }, nth, &key, before.as_ref(), body);
         }
         if let (Operation::Delete { key }, true) = (&operation, operation.is_of_interest())
             && !self.checker.session_deleted(self.now, process, key.as_ref())
@@ -218,7 +224,7 @@ impl World {
         self.answer_of(number, copy, reply);
     }
 
-    fn count_landing(&mut self, operation: &Operation, reply: &Reply, number: u64, given_up: bool) {
+    fn count_arrival(&mut self, operation: &Operation, reply: &Reply, number: u64, given_up: bool) {
         let Some(request) = self.requests.get_mut(&number) else { return };
         if operation.key().contains(".leaselock/queue/") && reply.is_ok() {
             self.counts.add(match operation {
@@ -234,17 +240,17 @@ impl World {
             (Ok(_), _) => {
                 request.applied = true;
                 if given_up {
-                    self.counts.add("late writes that landed");
+                    self.counts.add("late writes that were applied");
                 }
             }
-            (Err(_), true) => self.counts.add("copies refused after their own commit"),
+            (Err(_), true) => self.counts.add("duplicates refused after their own commit"),
             (Err(_), false) if given_up => self.counts.add("late writes that were refused"),
             (Err(_), false) => self.counts.add("writes refused"),
         }
     }
 
-    /// A write of a lock's record, or of the table, has landed.
-    fn landed(
+    /// A write of a lock's record, or of the table, has been applied.
+    fn applied(
         &mut self,
         writer: Writer,
         nth: u64,
@@ -252,11 +258,11 @@ impl World {
         before: Option<&Bytes>,
         body: &Bytes,
     ) {
-        self.checker.landed(self.now, writer, key, before, body, &self.hosts, &mut self.events);
+        self.checker.applied(self.now, writer, key, before, body, &self.hosts, &mut self.events);
         self.counts.merge(self.checker.take_counts());
         let plan = Arc::clone(&self.plan);
         for (number, Fault { time, .. }) in plan.faults.iter().enumerate() {
-            if let FaultTime::Landed { process: whose, nth: which, after } = *time
+            if let FaultTime::Applied { process: whose, nth: which, after } = *time
                 && (whose, which) == (writer.process, nth)
                 && self.enabled_faults[number]
                 && !self.faults_ended()

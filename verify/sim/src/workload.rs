@@ -492,7 +492,7 @@ impl User {
         self.plan.processes[self.process].ttl
     }
 
-    /// Draws a timeout. It often ends while the write is under way.
+    /// Draws a timeout. It often ends while the write is in flight.
     fn draw_timeout(&mut self) -> Duration {
         let longest = match self.rng.below(4) {
             0 => Duration::ZERO,

@@ -1,4 +1,9 @@
-//! State that all processes share: true time, the store, the network, the checker.
+//! The state that all processes share: the true time, the hosts, the store, the network and the
+//! checker.
+//!
+//! The clocks and stores that the library gets must be `Send` and `Sync`, so the [`World`] is
+//! behind a mutex, although a run has only one thread. Code that holds this mutex must not call
+//! into the library in a way that reads a clock, because the clock would wait for the same mutex.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

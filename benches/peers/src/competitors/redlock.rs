@@ -33,7 +33,7 @@ impl Redlock {
         Ok(Self { connections, ttl })
     }
 
-    /// How long a majority is certain to hold the lock, counted from before the first request.
+    /// How long a majority is certain to hold the lock, measured from before the first request.
     fn validity(&self) -> Duration {
         let drift = self.ttl / 100 + Duration::from_millis(2);
         self.ttl.saturating_sub(drift)

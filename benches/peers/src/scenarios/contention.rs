@@ -1,4 +1,4 @@
-//! Processes that contend for one lock on a distant store.
+//! Processes that contend for one lock on a high-latency store.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ const PROCESSES: usize = 8;
 const KINDS: [Kind; 6] =
     [Kind::Leaselock, Kind::Fair, Kind::OneMachine, Kind::Before, Kind::Naive, Kind::Baton];
 
-/// A distant store.
+/// A high-latency store.
 struct Cloud {
     name: &'static str,
     /// The name of its proxy in `benches/run.sh`.

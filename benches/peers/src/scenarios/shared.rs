@@ -1,4 +1,4 @@
-//! Many tasks of one process that hold a lock together, on a distant store.
+//! Many tasks of one process that hold a lock together, on a high-latency store.
 
 use anyhow::{Context, Result};
 use futures::future::try_join_all;
@@ -33,7 +33,7 @@ pub async fn run(run: &mut Run) {
 
 /// The worker's part: the figures of all acquisitions, and those of all releases.
 pub async fn measure(store: &TestStore, name: &str, holders: Holders) -> Result<Vec<Figures>> {
-    let proxy = store.proxy().context("needs a distant store")?;
+    let proxy = store.proxy().context("needs a high-latency store")?;
     let library = Leaselock::open(Waiting::Default, store, TTL).await?;
     let store = library.store();
     // The first acquisition of a handle also checks the store.

@@ -1,4 +1,5 @@
-//! Processes that contend for one lock on a distant store whose write limit also counts refused writes.
+//! Processes that contend for one lock on a high-latency store whose write limit also counts
+//! refused writes.
 
 use std::time::Duration;
 

@@ -1,4 +1,9 @@
-//! Calls that acquire locks, and their results.
+//! Follows each call that tries to acquire a lock, from its start to its result.
+//!
+//! The checker verifies three things here. An error must be explained by something that happened in
+//! the run. An undisturbed waiter must replace a dead holder in time. And a call that failed or was
+//! dropped must not leave its entry in the record. The last two have deadlines, so they are
+//! scheduled as events and checked when their time has come.
 
 use leaselock::{ErrorKind, HolderId};
 
@@ -105,7 +110,7 @@ impl Checker {
             }
         }
         for lock in self.records_of(lock) {
-            for id in self.on_record_of(call, lock) {
+            for id in self.entries_of(call, lock) {
                 self.watch_orphan(now, lock, id, events);
             }
         }
@@ -258,7 +263,7 @@ impl Checker {
         }
     }
 
-    /// Schedules a check whether an abandoned acquisition is still on record.
+    /// Schedules a check whether an abandoned acquisition is still in the record.
     pub(super) fn watch_orphan(&self, now: Time, lock: usize, id: HolderId, events: &mut Events) {
         events.add(now + self.grace(), Event::Check(Check::Orphan { lock, id }));
     }
@@ -268,8 +273,8 @@ impl Checker {
         std::time::Duration::from_secs_f64(4.0 * self.slow_second) + self.round_trip * 8
     }
 
-    /// Checks an entry whose call has failed or still waits. Such an entry must not stay on record:
-    /// the process took it for a rival's, or left it behind (hazards H1, H2).
+    /// Checks an entry whose call has failed or still waits. Such an entry must not stay in the
+    /// record: the process took it for a rival's, or left it behind (hazards H1, H2).
     fn check_orphan(
         &mut self,
         now: Time,
@@ -280,14 +285,14 @@ impl Checker {
     ) {
         let tracked = &self.locks[lock];
         let Some(record) = &tracked.record else { return };
-        let (ttl, session, landed, call) = match (record.entry(id), record.ticket(id)) {
+        let (ttl, session, applied, call) = match (record.entry(id), record.ticket(id)) {
             (Some(lease), _) if lease.released_at.is_some() => return,
             (Some(lease), _) => {
                 let Some(acquisition) = tracked.acquisitions.get(&id) else { return };
                 if acquisition.handoff.is_some() {
                     return self.check_unused(now, (lock, id), hosts, events);
                 }
-                (lease.ttl, lease.session, acquisition.landed, acquisition.call)
+                (lease.ttl, lease.session, acquisition.applied, acquisition.call)
             }
             (None, Some(ticket)) => {
                 let Some((seen, call)) = tracked.queue.as_ref().and_then(|queue| queue.ticket(id))
@@ -307,7 +312,7 @@ impl Checker {
         }
         let since = match call.state {
             CallState::Acquired(acquired) if acquired == id => return,
-            CallState::GivenUp(at) => at.max(landed),
+            CallState::GivenUp(at) => at.max(applied),
             CallState::Pending if waits => return,
             // Only the quorum acquisition knows which of its entries it still needs.
             CallState::Acquired(_) | CallState::Pending
@@ -318,7 +323,7 @@ impl Checker {
             // A call for two locks holds one while it waits for the next, and releases it if that
             // is lost.
             CallState::Acquired(_) | CallState::Pending if call.with.is_some() => return,
-            CallState::Acquired(_) | CallState::Pending => landed,
+            CallState::Acquired(_) | CallState::Pending => applied,
             CallState::Dead => return,
         };
         if now < since + self.grace() {
@@ -334,12 +339,12 @@ impl Checker {
         // counts from its write. If the store fails to answer for that long, "the lock is free when the lease expires".
         let vote =
             tracked.acquisitions.get(&id).filter(|_| tracked.quorum_role == QuorumRole::Member);
-        let ended = vote.map_or(landed, |vote| vote.sent);
+        let ended = vote.map_or(applied, |vote| vote.sent);
         let unending =
             matches!(call.state, CallState::GivenUp(at) if late_until > at.min(ended) + patience);
         // A call for two locks may have lost one while it waited for the next. That entry expires,
         // too.
-        let lost = call.with.is_some() && late_until > landed;
+        let lost = call.with.is_some() && late_until > applied;
         if call.limited || unending || lost {
             return;
         }
@@ -370,11 +375,11 @@ impl Checker {
         }
         self.counts.add("orphans");
         self.violate(now, "an abandoned acquisition leaves the record", || {
-            format!("{id} landed at {:.3} s, its call is {state:?}", since.as_secs_f64())
+            format!("{id} was applied at {:.3} s, its call is {state:?}", since.as_secs_f64())
         });
     }
 
-    fn on_record_of(&self, call: usize, lock: usize) -> Vec<HolderId> {
+    fn entries_of(&self, call: usize, lock: usize) -> Vec<HolderId> {
         let tracked = &self.locks[lock];
         let Some(record) = &tracked.record else { return Vec::new() };
         let holders = record.holders.iter().map(|lease| lease.id);

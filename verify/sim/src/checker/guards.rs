@@ -1,4 +1,10 @@
-//! Guards: which may be trusted, and when.
+//! Checks mutual exclusion: which guards are trusted, and when.
+//!
+//! A guard is trusted while its process runs, its status is live, and its deadline has not passed
+//! by that process's own clocks. At most one guard of a lock may be trusted, and its entry must be
+//! in the record. The checker tests this after writes and whenever a user reports on its guard. It
+//! also checks that every loss has a reason and is reported in time, and that a lost guard is never
+//! held again.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -14,16 +20,16 @@ use super::{Acquisition, CallState, Checker, Claim, TrackedGuard};
 use crate::clock::{Time, with_fixed_reading};
 use crate::host::{Host, State};
 
-/// Time in which the renewal task notices a clock jump or a pause. It checks the clocks every
+/// Time in which the library notices a clock jump or a pause. It checks the clocks every
 /// second.
 pub(super) const NOTICING: Duration = Duration::from_millis(1200);
 
 /// How the checker follows the status of a guard.
 #[derive(Debug)]
 pub(crate) enum Observer {
-    /// The renewal task updates this watch.
+    /// The library updates this watch, and the checker takes each change from it.
     Watch(LeaseWatch),
-    /// A guard under a session has no renewal task, so the checker polls it.
+    /// A guard under a session follows the session's lease, so the checker polls its status.
     Polled(Arc<LeaseWatch>),
 }
 
@@ -62,8 +68,8 @@ impl Checker {
             None => acquisition.call == Some(call),
         };
         if !acquisition.is_some_and(is_its) {
-            self.violate(now, "one owner on record", || {
-                format!("p{process} acquired {id}, which was never on record as its own")
+            self.violate(now, "one owner in the record", || {
+                format!("p{process} acquired {id}, which was never in the record as its own")
             });
         }
         self.guards.push(TrackedGuard {
@@ -245,7 +251,8 @@ impl Checker {
         }
     }
 
-    /// Checks that at most one guard of a lock is trusted, and that its acquisition is on record.
+    /// Checks that at most one guard of a lock is trusted, and that its acquisition is in the
+    /// record.
     pub(super) fn check_trust(&mut self, now: Time, lock: usize, hosts: &[Host]) {
         if self.locks[lock].queue.is_some() || self.locks[lock].quorum_role == QuorumRole::Member {
             return self.sessions.request_poll();
@@ -273,7 +280,7 @@ impl Checker {
                 continue;
             }
             if let Some(left) = acquisition.and_then(|acquisition| acquisition.left) {
-                self.violate(now, "a guard is lost before another holder may enter", || {
+                self.violate(now, "a guard is lost before another holder may acquire", || {
                     let left = left.as_secs_f64();
                     format!("p{process} trusts {id}, which left the record at {left:.6} s")
                 });
@@ -286,8 +293,8 @@ impl Checker {
         }
     }
 
-    /// Checks that all earlier guards were reported lost when a new holder enters. This holds only
-    /// for running processes.
+    /// Checks that all earlier guards were reported lost when a new holder acquires. This holds
+    /// only for running processes.
     pub(super) fn check_losses_reported(&mut self, now: Time, lock: usize, hosts: &[Host]) {
         for number in 0..self.guards.len() {
             let guard = &self.guards[number];
@@ -305,7 +312,7 @@ impl Checker {
                 && excused.is_none_or(|acquisition| acquisition.excused.is_none())
             {
                 let (id, process) = (guard.id, guard.process);
-                self.violate(now, "lost() completes before another holder may enter", || {
+                self.violate(now, "lost() completes before another holder may acquire", || {
                     format!("p{process}'s {id}")
                 });
             }

@@ -1,4 +1,8 @@
-//! The history of one lock, as its users saw it.
+//! Records what the users of one lock saw, for the linearizability check at the end of a run.
+//!
+//! That check, in `leaselock_history`, knows nothing of the protocol, so it is a second opinion on
+//! the rest of the checker. It needs the events in the order in which they happened. A holder
+//! learns of a loss only afterwards, so a slot is reserved for that end and filled later.
 
 use leaselock_history::{History, NotLinearizable};
 

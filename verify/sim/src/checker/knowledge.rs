@@ -14,7 +14,7 @@ impl Checker {
         let (id, process) = (guard.id, guard.process);
         let left = self.locks[guard.lock].acquisitions.get(&id).and_then(|own| own.left);
         if let Some(left) = left.filter(|left| *left < began) {
-            self.violate(now, "a confirmed lock was on record during the call", || {
+            self.violate(now, "a confirmed lock was in the record during the call", || {
                 format!("p{process}'s {id} left the record at {:.6} s", left.as_secs_f64())
             });
         }
@@ -25,15 +25,15 @@ impl Checker {
         let guard = &self.guards[number];
         let (tracked, id, process) = (&self.locks[guard.lock], guard.id, guard.process);
         let Some(own) = tracked.acquisitions.get(&id) else { return };
-        // A lock that is handed on inside a process has no hold before it on record.
-        if own.handoff.is_some() || tracked.deleted.is_some_and(|at| at >= own.landed) {
+        // A lock that is handed on inside a process has no hold before it in the record.
+        if own.handoff.is_some() || tracked.deleted.is_some_and(|at| at >= own.applied) {
             return;
         }
         let since = tracked.deleted.unwrap_or_default();
         let before = tracked
             .acquisitions
             .iter()
-            .filter(|(other, past)| **other != id && (since..=own.landed).contains(&past.landed));
+            .filter(|(other, past)| **other != id && (since..=own.applied).contains(&past.applied));
         // An abandoned hold had no guard, which is checked when it ends. So it says nothing about work.
         let mut before: Vec<_> = before.collect();
         before.sort_by_key(|(_, past)| past.token);
@@ -67,9 +67,9 @@ impl Checker {
             let until = match other.state {
                 CallState::Pending | CallState::Dead => now,
                 CallState::GivenUp(at) => at,
-                CallState::Acquired(id) => acquisitions.get(&id).map_or(now, |its| its.landed),
+                CallState::Acquired(id) => acquisitions.get(&id).map_or(now, |its| its.applied),
             };
-            other.lock == lock && own.call != Some(call) && until >= own.landed
+            other.lock == lock && own.call != Some(call) && until >= own.applied
         });
         if !waited {
             self.violate(now, "a lock is wanted only if another user waits", || {

@@ -29,7 +29,7 @@ pub(crate) struct Latches {
 struct TrackedLatch {
     /// Members for which a call has begun to arrive.
     called: BTreeSet<String>,
-    on_record: Vec<String>,
+    in_record: Vec<String>,
     opened: Option<Time>,
 }
 
@@ -85,8 +85,8 @@ impl Latches {
 }
 
 impl Checker {
-    /// A write of a latch has landed.
-    pub(super) fn latch_landed(&mut self, now: Time, process: usize, name: &str, body: &Bytes) {
+    /// A write of a latch has been applied.
+    pub(super) fn latch_applied(&mut self, now: Time, process: usize, name: &str, body: &Bytes) {
         let promise = "every record that the library writes is readable";
         let record = match Record::decode(body) {
             Ok(record) if record.kind == Kind::Latch => record,
@@ -94,19 +94,19 @@ impl Checker {
         };
         let after: Vec<_> = record.arrived.into_iter().map(|arrival| arrival.member).collect();
         let latch = self.latches.by_name.entry(name.to_owned()).or_default();
-        let before = std::mem::replace(&mut latch.on_record, after.clone());
+        let before = std::mem::replace(&mut latch.in_record, after.clone());
         let opens = after.len() == self.latches.needed;
         latch.opened = latch.opened.or(opens.then_some(now));
         let details = || format!("p{process} at {name}: {before:?}, then {after:?}");
         if !after.iter().all(|member| latch.called.contains(member)) {
-            self.violate(now, "only members that have arrived are on record", details);
+            self.violate(now, "only members that have arrived are in the record", details);
         } else if after.len() != before.len() + 1 || !after.starts_with(&before) {
             self.violate(now, "a latch changes only by an arrival", details);
         }
         self.counts.add(match (opens, name.starts_with(Latches::BARRIER)) {
             (true, true) => "rounds of a barrier",
             (true, false) => "latches opened",
-            (false, _) => "arrivals on record",
+            (false, _) => "arrivals in the record",
         });
     }
 }
@@ -133,9 +133,9 @@ impl World {
             "a latch is reported open only after all members have arrived"
         } else if !is_open && latch.opened.is_some_and(|at| at < since) {
             "an open latch stays open, and waiters notice it"
-        } else if !is_open && call.member.iter().any(|member| !latch.on_record.contains(member)) {
-            "a member that is reported arrived is on record"
-        } else if !latch.on_record.starts_with(&shown.collect::<Vec<_>>()) {
+        } else if !is_open && call.member.iter().any(|member| !latch.in_record.contains(member)) {
+            "a member that is reported arrived is in the record"
+        } else if !latch.in_record.starts_with(&shown.collect::<Vec<_>>()) {
             "an inspection shows a real state"
         } else {
             return self.count(if is_open { "latch calls: open" } else { "latch calls: closed" });

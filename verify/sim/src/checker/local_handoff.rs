@@ -1,4 +1,8 @@
-//! Leases that users of one opened store hand on inside their process.
+//! Checks hand-offs, in which users of one opened store pass a lease on without writing the record.
+//!
+//! The record shows one entry for all of these holders, so the checker follows the lease through
+//! their guards. Each token must have been reserved by a write, and tokens must rise. A process may
+//! pass a lease on for only a limited time, and must hand on or release a lease that has no holder.
 
 use leaselock::{HolderId, LeaseStatus, LossReason, Owner};
 
@@ -35,8 +39,8 @@ pub(super) struct HandoffLease {
 }
 
 impl HandoffGroup {
-    /// Owner label on record. All users of the group have the same, because hand-offs need equal
-    /// owners.
+    /// Owner label in the record. All users of the group have the same, because hand-offs need
+    /// equal owners.
     pub(crate) fn label(self) -> String {
         format!("s{}.{}.{}", self.process, self.incarnation, self.handle)
     }
@@ -62,7 +66,7 @@ impl Checker {
         self.calls[call].group = Some(group);
     }
 
-    /// Notes the tokens that a landed write has reserved for hand-offs.
+    /// Notes the tokens that an applied write has reserved for hand-offs.
     pub(super) fn note_reserved(&mut self, lock: usize) {
         let tracked = &mut self.locks[lock];
         let Some(record) = &tracked.record else { return };
@@ -107,7 +111,7 @@ impl Checker {
         if lease == id {
             handoff.began.get_or_insert(now);
             if token != first {
-                self.violate(now, "one owner on record", || {
+                self.violate(now, "one owner in the record", || {
                     format!("p{process} acquired {token} for {first}")
                 });
             }
@@ -246,9 +250,9 @@ impl Checker {
         {
             return;
         }
-        let since = handoff.left.unwrap_or(acquisition.landed);
+        let since = handoff.left.unwrap_or(acquisition.applied);
         let late_until = host.late_until.max(host.disturbed_at.unwrap_or_default());
-        if late_until > acquisition.landed {
+        if late_until > acquisition.applied {
             return;
         }
         if now < since + self.grace() {

@@ -26,7 +26,7 @@ impl Checker {
     }
 
     /// Finds the acquisition by its token, because a guard of several locks does not report its
-    /// ids. An unknown token gets an id that was never on record.
+    /// ids. An unknown token gets an id that was never in the record.
     pub(crate) fn entry_of(&self, call: usize, token: u64) -> HolderId {
         let entries = &self.locks[self.calls[call].lock].acquisitions;
         let is_it = |entry: &Acquisition| (entry.call, entry.token) == (Some(call), token);

@@ -1,4 +1,8 @@
-//! Work that runs once: the results on record, and what users learn about them.
+//! Checks work that runs once, by comparing the results in the record with what users are told.
+//!
+//! Only the current holder may record a result, and the result must stay for its retention. A
+//! result that is reported as recorded must have been in the record. One that is reported as
+//! refused must never get there, not even by a late write.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,11 +12,11 @@ use leaselock::internals::record::{Payload, Record};
 use super::Checker;
 use crate::clock::Time;
 
-/// Every result that was ever on record.
+/// Every result that was ever in the record.
 #[derive(Debug, Default)]
 pub(super) struct Results {
     recorded: Vec<Recorded>,
-    /// Tokens of runs that learned that their result is not on record.
+    /// Tokens of runs that learned that their result is not in the record.
     refused: BTreeSet<u64>,
 }
 
@@ -26,7 +30,7 @@ struct Recorded {
 }
 
 impl Checker {
-    /// Checks what a write does to the result on record.
+    /// Checks what a write does to the result in the record.
     pub(super) fn judge_results(&mut self, now: Time, lock: usize, process: usize, new: &Record) {
         let tracked = &self.locks[lock];
         let before = tracked.record.as_ref().and_then(|record| record.done.as_ref());
@@ -41,7 +45,7 @@ impl Checker {
         let holder = self.locks[lock].record.as_ref().and_then(|record| record.holders.first());
         let holder = holder.map(|lease| lease.token.get());
         if holder != Some(token) {
-            self.violate(now, "only the holder on record records a result", || {
+            self.violate(now, "only the holder in the record records a result", || {
                 format!("p{process} recorded for {token} where {holder:?} was")
             });
         }
@@ -56,7 +60,9 @@ impl Checker {
         });
         self.counts.add("results recorded");
         if refused {
-            self.violate(now, "a refused result is never on record", || format!("token {token}"));
+            self.violate(now, "a refused result is never in the record", || {
+                format!("token {token}")
+            });
         }
     }
 
@@ -70,7 +76,7 @@ impl Checker {
         let (token, retention) = (result.token, result.retention);
         self.counts.add("results expired");
         if retention.is_none_or(|time| age < time) {
-            self.violate(now, "a result stays on record for its retention", || {
+            self.violate(now, "a result stays in the record for its retention", || {
                 format!("p{process} removed the result of {token} after {age:?} of {retention:?}")
             });
         }
@@ -80,31 +86,31 @@ impl Checker {
     pub(crate) fn reported_done(&mut self, now: Time, call: usize, token: u64, result: &str) {
         let (lock, process, began) =
             (self.calls[call].lock, self.calls[call].process, self.calls[call].began);
-        let was_on_record = self.locks[lock].results.recorded.iter().any(|recorded| {
+        let was_in_record = self.locks[lock].results.recorded.iter().any(|recorded| {
             recorded.token == token
                 && recorded.result == result
                 && recorded.until.is_none_or(|until| until >= began)
         });
         self.counts.add("results returned");
-        if !was_on_record {
-            self.violate(now, "a reported result is on record", || {
+        if !was_in_record {
+            self.violate(now, "a reported result is in the record", || {
                 format!("p{process} received {result} of {token}")
             });
         }
     }
 
-    /// A run reported that its result is on record.
+    /// A run reported that its result is in the record.
     pub(crate) fn reported_recorded(&mut self, now: Time, guard: usize, result: &str) {
         let (lock, token) = (self.guards[guard].lock, self.token_of(guard));
         let mut recorded = self.locks[lock].results.recorded.iter();
         if !recorded.any(|recorded| recorded.token == token && recorded.result == result) {
-            self.violate(now, "a reported result is on record", || {
+            self.violate(now, "a reported result is in the record", || {
                 format!("{result} of {token} was acknowledged")
             });
         }
     }
 
-    /// A run reported that its result is not on record.
+    /// A run reported that its result is not in the record.
     pub(crate) fn reported_refused(&mut self, now: Time, guard: usize) {
         let (lock, token) = (self.guards[guard].lock, self.token_of(guard));
         let results = &mut self.locks[lock].results;
@@ -112,7 +118,9 @@ impl Checker {
         let there = results.recorded.iter().any(|recorded| recorded.token == token);
         self.counts.add("results refused");
         if there {
-            self.violate(now, "a refused result is never on record", || format!("token {token}"));
+            self.violate(now, "a refused result is never in the record", || {
+                format!("token {token}")
+            });
         }
     }
 }

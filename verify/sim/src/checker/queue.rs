@@ -1,4 +1,9 @@
-//! Checks who may hold together and in which order, by the writes that land.
+//! Checks who may hold a lock together, and in which order waiters get it.
+//!
+//! Each applied write of a record with a queue is compared with the record before it. A new holder
+//! must have room and must not pass an earlier waiter, and a new waiter must join at the end. A
+//! holder or waiter whose session is open may be removed only for a reason, such as a release or a
+//! break.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +21,7 @@ use crate::plan::SessionLock;
 pub(super) struct Queue {
     /// The largest limit so far.
     largest_limit: u32,
-    /// For every ticket, when it was first on record, and its call.
+    /// For every ticket, when it was first in the record, and its call.
     tickets: BTreeMap<HolderId, (Time, Option<usize>)>,
 }
 
@@ -25,7 +30,7 @@ impl Queue {
         self.largest_limit
     }
 
-    /// When this ticket was first on record, and its call.
+    /// When this ticket was first in the record, and its call.
     pub(super) fn ticket(&self, id: HolderId) -> Option<(Time, Option<usize>)> {
         self.tickets.get(&id).copied()
     }
@@ -143,12 +148,13 @@ impl Checker {
     /// Checks that each holder that left was released or broken, or that its session has ended.
     fn judge_leavers(&mut self, now: Time, writer: Writer, after: &Record, change: &Change<'_>) {
         for lease in &change.left {
-            let Some(tenure) = after.history_entry(lease.id) else { continue };
+            let Some(past) = after.history_entry(lease.id) else { continue };
             let own = self.process_of_owner(call_of(&lease.owner)) == Some(writer.process);
-            // A first lease ends by time, too. Its guard is checked against that like any other.
+            // A provisional lease ends by time, too. Its guard is checked against that like any
+            // other.
             let by_time = lease.session.is_none() || lease.provisional_ttl.is_some();
             let over = by_time || lease.session.is_some_and(|id| self.sessions.is_over(id));
-            let fine = match tenure.ended {
+            let fine = match past.ended {
                 EndReason::Released => own || lease.released_at.is_some(),
                 EndReason::Abandoned => own,
                 EndReason::Expired => over,
@@ -159,8 +165,8 @@ impl Checker {
             };
             if !fine {
                 let text =
-                    format!("{} by p{}: {:?}", lease.owner.label, writer.process, tenure.ended);
-                self.violate(now, "a holder with an open session stays on record", || text);
+                    format!("{} by p{}: {:?}", lease.owner.label, writer.process, past.ended);
+                self.violate(now, "a holder with an open session stays in the record", || text);
             }
         }
     }
@@ -189,8 +195,8 @@ impl Checker {
         let from_queue =
             change.entered.iter().filter(|lease| before.ticket(lease.id).is_some()).count() as u64;
         let ended = |how: &EndReason| {
-            let tenures = change.left.iter().filter_map(|lease| after.history_entry(lease.id));
-            tenures.filter(|tenure| tenure.ended == *how).count() > 0
+            let history = change.left.iter().filter_map(|lease| after.history_entry(lease.id));
+            history.filter(|past| past.ended == *how).count() > 0
         };
         let by_others = |lease: &&&HolderEntry| {
             self.process_of_owner(call_of(&lease.owner)) != Some(writer.process)
@@ -202,16 +208,16 @@ impl Checker {
         let first = |lease: &HolderEntry| lease.provisional_ttl.is_some();
         if ended(&EndReason::Expired) && change.left.iter().any(|lease| lease.session.is_some()) {
             self.counts.add(match change.left.iter().any(|lease| first(lease)) {
-                true => "takeovers of a first lease",
+                true => "takeovers of a provisional lease",
                 false => "takeovers through an ended session",
             });
         }
         let entered = change.entered.iter().filter(|lease| first(lease));
-        self.counts.add_many("first leases", entered.count() as u64);
+        self.counts.add_many("provisional leases", entered.count() as u64);
         let renewed = before.holders.iter().filter(|lease| first(lease)).filter(|lease| {
             after.entry(lease.id).is_some_and(|lease| lease.provisional_ttl.is_none())
         });
-        self.counts.add_many("first leases renewed", renewed.count() as u64);
+        self.counts.add_many("provisional leases renewed", renewed.count() as u64);
         self.counts.add_many("turns of a queue", from_queue);
         if before.limit != after.limit && before.kind == Kind::Semaphore {
             self.counts.add("resizes");

@@ -91,7 +91,7 @@ impl Checker {
         tracked.highest = tracked.highest.max(token);
         let acquisition = Acquisition {
             sent: now,
-            landed: now,
+            applied: now,
             left: None,
             ended: None,
             call: Some(call),

@@ -1,4 +1,9 @@
-//! Locks under sessions: when a session is open, and which guards under it may be trusted.
+//! Checks sessions, and the locks that are held under them.
+//!
+//! A session is one lease on which several locks depend. The checker follows the writes of its
+//! record: only its owner may renew it, and once ended it must never open again. After each event
+//! that could affect them, the guards under sessions are polled at the same instant. Those that are
+//! trusted must be in the record, have an open session, and be allowed to hold the lock together.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,16 +46,16 @@ pub(super) struct Sessions {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Renewal {
     pub(super) sent: Time,
-    pub(super) landed: Time,
+    pub(super) applied: Time,
 }
 
 #[derive(Debug)]
 struct TrackedSession {
     /// The process that owns it.
     process: usize,
-    /// Whether its lease is on record.
+    /// Whether its lease is in the record.
     is_open: bool,
-    /// Its lease, as it was last on record.
+    /// Its lease, as it was last in the record.
     lease: Option<HolderEntry>,
     /// Time of its owner's last write.
     renewed: Time,
@@ -59,8 +64,9 @@ struct TrackedSession {
     named: bool,
     /// Whether its owner has deleted its record.
     deleted: bool,
-    /// Whether its record is only a late copy of its creation. A late copy of its deletion may remove that:
-    /// the guarantees do not rule out late writes, and all locks under the session have ended with it before.
+    /// Whether its record is only a late duplicate of its creation. A late duplicate of its
+    /// deletion may remove that: the guarantees do not rule out late writes, and all locks under
+    /// the session have ended with it before.
     is_copy: bool,
 }
 
@@ -87,10 +93,9 @@ impl Sessions {
 
     pub(super) fn note_marks(&mut self, writer: Writer, record: &Record) {
         if writer.operator {
-            let ended = record.history.iter().filter(|tenure| tenure.ended == EndReason::Broken);
-            self.marked.extend(
-                record.breaks.iter().map(|mark| mark.id).chain(ended.map(|tenure| tenure.id)),
-            );
+            let ended = record.history.iter().filter(|past| past.ended == EndReason::Broken);
+            self.marked
+                .extend(record.breaks.iter().map(|mark| mark.id).chain(ended.map(|past| past.id)));
         }
     }
 
@@ -107,8 +112,8 @@ impl Sessions {
 }
 
 impl Checker {
-    /// A write of a session's record has landed.
-    pub(super) fn session_landed(&mut self, now: Time, writer: Writer, key: &str, body: &Bytes) {
+    /// A write of a session's record has been applied.
+    pub(super) fn session_applied(&mut self, now: Time, writer: Writer, key: &str, body: &Bytes) {
         let Some(session) = session_of(key) else { return };
         let Writer { process, operator, sent } = writer;
         let record = match Record::decode_of(Kind::Session, body) {
@@ -128,7 +133,7 @@ impl Checker {
                 is_open,
                 lease: record.holders.first().cloned(),
                 renewed: now,
-                last_renewal: Renewal { sent, landed: now },
+                last_renewal: Renewal { sent, applied: now },
                 named: false,
                 deleted: false,
                 is_copy: false,
@@ -140,21 +145,22 @@ impl Checker {
         let (named, deleted) = (tracked.named, std::mem::take(&mut tracked.deleted));
         tracked.is_copy = deleted;
         let lease = std::mem::replace(&mut tracked.lease, record.holders.first().cloned());
-        // Others may add the store's stamp to the lease, which moves no deadline to a later time.
+        // Others may add the store's Last-Modified time to the lease, which moves no deadline to a
+        // later time.
         let is_same =
             lease.zip(record.holders.first()).is_some_and(|(old, new)| old.is_same_write(new));
         if owner == process {
             tracked.renewed = now;
         }
         if is_open && !is_same {
-            tracked.last_renewal = Renewal { sent, landed: now };
+            tracked.last_renewal = Renewal { sent, applied: now };
         }
         match (was_open, is_open) {
             (true, true) if operator && is_same => self.counts.add("sessions told of a break"),
             (true, false) if owner == process => self.counts.add("sessions released"),
             (true, false) => self.counts.add("sessions ended by contenders"),
             (true, true) if owner != process && is_same => {
-                self.counts.add("sessions with news");
+                self.counts.add("sessions with notifications");
             }
             (true, true) if operator || owner != process => {
                 self.violate(now, "only its owner renews a session", || {
@@ -257,7 +263,7 @@ impl Checker {
             .collect()
     }
 
-    /// Judges the status of the polled guards, all at the same instant.
+    /// Checks the status of the polled guards, all at the same instant.
     fn judge_answers(&mut self, now: Time, answers: Vec<(usize, LeaseStatus)>, hosts: &[Host]) {
         for (number, status) in answers {
             self.check_session_loss_reported(now, number, hosts);
@@ -288,13 +294,14 @@ impl Checker {
         let excused = acquisition.is_some_and(|acquisition| acquisition.excused.is_some());
         let over = gone || self.is_session_over(acquisition);
         if over && calm && !excused && !guard.releasing && !guard.busy && !host.shutting_down {
-            self.violate(now, "lost() completes before another holder may enter", || {
+            self.violate(now, "lost() completes before another holder may acquire", || {
                 format!("p{process}'s {id}")
             });
         }
     }
 
-    /// Checks that all trusted guards of a lock may hold it together, and that each is on record.
+    /// Checks that all trusted guards of a lock may hold it together, and that each is in the
+    /// record.
     fn check_trust_of_many(&mut self, now: Time, lock: usize, hosts: &[Host]) {
         let mut multi_lock: Vec<usize> = Vec::new();
         for number in 0..self.guards.len() {
@@ -315,7 +322,7 @@ impl Checker {
                 continue;
             }
             if let Some(left) = acquisition.as_ref().and_then(|acquisition| acquisition.left) {
-                self.violate(now, "a guard is lost before another holder may enter", || {
+                self.violate(now, "a guard is lost before another holder may acquire", || {
                     let left = left.as_secs_f64();
                     format!("p{process} trusts {id}, which left the record at {left:.6} s")
                 });
@@ -365,7 +372,7 @@ impl World {
         self.checker.guards_to_poll(&self.hosts)
     }
 
-    /// Judges the status of the polled guards.
+    /// Checks the status of the polled guards.
     pub(crate) fn judge_polled_guards(&mut self, answers: Vec<(usize, LeaseStatus)>) {
         self.checker.judge_answers(self.now, answers, &self.hosts);
     }

@@ -23,10 +23,10 @@ type ShardToken = (u32, u64);
 /// The group, as the checker tracks it.
 #[derive(Debug, Default)]
 pub(super) struct ShardGroup {
-    /// Every assignment that was ever on record.
+    /// Every assignment that was ever in the record.
     assigned: BTreeMap<ShardToken, AssignedShard>,
     highest: BTreeMap<u32, u64>,
-    /// The members on record.
+    /// The members in the record.
     members: BTreeMap<HolderId, GroupMember>,
     /// The members that have left the record.
     departed: BTreeMap<HolderId, GroupMember>,
@@ -41,7 +41,7 @@ pub(super) struct ShardGroup {
 struct AssignedShard {
     member: HolderId,
     session: HolderId,
-    /// Whether its member still has it on record.
+    /// Whether its member still has it in the record.
     is_current: bool,
 }
 
@@ -70,8 +70,8 @@ struct TrackedShard {
 }
 
 impl Checker {
-    /// A write of the group's record has landed.
-    pub(super) fn shards_landed(&mut self, now: Time, writer: Writer, body: &Bytes) {
+    /// A write of the group's record has been applied.
+    pub(super) fn shards_applied(&mut self, now: Time, writer: Writer, body: &Bytes) {
         let process = writer.process;
         let record = match Record::decode_of(Kind::Semaphore, body) {
             Ok(record) => record,
@@ -95,7 +95,7 @@ impl Checker {
         shards.sort_unstable();
         for (shard, token, member) in shards {
             if last.replace(shard) == Some(shard) {
-                self.violate(now, "a shard has one worker on record", || format!("{shard}"));
+                self.violate(now, "a shard has one worker in the record", || format!("{shard}"));
             }
             let Some(session) = self.shards.members.get(&member).map(|member| member.session)
             else {
@@ -127,7 +127,7 @@ impl Checker {
                 process: writer.process,
                 session,
                 joined: now,
-                // The write with which a worker joins may land after its death.
+                // The write with which a worker joins may be applied after its death.
                 is_dead: group.deaths.get(&writer.process).is_some_and(|died| writer.sent <= *died),
                 reported: None,
                 left: None,
@@ -156,7 +156,7 @@ impl Checker {
     ) -> usize {
         self.counts.add("shards handed out");
         if !self.shards.assigned.contains_key(&held) {
-            self.violate(now, "a worker gets only shards on record", || {
+            self.violate(now, "a worker gets only shards in the record", || {
                 format!("p{process} got {held:?}")
             });
         }
@@ -206,7 +206,7 @@ impl Checker {
         attended.len() == count as usize
     }
 
-    /// Judges the status of all guards at the same instant.
+    /// Checks the status of all guards at the same instant.
     fn judge_shards(&mut self, now: Time, answers: Vec<(usize, LeaseStatus)>, hosts: &[Host]) {
         for (number, status) in answers {
             self.shards.guards[number].status = status;
@@ -259,8 +259,9 @@ impl Checker {
         let Some(dead) = self.shards.members.get(&id) else {
             return self.counts.add("dead workers replaced");
         };
-        // "A request of a dead process can arrive late", and the lease counts from the last renewal.
-        let since = died.max(self.sessions.last_renewal(dead.session).landed);
+        // "A request of a dead process can arrive late", and the lease is measured from the last
+        // renewal.
+        let since = died.max(self.sessions.last_renewal(dead.session).applied);
 
         // A worker that joins or recovers from now on has no earlier deadline than this.
         let mut next_check = now + self.until_shards_move();
@@ -314,7 +315,7 @@ impl Checker {
         for (&id, member) in self.shards.members.iter().chain(&self.shards.departed) {
             if is_between(id) {
                 let last_sign =
-                    self.sessions.last_renewal(member.session).landed.max(member.joined);
+                    self.sessions.last_renewal(member.session).applied.max(member.joined);
                 let noticed = last_sign.max(since) + self.ttl.mul_f64(self.slow_second);
                 until = until.max(member.left.map_or(noticed, |left| left.min(noticed)));
             }

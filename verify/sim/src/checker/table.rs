@@ -32,7 +32,7 @@ impl Checker {
         self.table.given
     }
 
-    /// A write of the table has landed.
+    /// A write of the table has been applied.
     pub(crate) fn table_written(
         &mut self,
         now: Time,

@@ -1,4 +1,8 @@
-//! Writes that land, and what they may change in a record.
+//! Checks each write that the store applies to a record.
+//!
+//! Writes of latches, shards and sessions are passed on to their modules. For a lock, the checker
+//! notes which entries came and went. Tokens must rise, an entry that has left must never come
+//! back, and no other holder may acquire the lock while an earlier guard is still trusted.
 
 use bytes::Bytes;
 use leaselock::Owner;
@@ -33,9 +37,9 @@ impl Writer {
 }
 
 impl Checker {
-    /// A write of a record has landed.
+    /// A write of a record has been applied.
     #[allow(clippy::too_many_arguments, reason = "what is known of a write")]
-    pub(crate) fn landed(
+    pub(crate) fn applied(
         &mut self,
         now: Time,
         writer: Writer,
@@ -47,13 +51,13 @@ impl Checker {
     ) {
         let process = writer.process;
         if let Some(name) = Latches::name_of(key) {
-            return self.latch_landed(now, process, name, body);
+            return self.latch_applied(now, process, name, body);
         }
         if key == ShardGroup::KEY {
-            return self.shards_landed(now, writer, body);
+            return self.shards_applied(now, writer, body);
         }
         let Some(lock) = self.lock_of(key) else {
-            return self.session_landed(now, writer, key, body);
+            return self.session_applied(now, writer, key, body);
         };
         let record = match Record::decode_of(self.locks[lock].kind, body) {
             Ok(record) => record,
@@ -71,7 +75,7 @@ impl Checker {
             self.violate(now, "a name has one kind", || format!("p{process}: {kinds:?}"));
         }
         if record.holders.len() > 1 && matches!(record.kind, Kind::Lock | Kind::Once) {
-            self.violate(now, "one owner on record", || super::summary(body));
+            self.violate(now, "one owner in the record", || super::summary(body));
         }
         if record.token.get() < self.locks[lock].highest {
             let highest = self.locks[lock].highest;
@@ -92,7 +96,7 @@ impl Checker {
         }
     }
 
-    /// Registers the holders on record. Returns whether one is new.
+    /// Registers the holders in the record. Returns whether one is new.
     fn admit(
         &mut self,
         now: Time,
@@ -119,8 +123,8 @@ impl Checker {
     ) -> bool {
         let (id, token) = (lease.id, lease.token.get());
         // A contender may find no record while its own create is still on its way. It cannot know
-        // that the create landed, that its entry was removed, and that the record was deleted after
-        // that. So it enters again with a new token.
+        // that the create was applied, that its entry was removed, and that the record was deleted
+        // after that. So it enters again with a new token.
         let deleted = self.locks[lock].deleted;
         let is_new_since_deletion =
             |left: Option<Time>| left.is_some_and(|left| deleted.is_some_and(|at| at >= left));
@@ -137,7 +141,7 @@ impl Checker {
             return false;
         }
         let highest = self.locks[lock].highest;
-        // The same write may land twice if no other holder entered in between.
+        // The same write may be applied twice if no other holder acquired in between.
         let again = self.locks[lock]
             .acquisitions
             .get(&id)
@@ -156,7 +160,7 @@ impl Checker {
         let handoff = HandoffGroup::of(&lease.owner).map(|group| HandoffLease::new(group, token));
         let acquisition = Acquisition {
             sent,
-            landed: now,
+            applied: now,
             left: None,
             ended: None,
             call,
@@ -166,7 +170,7 @@ impl Checker {
             handoff,
         };
         tracked.acquisitions.insert(id, acquisition);
-        self.counts.add("acquisitions on record");
+        self.counts.add("acquisitions in the record");
         if is_member {
             self.count_entry(call);
         }
@@ -192,7 +196,7 @@ impl Checker {
             })
             .collect();
         for (id, proven, is_freed) in left {
-            let ended = record.history_entry(id).map(|tenure| tenure.ended.clone());
+            let ended = record.history_entry(id).map(|past| past.ended.clone());
             let is_abandoned = ended == Some(EndReason::Abandoned);
             if is_abandoned && self.guards.iter().any(|guard| guard.id == id) {
                 self.violate(now, "only an acquisition without a guard is abandoned", || {

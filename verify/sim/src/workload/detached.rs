@@ -1,4 +1,7 @@
-//! Detaching a lease, and resuming it.
+//! Users that detach a lease from its guard, wait for a while, and try to resume it.
+//!
+//! The wait may outlast the TTL, so the lease is sometimes lost by then. A user that cannot resume
+//! its lease, or chooses not to, releases it by its holder id.
 
 use std::pin::pin;
 

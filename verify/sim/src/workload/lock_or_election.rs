@@ -1,4 +1,7 @@
-//! A lock, or the election of the same name.
+//! One interface for a lock and for the election of the same name.
+//!
+//! Both use the same record, so a leader and a holder must exclude each other. With these wrappers
+//! the same workload drives either, and the checker treats a leadership as a guard.
 
 use std::ops::Deref;
 use std::time::Duration;

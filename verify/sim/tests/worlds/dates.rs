@@ -18,7 +18,7 @@ use crate::{Verdict, promise};
 /// The errors of `Last-Modified` and of `Date`, in seconds.
 const ERRORS: [(i64, i64); 3] = [(0, 60), (-60, 0), (-86_400, 86_400)];
 
-pub(crate) fn date_ahead_of_the_stamps_ends_no_lease() -> Verdict {
+pub(crate) fn date_ahead_of_last_modified_ends_no_lease() -> Verdict {
     ERRORS.into_iter().try_for_each(|errors| {
         block_on(async {
             let site = Site::new(errors, "");
@@ -37,7 +37,7 @@ pub(crate) fn date_ahead_of_the_stamps_ends_no_lease() -> Verdict {
     })
 }
 
-pub(crate) fn date_ahead_of_the_stamps_ends_no_result() -> Verdict {
+pub(crate) fn date_ahead_of_last_modified_ends_no_result() -> Verdict {
     ERRORS.into_iter().try_for_each(|errors| {
         block_on(async {
             let (site, mut results) = (Site::new(errors, ""), Vec::new());

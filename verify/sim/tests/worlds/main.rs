@@ -1,10 +1,11 @@
-//! Worlds that are built for one case each. Random seeds meet these cases too rarely, and judge no speed.
+//! Worlds that are built for one case each. Random seeds meet these cases too rarely, and do not
+//! measure speed.
 //!
 //! A world returns whether the library kept its promise. It panics if its case did not occur, if two guards
 //! overlap, or if a token falls.
 
-mod copies;
 mod dates;
+mod duplicates;
 mod newcomers;
 mod queues;
 mod share;
@@ -29,32 +30,32 @@ macro_rules! worlds {
 }
 
 worlds! {
-    copies::late_copy_of_a_ticket_object_delays_nobody,
-    copies::old_listings_bring_no_ticket_back,
-    copies::ticket_of_a_call_that_gave_up_expires_while_its_session_lives,
-    copies::abandoned_tickets_in_a_row_expire,
-    copies::default_options_survive_faults_of_every_request,
-    dates::date_ahead_of_the_stamps_ends_no_lease,
-    dates::date_ahead_of_the_stamps_ends_no_result,
+    duplicates::late_duplicate_of_a_ticket_object_delays_nobody,
+    duplicates::old_listings_bring_no_ticket_back,
+    duplicates::ticket_of_a_cancelled_acquisition_expires_while_its_session_lives,
+    duplicates::abandoned_tickets_in_a_row_expire,
+    duplicates::default_options_survive_faults_of_every_request,
+    dates::date_ahead_of_last_modified_ends_no_lease,
+    dates::date_ahead_of_last_modified_ends_no_result,
     dates::newcomer_enters_the_morning_after_a_crash_behind_a_proxy,
     newcomers::store_clock_that_is_set_ends_no_lease,
     newcomers::newcomer_enters_at_once_after_a_death,
     newcomers::newcomer_enters_at_once_after_holder_and_waiters_died,
     newcomers::newcomers_that_queue_and_give_up_keep_no_lease_young,
-    newcomers::announcement_keeps_no_lease_young,
+    newcomers::waiter_hint_keeps_no_lease_young,
     newcomers::break_keeps_no_lease_young,
-    newcomers::stamp_in_an_entry_ends_no_renewed_lease,
+    newcomers::last_modified_in_an_entry_ends_no_renewed_lease,
     newcomers::abandoned_takeover_hides_no_crash,
     waiters::third_process_gets_turns_beside_two_busy_ones,
     waiters::waiter_without_a_ticket_gets_turns_beside_two_busy_processes,
-    waiters::restarted_holder_leaves_the_lock_to_an_announced_waiter,
+    waiters::restarted_holder_leaves_the_lock_to_a_waiter_that_set_the_hint,
     waiters::each_dead_waiter_costs_at_most_two_leases,
     waiters::try_acquire_does_not_wait,
     waiters::rate_recovers_after_a_burst_of_503,
     waiters::scattered_503_do_not_keep_lowering_the_rate,
     waiters::rate_nears_a_limit_that_counts_refused_writes,
     waiters::one_wrong_wall_clock_does_not_slow_the_queue,
-    waiters::call_that_was_given_up_does_not_announce_itself,
+    waiters::acquisition_that_was_given_up_sets_no_waiter_hint,
     waiters::long_wait_costs_one_write,
     queues::queue_keeps_moving_with_few_polls,
     queues::waiter_does_not_lose_each_race,
@@ -63,5 +64,5 @@ worlds! {
     queues::hosts_keep_their_rate_under_a_write_limit,
     queues::call_stays_behind_a_release_that_awaits_its_listing,
     queues::failed_listing_delays_no_release,
-    share::cached_view_of_a_share_is_no_damage,
+    share::cached_view_of_a_share_is_no_corruption,
 }

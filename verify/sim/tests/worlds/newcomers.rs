@@ -108,7 +108,7 @@ pub(crate) fn newcomers_that_queue_and_give_up_keep_no_lease_young() -> Verdict 
     })
 }
 
-pub(crate) fn announcement_keeps_no_lease_young() -> Verdict {
+pub(crate) fn waiter_hint_keeps_no_lease_young() -> Verdict {
     LIMITS.into_iter().try_for_each(|limit| {
         run(async |world| {
             let _dead = dead_holder(world).await;
@@ -141,8 +141,9 @@ pub(crate) fn break_keeps_no_lease_young() -> Verdict {
     })
 }
 
-/// The wall clocks of these newcomers agree with any age, so only the stamp protects the holder.
-pub(crate) fn stamp_in_an_entry_ends_no_renewed_lease() -> Verdict {
+/// The wall clocks of these newcomers agree with any age, so only the Last-Modified time protects
+/// the holder.
+pub(crate) fn last_modified_in_an_entry_ends_no_renewed_lease() -> Verdict {
     run(async |world| {
         let held = world.process().await.lock("x").acquire().await.expect("acquires");
         for _ in 0..12 {

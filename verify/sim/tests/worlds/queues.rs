@@ -77,7 +77,8 @@ pub(crate) fn waiter_does_not_lose_each_race() -> Verdict {
     promise(figures.longest_wait < ms(100), format!("{figures:?}"))
 }
 
-/// The tasks of one process write without a pause, so no other write lands. A first ticket object may be lost.
+/// The tasks of one process write without a pause, so no other write is applied. A first ticket
+/// object may be lost.
 pub(crate) fn waiter_gets_in_between_fair_tasks_of_one_process() -> Verdict {
     [0, 1].into_iter().try_for_each(|mut lost| {
         run(async |world| {

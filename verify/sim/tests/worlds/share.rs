@@ -14,7 +14,7 @@ fn entry(folder: &Path, part: &str) -> PathBuf {
 }
 
 /// The listing of a session still names a version that is gone.
-pub(crate) fn cached_view_of_a_share_is_no_damage() -> Verdict {
+pub(crate) fn cached_view_of_a_share_is_no_corruption() -> Verdict {
     let folder = tempfile::tempdir().expect("is made");
     let url = format!("file://{}", folder.path().display());
     block_on(async {
@@ -23,8 +23,8 @@ pub(crate) fn cached_view_of_a_share_is_no_damage() -> Verdict {
         let session = entry(&folder.path().join(".leaselock/sessions"), ".session");
         fs::remove_file(entry(&session, "v.")).expect("is removed");
         let error = open(&url).await.expect("opens").lock("x").try_acquire().await.err();
-        let is_damage =
+        let is_corruption =
             error.as_ref().is_some_and(|error| error.kind() == ErrorKind::UnreadableRecord);
-        promise(!is_damage, format!("{error:?}"))
+        promise(!is_corruption, format!("{error:?}"))
     })
 }

@@ -64,7 +64,7 @@ pub(crate) struct Server {
     pub(crate) listed_after_deletion: usize,
     /// How often a copy of a request created a deleted object again.
     pub(crate) created_again: usize,
-    /// The writes that landed, with their processes.
+    /// The writes that were applied, with their processes.
     writes: Vec<(usize, Object, Bytes)>,
     objects: BTreeMap<Path, Vec<Version>>,
     network: Option<Network>,
@@ -75,7 +75,7 @@ impl World {
         self.state().server.network = Some(Box::new(fate));
     }
 
-    /// The process of each write of such an object that landed and contains `text`.
+    /// The process of each write of such an object that was applied and contains `text`.
     pub(crate) fn writers(&self, object: Object, text: &str) -> Vec<usize> {
         let state = self.state();
         let writes = state.server.writes.iter().filter(|write| write.1 == object);

@@ -45,13 +45,13 @@ async fn wanted_holder(world: &World) -> (Store, LockGuard) {
     let guard = store.lock("x").acquire().await.expect("acquires");
     let lock = world.process().await.lock("x").queue_after_lost_race(false);
     world.busy(1, lock, seconds(1), None);
-    world.within(seconds(60), guard.wanted()).await.expect("the waiter announces itself");
+    world.within(seconds(60), guard.wanted()).await.expect("the waiter sets the waiter hint");
     // The waiter polls right after a renewal.
     world.pass(seconds(1)).await;
     (store, guard)
 }
 
-pub(crate) fn restarted_holder_leaves_the_lock_to_an_announced_waiter() -> Verdict {
+pub(crate) fn restarted_holder_leaves_the_lock_to_a_waiter_that_set_the_hint() -> Verdict {
     run(async |world| {
         let (_, guard) = wanted_holder(world).await;
         guard.release().await.expect("releases");
@@ -178,7 +178,7 @@ pub(crate) fn one_wrong_wall_clock_does_not_slow_the_queue() -> Verdict {
 }
 
 /// The caller stops waiting while the library completes a write, which then loses its race.
-pub(crate) fn call_that_was_given_up_does_not_announce_itself() -> Verdict {
+pub(crate) fn acquisition_that_was_given_up_sets_no_waiter_hint() -> Verdict {
     run(async |world| {
         let (lost, losses) = std::sync::mpsc::sync_channel(3);
         world.network(move |process, verb, object| match (process, verb, object) {

@@ -1,4 +1,5 @@
-//! The note that a check leaves in its store (hazard H52), and answers that no retry can mend.
+//! The check cache, in which a check leaves its result in the store (hazard H52), and answers that
+//! no retry can mend.
 
 use std::time::{Duration, SystemTime};
 
@@ -10,7 +11,7 @@ use leaselock_test_support::proxy::{Fault, FaultProxy, http_date};
 use leaselock_test_support::test_store::TestStore;
 use object_store::ObjectStoreExt;
 
-const NOTE: &str = ".leaselock/checked-1";
+const CACHE: &str = ".leaselock/checked-1";
 
 fn bucket() -> Option<(TestStore, FaultProxy, String)> {
     let test_store = TestStore::on(Backend::Ministack)?;
@@ -35,7 +36,7 @@ async fn is_checked(proxy: &FaultProxy, url: &str, fault: Fault) -> bool {
 }
 
 #[tokio::test]
-async fn note_counts_only_for_what_was_checked() {
+async fn cache_counts_only_for_what_was_checked() {
     let Some((test_store, proxy, url)) = bucket() else { return };
     cycle(&url, "x").await.expect("is fit");
     assert!(!is_checked(&proxy, &url, Fault::Pass).await);
@@ -47,21 +48,21 @@ async fn note_counts_only_for_what_was_checked() {
     }
     let (other, endpoint) = test_store.url().expect("has a URL").proxied();
     assert!(is_checked(&other, &endpoint, Fault::Pass).await, "another endpoint");
-    let note = String::from_utf8(test_store.get(NOTE).await).expect("is text");
-    test_store.put(&format!("copy/{NOTE}"), note.as_bytes()).await;
+    let cache = String::from_utf8(test_store.get(CACHE).await).expect("is text");
+    test_store.put(&format!("copy/{CACHE}"), cache.as_bytes()).await;
     assert!(is_checked(&proxy, &url.replace('?', "/copy?"), Fault::Pass).await, "a copy");
 
-    let (seconds, rest) = note.split_once(' ').expect("begins with its time");
+    let (seconds, rest) = cache.split_once(' ').expect("begins with its time");
     let aged =
         |days: i64| format!("{} {rest}", seconds.parse::<i64>().expect("is one") - days * 86_400);
-    let cut = note[..note.len() - 2].to_owned();
+    let cut = cache[..cache.len() - 2].to_owned();
     for text in
-        [aged(31), aged(-2), cut, String::new(), note.replace("true", "?"), note.repeat(1000)]
+        [aged(31), aged(-2), cut, String::new(), cache.replace("true", "?"), cache.repeat(1000)]
     {
-        test_store.put(NOTE, text.as_bytes()).await;
+        test_store.put(CACHE, text.as_bytes()).await;
         assert!(is_checked(&proxy, &url, Fault::Pass).await, "{text:.200}");
     }
-    test_store.put(NOTE, aged(29).as_bytes()).await;
+    test_store.put(CACHE, aged(29).as_bytes()).await;
     other.pass();
     cycle(&endpoint, "x").await.expect("is fit");
     assert!(!is_checked(&other, &endpoint, Fault::Pass).await);
@@ -69,7 +70,7 @@ async fn note_counts_only_for_what_was_checked() {
 }
 
 #[tokio::test]
-async fn diagnosis_leaves_a_note_and_withdraws_it() {
+async fn diagnosis_writes_the_cache_and_withdraws_it() {
     let Some((_test_store, proxy, url)) = bucket() else { return };
     let store = leaselock::open(&url).await.expect("opens");
     assert!(store.diagnose().await.expect("is open").is_fit());
@@ -80,7 +81,7 @@ async fn diagnosis_leaves_a_note_and_withdraws_it() {
 }
 
 #[tokio::test]
-async fn skipped_and_failed_checks_leave_no_note() {
+async fn skipped_and_failed_checks_are_not_cached() {
     let Some((test_store, proxy, url)) = bucket() else { return };
     let store = Store::builder(&url).check_preconditions(false).open().await.expect("opens");
     drop(store.lock("x").acquire().await.expect("acquires"));
@@ -89,7 +90,7 @@ async fn skipped_and_failed_checks_leave_no_note() {
         |it| if (100..132).contains(&it.seq) { Fault::StripPreconditions } else { Fault::Pass },
     );
     assert_eq!(cycle(&url, "y").await.expect_err("is unfit").kind(), ErrorKind::UnfitStore);
-    test_store.object_store().head(&test_store.path(NOTE)).await.expect_err("is absent");
+    test_store.object_store().head(&test_store.path(CACHE)).await.expect_err("is absent");
 }
 
 #[tokio::test]
@@ -121,8 +122,8 @@ async fn pass_has_the_time_of_the_store() {
     let day = Duration::from_secs(86_400);
     proxy.plan(move |_| Fault::AddResponseHeader("date", http_date(SystemTime::now() - day * 2)));
     cycle(&url, "x").await.expect("is fit");
-    let note = String::from_utf8(test_store.get(NOTE).await).expect("is text");
-    let seconds = note.split(' ').next().and_then(|it| it.parse().ok()).expect("has a time");
+    let cache = String::from_utf8(test_store.get(CACHE).await).expect("is text");
+    let seconds = cache.split(' ').next().and_then(|it| it.parse().ok()).expect("has a time");
     assert!(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds) < SystemTime::now() - day);
 }
 
@@ -135,10 +136,10 @@ async fn writes_on_an_entry_learn_the_form_of_etags_without_a_full_check() {
     });
     let store = leaselock::open(&url).await.expect("opens");
     assert!(store.diagnose().await.expect("is open").is_fit());
-    let note = String::from_utf8(test_store.get(NOTE).await).expect("is text");
-    let old = format!("1 {}", note.split_once(' ').expect("begins with its time").1);
-    for (note, writes) in [(old, 1), (String::new(), 6)] {
-        test_store.put(NOTE, note.as_bytes()).await;
+    let cache = String::from_utf8(test_store.get(CACHE).await).expect("is text");
+    let old = format!("1 {}", cache.split_once(' ').expect("begins with its time").1);
+    for (cache, writes) in [(old, 1), (String::new(), 6)] {
+        test_store.put(CACHE, cache.as_bytes()).await;
         for action in ["renew", "release", "break", "expire"] {
             let name = format!("{action}{writes}");
             let guard = store.lock(&name).auto_renew(false).acquire().await.expect("acquires");
@@ -154,7 +155,7 @@ async fn writes_on_an_entry_learn_the_form_of_etags_without_a_full_check() {
             .expect(action);
             assert_eq!(proxy.requests("PUT") - before, writes, "{action}");
         }
-        assert_eq!(test_store.get(NOTE).await, note.as_bytes());
+        assert_eq!(test_store.get(CACHE).await, cache.as_bytes());
     }
 }
 

@@ -1,4 +1,4 @@
-//! Damaged records on every store: the wait that they cause, and their repair by a forced release.
+//! Corrupt records on every store: the wait that they cause, and their repair by a forced release.
 
 #![allow(clippy::disallowed_methods, reason = "waits in real time, with generous bounds")]
 
@@ -14,17 +14,17 @@ use leaselock_test_support::test_store::TestStore;
 use leaselock_test_support::timing::{FAST_RENEWAL, SHORT_TTL};
 
 on_every_store!(
-    locks_of_a_damaged_session_are_taken_over,
-    damaged_session_of_a_waiter_does_not_block_the_queue,
+    locks_of_a_corrupt_session_are_taken_over,
+    corrupt_session_of_a_waiter_does_not_block_the_queue,
     session_of_a_newer_version_is_replaced_only_by_force,
-    forced_release_replaces_damaged_sessions_of_waiters,
-    forced_release_of_a_damaged_lock_ends_a_lease_under_a_session,
+    forced_release_replaces_corrupt_sessions_of_waiters,
+    forced_release_of_a_corrupt_lock_ends_a_lease_under_a_session,
     repaired_record_issues_no_smaller_tokens,
     impossibly_large_counter_is_never_lowered,
     no_token_follows_the_last_one,
 );
 
-/// Long enough for a slow machine.
+/// Long enough for a slow host.
 const LONG: Duration = Duration::from_secs(60);
 /// A record in the format of a later version.
 const NEWER: &[u8] = b"{\"format\": 2, \"kind\": \"session\"}";
@@ -43,14 +43,14 @@ async fn acquire_at_once(store: &Store, name: &str) -> LockGuard {
     attempt.expect("is free")
 }
 
-async fn locks_of_a_damaged_session_are_taken_over(test_store: TestStore) {
+async fn locks_of_a_corrupt_session_are_taken_over(test_store: TestStore) {
     let (store, other) = (test_store.open().await, test_store.open().await);
-    let check = async |folder: &str, damage: &[u8]| {
+    let check = async |folder: &str, corruption: &[u8]| {
         let (a, b) = (format!("{folder}/a"), format!("{folder}/b"));
         let session = store.session().ttl(SHORT_TTL).open().await.expect("opens");
         let first = session.lock(&a).acquire().await.expect("acquires");
         let second = session.lock(&b).acquire().await.expect("acquires");
-        test_store.put(&key_of(session.id()), damage).await;
+        test_store.put(&key_of(session.id()), corruption).await;
         let next = tokio::time::timeout(LONG, other.lock(&a).acquire()).await.expect("in time");
         let next = next.expect("acquires");
         assert!(!first.is_held() && !second.is_held(), "two holders");
@@ -81,7 +81,7 @@ async fn add_abandoned_ticket(test_store: &TestStore) -> HolderId {
     lock.inspect().await.expect("reads").waiters[0].session
 }
 
-async fn damaged_session_of_a_waiter_does_not_block_the_queue(test_store: TestStore) {
+async fn corrupt_session_of_a_waiter_does_not_block_the_queue(test_store: TestStore) {
     let store = test_store.open().await;
     let holder = store.lock("x").acquire().await.expect("acquires");
     test_store.put(&key_of(add_abandoned_ticket(&test_store).await), b"\0\0\0\0").await;
@@ -118,7 +118,7 @@ async fn session_of_a_newer_version_is_replaced_only_by_force(test_store: TestSt
     }
 }
 
-async fn forced_release_replaces_damaged_sessions_of_waiters(test_store: TestStore) {
+async fn forced_release_replaces_corrupt_sessions_of_waiters(test_store: TestStore) {
     let store = test_store.open().await;
     let holder = store.lock("x").acquire().await.expect("acquires");
     test_store.put(&key_of(add_abandoned_ticket(&test_store).await), NEWER).await;
@@ -133,13 +133,13 @@ async fn forced_release_replaces_damaged_sessions_of_waiters(test_store: TestSto
 
 /// An entry under a session is not renewed. The holder can therefore learn of the loss only through its
 /// session.
-async fn forced_release_of_a_damaged_lock_ends_a_lease_under_a_session(test_store: TestStore) {
+async fn forced_release_of_a_corrupt_lock_ends_a_lease_under_a_session(test_store: TestStore) {
     let (store, other) = (test_store.open().await, test_store.open().await);
     let session = store.session().renew_every(FAST_RENEWAL).open().await.expect("opens");
     let guard = session.lock("x").acquire().await.expect("acquires");
-    let mut damaged = test_store.get("x.lock").await;
-    damaged.truncate(damaged.len() - 1);
-    test_store.put("x.lock", &damaged).await;
+    let mut corrupt = test_store.get("x.lock").await;
+    corrupt.truncate(corrupt.len() - 1);
+    test_store.put("x.lock", &corrupt).await;
     assert!(other.lock("x").break_lease(Break::force()).await.expect("repairs").repaired);
     let next = acquire_at_once(&other, "x").await;
     tokio::time::timeout(LONG, guard.lost()).await.expect("the holder is notified");
@@ -161,7 +161,7 @@ async fn repaired_record_issues_no_smaller_tokens(test_store: TestStore) {
     // The counter belongs to the year 2049, later than any clock. The record ends where its holders begin.
     let counter = 2_500_000_000_000_000;
     test_store.put("x.lock", &free_record(counter)[..100]).await;
-    let refused = store.lock("x").try_acquire().await.expect_err("is damaged");
+    let refused = store.lock("x").try_acquire().await.expect_err("is corrupt");
     assert_eq!(refused.kind(), ErrorKind::UnreadableRecord);
     assert!(store.lock("x").break_lease(Break::force()).await.expect("repairs").repaired);
     let guard = acquire_at_once(&store, "x").await;

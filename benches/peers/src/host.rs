@@ -1,4 +1,4 @@
-//! A description of the machine and of the software versions.
+//! A description of the host and of the software versions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -24,7 +24,7 @@ async fn keeps_moving(world: &World, windows: usize) -> Verdict {
     promise(turns.iter().all(|turns| *turns >= 5), format!("turns in 3 s each: {turns:?}"))
 }
 
-pub(crate) fn late_copy_of_a_ticket_object_delays_nobody() -> Verdict {
+pub(crate) fn late_duplicate_of_a_ticket_object_delays_nobody() -> Verdict {
     run(async |world| {
         busy_processes(world, 4).await;
         world.pass(seconds(3)).await;
@@ -51,7 +51,7 @@ pub(crate) fn old_listings_bring_no_ticket_back() -> Verdict {
 }
 
 /// The ticket had no turn, so no history shows it. Its process never reads the record again.
-pub(crate) fn ticket_of_a_call_that_gave_up_expires_while_its_session_lives() -> Verdict {
+pub(crate) fn ticket_of_a_cancelled_acquisition_expires_while_its_session_lives() -> Verdict {
     abandoned_tickets(1)
 }
 
@@ -89,7 +89,8 @@ fn abandoned_tickets(count: u32) -> Verdict {
     })
 }
 
-/// Hand-offs, the queue, ticket objects and first leases together. `LEASELOCK_WORLDS` sets the number of seeds.
+/// Hand-offs, the queue, ticket objects and provisional leases together. `LEASELOCK_WORLDS` sets
+/// the number of seeds.
 pub(crate) fn default_options_survive_faults_of_every_request() -> Verdict {
     let is_long = std::env::var("LEASELOCK_TESTS").is_ok_and(|tests| tests == "long");
     let seeds = std::env::var("LEASELOCK_WORLDS").map(|seeds| seeds.parse().expect("is a number"));
@@ -98,7 +99,7 @@ pub(crate) fn default_options_survive_faults_of_every_request() -> Verdict {
     for seed in 0..seeds.unwrap_or(if is_long { 300 } else { 8 }) {
         together += usize::from(run(async |world| random_world(world, seed, &hit).await)?);
     }
-    assert!(together > 0, "no run had hand-offs, ticket objects and first leases");
+    assert!(together > 0, "no run had hand-offs, ticket objects and provisional leases");
     let hit = hit.lock().expect("no panic");
     for object in [Object::Record, Object::Session, Object::Ticket, Object::Scratch] {
         for fault in 0..3 {
@@ -140,7 +141,7 @@ async fn random_world(world: &World, seed: u64, hit: &Hit) -> Result<bool, Strin
     world.state().server.ahead = [0, 60, -60][rng.usize(..3)];
     world.until(seconds(40)).await;
     world.network(move |_, _, _| Fate::Late(ms(rng.u64(..20))));
-    // The last copies arrive.
+    // The last duplicates arrive.
     world.pass(seconds(12)).await;
     let mut waiting: BTreeSet<_> = (1..processes).collect();
     while !waiting.is_empty() {

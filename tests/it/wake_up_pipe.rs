@@ -1,8 +1,9 @@
-//! The bell: a write wakes the waiters on the same machine that it lets in.
+//! The wake-up pipe: a write wakes the waiters on the same host that it lets in.
 //!
-//! The waiters here poll twice an hour and leases last for an hour. So a waiter enters in time only if it is woken.
+//! The waiters here poll twice an hour and leases last for an hour. So a waiter acquires in time
+//! only if it is woken.
 #![cfg(target_os = "linux")]
-#![allow(clippy::disallowed_methods, reason = "the bell only works with the real clock")]
+#![allow(clippy::disallowed_methods, reason = "the wake-up pipe only works with the real clock")]
 
 use std::any::Any;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -29,7 +30,7 @@ impl World {
         Some(Self { proxy, url })
     }
 
-    /// A store that shares nothing with the others but the machine.
+    /// A store that shares nothing with the others but the host.
     async fn process(&self) -> Store {
         Store::builder(&self.url).check_preconditions(false).open().await.expect("opens")
     }
@@ -54,11 +55,11 @@ impl World {
     async fn until_tickets(&self, count: usize) {
         let lock = self.lock().await;
         let are_there = async || lock.inspect().await.expect("reads").waiters.len() == count;
-        eventually_async("the tickets are on record", are_there).await;
+        eventually_async("the tickets are in the record", are_there).await;
     }
 
     /// Waits until some waiters have sent their last request, so that only a ring can wake them. A waiter without a
-    /// ticket reads once to find the lock busy, and once more with its bell open.
+    /// ticket reads once to find the lock busy, and once more with its wake-up pipe open.
     async fn until_asleep(&self, waiters: usize) {
         let requests = || {
             let log = self.proxy.log();
@@ -80,7 +81,7 @@ async fn grant_before_the_response_to_the_ticket_wakes_the_waiter() {
     world.hold_next_response("PUT");
     let lock = world.lock().await.fair();
     let waiter = tokio::spawn(async move { lock.acquire().await });
-    eventually("the ticket has landed", || world.proxy.held_responses() == 1).await;
+    eventually("the ticket has been applied", || world.proxy.held_responses() == 1).await;
     holder.release().await.expect("releases");
     world.proxy.release_responses();
 
