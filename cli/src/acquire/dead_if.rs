@@ -1,4 +1,12 @@
-//! `--dead-if`: a shell command that knows whether a holder is dead.
+//! `--dead-if`: asks a shell command of the user whether a holder is dead.
+//!
+//! If it is, the library takes the lock over without waiting for the lease to expire. A wrong
+//! "dead" makes two holders, while a wrong "alive" only costs time, so anything but a clear answer
+//! counts as "alive".
+//!
+//! The user's command, the *check*, reads the holder as one line of JSON. It runs inside a small
+//! shell script, [`WRAPPER`], in a process group of its own, so that none of its processes outlives
+//! the question.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -14,16 +22,21 @@ use tokio::net::unix::pipe::{Receiver, Sender};
 
 use crate::output::format;
 
-/// Gives its first line of input to the command `$1`. It prints the exit code after the command's output, because
-/// `run` reaps its children elsewhere. It kills its process group when its input ends, so also if `leaselock` is killed.
-const SUPERVISOR: &str = r#"
+/// Passes its first line of input to the check `$1`, and prints the check's output, a newline and
+/// its exit code.
+///
+/// The code travels through the pipe because `run` reaps its children elsewhere, so we may never
+/// see an exit status. The script closes its own stdout, so that we read the end of the output as
+/// soon as the check is done. It then waits for the end of its input and kills its group, which
+/// cleans up even if `leaselock` itself is killed.
+const WRAPPER: &str = r#"
 IFS= read -r holder
 { printf '%s\n' "$holder" | /bin/sh -c "$1"; printf '\n%s' "$?"; } &
 exec >&-
 read -r _
 kill -s KILL 0
 "#;
-/// The most bytes that are read of an answer.
+/// We read at most this many bytes, so that a check that prints forever cannot fill our memory.
 const MAX_OUTPUT: u64 = 4096;
 
 /// The callback for the library, which decides when to ask and how long to wait.
@@ -32,6 +45,9 @@ pub(crate) fn callback(command: &str) -> impl Fn(HolderInfo) -> BoxFuture<'stati
     move |holder| is_gone(command.clone(), holder).boxed()
 }
 
+/// Whether the check has printed exactly `gone`, with or without a newline, and exited with 0.
+///
+/// The exit code alone would not do: a mistake such as `! missing-program` also exits with 0.
 async fn is_gone(command: String, holder: HolderInfo) -> bool {
     match output_and_code(&command, &holder).await {
         Ok(answer) => matches!(&answer[..], b"gone\n0" | b"gone\n\n0"),
@@ -42,27 +58,33 @@ async fn is_gone(command: String, holder: HolderInfo) -> bool {
     }
 }
 
+/// Runs the check, and returns what [`WRAPPER`] prints. Dropping the future kills the check.
 async fn output_and_code(command: &str, holder: &HolderInfo) -> io::Result<Vec<u8>> {
     let mut shell = Command::new("/bin/sh");
-    shell.args(["-c", SUPERVISOR, "sh", command]).stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut group = ProcessGroup(shell.process_group(0).spawn()?);
-    let pipes = group.0.stdin.take().zip(group.0.stdout.take());
-    let (input, output) = pipes.ok_or(io::ErrorKind::BrokenPipe)?;
+    shell.args(["-c", WRAPPER, "sh", command]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut group = ProcessGroup { leader: shell.process_group(0).spawn()? };
+
+    let input = group.leader.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?;
+    let output = group.leader.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
     let mut input = Sender::from_owned_fd(OwnedFd::from(input))?;
     let output = Receiver::from_owned_fd(OwnedFd::from(output))?;
+
+    // `input` stays open until we have the answer, because closing it kills the check.
     input.write_all((serde_json::to_string(holder)? + "\n").as_bytes()).await?;
     let mut answer = Vec::new();
     output.take(MAX_OUTPUT).read_to_end(&mut answer).await?;
     Ok(answer)
 }
 
-/// The leader of a process group. Dropping it kills the group, even a stopped one.
-struct ProcessGroup(Child);
+/// Kills a process group when it is dropped. The wrapper cannot do that if it has been stopped.
+struct ProcessGroup {
+    leader: Child,
+}
 
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
         // Both fail only if the processes have ended already.
-        let _ = killpg(Pid::from_raw(self.0.id().cast_signed()), Signal::SIGKILL);
-        let _ = self.0.wait();
+        let _ = killpg(Pid::from_raw(self.leader.id().cast_signed()), Signal::SIGKILL);
+        let _ = self.leader.wait();
     }
 }

@@ -1,4 +1,8 @@
-//! The guard that is held while CMD runs, and its tokens.
+//! One interface for whatever a command has acquired.
+//!
+//! The library has a guard type for each primitive. [`AnyGuard`] wraps them, so that the code that
+//! supervises the work does not depend on the kind of lock. [`Tokens`] is the part that the work
+//! needs to know: the fencing tokens.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -12,67 +16,77 @@ use leaselock::{
 
 use crate::acquire::shards::ShardSet;
 
+/// What an acquisition has returned. Dropping it releases the lock, except for shards.
 #[derive(Debug)]
 pub(crate) enum AnyGuard {
+    /// A single lock of any kind: plain, read-write, semaphore or quorum.
     Lock(LockGuard),
+    /// Several locks that were acquired together.
     Locks(MultiLockGuard),
-    /// A run of `--once`.
+    /// The right to run the work of a key of `--once`.
     Run(Run),
+    /// The current shards of a worker. Their guards stay with its group.
     Shards(ShardSet),
 }
 
-/// How others recognise what is held.
+/// The fencing tokens of a guard, and the id by which the record knows its holder.
 #[derive(Clone, Debug)]
 pub(crate) struct Tokens {
     /// Each lock has its own token.
     by_name: Vec<(String, FencingToken)>,
-    /// The id of the holder, unless there are several locks.
+    /// `None` for several locks and for shards, which have no single id.
     pub(crate) holder: Option<String>,
 }
 
 impl AnyGuard {
+    /// Whether the lease is still valid by our own clocks. It sends no request.
     pub(crate) fn is_held(&self) -> bool {
         match self {
             Self::Lock(guard) => guard.is_held(),
             Self::Locks(guard) => guard.is_held(),
             Self::Run(run) => run.guard().is_held(),
             Self::Shards(set) => {
-                matches!(set.watch.status().phase, LeasePhase::Held | LeasePhase::AtRisk)
+                // A lease at risk has failed to renew, but its deadline has not passed yet.
+                matches!(set.watch().status().phase, LeasePhase::Held | LeasePhase::AtRisk)
             }
         }
     }
 
-    /// Renews a lease that lasts for less than half of `ttl`: a lock that was granted in a queue may begin with a
-    /// first lease of seconds. CMD would have to end before that.
-    pub(crate) async fn renew_first_lease(&self, ttl: Duration) {
+    /// Renews the lease at once if less than half of `ttl` is left of it.
+    ///
+    /// A waiter that is admitted from a queue may get a provisional lease of a few seconds, so that
+    /// a dead waiter does not block the lock for a whole TTL. Work that started under it would be
+    /// told to stop almost at once.
+    pub(crate) async fn renew_provisional_lease(&self, ttl: Duration) {
         let guard = match self {
             Self::Lock(guard) => guard,
             Self::Run(run) => run.guard(),
             Self::Locks(_) | Self::Shards(_) => return,
         };
         if guard.remaining() < ttl / 2 {
-            // After an error, the lease that is left applies.
+            // After an error we still have the rest of the lease, and the library keeps trying.
             let _ = guard.renew().await;
         }
     }
 
+    /// Follows the lease. Several locks count as one lease, which ends with the first of them.
     pub(crate) fn watch(&self) -> LeaseWatch {
         match self {
             Self::Lock(guard) => guard.watch(),
             Self::Locks(guard) => guard.watch(),
             Self::Run(run) => run.guard().watch(),
-            Self::Shards(set) => set.watch.clone(),
+            Self::Shards(set) => set.watch().clone(),
         }
     }
 
-    /// `name` is the name of the lock, if there is one.
+    /// `name` is that of the lock, or of the group of shards. Several locks know their own names.
     pub(crate) fn tokens(&self, name: &str) -> Tokens {
         let guard = match self {
             Self::Lock(guard) => guard,
             Self::Run(run) => run.guard(),
             Self::Shards(set) => {
-                let of = |(number, token): &(u32, _)| (format!("{name}/{number}"), *token);
-                return Tokens { by_name: set.tokens.iter().map(of).collect(), holder: None };
+                let named = |(number, token): &(u32, _)| (format!("{name}/{number}"), *token);
+                return Tokens { by_name: set.tokens().iter().map(named).collect(), holder: None };
             }
             Self::Locks(guard) => {
                 let tokens = guard.tokens().into_iter();
@@ -84,7 +98,7 @@ impl AnyGuard {
         Tokens { by_name, holder: Some(guard.id().to_string()) }
     }
 
-    /// The hold before this one.
+    /// The history entry of the previous holder, which tells whether it released or crashed.
     pub(crate) fn previous(&self) -> Option<PastHolder> {
         match self {
             Self::Lock(guard) => guard.previous(),
@@ -100,27 +114,31 @@ impl AnyGuard {
             Self::Lock(guard) => Box::pin(guard.wanted().map(drop)),
             Self::Locks(guard) => Box::pin(guard.wanted().map(drop)),
             Self::Run(run) => Box::pin(run.guard().wanted().map(drop)),
-            Self::Shards(set) => Box::pin(set.changed.clone()),
+            Self::Shards(set) => set.changed(),
         }
     }
 
-    /// Proves with a read that the lock is on record.
+    /// Reads the record, and fails unless it still names us as a holder.
     pub(crate) async fn confirm(&self) -> leaselock::Result<()> {
         match self {
             Self::Lock(guard) => guard.confirm().await,
             Self::Locks(guard) => guard.confirm().await,
             Self::Run(run) => run.guard().confirm().await,
-            Self::Shards(set) => set.first.confirm().await,
+            Self::Shards(set) => set.confirm().await,
         }
     }
 
-    /// Reads the lock's record after each renewal that has not touched it.
+    /// Reads the lock's record after each renewal that has not touched it, until dropped.
     ///
-    /// A session has a record of its own. Without these reads, its holder would work on beside a second one after
-    /// the lock's record was deleted or replaced. The loss appears in [`watch`](Self::watch) like any other.
+    /// A lock under a session is kept alive by renewing the session, which has a record of its own.
+    /// Without these reads we would not notice that the lock's record was deleted or replaced, and
+    /// would work on beside a second holder. The loss appears in [`watch`](Self::watch) like any
+    /// other.
     pub(crate) async fn confirm_at_each_renewal(&self) -> Infallible {
         let mut watch = self.watch();
-        // The lease of a worker with shards is the session itself.
+
+        // An ordinary renewal writes the lock's record, and so notices by itself. The watch of
+        // shards follows the session itself, so it does not count as being under one.
         if !watch.is_under_session() && !matches!(self, Self::Shards(_)) {
             return std::future::pending().await;
         }
@@ -136,14 +154,15 @@ impl AnyGuard {
         }
     }
 
-    /// The numbers of the shards, one a line.
+    /// The numbers of the shards, one a line. `None` for other kinds of guard.
     pub(crate) fn shards(&self) -> Option<String> {
         let Self::Shards(set) = self else { return None };
-        let numbers: Vec<_> = set.tokens.iter().map(|(number, _)| number.to_string()).collect();
+        let numbers: Vec<_> = set.tokens().iter().map(|(number, _)| number.to_string()).collect();
         Some(numbers.join("\n"))
     }
 
-    /// Releases the lock, with a reason for its history or without. A run of `--once` counts as failed.
+    /// Releases the lock, and notes `reason` in its history. A run of `--once` counts as failed, so
+    /// the next caller does the work again.
     pub(crate) async fn release(self, reason: Option<String>) -> leaselock::Result<ReleaseOutcome> {
         match (self, reason) {
             (Self::Lock(guard), None) => guard.release().await,
@@ -153,8 +172,9 @@ impl AnyGuard {
             (Self::Run(run), reason) => {
                 run.fail(reason.unwrap_or_else(|| "no reason was given".to_owned())).await
             }
-            // The next CMD may get the same ones. The worker leaves when this program ends.
-            (Self::Shards(set), _) => Ok(match set.watch.status().phase {
+            // We release nothing, because the next child may get the same shards. The worker leaves
+            // its group when this program ends.
+            (Self::Shards(set), _) => Ok(match set.watch().status().phase {
                 LeasePhase::Lost(reason) => ReleaseOutcome::AlreadyLost(reason),
                 _ => ReleaseOutcome::Released,
             }),
@@ -176,10 +196,32 @@ impl Tokens {
         self.by_name.iter().map(|(name, token)| format!("{name}={token}")).collect()
     }
 
-    /// The tokens of several locks by their names.
+    /// An object of the tokens by name. `None` unless there are several locks.
     pub(crate) fn to_json(&self) -> Option<serde_json::Value> {
         let pair = |(name, token): &(String, FencingToken)| (name.clone(), token.get().into());
         let all = || self.by_name.iter().map(pair).collect::<serde_json::Map<_, _>>();
         (self.by_name.len() > 1).then(|| all().into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn tokens(pairs: &[(&str, u64)]) -> Tokens {
+        let pair = |&(name, token): &(&str, u64)| (name.into(), FencingToken::new(token).unwrap());
+        Tokens { by_name: pairs.iter().map(pair).collect(), holder: None }
+    }
+
+    #[test]
+    fn one_lock_has_a_token_and_several_have_an_object() {
+        let one = tokens(&[("a", 7)]);
+        assert_eq!(one.one(), FencingToken::new(7));
+        assert_eq!(one.to_json(), None);
+
+        let two = tokens(&[("a", 7), ("b", 9)]);
+        assert_eq!(two.one(), None);
+        assert_eq!(two.to_json(), Some(serde_json::json!({ "a": 7, "b": 9 })));
+        assert_eq!(two.lines(), ["a=7", "b=9"]);
     }
 }

@@ -1,5 +1,8 @@
-//! Acquiring a lock on behalf of a command: what to ask the library for, how to wait for it, and the
-//! guard that results.
+//! Acquiring a lock on behalf of a subcommand.
+//!
+//! [`request`] turns the options into one of the library's primitives, [`wait`] waits for it while
+//! it handles signals and shows the holder, and [`guard`] gives all kinds of result one interface.
+//! The other modules each serve one feature.
 //!
 //! `run`, `elect`, `hold` and `acquire` share this code. It runs in the process that the user
 //! started, and the watchdog never acquires a lock.

@@ -1,104 +1,140 @@
-//! The locks of the `leaselock run` that this process runs under.
+//! Detects that a nested command would wait for itself.
+//!
+//! In `leaselock run a -- leaselock run a -- work`, the *outer* command releases the lock only when
+//! the inner one has ended, so the inner one would wait forever. To let it notice, each `run` lists
+//! its locks in the child's `LEASELOCK_HELD`.
+//!
+//! A name alone proves nothing: the outer lock may be in another store, or its lease may have been
+//! lost. So we read the record, and look for a holder with the same fencing token. All of this can
+//! only keep a process from waiting. It never grants a lock.
 
 use std::env;
 use std::ffi::OsString;
 
-use leaselock::Mode;
-use leaselock::{FencingToken, HolderInfo, LockInfo, LockState};
+use leaselock::{FencingToken, HolderInfo, LockInfo, LockState, Mode};
 use nix::unistd::getppid;
 
 use crate::acquire::guard::Tokens;
-use crate::acquire::request::AcquireRequest;
+use crate::acquire::request::{AcquireRequest, Records};
 use crate::sys::procfs::{self, ProcessInfo};
 
-/// A line NAME=TOKEN for each lock.
+/// The variable that has a line `NAME=TOKEN` for each lock of the outer commands.
 pub(crate) const HELD: &str = "LEASELOCK_HELD";
 
-/// `LEASELOCK_HELD` for CMD: the outer locks, and those of this process.
+/// The value of [`HELD`] for our child: the outer locks, followed by our own.
 pub(crate) fn held_with(tokens: &Tokens) -> OsString {
     let outer = env::var(HELD).unwrap_or_default();
     let outer = outer.lines().map(str::to_owned);
     outer.chain(tokens.lines()).collect::<Vec<_>>().join("\n").into()
 }
 
-/// A lock that cannot be acquired before the outer command ends.
+/// What stands between a request and its lock until the outer command ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Blocker {
+    /// The outer command holds the lock in a way that excludes the request. Waiting is hopeless.
+    Holder,
+    /// The request could share the lock with the outer command, but would queue behind a waiter
+    /// that cannot. That waiter may give up.
+    Waiter,
+}
+
+/// A lock for which this process would wait on the command that it runs under.
 #[derive(Debug)]
 pub(crate) struct SelfDeadlock {
-    pub(crate) info: Box<LockInfo>,
-    /// The outer command holds the lock. Otherwise only a waiter in the queue is in the way, which may
-    /// give up.
-    pub(crate) is_held: bool,
+    info: Box<LockInfo>,
+    blocker: Blocker,
 }
 
 impl SelfDeadlock {
+    /// Returns `None` if no outer command blocks `request`, or if we cannot tell.
     pub(crate) async fn find(request: &AcquireRequest) -> Option<Self> {
         let lines = [env::var(HELD).unwrap_or_default(), held_by_ancestors()].join("\n");
-        let held: Vec<_> = lines.lines().filter_map(parse).collect();
+        let held: Vec<_> = lines.lines().filter_map(parse_line).collect();
+        // Nearly all commands return here, and so do not pay for a read.
         if !request.names().iter().any(|name| held.iter().any(|(other, _)| other == name)) {
             return None;
         }
+
         // If the store does not answer, the acquisition reports that.
-        let (records, enough) = request.records().await.ok()?;
-        let conflicts = records.into_iter().filter_map(|info| {
-            let is_held = conflict(request, &info, &held)?;
-            Some(Self { info: Box::new(info), is_held })
-        });
-        let mut conflicts: Vec<_> = conflicts.collect();
-        conflicts.sort_by_key(|conflict| !conflict.is_held);
-        (conflicts.len() >= enough).then(|| conflicts.swap_remove(0))
+        let Records { records, needed_to_block } = request.records().await.ok()?;
+        let mut deadlocks = Vec::new();
+        for info in records {
+            if let Some(blocker) = find_blocker(request, &info, &held) {
+                deadlocks.push(Self { info: Box::new(info), blocker });
+            }
+        }
+
+        // An entry at a minority of a quorum's stores does not keep us from winning the others.
+        if deadlocks.len() < needed_to_block {
+            return None;
+        }
+        // A holder comes before a waiter, because it makes the deadlock certain.
+        deadlocks.into_iter().min_by_key(Self::blocker)
     }
 
-    pub(crate) fn text(&self) -> String {
+    pub(crate) fn blocker(&self) -> Blocker {
+        self.blocker
+    }
+
+    /// The record that shows the deadlock.
+    pub(crate) fn into_info(self) -> Box<LockInfo> {
+        self.info
+    }
+
+    pub(crate) fn message(&self) -> String {
         let name = &self.info.name;
-        match self.is_held {
-            true => format!(
-                "{name} is held by the `leaselock` that this command runs under, so it would wait for itself"
-            ),
-            false => {
-                format!(
-                    "a waiter for {name} waits for the `leaselock` that this command runs under"
-                )
-            }
+        let outer = "the `leaselock` that this command runs under";
+        match self.blocker {
+            Blocker::Holder => format!("{name} is held by {outer}, so it would wait for itself"),
+            Blocker::Waiter => format!("a waiter for {name} waits for {outer}"),
         }
     }
 }
 
-/// `LEASELOCK_HELD` of each CMD above: `sudo` and `env -i` remove it from this process. These lines can only
-/// keep this process from waiting.
+/// The lines of [`HELD`] that outer commands have given to their children, read from `/proc`.
+///
+/// Our own environment is not enough, because `sudo` and `env -i` remove the variable.
 fn held_by_ancestors() -> String {
     let mut lines = String::new();
+
+    // In the `/proc` of another pid namespace, our parent's pid means an unrelated process.
     if !procfs::is_proc_of_this_namespace() {
         return lines;
     }
+
     let prefix = format!("{HELD}=");
     let mut next = ProcessInfo::read(getppid().as_raw());
     while let Some(process) = next {
         next = ProcessInfo::read(process.parent);
+
+        // Only the direct child of a watchdog has its variable straight from a running command.
         if !next.as_ref().is_some_and(ProcessInfo::is_watchdog) {
             continue;
         }
         let environment =
             procfs::read(&format!("/proc/{}/environ", process.pid)).unwrap_or_default();
-        for value in environment.split('\0').filter_map(|it| it.strip_prefix(&prefix)) {
+        for value in environment.split('\0').filter_map(|entry| entry.strip_prefix(&prefix)) {
             lines.extend([value, "\n"]);
         }
     }
     lines
 }
 
-fn parse(line: &str) -> Option<(&str, FencingToken)> {
+/// Parses `NAME=TOKEN`. A token has no `=`, so we split at the last one.
+fn parse_line(line: &str) -> Option<(&str, FencingToken)> {
     let (name, token) = line.rsplit_once('=')?;
     Some((name, FencingToken::new(token.parse().ok()?)?))
 }
 
-/// Whether the `held` locks block the request: `Some(true)` directly, `Some(false)` only through a waiter.
-fn conflict(
+/// How the locks in `held`, those of outer commands, block `request` in the record `info`.
+fn find_blocker(
     request: &AcquireRequest,
     info: &LockInfo,
     held: &[(&str, FencingToken)],
-) -> Option<bool> {
+) -> Option<Blocker> {
+    // An entry that was broken, that only `--min-hold` keeps, or that has expired goes away even
+    // if the outer command runs on. Waiting for such an entry is no deadlock.
     let is_outer = |holder: &&HolderInfo| {
-        // A broken entry ends by time, even if the outer command runs on.
         !holder.broken
             && holder.released_at.is_none()
             && held.contains(&(info.name.as_str(), holder.token))
@@ -107,18 +143,45 @@ fn conflict(
     if info.state != LockState::Held || outer.is_empty() {
         return None;
     }
-    let taken: u32 = outer.iter().map(|holder| holder.permits).sum();
-    let is_full =
-        |wanted: u32| info.limit.is_some_and(|limit| taken.saturating_add(wanted) > limit);
-    let (now, later) = match request {
-        AcquireRequest::Shared(_) => (
-            outer.iter().any(|holder| holder.mode == Mode::Exclusive),
-            info.waiters.iter().any(|waiter| waiter.mode == Mode::Exclusive),
-        ),
-        AcquireRequest::Permits(_, wanted) => {
-            (is_full(*wanted), info.waiters.iter().any(|waiter| is_full(waiter.permits)))
+
+    match request {
+        AcquireRequest::Shared(_) => {
+            if outer.iter().any(|holder| holder.mode == Mode::Exclusive) {
+                Some(Blocker::Holder)
+            } else if info.waiters.iter().any(|waiter| waiter.mode == Mode::Exclusive) {
+                Some(Blocker::Waiter)
+            } else {
+                None
+            }
         }
-        _ => (true, false),
-    };
-    (now || later).then_some(now)
+        AcquireRequest::Permits(_, wanted) => {
+            // We count only the outer permits, because other holders will return theirs.
+            let taken: u32 = outer.iter().map(|holder| holder.permits).sum();
+            let never_fits = |permits: u32| {
+                info.limit.is_some_and(|limit| taken.saturating_add(permits) > limit)
+            };
+            if never_fits(*wanted) {
+                Some(Blocker::Holder)
+            } else if info.waiters.iter().any(|waiter| never_fits(waiter.permits)) {
+                Some(Blocker::Waiter)
+            } else {
+                None
+            }
+        }
+        // No other kind of request shares its lock with the outer command.
+        _ => Some(Blocker::Holder),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn line_has_a_name_and_a_token() {
+        assert_eq!(parse_line("day=1/etl=7"), Some(("day=1/etl", FencingToken::new(7).unwrap())));
+        for line in ["", "etl", "etl=", "etl=x"] {
+            assert_eq!(parse_line(line), None, "{line}");
+        }
+    }
 }

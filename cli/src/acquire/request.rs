@@ -1,4 +1,8 @@
-//! What a command asks for: a lock of some kind, several locks, or a run of `--once`.
+//! Turns the options of a command into the library's primitive that it asks for.
+//!
+//! [`check`] refuses combinations of options that no primitive supports. [`AcquireRequest::new`]
+//! then picks the primitive and configures it, and the other methods hide which one it is. A
+//! request sends nothing until it is acquired, and can be acquired again and again.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -19,25 +23,31 @@ use crate::output::format;
 
 #[derive(Debug)]
 pub(crate) enum AcquireRequest {
+    /// A plain lock, whose waiters poll and race for it.
     Lock(Lock),
-    /// With a queue.
+    /// A lock whose waiters form a queue.
     FairLock(Lock),
+    /// The read side of a read-write lock.
     Shared(RwLock),
+    /// The write side of a read-write lock.
     Exclusive(RwLock),
-    /// A number of permits.
+    /// This many permits of a semaphore.
     Permits(Semaphore, u32),
+    /// The right to run the work of a key, unless it has succeeded before.
     Once(Once),
-    /// The shards that this worker has.
+    /// Whichever shards of a group fall to this worker.
     Shards(Box<ShardGroup>),
-    /// Several locks together, and each of them.
+    /// Several locks, all or none. The single locks are only used to inspect their records.
     Locks(MultiLock, Vec<Lock>),
     /// One lock on several stores.
     Quorum(QuorumLock),
 }
 
+/// How a wait for a lock has ended, unless with an error.
 #[derive(Debug)]
 pub(crate) enum AcquireOutcome {
     Acquired(AnyGuard),
+    /// We did not get the lock in time. This is the record as we last saw it.
     Busy(Box<LockInfo>),
     /// The work of `--once` has succeeded before.
     Done(Box<Completed>),
@@ -45,15 +55,31 @@ pub(crate) enum AcquireOutcome {
     Interrupted(i32),
 }
 
-/// The LOCKs, sorted and without duplicates.
+/// The current records of the locks of a request.
+#[derive(Debug)]
+pub(crate) struct Records {
+    /// One for each lock, or for each store of a quorum that has answered.
+    pub(crate) records: Vec<LockInfo>,
+    /// In how many of them a holder must appear to block the request: a majority of a quorum's
+    /// stores, and otherwise one.
+    pub(crate) needed_to_block: usize,
+}
+
+/// The names of the locks, sorted and without duplicates.
 pub(crate) fn lock_names(args: &RunArgs) -> Vec<String> {
     args.locks.iter().cloned().collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-/// Refuses combinations that clap cannot express, before any store is opened.
+/// Refuses combinations that clap cannot express, given the numbers of locks and stores. Call it
+/// before [`AcquireRequest::new`], which would silently ignore the options that do not apply.
 pub(crate) fn check(args: &RunArgs, locks: usize, stores: usize) -> Result<(), CliError> {
     let usage = |message: String| CliError::new(exit::USAGE, message);
-    if let Some(key) = args.locks.iter().find(|key| args.once && key.split('/').any(str::is_empty))
+
+    // `pay/$ID` with an unset variable would give all such callers the same key, and only the first
+    // of them would do its work.
+    let has_empty_part = |key: &&String| key.split('/').any(str::is_empty);
+    if args.once
+        && let Some(key) = args.locks.iter().find(has_empty_part)
     {
         return Err(usage(format!(
             "the key {key:?} has an empty part, so it does not identify the work"
@@ -65,6 +91,8 @@ pub(crate) fn check(args: &RunArgs, locks: usize, stores: usize) -> Result<(), C
         let hint = "add or remove one: an even number tolerates no more failures";
         return Err(usage(message).hint(hint));
     }
+
+    // Several locks, and a lock on several stores, exist only as plain exclusive locks.
     let single = match (locks, stores) {
         (..=1, ..=1) => return Ok(()),
         (..=1, _) => "one --store",
@@ -90,10 +118,11 @@ pub(crate) fn check(args: &RunArgs, locks: usize, stores: usize) -> Result<(), C
 }
 
 impl AcquireRequest {
-    /// `locks` are the names from [`lock_names`].
+    /// Chooses and configures the primitive. `locks` are the names from [`lock_names`], and the
+    /// options must have passed [`check`].
     ///
     /// # Errors
-    /// The stores make no quorum.
+    /// The stores do not form a valid quorum.
     pub(crate) fn new(
         args: &RunArgs,
         locks: &[String],
@@ -101,7 +130,9 @@ impl AcquireRequest {
     ) -> Result<Self, CliError> {
         let owner = args.owner.label();
         let note = args.owner.note.clone().or_else(|| program_name(args));
-        // The builders share these options, but no type.
+
+        // The builders have these methods in common, but no trait, so a function could not take
+        // them all. Each macro adds options that fewer of the builders have.
         macro_rules! with_lease_options {
             ($builder:expr) => {{
                 let mut builder = $builder.ttl(args.ttl).owner(owner);
@@ -132,6 +163,9 @@ impl AcquireRequest {
                 }
             }};
         }
+
+        // Several locks or several stores decide the primitive by themselves. With several stores,
+        // `check` has made sure that there is only one name.
         let (store, name) = match (stores, locks) {
             ([store], [name]) => (store, name),
             ([store], names) => {
@@ -143,6 +177,8 @@ impl AcquireRequest {
                 return Ok(Self::Quorum(with_lease_options!(quorum.lock(names.concat()))));
             }
         };
+
+        // clap allows at most one of `--once`, `--shards`, `--limit`, `--shared` and `--exclusive`.
         if args.once {
             let mut once = with_min_hold!(store.once(name));
             if let Some(time) = args.retention {
@@ -162,18 +198,26 @@ impl AcquireRequest {
             let semaphore = with_options!(store.semaphore(name, limit));
             return Ok(Self::Permits(semaphore, args.permits.unwrap_or(1)));
         }
-        Ok(match (args.shared, args.exclusive) {
-            (true, _) => Self::Shared(with_options!(store.rwlock(name))),
-            (false, true) => Self::Exclusive(with_options!(store.rwlock(name))),
-            (false, false) if args.fair => Self::FairLock(with_min_hold!(store.lock(name)).fair()),
-            // Waiting commands are often killed. A dead waiter in the queue delays the others by a TTL.
-            (false, false) => {
-                Self::Lock(with_min_hold!(store.lock(name)).queue_after_lost_race(false))
-            }
-        })
+        if args.shared {
+            return Ok(Self::Shared(with_options!(store.rwlock(name))));
+        }
+        if args.exclusive {
+            return Ok(Self::Exclusive(with_options!(store.rwlock(name))));
+        }
+
+        let lock = with_min_hold!(store.lock(name));
+        if args.fair {
+            return Ok(Self::FairLock(lock.fair()));
+        }
+        // By default the library joins the queue after it has lost a race. But waiting commands are
+        // often killed, and a dead waiter in the queue delays those behind it.
+        Ok(Self::Lock(lock.queue_after_lost_race(false)))
     }
 
-    /// Only a plain lock has an identity.
+    /// Lets later acquisitions replace a holder with the same `identity` at once. The caller must
+    /// have the [`IdentityLock`](crate::acquire::identity::IdentityLock).
+    ///
+    /// The options allow an identity only for a plain lock, so other requests stay as they are.
     pub(crate) fn set_identity(&mut self, identity: &str) {
         if let Self::Lock(lock) = self {
             *lock = lock.clone().identity(identity);
@@ -192,8 +236,8 @@ impl AcquireRequest {
         }
     }
 
-    /// The records that name the holders, and how many of them exclude other holders.
-    pub(crate) async fn records(&self) -> leaselock::Result<(Vec<LockInfo>, usize)> {
+    /// Reads the records of all locks of this request.
+    pub(crate) async fn records(&self) -> leaselock::Result<Records> {
         let record = match self {
             Self::Lock(lock) | Self::FairLock(lock) => lock.inspect().await?,
             Self::Shared(lock) | Self::Exclusive(lock) => lock.inspect().await?,
@@ -201,19 +245,20 @@ impl AcquireRequest {
             Self::Once(once) => once.inspect().await?,
             Self::Shards(group) => group.inspect().await?,
             Self::Locks(_, each) => {
-                return Ok((try_join_all(each.iter().map(Lock::inspect)).await?, 1));
+                let records = try_join_all(each.iter().map(Lock::inspect)).await?;
+                return Ok(Records { records, needed_to_block: 1 });
             }
             Self::Quorum(lock) => {
                 let members = lock.inspect().await?.members;
                 let majority = members.len() / 2 + 1;
                 let answers = members.into_iter().filter_map(|member| member.answer.ok());
-                return Ok((answers.collect(), majority));
+                return Ok(Records { records: answers.collect(), needed_to_block: majority });
             }
         };
-        Ok((vec![record], 1))
+        Ok(Records { records: vec![record], needed_to_block: 1 })
     }
 
-    /// The number of permits, of a semaphore.
+    /// The number of permits, if this is a request to a semaphore.
     pub(crate) fn permits(&self) -> Option<u32> {
         match self {
             Self::Permits(_, permits) => Some(*permits),
@@ -221,18 +266,21 @@ impl AcquireRequest {
         }
     }
 
-    /// Whether requests may still be under way after the release: to end the session, or to undo an
-    /// acquisition at a slow store of a quorum.
+    /// Whether the stores should be shut down after the release, to end a session or to undo an
+    /// acquisition at a slow store of a quorum. A plain lock and a run of `--once` have neither.
     pub(crate) fn needs_cleanup(&self) -> bool {
         !matches!(self, Self::Lock(_) | Self::Once(_))
     }
 
-    /// A limit of zero does not wait; `None` waits forever.
+    /// Acquires the lock. A `timeout` of zero does not wait, and `None` waits forever.
+    ///
+    /// The library reports a busy lock as an error that carries the record. For a command that is
+    /// an ordinary outcome.
     pub(crate) async fn acquire(
         &self,
-        limit: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> leaselock::Result<AcquireOutcome> {
-        match self.acquire_or_fail(limit).await {
+        match self.acquire_or_fail(timeout).await {
             Err(error) => match error.lock_info() {
                 Some(busy) => Ok(AcquireOutcome::Busy(Box::new(busy.clone()))),
                 None => Err(error),
@@ -242,28 +290,33 @@ impl AcquireRequest {
     }
 
     /// As [`acquire`](Self::acquire), but a busy lock is the library's error.
-    async fn acquire_or_fail(&self, limit: Option<Duration>) -> leaselock::Result<AcquireOutcome> {
-        let held = match self {
+    async fn acquire_or_fail(
+        &self,
+        timeout: Option<Duration>,
+    ) -> leaselock::Result<AcquireOutcome> {
+        let guard = match self {
             Self::Lock(lock) | Self::FairLock(lock) => {
-                AnyGuard::Lock(lock.acquire_timeout(limit).await?)
+                AnyGuard::Lock(lock.acquire_timeout(timeout).await?)
             }
-            Self::Shared(lock) => AnyGuard::Lock(lock.read_timeout(limit).await?),
-            Self::Exclusive(lock) => AnyGuard::Lock(lock.write_timeout(limit).await?.into_guard()),
+            Self::Shared(lock) => AnyGuard::Lock(lock.read_timeout(timeout).await?),
+            Self::Exclusive(lock) => {
+                AnyGuard::Lock(lock.write_timeout(timeout).await?.into_guard())
+            }
             Self::Permits(semaphore, permits) => {
-                AnyGuard::Lock(semaphore.acquire_many_timeout(*permits, limit).await?)
+                AnyGuard::Lock(semaphore.acquire_many_timeout(*permits, timeout).await?)
             }
-            Self::Quorum(lock) => AnyGuard::Lock(lock.acquire_timeout(limit).await?),
-            Self::Locks(locks, _) => AnyGuard::Locks(locks.acquire_timeout(limit).await?),
-            Self::Once(once) => match once.start_timeout(limit).await? {
+            Self::Quorum(lock) => AnyGuard::Lock(lock.acquire_timeout(timeout).await?),
+            Self::Locks(locks, _) => AnyGuard::Locks(locks.acquire_timeout(timeout).await?),
+            Self::Once(once) => match once.start_timeout(timeout).await? {
                 Start::Run(run) => AnyGuard::Run(run),
                 Start::Done(done) => return Ok(AcquireOutcome::Done(done)),
             },
-            Self::Shards(group) => match group.next_set(limit).await? {
+            Self::Shards(group) => match group.next_set(timeout).await? {
                 Some(set) => AnyGuard::Shards(set),
                 None => return Ok(AcquireOutcome::Busy(Box::new(group.inspect().await?))),
             },
         };
-        Ok(AcquireOutcome::Acquired(held))
+        Ok(AcquireOutcome::Acquired(guard))
     }
 
     /// One line about the holder that blocks this request.
@@ -280,24 +333,56 @@ impl AcquireRequest {
                 Ok(format!("{} were free a moment ago", self.names().join(", ")))
             }
             _ => {
-                let (records, _) = self.records().await?;
+                let records = self.records().await?.records;
                 Ok(records.first().map(format::lock_summary).unwrap_or_default())
             }
         }
     }
 }
 
-/// The file name of CMD, which tells an operator what hangs. Its arguments stay out of the store, because they may
-/// contain secrets.
+/// The file name of the child's program. As the default note, it tells an operator what hangs. The
+/// arguments stay out of the store, because they may contain secrets.
 fn program_name(args: &RunArgs) -> Option<String> {
-    /// Characters. Even the longest ones then fit into a note.
-    const LONGEST: usize = 100;
+    /// In characters. The name then fits into a note even if each takes four bytes.
+    const MAX_LENGTH: usize = 100;
 
     let name = Path::new(args.command.first()?).file_name()?.to_string_lossy();
-    Some(name.chars().take(LONGEST).collect())
+    Some(name.chars().take(MAX_LENGTH).collect())
 }
 
+/// While we acquire several locks we may hold some of them, and those are not what blocks us.
 fn is_held_by_another_process(info: &LockInfo) -> bool {
     matches!(info.state, LockState::Held | LockState::Expired)
         && !info.holders.iter().any(|holder| format::is_this_process(&holder.owner))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_sorted_and_unique() {
+        let args = RunArgs { locks: ["b", "a", "b"].map(Into::into).into(), ..RunArgs::default() };
+        assert_eq!(lock_names(&args), ["a", "b"]);
+    }
+
+    #[test]
+    fn quorum_is_one_plain_lock_on_an_odd_number_of_stores() {
+        let plain = RunArgs::default();
+        assert!(check(&plain, 1, 3).is_ok());
+        assert!(check(&plain, 1, 2).is_err());
+        assert!(check(&plain, 2, 3).is_err());
+
+        let shared = RunArgs { shared: true, ..RunArgs::default() };
+        assert_eq!(
+            check(&shared, 1, 3).unwrap_err().message,
+            "--shared works with one --store only"
+        );
+    }
+
+    #[test]
+    fn note_has_the_program_but_no_arguments() {
+        let command = ["/usr/bin/curl", "--user", "me:secret"].map(Into::into).into();
+        assert_eq!(program_name(&RunArgs { command, ..RunArgs::default() }).unwrap(), "curl");
+    }
 }

@@ -1,4 +1,12 @@
-//! `run --shards`: one CMD for all shards that this worker has.
+//! `run --shards`: one child for all the shards that this worker has.
+//!
+//! The library divides the shards of a group among its live workers, hands them out one by one, and
+//! *revokes* a shard that another worker should get. A child, however, learns its shards only when
+//! it starts. So [`ShardGroup`] collects them into a [`ShardSet`], and the child is restarted
+//! whenever that set changes.
+//!
+//! The group keeps the guards from one child to the next, and gives a revoked shard up only when no
+//! child runs. Otherwise two workers could work on the same shard.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,23 +18,51 @@ use tokio::sync::Mutex;
 
 use crate::clock::{self, Timestamp};
 
-/// A worker that joins at the first request.
+/// This process as a worker in a group. It joins when it first asks for shards.
 #[derive(Debug)]
 pub(crate) struct ShardGroup {
     shards: Shards,
-    /// The same record.
+    /// The group's record seen as a semaphore, which is only used to inspect it.
     members: Semaphore,
-    joined: Mutex<Option<(ShardWorker, Vec<Arc<Shard>>)>>,
+    membership: Mutex<Option<Membership>>,
 }
 
-/// The shards with which CMD starts. The group keeps their guards for the next CMD.
+#[derive(Debug)]
+struct Membership {
+    worker: ShardWorker,
+    /// The guards of our shards. Dropping one releases its shard.
+    held: Vec<Arc<Shard>>,
+}
+
+/// The shards with which one child starts. There is at least one.
 pub(crate) struct ShardSet {
-    pub(crate) tokens: Vec<(u32, FencingToken)>,
-    pub(crate) watch: LeaseWatch,
-    /// One of the shards. Its confirmation also shows whether the worker is still in the group's record.
-    pub(crate) first: Arc<Shard>,
-    /// Completes when CMD should work on other shards.
-    pub(crate) changed: Shared<BoxFuture<'static, ()>>,
+    tokens: Vec<(u32, FencingToken)>,
+    watch: LeaseWatch,
+    /// The shard with the lowest number.
+    first: Arc<Shard>,
+    changed: Shared<BoxFuture<'static, ()>>,
+}
+
+impl ShardSet {
+    /// The number and the fencing token of each shard, sorted by number.
+    pub(crate) fn tokens(&self) -> &[(u32, FencingToken)] {
+        &self.tokens
+    }
+
+    /// Follows the worker's lease, under which it has all its shards.
+    pub(crate) fn watch(&self) -> &LeaseWatch {
+        &self.watch
+    }
+
+    /// Completes when the child should work on other shards.
+    pub(crate) fn changed(&self) -> BoxFuture<'static, ()> {
+        Box::pin(self.changed.clone())
+    }
+
+    /// Confirms one of the shards, which also shows that the worker is in the group's record.
+    pub(crate) async fn confirm(&self) -> leaselock::Result<()> {
+        self.first.confirm().await
+    }
 }
 
 impl std::fmt::Debug for ShardSet {
@@ -37,7 +73,7 @@ impl std::fmt::Debug for ShardSet {
 
 impl ShardGroup {
     pub(crate) fn new(shards: Shards, members: Semaphore) -> Self {
-        Self { shards, members, joined: Mutex::default() }
+        Self { shards, members, membership: Mutex::default() }
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -48,32 +84,48 @@ impl ShardGroup {
         self.members.inspect().await
     }
 
-    /// Gives up the shards that other workers should get, and waits until this one has any. `None` after `limit`.
+    /// Gives up the shards that other workers should get, and waits until this one has any.
+    /// Returns `None` if it has none after `timeout`.
+    ///
+    /// Call it only while no child runs, because that child may be working on a revoked shard.
     pub(crate) async fn next_set(
         &self,
-        limit: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> leaselock::Result<Option<ShardSet>> {
-        let mut joined = self.joined.lock().await;
-        let end = limit.map(|limit| Timestamp::now().plus(limit));
+        let mut membership = self.membership.lock().await;
+        let deadline = timeout.map(|timeout| Timestamp::now().plus(timeout));
         loop {
-            if joined.as_ref().is_none_or(|(worker, _)| !worker.is_member()) {
-                *joined = Some((self.shards.join().await?, Vec::new()));
+            // A worker that has lost its lease never gets a shard again, so we join anew.
+            if membership.as_ref().is_none_or(|current| !current.worker.is_member()) {
+                let worker = self.shards.join().await?;
+                *membership = Some(Membership { worker, held: Vec::new() });
             }
-            let Some((worker, held)) = &mut *joined else { return Ok(None) };
+            let Some(Membership { worker, held }) = &mut *membership else { return Ok(None) };
+
+            // We subscribe before we look at the shards. A change in between would otherwise be
+            // missed, and the child would keep a revoked shard.
             let changed = worker.changed();
             held.retain(|shard| shard.is_held() && !shard.is_revoked());
-            held.extend(std::iter::from_fn(|| worker.try_next()).map(Arc::new));
+            while let Some(shard) = worker.try_next() {
+                held.push(Arc::new(shard));
+            }
+
             if !held.is_empty() {
                 held.sort_by_key(|shard| shard.number());
-                let tokens = held.iter().map(|shard| (shard.number(), shard.token())).collect();
-                let (watch, changed) = (worker.watch(), changed.boxed().shared());
-                let first = Arc::clone(&held[0]);
-                return Ok(Some(ShardSet { tokens, watch, first, changed }));
+                return Ok(Some(ShardSet {
+                    tokens: held.iter().map(|shard| (shard.number(), shard.token())).collect(),
+                    watch: worker.watch(),
+                    first: Arc::clone(&held[0]),
+                    changed: changed.boxed().shared(),
+                }));
             }
-            let left = end.map_or(Duration::MAX, |end| end.left(Timestamp::now()));
+
+            let left = deadline.map_or(Duration::MAX, |deadline| deadline.left(Timestamp::now()));
             match clock::timeout(left, worker.next()).await {
-                // This worker is not a member any more if there is no next shard.
-                Some(next) => held.extend(next.map(Arc::new)),
+                // More shards may have come with this one. The next round collects them.
+                Some(Some(shard)) => held.push(Arc::new(shard)),
+                // The worker is no longer a member. The next round joins again.
+                Some(None) => {}
                 None => return Ok(None),
             }
         }

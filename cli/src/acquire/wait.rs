@@ -1,13 +1,20 @@
-//! Waits for a lock, and shows the holder meanwhile.
+//! Waits for a lock on behalf of a user, and cleans up after the wait.
+//!
+//! The library does the acquisition. This module adds what a command needs around it: a termination
+//! signal ends the wait, a nested command does not wait for its own parent, and stderr shows who
+//! holds the lock in the meantime.
+//!
+//! Before it first uses a store, the library *checks* that the store's conditional writes work.
+//! That takes some seconds, so the result is cached for 30 days.
 
 use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::join_all;
-use leaselock::Store;
+use leaselock::{LockInfo, Store};
 
-use crate::acquire::nested::SelfDeadlock;
+use crate::acquire::nested::{Blocker, SelfDeadlock};
 use crate::acquire::request::{AcquireOutcome, AcquireRequest};
 use crate::clock::{self, Timestamp};
 use crate::metrics::{self, Stopwatch};
@@ -16,101 +23,121 @@ use crate::output::format;
 use crate::output::spinner::{DELAY, Spinner, TICK};
 use crate::sys::signals::Signals;
 
-/// The time between two requests for the holder.
-const BETWEEN_REQUESTS: Duration = Duration::from_secs(5);
-/// The same without a spinner.
-const BETWEEN_LINES: Duration = Duration::from_secs(60);
-/// The longest sleep between two readings of the clocks: timers pause during suspend.
-const SLICE: Duration = Duration::from_secs(1);
-/// The timeout of a request for the holder.
-const ANSWER: Duration = Duration::from_secs(10);
-/// The limit for the rest of a store's check. Its races end after 30 s.
-const CHECK: Duration = Duration::from_secs(45);
-/// The limit for undoing an acquisition after a signal.
+/// How often the spinner reads the record to show the current holder.
+const SPINNER_REFRESH: Duration = Duration::from_secs(5);
+/// How often we print the holder without a spinner. Each time adds a line to someone's log.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// The longest sleep between two looks at the clocks, because timers pause during suspend.
+const MAX_SLEEP: Duration = Duration::from_secs(1);
+/// The timeout for reading the record to show its holder.
+const SUMMARY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout for the rest of a store's check, whose races end after 30 s.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(45);
+/// The timeout of [`shut_down`] after a wait was interrupted.
 pub(crate) const WITHDRAWAL: Duration = Duration::from_secs(5);
-/// The limit for requests after the release: to end a session, or to release a lock at a slow store of a
-/// quorum. The rest expires by itself.
+/// The timeout of [`shut_down`] after a release. What is not done by then expires by itself.
 pub(crate) const CLEANUP: Duration = Duration::from_secs(2);
 
-/// Acquires what `request` asks for. A limit of zero does not wait; `None` waits forever.
+/// Acquires what `request` asks for. A `timeout` of zero does not wait, and `None` waits forever.
+///
+/// # Errors
+/// The acquisition failed, or it would wait forever for the command that this one runs under.
 pub(crate) async fn acquire(
     stores: &[Store],
     request: &AcquireRequest,
-    limit: Option<Duration>,
+    timeout: Option<Duration>,
     signals: &mut Signals,
     quiet: bool,
 ) -> Result<AcquireOutcome, CliError> {
-    let begun = Timestamp::now();
+    let started = Timestamp::now();
     let _waiting = Stopwatch::start(metrics::WAIT_SECONDS);
     let show_holder = async {
-        match quiet {
-            true => std::future::pending().await,
-            false => show_holder(stores, request).await,
-        }
+        if quiet { std::future::pending().await } else { show_holder(stores, request).await }
     };
     let outcome = tokio::select! {
+        // The signal comes first, so that we start no work after the user has asked us to end.
         biased;
         signal = signals.termination_signal() => AcquireOutcome::Interrupted(signal),
-        outcome = acquire_unless_held_outside(request, limit, quiet) => outcome?,
+        outcome = acquire_unless_deadlocked(request, timeout, quiet) => outcome?,
         never = show_holder => match never {},
     };
-    if matches!(outcome, AcquireOutcome::Busy(_)) {
-        metrics::count(metrics::BUSY);
-    }
+
     match &outcome {
         AcquireOutcome::Acquired(_) => metrics::count(metrics::ACQUIRED),
-        AcquireOutcome::Busy(info) if !quiet => {
-            let waited = limit
-                .filter(|limit| !limit.is_zero() && begun.plus(*limit).reached(Timestamp::now()));
-            let gave_up =
-                waited.map(|time| format!("gave up after {}: ", format::exact_duration(time)));
-            format::print_status(&(gave_up.unwrap_or_default() + &format::lock_summary(info)));
+        AcquireOutcome::Busy(info) => {
+            metrics::count(metrics::BUSY);
+            if !quiet {
+                print_busy(info, started, timeout);
+            }
         }
-        // The library may still be acquiring the lock.
+        // We have dropped the acquisition, but its write may still be in flight. If we exited now,
+        // that write could take the lock for nobody, until the lease expires (hazard H2).
         AcquireOutcome::Interrupted(_) => shut_down(stores, signals, WITHDRAWAL).await,
-        _ => {}
+        AcquireOutcome::Done(_) => {}
     }
     Ok(outcome)
 }
 
-/// Does not wait for a lock that this process runs under.
-async fn acquire_unless_held_outside(
+/// Says who has the lock that we did not get, and for how long we have waited.
+fn print_busy(info: &LockInfo, started: Timestamp, timeout: Option<Duration>) {
+    let summary = format::lock_summary(info);
+    match timeout {
+        // A nested command gives up before its timeout, and must not claim to have waited.
+        Some(timeout) if !timeout.is_zero() && started.plus(timeout).reached(Timestamp::now()) => {
+            let waited = format::exact_duration(timeout);
+            format::print_status(&format!("gave up after {waited}: {summary}"));
+        }
+        _ => format::print_status(&summary),
+    }
+}
+
+/// Acquires the lock, unless that means waiting for the `leaselock run` that this process runs
+/// under. That one releases its lock only after we have ended.
+async fn acquire_unless_deadlocked(
     request: &AcquireRequest,
-    limit: Option<Duration>,
+    timeout: Option<Duration>,
     quiet: bool,
 ) -> Result<AcquireOutcome, CliError> {
-    if let Some(conflict) = SelfDeadlock::find(request).await {
-        let text = conflict.text();
-        match (limit, conflict.is_held) {
-            // The waiter in the queue may give up in time.
-            (Some(time), false) if !time.is_zero() => {}
-            (None, true) => {
+    if let Some(deadlock) = SelfDeadlock::find(request).await {
+        let message = deadlock.message();
+        match (deadlock.blocker(), timeout) {
+            // The waiter may give up, and if it does not, our timeout ends the deadlock.
+            (Blocker::Waiter, Some(timeout)) if !timeout.is_zero() => {}
+            // This can never succeed, and the caller is not prepared for "busy".
+            (Blocker::Holder, None) => {
                 let hint = "remove one of the two, or give the inner one another name";
-                return Err(CliError::new(exit::USAGE, text).hint(hint));
+                return Err(CliError::new(exit::USAGE, message).hint(hint));
             }
+            // Either the wait would certainly time out, or it might never end. The latter depends
+            // on who is in the queue right now, so it is no error of usage.
             _ => {
                 if !quiet {
-                    format::print_status(&text);
+                    format::print_status(&message);
                 }
-                return Ok(AcquireOutcome::Busy(conflict.info));
+                return Ok(AcquireOutcome::Busy(deadlock.into_info()));
             }
         }
     }
-    Ok(request.acquire(limit).await?)
+    Ok(request.acquire(timeout).await?)
 }
 
-/// Undoes acquisitions that are under way, and ends sessions. Stops at the limit, or at a repeated request to
-/// end.
-pub(crate) async fn shut_down(stores: &[Store], signals: &mut Signals, limit: Duration) {
+/// Releases what is still held, undoes acquisitions that are in flight, and ends sessions.
+///
+/// All of that would also expire by itself, so we stop after `timeout`, or when the user repeats
+/// a termination signal. Do not call it while work may still go on under a lock.
+pub(crate) async fn shut_down(stores: &[Store], signals: &mut Signals, timeout: Duration) {
     tokio::select! {
         biased;
         _ = signals.repeated_termination_signal() => {}
-        _ = clock::timeout(limit, join_all(stores.iter().map(Store::shutdown))) => {}
+        _ = clock::timeout(timeout, join_all(stores.iter().map(Store::shutdown))) => {}
     }
 }
 
-/// Lets running checks leave their notes: a quorum does not wait for those of a minority. A request to end
-/// stops the wait.
+/// Waits until the checks of all stores have ended and their results are cached.
+///
+/// A quorum goes ahead once a majority is checked. If short runs always exited before the slowest
+/// store was done, each would begin its check anew. This only saves time, so we do not wait if the
+/// user has asked us to end.
 pub(crate) async fn finish_checks(stores: &[Store], signals: &mut Signals, quiet: bool) {
     if signals.asked_to_end() || !stores.iter().any(Store::is_being_checked) {
         return;
@@ -121,64 +148,79 @@ pub(crate) async fn finish_checks(stores: &[Store], signals: &mut Signals, quiet
     tokio::select! {
         biased;
         _ = signals.termination_signal() => {}
-        _ = clock::timeout(CHECK, checks_end(stores)) => {}
+        _ = clock::timeout(CHECK_TIMEOUT, wait_for_checks(stores)) => {}
     }
 }
 
-async fn checks_end(stores: &[Store]) {
+async fn wait_for_checks(stores: &[Store]) {
     while stores.iter().any(Store::is_being_checked) {
         pause(TICK).await;
     }
 }
 
+/// Tells the user what we are waiting for, until the future is dropped.
 async fn show_holder(stores: &[Store], request: &AcquireRequest) -> Infallible {
-    let begun = Timestamp::now();
+    let started = Timestamp::now();
+
+    // Most acquisitions are quick. They should print nothing, and cost no additional read.
     pause(DELAY).await;
+
+    // During a check we wait for the store and not for a holder. Afterwards the acquisition gets
+    // the same time to succeed silently.
     if stores.iter().any(Store::is_being_checked) {
         format::print_status(
             "checking that the store can hold locks: some seconds, once in 30 days",
         );
-        checks_end(stores).await;
+        wait_for_checks(stores).await;
         pause(DELAY).await;
     }
+
+    // The user can move us between foreground and background, so we decide again each time.
     loop {
         if Spinner::is_possible() {
-            spin(request, begun).await;
+            spin(request, started).await;
         } else {
             format::print_status(&format!("waiting: {}", summary(request).await));
-            pause(BETWEEN_LINES).await;
+            pause(LOG_INTERVAL).await;
         }
     }
 }
 
-/// Shows a moving line, which disappears at the end. Returns when this process leaves the foreground.
-async fn spin(request: &AcquireRequest, begun: Timestamp) {
-    let (mut spinner, mut message) = (Spinner::default(), names(request));
+/// Shows the holder in a spinner. Returns when this process leaves the foreground.
+async fn spin(request: &AcquireRequest, started: Timestamp) {
+    let mut spinner = Spinner::default();
+    let mut message = names(request);
     let summary_after = async |time| {
         pause(time).await;
         summary(request).await
     };
+
+    // The read outlives each frame, so that a slow store does not freeze the spinner, and a frame
+    // does not cancel the read.
     let mut next = pin!(summary_after(Duration::ZERO));
-    let waited = || format::duration(Timestamp::now().boot.saturating_sub(begun.boot));
+    let waited = || format::duration(started.elapsed());
     while spinner.draw(&format!("{} waiting: {message}", waited())) {
         if let Some(new) = clock::timeout(TICK, &mut next).await {
             message = new;
-            next.set(summary_after(BETWEEN_REQUESTS));
+            next.set(summary_after(SPINNER_REFRESH));
         }
     }
 }
 
+/// Sleeps for `time`. Unlike a plain timer, this counts the time in which the host is suspended.
 async fn pause(time: Duration) {
     let end = Timestamp::now().plus(time);
     while !end.reached(Timestamp::now()) {
-        clock::sleep(end.left(Timestamp::now()).min(SLICE)).await;
+        clock::sleep(end.left(Timestamp::now()).min(MAX_SLEEP)).await;
     }
 }
 
+/// Reads the record, and describes its holder in one line.
 async fn summary(request: &AcquireRequest) -> String {
-    match clock::timeout(ANSWER, request.summary()).await {
+    match clock::timeout(SUMMARY_TIMEOUT, request.summary()).await {
         Some(Ok(text)) => text,
-        // The acquisition itself reports errors, or outlasts them.
+        // This read is only for display, so it must not end the wait. The acquisition meets the
+        // same errors, and reports or retries them.
         _ => format!("the store does not say who holds {}", names(request)),
     }
 }

@@ -1,4 +1,8 @@
-//! Options of commands that hold locks.
+//! Options of the commands that hold locks: `run`, `elect`, `hold`, `acquire`, `renew` and
+//! `release`.
+//!
+//! `elect` and `hold` convert their options into [`RunArgs`], so that the code behind them knows
+//! only that type. The doc comments of fields are the text of `--help`.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -30,10 +34,11 @@ pub(crate) struct BusyArgs {
 
 impl BusyArgs {
     /// How long to wait: zero does not wait, and `None` waits forever.
-    pub(crate) fn limit(&self) -> Option<Duration> {
+    pub(crate) fn timeout(&self) -> Option<Duration> {
         if self.no_wait { Some(Duration::ZERO) } else { self.wait }
     }
 
+    /// The exit code for a busy lock.
     pub(crate) fn exit_code(&self) -> u8 {
         self.conflict_exit_code.unwrap_or(exit::BUSY)
     }
@@ -63,6 +68,7 @@ pub(crate) struct OwnerArgs {
 }
 
 impl OwnerArgs {
+    /// The name under which others see this holder.
     pub(crate) fn label(&self) -> String {
         self.owner.clone().unwrap_or_else(format::user)
     }
@@ -104,7 +110,8 @@ pub(crate) struct RunArgs {
     pub(crate) shards: Option<u32>,
 
     /// With --limit: how many permits CMD needs, all or none [default: 1]
-    // A conflict with --limit would lift `requires`.
+    // clap waives `requires` if the required option conflicts with one that is given. Without the
+    // conflicts below, it would accept `--permits 2 --shared`.
     #[arg(long, value_name = "N", requires = "limit")]
     #[arg(conflicts_with_all = ["shared", "exclusive", "once"])]
     pub(crate) permits: Option<u32>,

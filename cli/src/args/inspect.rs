@@ -1,4 +1,6 @@
-//! Options of commands for operators.
+//! Options of the commands that hold no lock, such as `ls`, `break` and `doctor`.
+//!
+//! The doc comments of fields are the text of `--help`.
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -89,7 +91,7 @@ pub(crate) struct ForgetArgs {
     /// Forget only the success of the run with this fencing token (see `leaselock show --once`)
     #[arg(long, value_name = "T", value_parser = token)]
     pub(crate) expect_token: Option<FencingToken>,
-    /// Forget the success of whichever run is on record
+    /// Forget the success of whichever run is in the record
     #[arg(long)]
     pub(crate) force: bool,
     /// The reason, for the key's history

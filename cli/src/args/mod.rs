@@ -1,6 +1,10 @@
-//! The command line.
+//! The definition of the command line.
 //!
-//! It is parsed once, in the process that the user started, before any fork.
+//! It is parsed once, in the process that the user started, before any fork. [`crate::config`] then
+//! overwrites the fields that can also come from a variable or from the configuration file.
+//!
+//! The doc comments on clap's types and fields are the text of `--help`, and the longer texts are
+//! in `help/`. Notes for maintainers are therefore ordinary comments.
 
 use std::ffi::OsString;
 
@@ -15,7 +19,7 @@ pub(crate) mod store;
 mod values;
 
 pub(crate) use acquire::{
-    AcquireArgs, ElectArgs, HandleArgs, HoldArgs, OnLost, RenewArgs, RunArgs,
+    AcquireArgs, BusyArgs, ElectArgs, HandleArgs, HoldArgs, OnLost, RenewArgs, RunArgs,
 };
 pub(crate) use inspect::{
     BreakArgs, CompletionsArgs, DoctorArgs, EscapeArgs, ForgetArgs, HistoryArgs, LsArgs,
@@ -38,12 +42,18 @@ macro_rules! help {
     };
 }
 
-/// Tries `run` alone first: building all commands takes a tenth of the processor time of a short run.
+/// Parses the arguments of this process. The matches tell which options the user has really typed.
+///
+/// We first try a parser that knows only `run`, because building all subcommands takes a tenth of
+/// the processor time of a short run. If it fails, the full parser decides, so errors and help
+/// always come from that one.
 pub(crate) fn parse() -> Result<(Cli, ArgMatches), clap::Error> {
     let run = RunArgs::augment_args(clap::Command::new("run"));
     let only_run = clap::Command::new("leaselock").subcommand(run).subcommand_required(true);
-    let matches = GlobalArgs::augment_args(only_run).try_get_matches();
-    let matches = matches.or_else(|_| Cli::command().try_get_matches())?;
+    let matches = match GlobalArgs::augment_args(only_run).try_get_matches() {
+        Ok(matches) => matches,
+        Err(_) => Cli::command().try_get_matches()?,
+    };
     Ok((Cli::from_arg_matches(&matches)?, matches))
 }
 
@@ -103,6 +113,7 @@ pub(crate) struct GlobalArgs {
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) metrics: Option<String>,
 
+    // Not an option: the configuration fills it in.
     #[arg(skip)]
     pub(crate) store_settings: StoreSettings,
 

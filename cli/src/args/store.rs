@@ -1,4 +1,7 @@
-//! Options of stores, from the command line, variables and `leaselock.toml`.
+//! Store options, such as a region or credentials, and which of them go where.
+//!
+//! The configuration collects them from the command line, from variables and from `leaselock.toml`.
+//! This module decides which of them a given store gets, and which the child may see.
 
 use std::collections::BTreeMap;
 
@@ -9,53 +12,69 @@ use crate::output::redact;
 
 #[derive(Debug, Default)]
 pub(crate) struct StoreSettings {
-    pub(crate) options: Vec<StoreOption>,
+    options: Vec<StoreOption>,
     /// The source of the store's URL, unless that is the command line.
-    pub(crate) url_origin: Option<String>,
+    url_origin: Option<String>,
 }
 
 #[derive(Debug)]
 pub(crate) struct StoreOption {
+    /// In lower case.
     pub(crate) name: String,
     pub(crate) value: String,
     pub(crate) is_from_command_line: bool,
 }
 
 impl StoreSettings {
-    /// The options for the store at `url`. Options of another provider are left out, unless they come from
-    /// the command line. So secrets stay with their provider, and `--store file:///…` works everywhere.
-    pub(crate) fn options(&self, url: &str) -> impl Iterator<Item = (&str, &str)> {
-        let provider = match url.split("://").next().unwrap_or_default() {
-            "s3" | "s3a" => Some("aws"),
-            "gs" => Some("google"),
-            "az" | "adl" | "azure" | "abfs" | "abfss" => Some("azure"),
-            "file" | "memory" => Some(""),
-            _ => None,
-        };
-        let fits = move |option: &&StoreOption| {
-            let prefix = option.name.split('_').next().unwrap_or_default();
-            let is_foreign = ["aws", "google", "azure"].contains(&prefix)
-                && provider.is_some_and(|provider| provider != prefix);
-            !is_foreign || option.is_from_command_line
-        };
-        self.options.iter().filter(fits).map(|option| (&*option.name, &*option.value))
+    pub(crate) fn add_option(&mut self, option: StoreOption) {
+        self.options.push(option);
     }
 
-    /// `opened`, the URL of the store that was opened at `url`, with the options that locate it.
+    /// Notes the variable or the line of the file that has set the store's URL.
+    pub(crate) fn set_url_origin(&mut self, origin: String) {
+        self.url_origin = Some(origin);
+    }
+
+    /// The names and values of the options for the store at `url`.
     ///
-    /// Programs that CMD starts need the endpoint to find the lock. They must find secrets themselves.
+    /// We leave out the options of other providers, so that secrets stay with their provider, and
+    /// `--store file:///…` works in spite of a configured `aws_region`. What the user has typed on
+    /// the command line is meant for this store, so we always pass that on.
+    pub(crate) fn options(&self, url: &str) -> impl Iterator<Item = (&str, &str)> {
+        let foreign = foreign_prefixes(url);
+        let applies = move |option: &&StoreOption| {
+            let prefix = option.name.split('_').next().unwrap_or_default();
+            option.is_from_command_line || !foreign.contains(&prefix)
+        };
+        self.options.iter().filter(applies).map(|option| (&*option.name, &*option.value))
+    }
+
+    /// The URL by which the child can find the store: `opened`, with all options but the secret
+    /// ones. `url` is what the user gave, and `opened` is what the library reports for it, without
+    /// options.
+    ///
+    /// Without an option such as the endpoint, a nested command would look for the lock on another
+    /// server. It has to find credentials by itself, because the URL may end up in logs.
     pub(crate) fn address(&self, url: &str, opened: &str) -> String {
         let Ok(mut address) = Url::parse(opened) else { return opened.to_owned() };
         let mut options: BTreeMap<_, _> =
             self.options(url).map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-        // A plus sign in a store's URL is a plus sign.
+
+        // Options in the URL win over the configured ones. In a store's URL a plus sign is a plus
+        // sign, but this parser would read it as a space.
         let query = Url::parse(url).ok().and_then(|url| Some(url.query()?.replace('+', "%2B")));
         let own = form_urlencoded::parse(query.as_deref().unwrap_or_default().as_bytes());
         options.extend(own.map(|(name, value)| (name.to_ascii_lowercase(), value.into_owned())));
+
+        // If we remove a secret, we also remove the ids. The library would take a key's id without
+        // its secret for half of a pair.
         let has_secrets = options.keys().any(|name| redact::is_secret(name));
-        // A key's id without its secret would count as half of a pair.
-        options
-            .retain(|name, _| !(redact::is_secret(name) || has_secrets && name.ends_with("_id")));
+        options.retain(|name, _| {
+            let is_id_of_secret = has_secrets && name.ends_with("_id");
+            !redact::is_secret(name) && !is_id_of_secret
+        });
+
+        // A value such as an endpoint may itself be a URL with a password.
         if !options.is_empty() {
             let shown = options.iter().map(|(name, value)| (name, redact::redact(value)));
             let query =
@@ -71,6 +90,18 @@ impl StoreSettings {
             Some(origin) => failure.detail(&format!("the store is set by {origin}")),
             None => failure,
         }
+    }
+}
+
+/// The prefixes of the options that belong to other providers than that of `url`.
+fn foreign_prefixes(url: &str) -> &'static [&'static str] {
+    match url.split("://").next().unwrap_or_default() {
+        "s3" | "s3a" => &["google", "azure"],
+        "gs" => &["aws", "azure"],
+        "az" | "adl" | "azure" | "abfs" | "abfss" => &["aws", "google"],
+        "file" | "memory" => &["aws", "google", "azure"],
+        // A scheme such as `https` does not tell the provider.
+        _ => &[],
     }
 }
 
@@ -94,6 +125,17 @@ mod tests {
             ),
         ] {
             assert_eq!(StoreSettings::default().address(url, opened), address, "{url}");
+        }
+    }
+
+    #[test]
+    fn configured_option_stays_with_its_provider() {
+        let mut settings = StoreSettings::default();
+        let (name, value) = ("aws_region".to_owned(), "r".to_owned());
+        settings.add_option(StoreOption { name, value, is_from_command_line: false });
+
+        for (url, count) in [("s3://b", 1), ("https://h/b", 1), ("gs://b", 0), ("file:///d", 0)] {
+            assert_eq!(settings.options(url).count(), count, "{url}");
         }
     }
 }

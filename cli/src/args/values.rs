@@ -1,4 +1,4 @@
-//! Values of options.
+//! Parsers for the values of options. clap shows their errors after the option's name and value.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use leaselock::{FencingToken, HolderId};
 
 pub(crate) const DEFAULT_TTL: &str = "30s";
-/// The bounds of the library, which checks them only when it takes a lock.
+/// The TTLs that the library accepts. It checks them only when it acquires a lock.
 pub(crate) const TTL: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_secs(24 * 60 * 60);
 
@@ -14,13 +14,17 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     humantime::parse_duration(text).map_err(|error| format!("{error} (such as 30s, 5m, 1h30m)"))
 }
 
-/// The pause between two listings, each of which costs requests.
+/// The pause between two listings. It has a minimum, because each listing costs requests.
 pub(super) fn interval(text: &str) -> Result<Duration, String> {
-    let time = Some(duration(text)?).filter(|time| time.as_millis() >= 500);
-    time.ok_or_else(|| "at least 500ms is expected".to_owned())
+    let interval = duration(text)?;
+    if interval < Duration::from_millis(500) {
+        return Err("at least 500ms is expected".to_owned());
+    }
+    Ok(interval)
 }
 
-/// Empty text usually comes from a shell variable that is not set, and would make different requests look equal.
+/// Refuses an empty fingerprint. It usually comes from a shell variable that is not set, and would
+/// make different requests look equal.
 pub(super) fn not_empty(text: &str) -> Result<String, String> {
     if text.is_empty() {
         return Err("it is empty; check that its variable is set".to_owned());

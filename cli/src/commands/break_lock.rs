@@ -1,10 +1,17 @@
 //! `leaselock break`: takes a lock away from its holder.
+//!
+//! A holder learns of a break only at its next renewal. So a break is normally *pending* at first:
+//! the entry stays in the record, and keeps the next holder out until this one has stopped or its
+//! lease has expired (hazard H47). `--now` removes the entry at once.
+//!
+//! Unless the user passes `--force`, we break only the holder with a certain fencing token: the one
+//! of `--expect-token`, or the one that the user has seen and confirmed. If the lock has changed
+//! hands in the meantime, its new holder is left alone.
 
-use leaselock::{
-    Break, BreakOutcome, ErrorKind, FencingToken, HolderInfo, LockInfo, LockState, Store,
-};
+use leaselock::{Break, BreakOutcome, ErrorKind, FencingToken, HolderInfo, LockState, Store};
 
 use crate::args::{BreakArgs, GlobalArgs};
+use crate::commands::lookup::{self, Namespace};
 use crate::commands::show;
 use crate::config::open;
 use crate::output::exit::{self, CliError};
@@ -14,7 +21,7 @@ use crate::output::stdout;
 
 pub(crate) async fn break_lock(global: &GlobalArgs, args: &BreakArgs) -> Result<u8, CliError> {
     let store = open::open(global).await?;
-    let order = match args.expect_token {
+    let request = match args.expect_token {
         Some(token) => Break::expecting(token),
         None if args.force => Break::force(),
         None => match confirm(&store, args).await? {
@@ -22,52 +29,59 @@ pub(crate) async fn break_lock(global: &GlobalArgs, args: &BreakArgs) -> Result<
             None => return Ok(exit::REFUSED),
         },
     };
-    let mut order = order.by(format::user_at_host());
+    let mut request = request.by(format::user_at_host());
     if let Some(reason) = &args.reason {
-        order = order.reason(reason);
+        request = request.reason(reason);
     }
     if args.now {
-        order = order.now();
+        request = request.now();
     }
-    // The outcome names only one of several holders.
-    let before = match args.force && !args.once && !global.quiet {
-        true => store.lock(&args.lock).inspect().await.map_or(0, |info| info.holders.len()),
-        false => 0,
+
+    // `--force` breaks all holders, but the outcome names only one, so we count them beforehand.
+    // A key has only one holder. The number is only for our message, so an error does not matter.
+    let holders_before = if args.force && !args.once && !global.quiet {
+        store.lock(&args.lock).inspect().await.map_or(0, |info| info.holders.len())
+    } else {
+        0
     };
-    let broken = match args.once {
-        true => store.once(&args.lock).break_lease(order).await,
-        false => store.lock(&args.lock).break_lease(order).await,
+
+    let result = if args.once {
+        store.once(&args.lock).break_lease(request).await
+    } else {
+        store.lock(&args.lock).break_lease(request).await
     };
-    let broken = match broken {
-        Ok(broken) => broken,
-        Err(error) => {
-            let (kind, has_hint) = (error.kind(), error.hint().is_some());
-            let failure = CliError::from(error);
-            return Err(match kind {
-                ErrorKind::UnreadableRecord if args.force && !has_hint => {
-                    failure.hint("nothing was changed")
-                }
-                ErrorKind::NotHeld | ErrorKind::TokenMismatch { .. } => {
-                    with_hint_at_key(failure, &store, args).await
-                }
-                _ => failure,
-            });
-        }
+    let outcome = match result {
+        Ok(outcome) => outcome,
+        Err(error) => return Err(explain_failure(error, &store, args).await),
     };
+
     if !global.quiet {
-        let now = match args.once {
-            true => None,
-            // There may be other holders, or a waiter that was next in the queue.
-            false => store.lock(&args.lock).inspect().await.ok(),
-        };
-        stdout::print(&describe(args, &broken, before, now.as_ref()))?;
+        let state = describe_current_state(&store, args).await;
+        stdout::print(&describe_outcome(&args.lock, &outcome, holders_before, &state))?;
     }
     Ok(0)
 }
 
-/// Adds the next step to a refusal if the name is a key of `--once`.
-async fn with_hint_at_key(refusal: CliError, store: &Store, args: &BreakArgs) -> CliError {
-    // Without an answer, the refusal is still right.
+/// Gives the error of a break a hint that fits what the user has tried.
+async fn explain_failure(error: leaselock::Error, store: &Store, args: &BreakArgs) -> CliError {
+    let kind = error.kind();
+    let has_own_hint = error.hint().is_some();
+    let failure = CliError::from(error);
+    match kind {
+        // The usual hint suggests `break --force`, which is what has just failed.
+        ErrorKind::UnreadableRecord if args.force && !has_own_hint => {
+            failure.hint("nothing was changed")
+        }
+        ErrorKind::NotHeld | ErrorKind::TokenMismatch { .. } => {
+            add_hint_if_key(failure, store, args).await
+        }
+        _ => failure,
+    }
+}
+
+/// If the name is a key of `--once`, says what the user probably wanted instead of this break.
+async fn add_hint_if_key(refusal: CliError, store: &Store, args: &BreakArgs) -> CliError {
+    // This read only chooses the hint, so its failure must not hide the refusal.
     let key = store.once(&args.lock).inspect().await.unwrap_or_default();
     if key.state == LockState::Done {
         return refusal.hint(
@@ -83,7 +97,8 @@ async fn with_hint_at_key(refusal: CliError, store: &Store, args: &BreakArgs) ->
 /// Shows the holder on the terminal and asks. Returns the holder's token after a yes.
 async fn confirm(store: &Store, args: &BreakArgs) -> Result<Option<FencingToken>, CliError> {
     question::require_terminal()?;
-    let info = show::inspect(store, &args.lock, args.once).await?;
+    let namespace = Namespace::from_once_option(args.once);
+    let info = lookup::inspect(store, &args.lock, namespace).await?;
     let holder = match info.holders.as_slice() {
         [holder] => holder,
         [] if info.state == LockState::Unreadable => {
@@ -92,7 +107,7 @@ async fn confirm(store: &Store, args: &BreakArgs) -> Result<Option<FencingToken>
         }
         [] => {
             let message = format!("{} is not held", format::printable(&info.name));
-            return Err(with_hint_at_key(CliError::new(exit::REFUSED, message), store, args).await);
+            return Err(add_hint_if_key(CliError::new(exit::REFUSED, message), store, args).await);
         }
         _ => {
             return Err(CliError::new(exit::USAGE, "the lock has several holders")
@@ -100,66 +115,80 @@ async fn confirm(store: &Store, args: &BreakArgs) -> Result<Option<FencingToken>
         }
     };
 
-    let order = if args.once { "Stop this run?" } else { "Break the lock?" };
-    let question = format!("{}\n{order}", consequence(holder, args.now));
-    Ok(question::ask(&show::lines(&info, args.once), &question)?.then_some(holder.token))
+    let action = if args.once { "Stop this run?" } else { "Break the lock?" };
+    let question = format!("{}\n{action}", consequence(holder, args));
+    let is_confirmed = question::ask(&show::lines(&info, namespace), &question)?;
+    Ok(is_confirmed.then_some(holder.token))
 }
 
-/// What a break means for the work of `holder`.
-fn consequence(holder: &HolderInfo, now: bool) -> &'static str {
-    match (holder.renewing, now) {
-        _ if holder.released_at.is_some() => {
-            "The holder has finished. Only --min-hold keeps the lock busy."
-        }
-        (false, _) => {
-            "Nothing renews this lock, so it is free at once. Its owner may work on: ask them to stop."
-        }
-        (true, true) => {
-            "A living holder works beside the next one, until its next renewal and its end."
-        }
-        (true, false) => {
-            "The holder stops at its next renewal. The next one waits for that, or for the end of the lease."
-        }
+/// What the break will mean for the work of `holder`.
+fn consequence(holder: &HolderInfo, args: &BreakArgs) -> &'static str {
+    if holder.released_at.is_some() || !holder.renewing {
+        consequence_without_renewals(holder)
+    } else if args.now {
+        "A living holder works beside the next one, until its next renewal and its end."
+    } else {
+        "The holder stops at its next renewal. The next one waits for that, or for the end of the \
+         lease."
     }
 }
 
-fn describe(
-    args: &BreakArgs,
-    broken: &BreakOutcome,
-    before: usize,
-    now: Option<&LockInfo>,
+/// What a break means for a holder that does not renew, and so never learns of it.
+fn consequence_without_renewals(holder: &HolderInfo) -> &'static str {
+    if holder.released_at.is_some() {
+        "The holder has finished. Only --min-hold keeps the lock busy."
+    } else {
+        "Nothing renews this lock, so it is free at once. Its owner may work on: ask them to stop."
+    }
+}
+
+/// Says what the lock is like after the break. We have to read it, because it need not be free:
+/// there may be other holders, or a waiter that was next in the queue.
+async fn describe_current_state(store: &Store, args: &BreakArgs) -> String {
+    if args.once {
+        return "it may be run again".to_owned();
+    }
+    match store.lock(&args.lock).inspect().await {
+        Ok(info) if info.state == LockState::Held => format::lock_summary(&info),
+        Ok(_) => "the lock is free".to_owned(),
+        Err(_) => "the store does not say who holds it now".to_owned(),
+    }
+}
+
+/// Says what the break has done. `state` comes from [`describe_current_state`], and
+/// `holders_before` is 0 if we have not counted them.
+fn describe_outcome(
+    name: &str,
+    outcome: &BreakOutcome,
+    holders_before: usize,
+    state: &str,
 ) -> String {
-    let name = &args.lock;
-    let now = match now {
-        _ if args.once => "it may be run again".to_owned(),
-        Some(info) if info.state == LockState::Held => format::lock_summary(info),
-        Some(_) => "the lock is free".to_owned(),
-        None => "the store does not say who holds it now".to_owned(),
+    let Some(holder) = &outcome.holder else {
+        return if outcome.repaired {
+            format!("{name}: the unreadable record was replaced; {state}")
+        } else {
+            format!("{name}: {state}")
+        };
     };
-    let others = match before.saturating_sub(1) {
+
+    let who = format!("{name}: {} with token {}", format::owner(&holder.owner), holder.token);
+    let others = match holders_before.saturating_sub(1) {
         0 => String::new(),
         others => format!(" (and {others} more)"),
     };
-    match &broken.holder {
-        Some(holder) => {
-            let repaired = match broken.repaired {
-                true => ", and the unreadable record of a session was replaced",
-                false => "",
-            };
-            let who =
-                format!("{name}: {} with token {}", format::owner(&holder.owner), holder.token);
-            match broken.pending.map(format::duration) {
-                Some(ttl) => format!(
-                    "{who}{others} must stop{repaired}; the lock stays busy until then, for about {ttl} at most\n\
-                     If the holder is dead, --now frees the lock at once."
-                ),
-                None if holder.renewing => format!("{who} lost the lock{others}{repaired}; {now}"),
-                None => {
-                    format!("{who} lost the lock{repaired}; {now}\n{}", consequence(holder, true))
-                }
-            }
+    // The lock's own record has named a holder, so it was not the unreadable one.
+    let repaired =
+        if outcome.repaired { ", and the unreadable record of a session was replaced" } else { "" };
+
+    match outcome.pending.map(format::duration) {
+        Some(ttl) => format!(
+            "{who}{others} must stop{repaired}; the lock stays busy until then, for about {ttl} \
+             at most\nIf the holder is dead, --now frees the lock at once."
+        ),
+        None if holder.renewing => format!("{who} lost the lock{others}{repaired}; {state}"),
+        None => {
+            let warning = consequence_without_renewals(holder);
+            format!("{who} lost the lock{repaired}; {state}\n{warning}")
         }
-        None if broken.repaired => format!("{name}: the unreadable record was replaced; {now}"),
-        None => format!("{name}: {now}"),
     }
 }

@@ -1,4 +1,6 @@
-//! `leaselock config`: each setting and its source.
+//! `leaselock config`: prints a table of all settings, with their values and their sources.
+//!
+//! It opens no store, so it also helps when the store's settings are wrong. Secrets are hidden.
 
 use crate::args::GlobalArgs;
 use crate::config::Settings;
@@ -8,32 +10,38 @@ use crate::output::exit::CliError;
 use crate::output::format;
 use crate::output::stdout;
 
-/// Opens no store.
+/// We pad the values to at most this width, so that one long URL does not push the sources of all
+/// other rows out of sight.
+const MAX_VALUE_WIDTH: usize = 60;
+
 pub(crate) fn show_config(global: &GlobalArgs, settings: &Settings) -> Result<u8, CliError> {
     let row = |cells: [&str; 3]| cells.map(format::printable);
     let mut rows = vec![row(["KEY", "VALUE", "FROM"])];
     for key in &KEYS {
-        let mut found = settings.0.iter().filter(|(_, setting)| setting.key == key.name).peekable();
+        let mut found = settings.iter().filter(|(_, setting)| setting.key == key.name).peekable();
         if found.peek().is_none() {
-            let (value, origin) = default(global, key);
+            let (value, origin) = describe_default(global, key);
             rows.push(row([key.name, &value, origin]));
         }
+
+        // There is a row for each store option, and for each store of a quorum.
         for (name, setting) in found {
             let origin = setting.origin.to_string();
             rows.extend(setting.shown().split('\n').map(|line| row([name, line, &origin])));
         }
     }
+
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
-    // A long URL must not push the sources out of sight.
-    let (names, values) = (width(0).unwrap_or(0), width(1).unwrap_or(0).min(60));
+    let name_width = width(0).unwrap_or(0);
+    let value_width = width(1).unwrap_or(0).min(MAX_VALUE_WIDTH);
     for [name, value, origin] in &rows {
-        stdout::print(&format!("{name:names$}  {value:values$}  {origin}"))?;
+        stdout::print(&format!("{name:name_width$}  {value:value_width$}  {origin}"))?;
     }
     Ok(0)
 }
 
 /// The value of an unset key, and its source.
-fn default(global: &GlobalArgs, key: &Key) -> (String, &'static str) {
+fn describe_default(global: &GlobalArgs, key: &Key) -> (String, &'static str) {
     match key.name {
         STORE if global.require_store => ("none, but require-store demands one".into(), "default"),
         STORE => match open::default_store() {

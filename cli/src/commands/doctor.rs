@@ -1,4 +1,7 @@
 //! `leaselock doctor`: checks whether a store can hold locks.
+//!
+//! The library runs the checks, and returns a *finding* with a verdict for each. We print all of
+//! them, and turn the worst into the exit code. Warnings alone leave it at 0.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
@@ -11,25 +14,22 @@ use crate::output::exit::{self, CliError};
 use crate::output::format;
 use crate::output::stdout;
 
-/// Time to start the other `doctor --meet` by hand.
-const MEETING: Duration = Duration::from_secs(120);
+/// How long `--meet` waits for the other `doctor`, which someone may have to start by hand.
+const MEETING_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) async fn doctor(global: &GlobalArgs, args: &DoctorArgs) -> Result<u8, CliError> {
     let store = open::open(global).await?;
     let diagnosis = match &args.meet {
-        Some(name) => store.diagnose_together(name, MEETING).await?,
+        Some(name) => store.diagnose_together(name, MEETING_TIMEOUT).await?,
         None => store.diagnose().await?,
     };
-    let text = match args.json {
-        true => diagnosis.to_json(),
-        false => {
-            let colours = io::stdout().is_terminal() && format::wants_colour();
-            report(store.url(), &diagnosis, colours)
-        }
-    };
+
+    let text = if args.json { diagnosis.to_json() } else { report(store.url(), &diagnosis) };
     stdout::print(&text)?;
-    match worst(diagnosis) {
+
+    match worst_finding(diagnosis) {
         None => Ok(0),
+        // An error has its own exit code: missing credentials do not make the store unfit.
         Some(Finding { error: Some(error), .. }) => Err(error.into()),
         Some(Finding { verdict: Verdict::Unclear, .. }) => {
             let message = "the store gave too few clear answers";
@@ -44,41 +44,58 @@ pub(crate) async fn doctor(global: &GlobalArgs, args: &DoctorArgs) -> Result<u8,
     }
 }
 
-/// A failure says more than an unclear answer.
-fn worst(diagnosis: Diagnosis) -> Option<Finding> {
-    let mut findings = diagnosis.findings;
-    let mut first = |wanted| {
-        let at = findings.iter().position(|finding| finding.verdict == wanted)?;
-        Some(findings.swap_remove(at))
-    };
-    first(Verdict::Failed).or_else(|| first(Verdict::Unclear))
+/// The first failure, or else the first unclear finding. A failure comes first because it is
+/// final, and the user should not be told to try again.
+fn worst_finding(diagnosis: Diagnosis) -> Option<Finding> {
+    let mut first_unclear = None;
+    for finding in diagnosis.findings {
+        match finding.verdict {
+            Verdict::Failed => return Some(finding),
+            Verdict::Unclear if first_unclear.is_none() => first_unclear = Some(finding),
+            _ => {}
+        }
+    }
+    first_unclear
 }
 
-fn report(url: &str, diagnosis: &Diagnosis, colours: bool) -> String {
+/// The findings for people, between the store's URL and the overall verdict.
+fn report(url: &str, diagnosis: &Diagnosis) -> String {
     let mut lines = vec![url.to_owned()];
     let (skipped, tried): (Vec<_>, Vec<_>) =
         diagnosis.findings.iter().partition(|finding| finding.verdict == Verdict::NotTried);
-    lines.extend(tried.into_iter().map(|finding| line(finding, colours)));
+    lines.extend(tried.into_iter().map(finding_line));
     if !skipped.is_empty() {
         lines.push(format!("- {} more steps were not tried because of that", skipped.len()));
     }
-    let verdict = match diagnosis.is_fit() {
-        true => "it can hold locks",
-        false => "it cannot hold locks, or that could not be seen",
+
+    let verdict = if diagnosis.is_fit() {
+        "it can hold locks"
+    } else {
+        "it cannot hold locks, or that could not be seen"
     };
     lines.push(verdict.to_owned());
     lines.join("\n")
 }
 
-fn line(finding: &Finding, colours: bool) -> String {
+fn finding_line(finding: &Finding) -> String {
+    // ANSI colour codes.
+    const RED: u8 = 31;
+    const GREEN: u8 = 32;
+    const YELLOW: u8 = 33;
+
     let (mark, colour) = match finding.verdict {
-        Verdict::Passed => ('✓', 32),
-        Verdict::Warning => ('!', 33),
-        Verdict::Failed => ('✗', 31),
-        // Later versions of the library may have more verdicts.
-        _ => ('?', 33),
+        Verdict::Passed => ('✓', GREEN),
+        Verdict::Warning => ('!', YELLOW),
+        Verdict::Failed => ('✗', RED),
+        // An unclear finding, or a verdict of a later version of the library.
+        _ => ('?', YELLOW),
     };
-    let mark = if colours { format!("\u{1b}[{colour}m{mark}\u{1b}[0m") } else { mark.to_string() };
+    let mark = if io::stdout().is_terminal() && format::wants_colour() {
+        format!("\u{1b}[{colour}m{mark}\u{1b}[0m")
+    } else {
+        mark.to_string()
+    };
+
     let took = format!("{:.1} ms", finding.took.as_secs_f64() * 1000.0);
     let mut line = format!("{mark} {:<38} {took:>10}  {}", finding.check, finding.seen);
     if let Some(consequence) = finding.consequence {

@@ -7,8 +7,8 @@ use crate::output::exit::{self, CliError};
 use crate::output::stdout;
 
 pub(crate) fn escape(args: &EscapeArgs) -> Result<u8, CliError> {
-    // The library has a form for the empty text. Here it would turn a variable that is not set into a valid key,
-    // which all such callers would share.
+    // The library can escape the empty text too. But here it most likely comes from a variable that
+    // is not set, and all such callers would share one valid key.
     if args.text.is_empty() {
         return Err(
             CliError::new(exit::USAGE, "TEXT is empty").hint("check that its variable is set")

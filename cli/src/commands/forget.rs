@@ -1,8 +1,13 @@
-//! `leaselock forget`: erases a success of `--once`, so that the work runs again.
+//! `leaselock forget`: erases the success of a key of `--once`, so that the work runs again.
+//!
+//! Unless the user passes `--force`, we erase only the success with a certain fencing token: the
+//! one of `--expect-token`, or the one that the user has seen and confirmed. If the work has run
+//! again in the meantime, its new success stays.
 
 use leaselock::{ErrorKind, FencingToken, Forget, LockInfo, LockState, Once};
 
 use crate::args::{ForgetArgs, GlobalArgs};
+use crate::commands::lookup::Namespace;
 use crate::commands::show;
 use crate::config::open;
 use crate::output::exit::{self, CliError};
@@ -12,7 +17,7 @@ use crate::output::stdout;
 
 pub(crate) async fn forget(global: &GlobalArgs, args: &ForgetArgs) -> Result<u8, CliError> {
     let once = open::open(global).await?.once(&args.key);
-    let order = match args.expect_token {
+    let request = match args.expect_token {
         Some(token) => Forget::expecting(token),
         None if args.force => Forget::force(),
         None => match confirm(&once).await? {
@@ -20,16 +25,17 @@ pub(crate) async fn forget(global: &GlobalArgs, args: &ForgetArgs) -> Result<u8,
             None => return Ok(exit::REFUSED),
         },
     };
-    let mut order = order.by(format::user_at_host());
+    let mut request = request.by(format::user_at_host());
     if let Some(reason) = &args.reason {
-        order = order.reason(reason);
+        request = request.reason(reason);
     }
 
-    let erased = match once.forget(order).await {
+    let erased = match once.forget(request).await {
         Ok(erased) => erased,
         Err(error) if error.kind() == ErrorKind::NotHeld => {
+            // This read only chooses the hint, so its failure must not hide the refusal.
             let info = once.inspect().await.unwrap_or_default();
-            return Err(CliError::from(error).hint(next_step(&info)));
+            return Err(CliError::from(error).hint(hint_without_success(&info)));
         }
         Err(error) => return Err(error.into()),
     };
@@ -54,15 +60,16 @@ async fn confirm(once: &Once) -> Result<Option<FencingToken>, CliError> {
             _ => exit::REFUSED,
         };
         let message = format!("{} has no success to forget: it is {}", info.name, info.state);
-        return Err(CliError::new(code, message).hint(next_step(&info)));
+        return Err(CliError::new(code, message).hint(hint_without_success(&info)));
     };
 
     let question = "The next caller will do the work again.\nForget this success?";
-    Ok(question::ask(&show::lines(&info, true), question)?.then_some(done.token))
+    let is_confirmed = question::ask(&show::lines(&info, Namespace::Keys), question)?;
+    Ok(is_confirmed.then_some(done.token))
 }
 
-/// A hint for a key without a success.
-fn next_step(info: &LockInfo) -> &'static str {
+/// What the operator can do about a key that has no success to forget.
+fn hint_without_success(info: &LockInfo) -> &'static str {
     match info.state {
         LockState::Held => {
             "nothing was changed; `leaselock break --once KEY` stops a run that hangs"

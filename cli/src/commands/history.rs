@@ -1,4 +1,6 @@
-//! `leaselock history`: the holders of a lock, for how long, and how each lease ended.
+//! `leaselock history`: who has held a lock, for how long, and how each hold ended.
+//!
+//! The history is part of the lock's record, and has only the most recent holders.
 
 use std::time::{Duration, SystemTime};
 
@@ -7,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::args::{GlobalArgs, HistoryArgs};
 use crate::clock;
-use crate::commands::show;
+use crate::commands::lookup::{self, Namespace};
 use crate::config::open;
 use crate::output::exit::{self, CliError};
 use crate::output::format;
@@ -15,27 +17,33 @@ use crate::output::stdout;
 
 pub(crate) async fn history(global: &GlobalArgs, args: &HistoryArgs) -> Result<u8, CliError> {
     let store = open::open(global).await?;
-    let info = show::find(global, &store, &args.lock, args.once).await?;
+    let namespace = Namespace::from_once_option(args.once);
+    let info = lookup::find(global, &store, &args.lock, namespace).await?;
     let name = format::printable(&info.name);
+
+    // An unreadable record must not look like a lock that nobody has ever held.
     if let Some(problem) = &info.problem {
         let message = format!("{name}: {}", format::printable(problem));
         return Err(CliError::new(exit::CONFIGURATION, message));
     }
-    let text = match args.json {
-        true => json(&info)?.to_string(),
-        false if info.history.is_empty() && info.holders.is_empty() => {
-            format!("{name} has no history")
-        }
-        false => table(&info),
+
+    let text = if args.json {
+        json(&info)?.to_string()
+    } else if info.history.is_empty() && info.holders.is_empty() {
+        format!("{name} has no history")
+    } else {
+        table(&info)
     };
     stdout::print(&text)?;
     Ok(0)
 }
 
-/// Past and present holders, the oldest first. Times are from the wall clocks of the writers, which may differ.
+/// The past holders, the oldest first, and then the current ones.
 fn table(info: &LockInfo) -> String {
     let mut lines = vec![columns(["FROM", "HELD", "END", "TOKEN", "HOLDER"])];
     for past in &info.history {
+        // The two times may come from the clocks of different hosts, so the end can precede the
+        // start.
         let held = past.to.duration_since(past.from).unwrap_or_default();
         let by = past.by.iter().map(|by| format!("by {by}"));
         let details = by.chain(past.reason.clone()).collect::<Vec<_>>().join(": ");
@@ -47,10 +55,13 @@ fn table(info: &LockInfo) -> String {
             &holder(&past.owner, &details),
         ));
     }
-    for present in &info.holders {
-        let (from, state) = (present.acquired_at, info.state.to_string());
-        let holder = holder(&present.owner, present.owner.note.as_deref().unwrap_or_default());
-        lines.push(row(from, clock::age(from), &state, present.token, &holder));
+
+    // A current holder has no end yet, so that column shows the state of the lock.
+    let state = info.state.to_string();
+    for current in &info.holders {
+        let from = current.acquired_at;
+        let holder = holder(&current.owner, current.owner.note.as_deref().unwrap_or_default());
+        lines.push(row(from, clock::age(from), &state, current.token, &holder));
     }
     lines.join("\n")
 }
@@ -69,7 +80,8 @@ fn columns([from, held, ended, token, holder]: [&str; 5]) -> String {
     format::printable(&format!("{from:<20}  {held:<8}  {ended:<9}  {token:<16}  {holder}"))
 }
 
-/// Parts of the object of `show --json`.
+/// The fields of `show --json` that concern the history. We take them from that object, so that
+/// both commands have the same format.
 fn json(info: &LockInfo) -> Result<Value, CliError> {
     let whole: Value = serde_json::from_str(&info.to_json())
         .map_err(|error| CliError::new(exit::INTERNAL, error.to_string()))?;

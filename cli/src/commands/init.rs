@@ -1,4 +1,7 @@
 //! `leaselock init`: creates the directory of a store.
+//!
+//! Other commands refuse a missing directory. It may belong to a share that is not mounted, and if
+//! they created it, this host would lock in a place that no other host sees.
 
 use leaselock::Store;
 
@@ -9,6 +12,8 @@ use crate::output::stdout;
 
 pub(crate) async fn init(global: &GlobalArgs) -> Result<u8, CliError> {
     let urls = global.stores();
+
+    // Opening the default store creates its directory.
     if urls.is_empty() {
         open::open(global).await?;
     }

@@ -1,4 +1,8 @@
-//! `leaselock latch` and `leaselock barrier`.
+//! `leaselock latch` and `leaselock barrier`: wait until enough members have arrived.
+//!
+//! A *latch* opens for good once a given number of different members have arrived at it. A
+//! *barrier* is a latch for each round, at which every member both arrives and waits. Neither has a
+//! lease, so there is nothing to renew or release, and an arrival stays when its process ends.
 
 use leaselock::LatchInfo;
 
@@ -13,7 +17,9 @@ pub(crate) async fn latch(global: &GlobalArgs, command: &LatchCommand) -> Result
     let store = open::open(global).await?;
     match command {
         LatchCommand::Arrive { name, needed, member, json } => {
-            print(global, &store.latch(name, *needed).arrive(member).await?, *json).map(|()| 0)
+            let info = store.latch(name, *needed).arrive(member).await?;
+            print_progress(global, &info, *json)?;
+            Ok(0)
         }
         LatchCommand::Wait { name, needed, wait, json } => {
             wait_for(global, *json, store.latch(name, *needed).wait_timeout(*wait)).await
@@ -37,7 +43,8 @@ pub(crate) async fn barrier(global: &GlobalArgs, command: &BarrierCommand) -> Re
     wait_for(global, *json, waiting).await
 }
 
-/// Waits until the end or a signal. An arrival stays on record.
+/// Awaits `waiting` or a termination signal, prints how many have arrived, and returns the exit
+/// code. Neither a signal nor a timeout takes our arrival back.
 async fn wait_for(
     global: &GlobalArgs,
     json: bool,
@@ -46,20 +53,26 @@ async fn wait_for(
     let mut signals = Signals::listen()?;
     let waited = tokio::select! {
         biased;
-        signal = signals.termination_signal() => return Ok(exit::of_signal(signal)),
+        signal = signals.termination_signal() => return Ok(exit::for_signal(signal)),
         waited = waiting => waited,
     };
+
     match waited {
-        Ok(info) => print(global, &info, json).map(|()| 0),
-        Err(error) => match error.latch_info() {
-            Some(closed) => print(global, closed, json).map(|()| exit::BUSY),
-            None => Err(error.into()),
-        },
+        Ok(open) => {
+            print_progress(global, &open, json)?;
+            Ok(0)
+        }
+        Err(error) => {
+            // A timeout is the only error that carries the latch.
+            let Some(closed) = error.latch_info() else { return Err(error.into()) };
+            print_progress(global, closed, json)?;
+            Ok(exit::BUSY)
+        }
     }
 }
 
 /// Prints the object for `--json`, or else a line, unless `--quiet` is set.
-fn print(global: &GlobalArgs, info: &LatchInfo, json: bool) -> Result<(), CliError> {
+fn print_progress(global: &GlobalArgs, info: &LatchInfo, json: bool) -> Result<(), CliError> {
     let LatchInfo { name, arrived, needed, .. } = info;
     if json {
         stdout::print(&info.to_json())?;
@@ -69,14 +82,16 @@ fn print(global: &GlobalArgs, info: &LatchInfo, json: bool) -> Result<(), CliErr
     Ok(())
 }
 
+/// The text of `latch show`.
 fn lines(info: &LatchInfo) -> Vec<String> {
     let open = if info.is_open { ": open" } else { "" };
     let mut lines = vec![
         field("latch", &printable(&info.name)),
         field("arrived", &format!("{} of {}{open}", info.arrived, info.needed)),
     ];
-    lines.extend(info.members.iter().map(|one| {
-        field("  member", &format!("{}, {}", printable(&one.member), time_and_age(one.at.into())))
-    }));
+    for arrival in &info.members {
+        let when = time_and_age(arrival.at.into());
+        lines.push(field("  member", &format!("{}, {when}", printable(&arrival.member))));
+    }
     lines
 }

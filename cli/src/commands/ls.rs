@@ -1,20 +1,27 @@
-//! `leaselock ls`: a line for each lock, and for each key of `--once` that is running.
+//! `leaselock ls`: prints a line for each lock, and for each key of `--once` that is running.
+//!
+//! Listing costs one read for each record, so it can take long. We therefore print each line as it
+//! arrives, and show a spinner in between. One record that cannot be read does not end the listing,
+//! because the operator needs the others most when something is wrong.
+//!
+//! A key is *idle* if it has succeeded or is free. There may be one for every payment that was ever
+//! made, so idle keys appear only with `--once`.
 
 use std::io::{self, IsTerminal};
 
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use leaselock::Kind;
-use leaselock::{LockInfo, LockState, Store};
+use leaselock::{Kind, LockInfo, LockState, Store};
 use rustix::termios::tcgetwinsize;
 
 use crate::args::{GlobalArgs, LsArgs};
 use crate::clock::{self, Timestamp};
+use crate::commands::lookup::Namespace;
 use crate::config::open;
 use crate::output::exit::{self, CliError};
 use crate::output::format;
 use crate::output::spinner::{DELAY, Spinner, TICK};
-use crate::output::stdout;
+use crate::output::stdout::{self, Delivery};
 
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 
@@ -23,79 +30,106 @@ pub(crate) async fn ls(global: &GlobalArgs, args: &LsArgs) -> Result<u8, CliErro
     if args.watch {
         return watch(global, args, &store).await;
     }
+
     let mut listing = Listing::new(global, args, &store);
-    let (mut heading, shares_terminal) = (heading() + "\n", io::stdout().is_terminal());
-    let mut failed = None;
+    let shares_terminal = io::stdout().is_terminal();
+    let mut needs_heading = true;
+    let mut last_error = None;
     while let Some(info) = listing.next().await {
+        // Our next output would otherwise continue the spinner's line.
         if shares_terminal || info.is_err() {
             listing.hide_spinner();
         }
+
         let line = match info {
             Ok(info) if args.json => compact(&info.to_json())?,
-            Ok(info) => std::mem::take(&mut heading) + &row(&info),
-            // The listing continues. The last error decides the exit code.
+            // The heading comes with the first row, so an empty listing prints nothing.
+            Ok(info) if needs_heading => {
+                needs_heading = false;
+                format!("{}\n{}", heading(), row(&info))
+            }
+            Ok(info) => row(&info),
+            // We hold the last error back, because `main` prints it and exits with its code.
             Err(error) => {
-                failed.replace(CliError::from(error)).map(|earlier| earlier.print());
+                if let Some(earlier) = last_error.replace(CliError::from(error)) {
+                    earlier.print();
+                }
                 continue;
             }
         };
-        if !stdout::print(&line)? {
+        if stdout::print(&line)? == Delivery::NoReader {
             break;
         }
     }
+
     listing.hide_spinner();
-    if listing.has_only_idle_keys() && !(args.json || global.quiet) {
+    if listing.has_only_idle_keys() && !args.json && !global.quiet {
         format::print_status("no locks, but keys of `run --once`: add --once to list them");
     }
-    failed.map_or(Ok(0), Err)
+    match last_error {
+        Some(error) => Err(error),
+        None => Ok(0),
+    }
 }
 
-/// Prints the table again and again, sorted by name. An error does not end it: the store may recover.
+/// Prints the table again and again. An error does not end that, because the store may recover.
 async fn watch(global: &GlobalArgs, args: &LsArgs, store: &Store) -> Result<u8, CliError> {
     loop {
         let mut listing = Listing::new(global, args, store);
-        let (mut rows, mut failed) = (Vec::new(), None);
+        let mut rows = Vec::new();
+        let mut last_error = None;
         while let Some(info) = listing.next().await {
             match info {
                 Ok(info) => rows.push((info.name.clone(), row(&info))),
-                Err(error) => failed = Some(CliError::from(error)),
+                Err(error) => last_error = Some(CliError::from(error)),
             }
         }
+        // This removes the spinner before we draw.
         drop(listing);
+
+        // We sort by name, so that a lock stays in the same row from one round to the next.
         rows.sort();
         let lines = [heading()].into_iter().chain(rows.into_iter().map(|(_, row)| row));
-        if !stdout::print(&screen(lines.collect()))? {
+        if stdout::print(&screen(lines.collect()))? == Delivery::NoReader {
             return Ok(0);
         }
-        failed.map(|failure| failure.print());
+        // The error comes after the table, which clears the screen.
+        if let Some(error) = last_error {
+            error.print();
+        }
         clock::sleep(args.every).await;
     }
 }
 
-/// In a terminal, the lines that fit replace the last ones.
+/// One round of `--watch`. In a terminal, as many lines as fit replace the previous round.
+/// Elsewhere, or in a terminal too small for that, all lines follow it.
 fn screen(mut lines: Vec<String>) -> String {
     let Some(size) = tcgetwinsize(io::stdout()).ok().filter(|size| size.ws_row > 2) else {
         return lines.join("\n") + "\n";
     };
-    if lines.len() >= usize::from(size.ws_row) {
-        let more = lines.split_off(usize::from(size.ws_row) - 2).len();
+
+    // The heading must not scroll away. We need one row for the cursor, and one for this notice.
+    let height = usize::from(size.ws_row);
+    if lines.len() >= height {
+        let more = lines.split_off(height - 2).len();
         lines.push(format!("{more} more: choose with PREFIX, --stale or --holder"));
     }
     let lines: Vec<_> = lines.into_iter().map(|line| format::cut(line, size.ws_col)).collect();
     CLEAR_SCREEN.to_owned() + &lines.join("\n")
 }
 
-/// The locks that the options ask for. A slow listing shows a spinner.
+/// Reads the locks and then the keys, and yields those that the options ask for.
 struct Listing<'a> {
     args: &'a LsArgs,
     store: &'a Store,
+    /// What `records` is listing at the moment.
+    namespace: Namespace,
     records: BoxStream<'a, leaselock::Result<LockInfo>>,
-    /// Whether `records` are the keys of `--once`. They follow the locks.
-    is_at_keys: bool,
-    read: u64,
-    errors: u64,
-    /// The keys that were left out because they are not running.
+    /// How many records we have read, including those that we have left out.
+    records_read: u64,
+    /// How many of those we have left out because they are idle keys.
     idle_keys: u64,
+    has_failed: bool,
     quiet: bool,
     spinner: Spinner,
     next_frame: Timestamp,
@@ -103,79 +137,88 @@ struct Listing<'a> {
 
 impl<'a> Listing<'a> {
     fn new(global: &GlobalArgs, args: &'a LsArgs, store: &'a Store) -> Self {
-        let records = match args.once {
-            true => store.list_once(&args.prefix).boxed(),
-            false => store.list(&args.prefix).boxed(),
+        let namespace = Namespace::from_once_option(args.once);
+        let records = match namespace {
+            Namespace::Locks => store.list(&args.prefix).boxed(),
+            Namespace::Keys => store.list_once(&args.prefix).boxed(),
         };
-        let next_frame = Timestamp::now().plus(DELAY);
         Self {
             args,
             store,
+            namespace,
             records,
-            is_at_keys: args.once,
-            read: 0,
-            errors: 0,
+            records_read: 0,
             idle_keys: 0,
+            has_failed: false,
             quiet: global.quiet,
             spinner: Spinner::default(),
-            next_frame,
+            next_frame: Timestamp::now().plus(DELAY),
         }
     }
 
+    /// The next record to show, or an error after which the listing can go on. `None` at the end.
     async fn next(&mut self) -> Option<leaselock::Result<LockInfo>> {
         loop {
             if !self.quiet && self.next_frame.reached(Timestamp::now()) {
-                self.spinner.draw(&format!("{} locks read", self.read));
+                self.spinner.draw(&format!("{} locks read", self.records_read));
                 self.next_frame = Timestamp::now().plus(TICK);
             }
+            // The timeout only keeps the spinner moving. The stream keeps its request in flight.
             let Some(next) = clock::timeout(TICK, self.records.next()).await else { continue };
 
             match next {
                 Some(Ok(info)) => {
-                    self.read += 1;
-                    if self.is_idle_key(&info) {
+                    self.records_read += 1;
+                    if self.is_hidden_idle_key(&info) {
                         self.idle_keys += 1;
-                    } else if is_wanted(self.args, &info) {
+                    } else if passes_filters(self.args, &info) {
                         return Some(Ok(info));
                     }
                 }
                 Some(Err(error)) => {
-                    self.errors += 1;
+                    self.has_failed = true;
                     return Some(Err(error));
                 }
+                None if self.namespace == Namespace::Keys => return None,
                 // A store that has answered nothing would only repeat its error for the keys.
-                None if self.is_at_keys || (self.read == 0 && self.errors > 0) => return None,
+                None if self.has_failed && self.records_read == 0 => return None,
                 None => {
                     self.records = self.store.list_once(&self.args.prefix).boxed();
-                    self.is_at_keys = true;
+                    self.namespace = Namespace::Keys;
                 }
             }
         }
     }
 
-    /// Whether this is a key that only `--once` lists. There may be one for every payment that was ever made.
-    fn is_idle_key(&self, info: &LockInfo) -> bool {
+    fn is_hidden_idle_key(&self, info: &LockInfo) -> bool {
         let is_idle = matches!(info.state, LockState::Done | LockState::Free);
-        self.is_at_keys && !self.args.once && is_idle
+        self.namespace == Namespace::Keys && is_idle && !self.args.once
     }
 
+    /// Whether the output is empty although the store is not, which would puzzle the user.
     fn has_only_idle_keys(&self) -> bool {
-        self.idle_keys > 0 && self.idle_keys == self.read
+        self.idle_keys > 0 && self.idle_keys == self.records_read
     }
 
-    /// Makes room for other output, and starts the delay again.
+    /// Makes room for other output. The spinner returns only after another delay, so that it does
+    /// not flicker between lines that come quickly.
     fn hide_spinner(&mut self) {
-        (self.spinner, self.next_frame) = (Spinner::default(), Timestamp::now().plus(DELAY));
+        // Dropping the old spinner erases its line.
+        self.spinner = Spinner::default();
+        self.next_frame = Timestamp::now().plus(DELAY);
     }
 }
 
-fn is_wanted(args: &LsArgs, info: &LockInfo) -> bool {
-    let has_holder = |text: &String| {
-        info.holders.iter().any(|holder| format::owner(&holder.owner).contains(text.as_str()))
-    };
-    (!args.stale || info.state == LockState::Expired) && args.holder.as_ref().is_none_or(has_holder)
+/// Whether the lock matches `--stale` and `--holder`, as far as they are given.
+fn passes_filters(args: &LsArgs, info: &LockInfo) -> bool {
+    if args.stale && info.state != LockState::Expired {
+        return false;
+    }
+    let Some(text) = &args.holder else { return true };
+    info.holders.iter().any(|holder| format::owner(&holder.owner).contains(text.as_str()))
 }
 
+/// Puts JSON on a single line.
 fn compact(json: &str) -> Result<String, CliError> {
     serde_json::from_str::<serde_json::Value>(json)
         .map(|value| value.to_string())
@@ -183,42 +226,54 @@ fn compact(json: &str) -> Result<String, CliError> {
 }
 
 fn heading() -> String {
-    table("STATE", "TOKEN", "AGE", "LEFT", "LOCK", "HOLDER")
+    columns("STATE", "TOKEN", "AGE", "LEFT", "LOCK", "HOLDER")
 }
 
+/// The row of a lock. It describes the first holder, or else the success of a key, or else what is
+/// wrong with the record.
 fn row(info: &LockInfo) -> String {
     let token = info.token.map_or_else(|| "-".to_owned(), |token| token.to_string());
     let state = info.state.to_string();
     let name = format::printable(&info.name);
     let details = details(info);
+
     if let Some(holder) = info.holders.first() {
         let age = format::duration(clock::age(holder.acquired_at));
         let left = match info.state {
             LockState::Expired => "-".to_owned(),
-            // The end of a session is in another record.
+            // This lease ends with its session, whose record we have not read.
             _ if holder.session.is_some() => "-".to_owned(),
             _ => format::duration(format::time_left(holder)),
         };
         let holder = format::owner(&holder.owner) + &details;
-        return table(&state, &token, &age, &left, &name, &holder);
+        return columns(&state, &token, &age, &left, &name, &holder);
     }
     if let Some(done) = info.done.as_ref().filter(|_| info.state == LockState::Done) {
         let age = format::duration(clock::age(done.at));
-        return table(&state, &token, &age, "-", &name, &(format::owner(&done.owner) + &details));
+        return columns(&state, &token, &age, "-", &name, &(format::owner(&done.owner) + &details));
     }
     let problem = info.problem.as_deref().map_or_else(|| "-".to_owned(), format::printable);
-    table(&state, &token, "-", "-", &name, &(problem + &details))
+    columns(&state, &token, "-", "-", &name, &(problem + &details))
 }
 
-/// The kind, and the numbers of holders and waiters. Empty for a plain lock with one holder and no queue.
+/// The kind, and the numbers of holders and waiters. Empty for a plain lock with nothing special.
 fn details(info: &LockInfo) -> String {
     let Some(kind) = info.kind else { return String::new() };
-    let (holders, waiters) = (info.holders.len(), info.waiters.len());
+    let holders = info.holders.len();
+    let waiters = info.waiters.len();
+
     let mut parts = vec![kind.as_str().to_owned()];
     parts.extend(format::usage(info));
-    parts.extend(info.holders.iter().any(|holder| holder.broken).then(|| "broken".to_owned()));
-    parts.extend((holders > 1).then(|| format!("{holders} hold it")));
-    parts.extend((waiters > 0).then(|| format!("{waiters} in the queue")));
+    if info.holders.iter().any(|holder| holder.broken) {
+        parts.push("broken".to_owned());
+    }
+    if holders > 1 {
+        parts.push(format!("{holders} hold it"));
+    }
+    if waiters > 0 {
+        parts.push(format!("{waiters} in the queue"));
+    }
+
     if kind == Kind::Lock && parts.len() == 1 {
         return String::new();
     }
@@ -226,6 +281,6 @@ fn details(info: &LockInfo) -> String {
 }
 
 /// The widths are fixed, because lines are printed as they arrive.
-fn table(state: &str, token: &str, age: &str, left: &str, name: &str, holder: &str) -> String {
+fn columns(state: &str, token: &str, age: &str, left: &str, name: &str, holder: &str) -> String {
     format!("{state:<10}  {token:<16}  {age:<8}  {left:<8}  {name:<24}  {holder}")
 }

@@ -13,6 +13,7 @@ pub(crate) fn completions(args: &CompletionsArgs) -> Result<u8, CliError> {
     Ok(0)
 }
 
+/// Prints the manual page of `leaselock`, or of a subcommand such as `latch wait`, as roff.
 pub(crate) fn manual(args: &ManualArgs) -> Result<u8, CliError> {
     let mut page = Cli::command();
     // Adds the global options and the full name to each subcommand.

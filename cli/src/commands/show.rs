@@ -1,10 +1,13 @@
-//! `leaselock show`: all about one lock.
+//! `leaselock show`: prints everything that the record of one lock or key says.
+//!
+//! `break` and `forget` show the same [`lines`] before they ask for confirmation. Any client of the
+//! store can write the texts in a record, so they all pass through [`format::printable`].
 
-use leaselock::Kind;
 use leaselock::once::Completed;
-use leaselock::{HolderInfo, LockInfo, LockState, PastHolder, Store, WaiterInfo};
+use leaselock::{HolderInfo, Kind, LockInfo, PastHolder, WaiterInfo};
 
 use crate::args::{GlobalArgs, ShowArgs};
+use crate::commands::lookup::{self, Namespace};
 use crate::config::open;
 use crate::output::exit::CliError;
 use crate::output::format::{self, field, time_and_age};
@@ -12,49 +15,21 @@ use crate::output::stdout;
 
 pub(crate) async fn show(global: &GlobalArgs, args: &ShowArgs) -> Result<u8, CliError> {
     let store = open::open(global).await?;
-    let info = find(global, &store, &args.lock, args.once).await?;
-    let text = if args.json { info.to_json() } else { lines(&info, args.once).join("\n") };
+    let namespace = Namespace::from_once_option(args.once);
+    let info = lookup::find(global, &store, &args.lock, namespace).await?;
+    let text = if args.json { info.to_json() } else { lines(&info, namespace).join("\n") };
     stdout::print(&text)?;
     Ok(0)
 }
 
-/// As [`inspect`], but finds the key of this name if there is no such lock. An operator who is looking for a job
-/// that hangs may not know that it was started with `--once`.
-pub(crate) async fn find(
-    global: &GlobalArgs,
-    store: &Store,
-    name: &str,
-    once: bool,
-) -> Result<LockInfo, CliError> {
-    let info = inspect(store, name, once).await?;
-    if once || !matches!(info.state, LockState::Absent | LockState::Free) {
-        return Ok(info);
-    }
-
-    // A user who may read only locks still gets the lock.
-    let Ok(key) = store.once(name).inspect().await else { return Ok(info) };
-    if info.state == LockState::Absent && key.state != LockState::Absent {
-        return Ok(key);
-    }
-    if !key.holders.is_empty() && !global.quiet {
-        format::print_status(
-            "the lock is free, but a key of this name is running: add --once to see it",
-        );
-    }
-    Ok(info)
-}
-
-/// Reads a lock, or with `once` a key of `run --once`.
-pub(crate) async fn inspect(store: &Store, name: &str, once: bool) -> Result<LockInfo, CliError> {
-    Ok(match once {
-        true => store.once(name).inspect().await?,
-        false => store.lock(name).inspect().await?,
-    })
-}
-
 /// The whole record, for people.
-pub(crate) fn lines(info: &LockInfo, once: bool) -> Vec<String> {
-    let kind = info.kind.unwrap_or(if once { Kind::Once } else { Kind::Lock });
+pub(super) fn lines(info: &LockInfo, namespace: Namespace) -> Vec<String> {
+    // A record that is absent or unreadable has no kind, so we name the one that was asked for.
+    let kind = info.kind.unwrap_or(match namespace {
+        Namespace::Locks => Kind::Lock,
+        Namespace::Keys => Kind::Once,
+    });
+
     let mut lines = vec![field(kind.as_str(), &format::printable(&info.name))];
     let usage = format::usage(info).map_or_else(String::new, |usage| format!(" ({usage})"));
     lines.push(field("state", &format!("{}{usage}", info.state)));
@@ -67,14 +42,16 @@ pub(crate) fn lines(info: &LockInfo, once: bool) -> Vec<String> {
     if let Some(time) = info.last_modified {
         lines.push(field("written", &time_and_age(time)));
     }
+
     for holder in &info.holders {
         lines.extend(holder_lines(holder, kind));
     }
     if !info.waiters.is_empty() {
         lines.push("queue".to_owned());
-        let places = (1..).zip(&info.waiters);
-        lines.extend(places.map(|(place, waiter)| waiter_line(place, waiter, kind)));
+        let numbered = (1..).zip(&info.waiters);
+        lines.extend(numbered.map(|(position, waiter)| waiter_line(position, waiter, kind)));
     }
+
     if let Some(payload) = &info.payload {
         lines.push(field("payload", &format::printable(&payload.to_json())));
     }
@@ -90,6 +67,8 @@ pub(crate) fn lines(info: &LockInfo, once: bool) -> Vec<String> {
 
 fn holder_lines(holder: &HolderInfo, kind: Kind) -> Vec<String> {
     let mut lines = vec![field("holder", &format::owner(&holder.owner))];
+
+    // A lease that processes hand off among themselves, without a write, cannot name its process.
     if holder.owner.pid.is_none() {
         lines.push(field(
             "  process",
@@ -105,6 +84,7 @@ fn holder_lines(holder: &HolderInfo, kind: Kind) -> Vec<String> {
             "the lock is free once this holder has stopped, or its time is over",
         ));
     }
+
     lines.push(field("  id", &holder.id.to_string()));
     lines.push(field("  token", &holder.token.to_string()));
     match kind {
@@ -113,14 +93,17 @@ fn holder_lines(holder: &HolderInfo, kind: Kind) -> Vec<String> {
         _ => {}
     }
     lines.push(field("  acquired", &time_and_age(holder.acquired_at)));
+
+    // Only `--min-hold` keeps this entry, so its renewals and its TTL no longer matter.
     if let Some(at) = holder.released_at {
         lines.push(field("  released", &time_and_age(at)));
         lines.push(field("  kept", &format::min_hold(holder)));
         return lines;
     }
+
     let ttl = field("  ttl", &humantime::format_duration(holder.ttl).to_string());
     if let Some(session) = holder.session {
-        // The session's record has its renewals and its end.
+        // It is the session that is renewed, so the times in this entry would look overdue.
         lines.extend([field("  session", &session.to_string()), ttl]);
         return lines;
     }
@@ -130,7 +113,7 @@ fn holder_lines(holder: &HolderInfo, kind: Kind) -> Vec<String> {
     lines
 }
 
-fn waiter_line(place: usize, waiter: &WaiterInfo, kind: Kind) -> String {
+fn waiter_line(position: usize, waiter: &WaiterInfo, kind: Kind) -> String {
     let what = match kind {
         Kind::RwLock => format!(", {}", waiter.mode.as_str()),
         Kind::Semaphore if waiter.permits == 1 => ", 1 permit".to_owned(),
@@ -138,13 +121,14 @@ fn waiter_line(place: usize, waiter: &WaiterInfo, kind: Kind) -> String {
         _ => String::new(),
     };
     format!(
-        "  {place}  {}{what}, since {}, session {}",
+        "  {position}  {}{what}, since {}, session {}",
         format::owner(&waiter.owner),
         time_and_age(waiter.since),
         waiter.session,
     )
 }
 
+/// The success of a key of `--once`.
 fn done_lines(done: &Completed) -> Vec<String> {
     let kept = done.retention.map_or_else(|| "forever".to_owned(), format::exact_duration);
     let result = match &done.result {

@@ -1,6 +1,10 @@
-//! The configuration file: the one that `--config` names, or else the user's own.
+//! Reads the configuration file: the one that `--config` names, or else the user's own.
 //!
-//! Messages have the line, but never the value of a store, of its options or of an unknown key: these may be secrets.
+//! The file is TOML. Its top level has settings for all runs, and each table `[profile.NAME]` has
+//! settings that apply on top of those if `--profile` chooses it.
+//!
+//! Errors name the line, but never quote the value of a store, of a store option or of an unknown
+//! key, because these may be secrets.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -20,52 +24,72 @@ use crate::output::exit::{self, CliError};
 use crate::output::format;
 use crate::sys::owned_file::{self, OpenError};
 
-/// In bytes.
+/// In bytes. Without a limit, a wrong path such as `/dev/zero` would fill our memory.
 const MAX_SIZE: u64 = 64 * 1024;
 
 type Value<'text> = Spanned<DeValue<'text>>;
-type Profiles = BTreeMap<String, Vec<Setting>>;
 
-/// The settings at the top level of the file, then those of the chosen profile.
+/// All settings of a file.
+#[derive(Default)]
+struct Contents {
+    top_level: Vec<Setting>,
+    profiles: BTreeMap<String, Vec<Setting>>,
+}
+
+impl Contents {
+    /// Whether any value, even in a profile that is not chosen, has a part that we would hide.
+    fn has_secrets(&self) -> bool {
+        let mut all = self.top_level.iter().chain(self.profiles.values().flatten());
+        all.any(|setting| setting.shown() != setting.text)
+    }
+}
+
+/// The settings at the top level of the file, followed by those of the chosen profile.
 ///
 /// # Errors
-/// The file is unreadable, untrusted or wrong. Ignoring it could mean to lock in another store.
+/// The file is unreadable, untrusted or invalid, or it lacks the profile. If we carried on without
+/// it, we might lock in another store than everyone else.
 pub(super) fn settings(global: &GlobalArgs) -> Result<Vec<Setting>, CliError> {
-    let (mut settings, mut profiles) = Default::default();
+    let mut contents = Contents::default();
     if let Some(file) = ConfigFile::read(global)? {
-        (settings, profiles) = file.parse()?;
-        let mut all = settings.iter().chain(profiles.values().flatten());
-        if file.is_readable_by_others && !global.quiet && all.any(|it| it.shown() != it.text) {
-            format::print_status(&format!(
-                "warning: other users can read the secrets in {}",
-                file.name
-            ));
-            format::print_status(&format!("hint: chmod 600 {}", file.name));
+        contents = file.parse()?;
+        if file.is_readable_by_others && !global.quiet && contents.has_secrets() {
+            let name = &file.name;
+            format::print_status(&format!("warning: other users can read the secrets in {name}"));
+            format::print_status(&format!("hint: chmod 600 {name}"));
         }
     }
+
+    let Contents { top_level: mut settings, mut profiles } = contents;
+    // An empty name chooses no profile, so `--profile ''` can undo the variable.
     if let Some(name) = global.profile.as_ref().filter(|name| !name.is_empty()) {
-        settings.extend(profiles.remove(name).ok_or_else(|| {
-            CliError::new(exit::CONFIGURATION, format!("there is no profile {name:?}"))
-                .hint(format!("--profile and LEASELOCK_PROFILE accept {:?}", profiles.keys()))
-        })?);
+        let Some(profile) = profiles.remove(name) else {
+            let hint = format!("--profile and LEASELOCK_PROFILE accept {:?}", profiles.keys());
+            let message = format!("there is no profile {name:?}");
+            return Err(CliError::new(exit::CONFIGURATION, message).hint(hint));
+        };
+        settings.extend(profile);
     }
     Ok(settings)
 }
 
-/// A relative path would lead into the current directory, which may be foreign.
+/// The path of the user's own file. A relative `HOME` gives none, because it would lead into the
+/// current directory, whose files may come from anyone.
 fn user_path() -> Option<PathBuf> {
     let base = etcetera::choose_base_strategy().ok()?;
     Some(base.config_dir().join("leaselock/leaselock.toml")).filter(|path| path.is_absolute())
 }
 
 struct ConfigFile {
-    /// The path, for people.
+    /// The path, for messages.
     name: String,
     text: String,
     is_readable_by_others: bool,
 }
 
 impl ConfigFile {
+    /// Returns `None` for `--config ''`, and if the user has no file of their own. A file that
+    /// `--config` names must exist.
     fn read(global: &GlobalArgs) -> Result<Option<Self>, CliError> {
         let path = global.config.as_ref().map(PathBuf::from).or_else(user_path);
         let Some(path) = path.filter(|path| path != Path::new("")) else { return Ok(None) };
@@ -77,7 +101,8 @@ impl ConfigFile {
         let opened = match global.config {
             // The user trusts a file by naming it.
             Some(_) => File::open(&path).map_err(OpenError::Unreadable),
-            // Not the user who called `sudo`: root would read and send files that this user may not read.
+            // We do not trust the user who called `sudo`. Their settings could make root read and
+            // send files that they may not read themselves.
             None => owned_file::open(&path, &[Uid::from_raw(0), geteuid()]),
         };
         let file = match opened {
@@ -92,36 +117,43 @@ impl ConfigFile {
                 .hint(format!("pass --config {name} if you trust it, or '' for none")));
             }
         };
+
+        // We read one byte more than allowed, to tell a file that is too large from one that fits.
         let metadata = file.metadata().map_err(unreadable)?;
         let text = io::read_to_string(file.take(MAX_SIZE + 1)).map_err(unreadable)?;
         if text.len() as u64 > MAX_SIZE {
             return Err(unreadable(io::Error::other("it is larger than 64 KiB")));
         }
+
+        // The mode of a pipe, as in `--config <(…)`, says nothing about who sees its content.
         let is_readable_by_others = metadata.is_file() && metadata.mode() & 0o044 != 0;
         Ok(Some(Self { name, text, is_readable_by_others }))
     }
 
-    fn parse(&self) -> Result<(Vec<Setting>, Profiles), CliError> {
+    /// Validates the whole file, including the profiles that are not chosen.
+    fn parse(&self) -> Result<Contents, CliError> {
         let mut top = DeTable::parse(&self.text).map(Spanned::into_inner).map_err(|error| {
             let message = format!("this is not TOML: {}", error.message());
-            self.fault(error.span().unwrap_or_default(), &message).hint("see https://toml.io")
+            self.error_at(error.span().unwrap_or_default(), &message).hint("see https://toml.io")
         })?;
-        let mut profiles = Profiles::new();
+        let mut profiles = BTreeMap::new();
         if let Some(all) = top.remove("profile") {
             for (name, profile) in self.table(&all, "[profile.ci]")? {
                 let settings = self.settings(self.table(profile, "[profile.ci]")?)?;
                 profiles.insert(name.get_ref().to_string(), settings);
             }
         }
-        Ok((self.settings(&top)?, profiles))
+        Ok(Contents { top_level: self.settings(&top)?, profiles })
     }
 
+    /// The settings of the top level or of one profile. An unknown key is an error, because a
+    /// misspelt `store` would otherwise send us to the default store.
     fn settings(&self, table: &DeTable<'_>) -> Result<Vec<Setting>, CliError> {
         let mut settings = Vec::new();
         for (name, value) in table {
             let key = KEYS.iter().find(|key| key.name == name.get_ref()).ok_or_else(|| {
                 let keys = KEYS.map(|key| key.name).join(", ");
-                self.fault(name.span(), &format!("there is no key {:?}", name.get_ref()))
+                self.error_at(name.span(), &format!("there is no key {:?}", name.get_ref()))
                     .hint(format!("keys are {keys}, and tables [profile.NAME]"))
             })?;
             match (key.name, value.get_ref()) {
@@ -131,6 +163,7 @@ impl ConfigFile {
                         settings.push(self.setting(key, &text, value)?);
                     }
                 }
+                // An empty list goes on to the next arm, which refuses it.
                 (STORE, DeValue::Array(urls)) if !urls.is_empty() => {
                     let urls: Result<Vec<_>, _> = urls.iter().map(|url| self.url(url)).collect();
                     settings.push(self.setting(key, &urls?.join("\n"), value)?);
@@ -143,36 +176,63 @@ impl ConfigFile {
     }
 
     fn setting(&self, key: &Key, text: &str, at: &Value<'_>) -> Result<Setting, CliError> {
-        key.setting(text, Origin::File(self.place(at.span())))
-            .map_err(|expected| self.fault(at.span(), &format!("{} = {expected}", key.name)))
+        key.setting(text, Origin::File(self.location(at.span())))
+            .map_err(|expected| self.error_at(at.span(), &format!("{} = {expected}", key.name)))
     }
 
+    /// A value as the text that a variable or an option would have.
     fn text(&self, value: &Value<'_>) -> Result<String, CliError> {
         match value.get_ref() {
             DeValue::String(text) => Ok(text.to_string()),
             DeValue::Boolean(truth) => Ok(truth.to_string()),
             DeValue::Integer(number) => Ok(number.to_string()),
-            _ => Err(self.fault(value.span(), "text in quotes is expected")),
+            _ => Err(self.error_at(value.span(), "text in quotes is expected")),
         }
     }
 
-    /// An empty one would mean the default store.
+    /// The URL of a store. We refuse an empty one, which would silently mean the default store.
     fn url<'a>(&self, value: &'a Value<'_>) -> Result<&'a str, CliError> {
         let url = value.get_ref().as_str().filter(|url| !url.trim().is_empty());
-        url.ok_or_else(|| self.fault(value.span(), "store is a URL or a list of URLs"))
+        url.ok_or_else(|| self.error_at(value.span(), "store is a URL or a list of URLs"))
     }
 
     fn table<'a>(&self, value: &'a Value<'_>, example: &str) -> Result<&'a DeTable<'a>, CliError> {
-        let wrong = || self.fault(value.span(), &format!("a table such as {example} is expected"));
+        let wrong =
+            || self.error_at(value.span(), &format!("a table such as {example} is expected"));
         value.get_ref().as_table().ok_or_else(wrong)
     }
 
-    fn fault(&self, at: Range<usize>, message: &str) -> CliError {
-        CliError::new(exit::CONFIGURATION, format!("{}: {message}", self.place(at)))
+    fn error_at(&self, at: Range<usize>, message: &str) -> CliError {
+        CliError::new(exit::CONFIGURATION, format!("{}: {message}", self.location(at)))
     }
 
-    fn place(&self, at: Range<usize>) -> String {
+    /// `PATH:LINE` for a range of bytes in the file.
+    fn location(&self, at: Range<usize>) -> String {
         let line = self.text.bytes().take(at.start).filter(|byte| *byte == b'\n').count() + 1;
         format!("{}:{line}", self.name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(text: &str) -> Result<Contents, CliError> {
+        ConfigFile { name: "f".into(), text: text.into(), is_readable_by_others: false }.parse()
+    }
+
+    #[test]
+    fn profile_is_kept_apart_from_the_top_level() {
+        let contents = parse("ttl = '5s'\n[profile.ci]\nstore = ['s3://a', 's3://b']").unwrap();
+
+        assert_eq!(contents.top_level[0].text, "5s");
+        assert_eq!(contents.profiles["ci"][0].text, "s3://a\ns3://b");
+        assert_eq!(contents.profiles["ci"][0].origin.to_string(), "f:3");
+    }
+
+    #[test]
+    fn error_has_the_line_but_not_the_value() {
+        let error = parse("\nstoer = 's3://user:secret@b'").err().unwrap();
+        assert_eq!(error.message, "f:2: there is no key \"stoer\"");
     }
 }

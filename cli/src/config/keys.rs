@@ -1,4 +1,8 @@
-//! The table of all settings. A value is the same text in the file, in a variable and in an option.
+//! The table of everything that can be configured.
+//!
+//! A [`Key`] such as `kill-grace` has that name in the file, is the variable
+//! `LEASELOCK_KILL_GRACE`, and is the option `--kill-grace`. Its value is the same text in all
+//! three, so one function validates it. A [`Setting`] is such a text together with its [`Origin`].
 
 use std::fmt;
 
@@ -7,35 +11,37 @@ use clap::ValueEnum;
 use crate::args::{self, OnLost};
 use crate::output::redact;
 
-/// URLs, one a line. Several make a quorum.
+/// The key whose value is URLs, one a line. Several make a quorum.
 pub(crate) const STORE: &str = "store";
-/// Each KEY=VALUE is a separate setting.
+/// The key whose values are `KEY=VALUE`. Each of them is a separate setting.
 pub(crate) const STORE_OPTIONS: &str = "store-options";
 
-/// Settings that apply to all runs. Options of a single lock (`--limit`) or of a single call (`-n`, `--json`) stay
-/// on the command line.
+/// Only what makes sense for all runs has a key. Options that describe one lock (`--limit`) or one
+/// invocation (`-n`, `--json`) stay on the command line.
 pub(crate) const KEYS: [Key; 10] = [
     Key { name: STORE, default: "none", check: |_| Ok(()) },
     Key { name: STORE_OPTIONS, default: "none", check: |_| Ok(()) },
-    Key { name: "no-check", default: "false", check: |text| switch(text).map(drop) },
+    Key { name: "no-check", default: "false", check: |text| parse_switch(text).map(drop) },
     Key { name: "ttl", default: args::DEFAULT_TTL, check: check_ttl },
     Key { name: "wait", default: "forever", check: check_duration },
     Key { name: "kill-grace", default: "a sixth of the TTL, at most 5s", check: check_duration },
     Key { name: "owner", default: "the user's name", check: |_| Ok(()) },
-    Key { name: "on-lost", default: "term", check: |text| on_lost(text).map(drop) },
-    Key { name: "require-store", default: "false", check: |text| switch(text).map(drop) },
+    Key { name: "on-lost", default: "term", check: |text| parse_on_lost(text).map(drop) },
+    Key { name: "require-store", default: "false", check: |text| parse_switch(text).map(drop) },
     Key { name: "metrics", default: "none", check: |_| Ok(()) },
 ];
 
 #[derive(Debug)]
 pub(crate) struct Key {
     pub(crate) name: &'static str,
-    /// For people.
+    /// How `leaselock config` describes the default. It is never parsed.
     pub(crate) default: &'static str,
+    /// Validates a value. The error says what is expected.
     check: fn(&str) -> Result<(), String>,
 }
 
 impl Key {
+    /// The name of the environment variable.
     pub(super) fn variable(&self) -> String {
         format!("LEASELOCK_{}", self.name.replace('-', "_").to_ascii_uppercase())
     }
@@ -45,17 +51,26 @@ impl Key {
         if self.name == STORE_OPTIONS { "store-option" } else { self.name }
     }
 
+    /// Validates `text`, and makes a setting of it.
+    ///
     /// # Errors
-    /// The expected text. It does not repeat a value that may be a secret.
+    /// Says what is expected. It quotes the value only if `check` refuses it, which never happens
+    /// for the keys that may hold secrets: the store and its options.
     pub(super) fn setting(&self, text: &str, origin: Origin) -> Result<Setting, String> {
         (self.check)(text).map_err(|expected| format!("{text:?}: {expected}"))?;
-        let (option, text) = match text.split_once('=') {
-            _ if self.name != STORE_OPTIONS => (None, text),
-            // Stores ignore the case of their options.
-            Some((name, value)) if !name.is_empty() => (Some(name.to_ascii_lowercase()), value),
-            _ => return Err("KEY=VALUE is expected".to_owned()),
-        };
-        Ok(Setting { key: self.name, option, text: text.to_owned(), origin })
+        if self.name != STORE_OPTIONS {
+            return Ok(Setting { key: self.name, option: None, text: text.to_owned(), origin });
+        }
+
+        match text.split_once('=') {
+            Some((name, value)) if !name.is_empty() => {
+                // Stores ignore the case of their options, so `AWS_REGION` from a later source must
+                // replace `aws_region` from an earlier one.
+                let option = Some(name.to_ascii_lowercase());
+                Ok(Setting { key: self.name, option, text: value.to_owned(), origin })
+            }
+            _ => Err("KEY=VALUE is expected".to_owned()),
+        }
     }
 }
 
@@ -63,14 +78,15 @@ impl Key {
 #[derive(Debug)]
 pub(crate) struct Setting {
     pub(crate) key: &'static str,
-    /// The name of the store option.
+    /// The name of the store option, in lower case. `None` for all other keys.
     pub(super) option: Option<String>,
+    /// The value, which may contain secrets. Print [`shown`](Self::shown) instead.
     pub(super) text: String,
     pub(crate) origin: Origin,
 }
 
 impl Setting {
-    /// `ttl`, or `store-options.aws_region`
+    /// `ttl`, or `store-options.aws_region`. Of two settings with the same name, only one applies.
     pub(super) fn name(&self) -> String {
         match &self.option {
             Some(option) => format!("{}.{option}", self.key),
@@ -88,6 +104,7 @@ impl Setting {
     }
 }
 
+/// Where a setting comes from, so that the user can find and change it.
 #[derive(Debug)]
 pub(crate) enum Origin {
     Option(&'static str),
@@ -111,7 +128,7 @@ impl fmt::Display for Origin {
     }
 }
 
-pub(super) fn switch(text: &str) -> Result<bool, String> {
+pub(super) fn parse_switch(text: &str) -> Result<bool, String> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Ok(true),
         "false" | "no" | "off" | "0" => Ok(false),
@@ -119,7 +136,7 @@ pub(super) fn switch(text: &str) -> Result<bool, String> {
     }
 }
 
-pub(super) fn on_lost(text: &str) -> Result<OnLost, String> {
+pub(super) fn parse_on_lost(text: &str) -> Result<OnLost, String> {
     OnLost::from_str(text, false).map_err(|_| "one of term, kill, warn is expected".to_owned())
 }
 
@@ -127,11 +144,10 @@ fn check_duration(text: &str) -> Result<(), String> {
     args::duration(text).map(drop)
 }
 
+/// The library would refuse such a TTL too, but could not say which file or variable has set it.
 fn check_ttl(text: &str) -> Result<(), String> {
-    match args::TTL.contains(&args::duration(text)?) {
-        true => Ok(()),
-        false => Err("1s to 24h is expected".to_owned()),
-    }
+    let ttl = args::duration(text)?;
+    if args::TTL.contains(&ttl) { Ok(()) } else { Err("1s to 24h is expected".to_owned()) }
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The log of `-v`.
+//! The log of `-v` and `LEASELOCK_LOG`: the library's `tracing` events, on stderr.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -11,8 +11,10 @@ use crate::output::format;
 use crate::output::redact;
 use crate::output::stderr;
 
-/// Starts the log if `-v` or `LEASELOCK_LOG` asks for it: it costs start-up time. The variable is a level, or a list
-/// such as `leaselock=debug,object_store=info`.
+/// Starts the log, but only if it is asked for, because that costs start-up time.
+///
+/// `LEASELOCK_LOG` wins over `-v`. It is a level, or a list such as
+/// `leaselock=debug,object_store=info`.
 pub(crate) fn start(global: &GlobalArgs) {
     let filter = match (std::env::var("LEASELOCK_LOG"), global.verbose) {
         (Ok(filter), _) if !filter.is_empty() => filter,
@@ -27,17 +29,17 @@ pub(crate) fn start(global: &GlobalArgs) {
     };
     let layer = tracing_subscriber::fmt::layer()
         .with_ansi(io::stderr().is_terminal())
-        .with_writer(|| Redacted)
-        // It would panic if nobody reads stderr.
+        .with_writer(|| RedactedStderr)
+        // The layer would report its own errors with `eprintln!`, which panics if stderr is closed.
         .log_internal_errors(false);
     tracing_subscriber::registry().with(layer).with(filter).init();
 }
 
-/// stderr without secrets: other crates log errors with whole URLs.
-struct Redacted;
+/// Writes to stderr without secrets. Other crates log errors with whole URLs.
+struct RedactedStderr;
 
-impl Write for Redacted {
-    // Each call has a whole event.
+impl Write for RedactedStderr {
+    // The layer passes a whole event in each call, so no URL is split between two of them.
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         stderr::write(redact::redact(&String::from_utf8_lossy(event)));
         Ok(event.len())

@@ -1,7 +1,12 @@
-//! Settings from the configuration file, its profile, variables and options. Each of these wins over the ones
-//! before it.
+//! Merges the configuration into the parsed command line.
 //!
-//! The settings are read before any fork. The watchdog opens stores only after a crash.
+//! A *setting* is the value of one of the [`KEYS`]. It can come from the top level of the
+//! configuration file, from the chosen profile in that file, from a variable, or from an option,
+//! and each of these wins over those before it. [`configure`] writes the winners into [`Cli`], so
+//! the subcommands need not know where a value came from.
+//!
+//! The settings are read once, before any fork. The watchdog inherits them, and opens stores only
+//! after a crash.
 
 use std::collections::BTreeMap;
 use std::env::{self, VarError};
@@ -12,7 +17,7 @@ use clap::ArgMatches;
 use clap::parser::ValueSource;
 
 use crate::args::store::StoreOption;
-use crate::args::{self, Cli, Command, OnLost};
+use crate::args::{self, BusyArgs, Cli, Command, GlobalArgs, OnLost};
 use crate::config::keys::{KEYS, Origin, STORE, STORE_OPTIONS, Setting};
 use crate::output::exit::{self, CliError};
 
@@ -21,22 +26,36 @@ pub(crate) mod keys;
 pub(crate) mod log;
 pub(crate) mod open;
 
-/// The settings that apply, by their names.
+/// The settings that have won.
 #[derive(Debug, Default)]
-pub(crate) struct Settings(pub(crate) BTreeMap<String, Setting>);
+pub(crate) struct Settings {
+    /// By [`Setting::name`]. Each store option has a name of its own, so a later source replaces
+    /// single options and not all of them.
+    by_name: BTreeMap<String, Setting>,
+}
 
-/// Fills in what the command line leaves open.
+/// Reads all sources, and fills in what the command line leaves open.
+///
+/// # Errors
+/// Any source has an invalid value, even one that a later source replaces.
 pub(crate) fn configure(cli: &mut Cli, matches: &ArgMatches) -> Result<Settings, CliError> {
-    let Some((_, given)) = matches.subcommand().filter(|_| cli.command.is_configured()) else {
-        return Ok(Settings::default());
-    };
+    let mut settings = Settings::default();
+    let Some((_, given)) = matches.subcommand() else { return Ok(settings) };
+    // A faulty configuration must not break `man` and other commands that need none.
+    if !cli.command.is_configured() {
+        return Ok(settings);
+    }
+
     let sources = [file::settings(&cli.global)?, from_variables()?, from_options(given)?];
-    let settings = Settings(sources.into_iter().flatten().map(|it| (it.name(), it)).collect());
+    for setting in sources.into_iter().flatten() {
+        settings.by_name.insert(setting.name(), setting);
+    }
     settings.apply(cli);
     Ok(settings)
 }
 
-/// An empty variable counts as unset.
+/// The settings in `LEASELOCK_*` variables. An empty variable counts as unset, because scripts and
+/// CI systems often pass on a variable that has no value.
 fn from_variables() -> Result<Vec<Setting>, CliError> {
     let mut settings = Vec::new();
     for key in &KEYS {
@@ -45,10 +64,14 @@ fn from_variables() -> Result<Vec<Setting>, CliError> {
             CliError::new(exit::CONFIGURATION, format!("{name}: {fault}"))
                 .hint("correct or unset this variable")
         };
+
+        // Ignoring a value that we cannot read could mean locking in another store.
         let text = match env::var(&name) {
             Err(VarError::NotUnicode(_)) => return Err(fault("it is not UTF-8")),
             text => text.unwrap_or_default(),
         };
+
+        // The variable has one store option a line, and each is a setting of its own.
         let texts = if key.name == STORE_OPTIONS { lines(&text).collect() } else { vec![&*text] };
         for text in texts.into_iter().filter(|text| !text.trim().is_empty()) {
             let setting = key.setting(text, Origin::Variable(name.clone()));
@@ -58,19 +81,30 @@ fn from_variables() -> Result<Vec<Setting>, CliError> {
     Ok(settings)
 }
 
+/// The settings that the user has typed on the command line.
 fn from_options(given: &ArgMatches) -> Result<Vec<Setting>, CliError> {
     let mut settings = Vec::new();
     for key in &KEYS {
-        let (option, id) = (key.option(), key.option().replace('-', "_"));
+        let option = key.option();
+        let id = option.replace('-', "_");
+        // Not every subcommand has every option.
         let Ok(Some(texts)) = given.try_get_raw(&id) else { continue };
+        // clap also reports its own defaults, which must not win over the file or a variable.
         if given.value_source(&id) != Some(ValueSource::CommandLine) {
             continue;
         }
+
         let mut texts: Vec<_> = texts.map(OsStr::to_string_lossy).collect();
+        // Several stores are one setting, so that a quorum is never a mix of sources. An empty
+        // `--store` counts as unset, like an empty variable.
         if key.name == STORE {
-            texts = vec![texts.join("\n").into()];
-            texts.retain(|urls| !urls.trim().is_empty());
+            let urls = texts.join("\n");
+            if urls.trim().is_empty() {
+                continue;
+            }
+            texts = vec![urls.into()];
         }
+
         let usage = |expected| CliError::new(exit::USAGE, format!("--{option}: {expected}"));
         for text in texts {
             settings.push(key.setting(&text, Origin::Option(option)).map_err(usage)?);
@@ -84,21 +118,41 @@ fn lines(text: &str) -> impl Iterator<Item = &str> {
 }
 
 impl Settings {
-    fn apply(&self, Cli { global, command }: &mut Cli) {
+    /// All settings with their names, sorted by name.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &Setting)> {
+        self.by_name.iter().map(|(name, setting)| (name.as_str(), setting))
+    }
+
+    /// Overwrites the parsed arguments. No option is lost, because options are settings too.
+    fn apply(&self, cli: &mut Cli) {
+        self.apply_to_global(&mut cli.global);
+        self.apply_to_command(&mut cli.command);
+    }
+
+    fn apply_to_global(&self, global: &mut GlobalArgs) {
         global.store = lines(self.text(STORE).unwrap_or_default()).map(str::to_owned).collect();
-        let origin = self.0.get(STORE).map(|store| &store.origin).filter(|it| !it.is_option());
-        global.store_settings.url_origin = origin.map(Origin::to_string);
-        for setting in self.0.values() {
-            global.store_settings.options.extend(setting.option.clone().map(|name| StoreOption {
-                name,
-                value: setting.text.clone(),
-                is_from_command_line: setting.origin.is_option(),
-            }));
+        // Errors name the source of the URL, unless the user has just typed it.
+        if let Some(store) = self.by_name.get(STORE)
+            && !store.origin.is_option()
+        {
+            global.store_settings.set_url_origin(store.origin.to_string());
         }
+        for setting in self.by_name.values() {
+            if let Some(name) = &setting.option {
+                global.store_settings.add_option(StoreOption {
+                    name: name.clone(),
+                    value: setting.text.clone(),
+                    is_from_command_line: setting.origin.is_option(),
+                });
+            }
+        }
+
         global.no_check = self.is_on("no-check");
         global.require_store = self.is_on("require-store");
         global.metrics = self.text("metrics").filter(|path| !path.is_empty()).map(str::to_owned);
+    }
 
+    fn apply_to_command(&self, command: &mut Command) {
         let owner = self.text("owner").map(str::to_owned);
         match command {
             Command::Run(args) => {
@@ -106,7 +160,7 @@ impl Settings {
                 args.ttl = self.duration("ttl").unwrap_or(args.ttl);
                 args.kill_grace = self.duration("kill-grace");
                 args.on_lost = self.on_lost();
-                args.busy.wait = self.duration("wait").filter(|_| !args.busy.no_wait);
+                self.apply_wait(&mut args.busy);
             }
             Command::Elect(args) => {
                 args.owner.owner = owner;
@@ -117,12 +171,13 @@ impl Settings {
             Command::Hold(args) => {
                 args.owner.owner = owner;
                 args.ttl = self.duration("ttl").unwrap_or(args.ttl);
-                args.busy.wait = self.duration("wait").filter(|_| !args.busy.no_wait);
+                self.apply_wait(&mut args.busy);
             }
-            // Nothing renews this lease, so each call needs its own TTL.
+            // The configured TTL is meant for leases that are renewed all the time. Nothing renews
+            // this one, so it would expire in the middle of a step.
             Command::Acquire(args) => {
                 args.owner.owner = owner;
-                args.busy.wait = self.duration("wait").filter(|_| !args.busy.no_wait);
+                self.apply_wait(&mut args.busy);
             }
             Command::Renew(args) => args.owner = owner,
             // `latch` and `barrier` wait for work, not for a lock.
@@ -130,13 +185,20 @@ impl Settings {
         }
     }
 
-    /// The key has checked it.
+    /// `--no-wait` wins over a configured wait. With both set, a busy lock would be reported as a
+    /// wait that has timed out.
+    fn apply_wait(&self, busy: &mut BusyArgs) {
+        busy.wait = if busy.no_wait { None } else { self.duration("wait") };
+    }
+
+    /// The value of `key`, if it is set. It was validated when it was read, which is why the
+    /// methods below can ignore errors of parsing.
     fn text(&self, key: &str) -> Option<&str> {
-        Some(&self.0.get(key)?.text)
+        Some(&self.by_name.get(key)?.text)
     }
 
     fn is_on(&self, key: &str) -> bool {
-        self.text(key).map(keys::switch) == Some(Ok(true))
+        self.text(key).map(keys::parse_switch) == Some(Ok(true))
     }
 
     fn duration(&self, key: &str) -> Option<Duration> {
@@ -144,6 +206,6 @@ impl Settings {
     }
 
     fn on_lost(&self) -> OnLost {
-        self.text("on-lost").and_then(|text| keys::on_lost(text).ok()).unwrap_or_default()
+        self.text("on-lost").and_then(|text| keys::parse_on_lost(text).ok()).unwrap_or_default()
     }
 }

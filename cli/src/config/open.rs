@@ -1,4 +1,7 @@
-//! Opens the stores of the options.
+//! Opens the stores that the configuration names.
+//!
+//! If it names none, we use the *default store*, a directory below the user's home. That lets
+//! `leaselock run` work without any setup, but it only excludes the same user on the same host.
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
@@ -12,7 +15,10 @@ use crate::output::exit::{self, CliError};
 use crate::output::format;
 use crate::output::stderr;
 
-/// Opens the store of `--store`, or the default one of this user on this machine.
+/// Opens the only store, or the default store if none is set.
+///
+/// # Errors
+/// Several stores are set, `--require-store` forbids the default, or the store cannot be opened.
 pub(crate) async fn open(global: &GlobalArgs) -> Result<Store, CliError> {
     match global.stores().as_slice() {
         [url] => open_at(global, url).await,
@@ -20,7 +26,9 @@ pub(crate) async fn open(global: &GlobalArgs) -> Result<Store, CliError> {
             .hint("set --store or LEASELOCK_STORE: --require-store demands it")),
         [] => {
             let (url, directory) = default_store()?;
-            // Two hosts, or a user and `sudo`, do not exclude each other.
+
+            // Someone who has forgotten to set the store must learn of it, because two hosts, or a
+            // user and `sudo`, would not exclude each other.
             if !global.quiet {
                 let path = format::printable(&directory.display().to_string());
                 let scope = "locks are local to this user on this machine";
@@ -28,7 +36,7 @@ pub(crate) async fn open(global: &GlobalArgs) -> Result<Store, CliError> {
             }
             // Other users must not see names of locks.
             DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(|error| {
-                no_default(&format!("cannot create {}: {error}", directory.display()))
+                no_default_error(&format!("cannot create {}: {error}", directory.display()))
             })?;
             open_at(global, &url).await
         }
@@ -37,7 +45,7 @@ pub(crate) async fn open(global: &GlobalArgs) -> Result<Store, CliError> {
     }
 }
 
-/// Opens every store of `--store`.
+/// Like [`open`], but accepts several stores, and returns them in the order given.
 pub(crate) async fn open_all(global: &GlobalArgs) -> Result<Vec<Store>, CliError> {
     let urls = global.stores();
     if urls.len() < 2 {
@@ -50,7 +58,10 @@ pub(crate) async fn open_all(global: &GlobalArgs) -> Result<Vec<Store>, CliError
     Ok(stores)
 }
 
+/// Opens the store at `url`, with the configured store options.
 pub(crate) async fn open_at(global: &GlobalArgs, url: &str) -> Result<Store, CliError> {
+    // From now on we may hold a lease, so a blocked stderr must not block us. If there is a
+    // watchdog, it has been forked by now.
     stderr::allow_thread();
     let store = Store::builder(url)
         .options(global.store_settings.options(url))
@@ -65,25 +76,30 @@ pub(crate) async fn open_at(global: &GlobalArgs, url: &str) -> Result<Store, Cli
 
 /// The URL and the directory of the default store. The directory may not exist yet.
 ///
-/// It depends on the user alone. Cron, `sudo` and CI change variables, and a sandbox may hide the home. A variable
-/// or a second choice would give one user two stores, and one lock two holders.
+/// The home comes from the user database and not from `HOME`, which cron, `sudo` and CI change. If
+/// a sandbox hides it, we fail instead of trying another place. Either would give one user two
+/// stores, and so one lock two holders.
 pub(crate) fn default_store() -> Result<(String, PathBuf), CliError> {
     let uid = geteuid();
     let home = User::from_uid(uid).ok().flatten().map(|user| user.dir);
     #[cfg(feature = "test-clock")]
     let home = std::env::var_os("LEASELOCK_TEST_HOME").map(PathBuf::from).or(home);
     let home = home.filter(|home| home.is_absolute() && home.is_dir()).ok_or_else(|| {
-        no_default(&format!("the user database names no existing home directory for uid {uid}"))
+        no_default_error(&format!(
+            "the user database names no existing home directory for uid {uid}"
+        ))
     })?;
     let directory = home.join(".local/state/leaselock/locks");
     Ok((file_url(&directory)?, directory))
 }
 
-fn no_default(why: &str) -> CliError {
+fn no_default_error(why: &str) -> CliError {
     CliError::new(exit::CONFIGURATION, format!("no store is set, and there is no default: {why}"))
         .hint("set --store or LEASELOCK_STORE, for example to file:///DIRECTORY")
 }
 
+/// The `file://` URL of an absolute path. Without escapes, a `?`, `#` or `%` in the path would make
+/// it the URL of another directory.
 fn file_url(path: &Path) -> Result<String, CliError> {
     let path = path.to_str().ok_or_else(|| {
         CliError::new(exit::CONFIGURATION, format!("{} is not UTF-8", path.display()))

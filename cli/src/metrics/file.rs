@@ -1,4 +1,8 @@
 //! A file of counters in the text format of Prometheus, which several processes share.
+//!
+//! A command is too short-lived to be scraped, so the node exporter reads this file instead. Each
+//! process adds what it has counted since its last update: it locks the directory, reads the file,
+//! and renames a new one over it.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
@@ -9,16 +13,25 @@ use std::path::{self, Path};
 use rustix::fs::{FlockOperation, flock};
 use tempfile::NamedTempFile;
 
-/// Values by their series: `name{labels}`.
+/// The values of counters by their series, such as `name{lock="a"}`.
 pub(super) type Samples = BTreeMap<String, f64>;
 
-/// Adds the increase from `before` to `now`. A reader sees the old file or the new one.
+/// Adds the increase from `before` to `now` to the file. A reader sees the old file or the new one.
+/// It blocks while another process has the directory locked.
+///
+/// # Errors
+/// The file is then unchanged, so the same increase can be added later.
 pub(super) fn add_increase(path: &Path, before: &Samples, now: &Samples) -> io::Result<()> {
     let path = path::absolute(path)?;
     let directory = path.parent().unwrap_or(&path);
-    // A lock on the file would not outlast its replacement.
+
+    // Without a lock, two processes could read the same values, and one increase would be lost. We
+    // lock the directory, because a lock on the file would not outlast its replacement.
     let locked = File::open(directory)?;
     flock(&locked, FlockOperation::LockExclusive)?;
+
+    // A wrong path must not make us replace something else, such as `/dev/null`, a link, or the
+    // metrics of another program.
     let mut samples = match fs::symlink_metadata(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Samples::new(),
         Ok(found) if !found.is_file() => return Err(io::Error::other("it is no regular file")),
@@ -28,17 +41,24 @@ pub(super) fn add_increase(path: &Path, before: &Samples, now: &Samples) -> io::
     for (series, value) in now {
         *samples.entry(series.clone()).or_default() += value - before.get(series).unwrap_or(&0.0);
     }
-    // The exporter ignores the draft, whose name does not end in `.prom`. It runs as another user.
-    let mut draft = NamedTempFile::new_in(directory)?;
-    draft.as_file().set_permissions(Permissions::from_mode(0o644))?;
-    draft.write_all(format(&samples).as_bytes())?;
-    draft.persist(&path)?;
+
+    // The exporter ignores the temporary file, whose name does not end in `.prom`. It runs as
+    // another user, so the file must be readable for all.
+    let mut temporary = NamedTempFile::new_in(directory)?;
+    temporary.as_file().set_permissions(Permissions::from_mode(0o644))?;
+    temporary.write_all(format(&samples).as_bytes())?;
+    temporary.persist(&path)?;
     Ok(())
 }
 
+/// Returns `None` if any line is neither a header nor a sample of one of our metrics.
 fn parse(text: &str) -> Option<Samples> {
     let sample = |line: &str| {
-        let (series, value) = line.rsplit_once(' ').filter(|_| line.starts_with("leaselock_"))?;
+        if !line.starts_with("leaselock_") {
+            return None;
+        }
+        // A label may contain spaces, but the value cannot.
+        let (series, value) = line.rsplit_once(' ')?;
         Some((series.to_owned(), value.parse().ok()?))
     };
     let is_header = |line: &str| line.starts_with("# HELP ") || line.starts_with("# TYPE ");
@@ -46,14 +66,39 @@ fn parse(text: &str) -> Option<Samples> {
 }
 
 fn format(samples: &Samples) -> String {
-    let (mut text, mut last) = (String::new(), "");
+    let mut text = String::new();
+    let mut previous_name = "";
     for (series, value) in samples {
         let name = series.split('{').next().unwrap_or_default();
-        if std::mem::replace(&mut last, name) != name {
+        // The series are sorted, so those of one metric follow each other and share a header.
+        if name != previous_name {
+            previous_name = name;
             // Without a help text, the exporter refuses a metric that two files have.
             text += &format!("# HELP {name} From leaselock --metrics.\n# TYPE {name} counter\n");
         }
         text += &format!("{series} {value}\n");
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn processes_add_their_increases() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("leaselock.prom");
+        let at = |value| Samples::from([("leaselock_x{lock=\"a b\"}".to_owned(), value)]);
+
+        add_increase(&path, &Samples::new(), &at(2.0)).unwrap();
+        add_increase(&path, &at(10.0), &at(11.0)).unwrap();
+
+        assert_eq!(parse(&fs::read_to_string(&path).unwrap()), Some(at(3.0)));
+    }
+
+    #[test]
+    fn metrics_of_another_program_are_refused() {
+        assert_eq!(parse("node_load1 0.5\n"), None);
+    }
 }

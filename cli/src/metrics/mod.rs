@@ -1,8 +1,12 @@
-//! `--metrics`: the counters of this process. A thread adds them to the file, which may fail or hang.
+//! `--metrics`: counts what this process does, and adds that to a file for Prometheus.
 //!
-//! Counters belong to the process that the user started. The watchdog only counts a crash.
+//! Counting only changes totals in memory. A *writer* thread adds them to the file every few
+//! seconds and once more at the exit, because the file system may fail or hang, and that must not
+//! delay a renewal or a signal. Without `--metrics`, all functions here do nothing.
+//!
+//! The counters belong to the process that the user started. The watchdog only counts a crash.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
@@ -26,63 +30,83 @@ pub(crate) const LOST: &str = "leaselock_command_lost_total";
 pub(crate) const WAIT_SECONDS: &str = "leaselock_command_wait_seconds_total";
 pub(crate) const HOLD_SECONDS: &str = "leaselock_command_hold_seconds_total";
 const ERRORS: &str = "leaselock_command_errors_total";
-/// The library counts it. Its other metrics count leases, of which one lock may need several.
+/// The only metric that we take from the library. Its others count leases, of which one lock may
+/// need several.
 const REQUESTS: &str = "leaselock_store_requests_total";
 
 /// The time between two updates of the file. Prometheus usually reads it every 15 s to 60 s.
-const INTERVAL: Duration = Duration::from_secs(10);
+const UPDATE_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the last update may delay the exit.
-const AT_EXIT: Duration = Duration::from_secs(5);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// `None` before [`start`], after [`finish`], and without `--metrics`.
 static COUNTERS: Mutex<Option<Counters>> = Mutex::new(None);
 
 struct Counters {
     /// The value of the label `lock`, escaped.
     lock: String,
     totals: Samples,
-    /// The metric of the running stopwatch, and the start of the time that it lacks.
-    running: Option<(&'static str, Timestamp)>,
-    /// Asks for the last update. The thread drops the message afterwards.
-    finish: Sender<Sender<()>>,
+    stopwatch: Option<RunningStopwatch>,
+    /// Asks the writer for its last update.
+    finish: Sender<FinishRequest>,
 }
 
-/// Starts a thread, so call it after the fork of the watchdog.
+#[derive(Clone, Copy)]
+struct RunningStopwatch {
+    metric: &'static str,
+    /// The time up to here is in the totals already.
+    counted_until: Timestamp,
+}
+
+/// The writer drops this after its last update, which wakes up the receiver of the channel.
+type FinishRequest = Sender<()>;
+
+/// Begins to count, with `lock` as the label of all series. It starts a thread, so call it after
+/// the fork of the watchdog.
 pub(crate) fn start(global: &GlobalArgs, lock: &str) {
     let Some(path) = global.metrics.as_ref().map(PathBuf::from) else { return };
     let lock = lock.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
-    let (finish, finished) = mpsc::channel();
-    let mut counters = Counters { lock, totals: Samples::new(), running: None, finish };
-    // Prometheus sees no increase in a counter that appears with 1.
+    let (finish, finish_requests) = mpsc::channel();
+    let mut counters = Counters { lock, totals: Samples::new(), stopwatch: None, finish };
+
+    // Prometheus sees no increase in a counter that first appears with 1, so an alert would miss
+    // the first loss. We therefore create all of them with 0.
     for name in [ACQUIRED, BUSY, LOST, WAIT_SECONDS, HOLD_SECONDS, ERRORS] {
         counters.add(name, "", 0.0);
     }
     *COUNTERS.lock().unwrap_or_else(PoisonError::into_inner) = Some(counters);
-    // No other recorder exists.
+
+    // This fails only if there is a recorder already, and nothing else installs one.
     let _ = metrics::set_global_recorder(RequestRecorder);
-    if let Err(error) = thread::Builder::new().spawn(move || update_file(path, &finished)) {
+    if let Err(error) = thread::Builder::new().spawn(move || run_writer(&path, &finish_requests)) {
         format::print_status(&format!("cannot write metrics: {error}"));
     }
 }
 
+/// Adds one to a counter.
 pub(crate) fn count(name: &str) {
     with_counters(|counters| counters.add(name, "", 1.0));
 }
 
+/// Counts the error that ends the command, as a loss if its exit code says so.
 pub(crate) fn count_failure(failure: &CliError) {
     count(if matches!(failure.code, exit::LOST | exit::OVERRUN) { LOST } else { ERRORS });
 }
 
-/// Call it before the exit. Later calls do nothing.
+/// Waits for a last update of the file, but not for long. Call it before the exit, which would kill
+/// the writer. Later calls do nothing.
 pub(crate) fn finish() {
     let (updating, updated) = mpsc::channel();
     with_counters(|counters| counters.finish.send(updating));
-    if updated.recv_timeout(AT_EXIT) == Err(mpsc::RecvTimeoutError::Timeout) {
+
+    // The channel closes when the writer is done, and at once if there is no writer.
+    if updated.recv_timeout(EXIT_TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
         format::print_status("cannot write metrics: their directory is locked, or does not answer");
     }
     *COUNTERS.lock().unwrap_or_else(PoisonError::into_inner) = None;
 }
 
-/// Adds the seconds until its drop to a metric. One runs at a time.
+/// Adds the seconds until it is dropped to a metric. Only one may exist at a time.
 pub(crate) struct Stopwatch(());
 
 impl Stopwatch {
@@ -104,47 +128,58 @@ fn with_counters<T>(call: impl FnOnce(&mut Counters) -> T) -> Option<T> {
 }
 
 impl Counters {
+    /// `labels` are those after `lock`, each with a leading comma.
     fn add(&mut self, name: &str, labels: &str, value: f64) {
         let series = format!("{name}{{lock=\"{}\"{labels}}}", self.lock);
         *self.totals.entry(series).or_default() += value;
     }
 
-    /// Adds the time of the running stopwatch, and continues with `next`.
+    /// Adds the time of the running stopwatch to its metric, and measures `next` from now on.
     fn lap(&mut self, next: Option<&'static str>) {
         let now = Timestamp::now();
-        if let Some((name, since)) = self.running {
-            self.add(name, "", now.boot.saturating_sub(since.boot).as_secs_f64());
+        if let Some(RunningStopwatch { metric, counted_until }) = self.stopwatch {
+            self.add(metric, "", now.boot.saturating_sub(counted_until.boot).as_secs_f64());
         }
-        self.running = next.map(|name| (name, now));
+        self.stopwatch = next.map(|metric| RunningStopwatch { metric, counted_until: now });
     }
 
-    fn read(&mut self) -> Samples {
-        self.lap(self.running.map(|(name, _)| name));
+    /// Brings the totals up to date and returns a copy. They include the running stopwatch, or a
+    /// hold of many hours would appear only at its end.
+    fn collect(&mut self) -> Samples {
+        self.lap(self.stopwatch.map(|stopwatch| stopwatch.metric));
         self.totals.clone()
     }
 }
 
-fn update_file(path: PathBuf, finished: &Receiver<Sender<()>>) {
-    let (mut written, mut has_warned, mut last) = (Samples::new(), false, None);
-    while let Some(totals) = with_counters(Counters::read) {
-        match file::add_increase(&path, &written, &totals) {
+/// The main function of the writer. It works on a copy of the totals, so that a file that hangs
+/// does not keep [`COUNTERS`] locked.
+fn run_writer(path: &Path, finish_requests: &Receiver<FinishRequest>) {
+    let mut written = Samples::new();
+    let mut has_warned = false;
+    let mut finish_request = None;
+
+    while let Some(totals) = with_counters(Counters::collect) {
+        // After an error `written` stays as it is, so the next update makes up for this one.
+        match file::add_increase(path, &written, &totals) {
             Ok(()) => written = totals,
+            // A long run would otherwise repeat the warning at every update.
             Err(_) if has_warned => {}
             Err(error) => {
                 has_warned = true;
-                format::print_status(&format!(
-                    "cannot write metrics to {}: {error}",
-                    path.display()
-                ));
+                let path = path.display();
+                format::print_status(&format!("cannot write metrics to {path}: {error}"));
             }
         }
-        if last.is_some() {
+
+        // This update began after the request, so it has the final totals.
+        if finish_request.is_some() {
             return;
         }
-        last = finished.recv_timeout(INTERVAL).ok();
+        finish_request = finish_requests.recv_timeout(UPDATE_INTERVAL).ok();
     }
 }
 
+/// Receives the library's metrics, and ignores all but [`REQUESTS`].
 struct RequestRecorder;
 
 impl Recorder for RequestRecorder {
@@ -169,6 +204,7 @@ impl Recorder for RequestRecorder {
     fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
 }
 
+/// One series of [`REQUESTS`].
 struct RequestCounter {
     labels: String,
 }

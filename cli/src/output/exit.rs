@@ -1,4 +1,7 @@
-//! Exit codes, and the errors that lead to them.
+//! Exit codes, and the error type that leads to them.
+//!
+//! `run` passes on the exit code of its child, so our own codes have to be ones that programs
+//! rarely use. Most come from `sysexits.h`. Scripts depend on them, and `--help` lists them.
 
 use leaselock::{Error, ErrorKind};
 
@@ -7,35 +10,36 @@ use crate::output::redact;
 
 /// Busy, or the wait timed out; `-E` changes it. `EX_TEMPFAIL` of sysexits.h: try again later.
 pub(crate) const BUSY: u8 = 75;
-/// The lease was lost, and CMD was stopped.
+/// The lease was lost, and the child was stopped.
 pub(crate) const LOST: u8 = 120;
-/// CMD finished, but the lease was lost or broken by then.
+/// The work ran to its end, but the lease was lost or broken by then, so another holder may have
+/// worked at the same time.
 pub(crate) const OVERRUN: u8 = 121;
 /// `break`: the lock is not held, or not by this token. `forget`: there is no such success.
 pub(crate) const REFUSED: u8 = 1;
-/// `EX_USAGE`
+/// The command line is wrong. `EX_USAGE`
 pub(crate) const USAGE: u8 = 64;
 /// The key of `--once` was used with another `--fingerprint`. `EX_DATAERR`
 const OTHER_REQUEST: u8 = 65;
-/// `EX_UNAVAILABLE`
+/// The store did not answer, or did not confirm a write. `EX_UNAVAILABLE`
 pub(crate) const UNAVAILABLE: u8 = 69;
-/// `EX_SOFTWARE`
+/// A bug, or a failure of the operating system. `EX_SOFTWARE`
 pub(crate) const INTERNAL: u8 = 70;
-/// `EX_NOPERM`
+/// Credentials are missing, or the store refuses them. `EX_NOPERM`
 const DENIED: u8 = 77;
-/// `EX_CONFIG`
+/// A setting, a file or the store itself needs an operator. `EX_CONFIG`
 pub(crate) const CONFIGURATION: u8 = 78;
-/// The code of shells.
+/// The child's program cannot be executed. Shells use the same code.
 pub(crate) const NOT_EXECUTABLE: u8 = 126;
-/// The code of shells.
+/// The child's program does not exist. Shells use the same code.
 pub(crate) const NOT_FOUND: u8 = 127;
 
-/// The exit code for a process that died of `signal`.
-pub(crate) fn of_signal(signal: i32) -> u8 {
+/// The exit code that a shell reports for a process that died of `signal`.
+pub(crate) fn for_signal(signal: i32) -> u8 {
     u8::try_from(128 + signal).unwrap_or(u8::MAX)
 }
 
-/// An error message with its exit code.
+/// An error that ends the command: what went wrong, what to do about it, and the exit code.
 #[derive(Debug)]
 pub(crate) struct CliError {
     pub(crate) code: u8,
@@ -48,6 +52,7 @@ impl CliError {
         Self { code, message: message.into(), hint: None }
     }
 
+    /// Sets the line that tells the user what to do next, in place of any earlier one.
     pub(crate) fn hint(self, hint: impl Into<String>) -> Self {
         Self { hint: Some(hint.into()), ..self }
     }
@@ -57,7 +62,7 @@ impl CliError {
         Self { message: format!("{} ({detail})", self.message), ..self }
     }
 
-    /// Returns the exit code.
+    /// Prints the message and the hint to stderr, even with `--quiet`. Returns the exit code.
     pub(crate) fn print(&self) -> u8 {
         format::print_status(&self.message);
         if let Some(hint) = &self.hint {
@@ -70,7 +75,11 @@ impl CliError {
 impl From<Error> for CliError {
     fn from(error: Error) -> Self {
         let (code, general_hint) = code_and_hint(error.kind());
+
+        // `{:#}` includes the causes, and those of an HTTP client may quote URLs with credentials.
         let mut failure = Self::new(code, redact::redact(&format!("{error:#}")));
+
+        // The library's message cannot name our option.
         if error.kind() == ErrorKind::FingerprintMismatch {
             failure = failure.detail("--fingerprint differs");
         }
@@ -83,6 +92,7 @@ impl From<Error> for CliError {
     }
 }
 
+/// The exit code for a kind of error, and a hint for errors that bring none of their own.
 fn code_and_hint(kind: ErrorKind) -> (u8, Option<&'static str>) {
     match kind {
         ErrorKind::InvalidName => (USAGE, Some("a lock's name is a path such as etl/nightly")),
@@ -153,6 +163,6 @@ mod tests {
         ] {
             assert!(help.contains(&format!("\n  {code} ")), "{code} is missing");
         }
-        assert_eq!(of_signal(15), 143);
+        assert_eq!(for_signal(15), 143);
     }
 }

@@ -1,36 +1,44 @@
-//! Text for people.
+//! Text for people: durations, owners, and one-line descriptions of locks.
+//!
+//! Programs should read `--json` instead. The times in a record come from the clocks of other
+//! hosts, so all ages and remaining times here are estimates, and nothing may be decided by them.
 
 use std::time::{Duration, SystemTime};
 
-use leaselock::{HolderInfo, LockInfo, LockState, Owner, QuorumInfo, WaiterInfo};
-use leaselock::{Kind, Mode};
+use leaselock::{HolderInfo, Kind, LockInfo, LockState, Mode, Owner, QuorumInfo, WaiterInfo};
 use nix::unistd::{User, gethostname, getuid};
 use unicode_width::UnicodeWidthStr;
 
 use crate::clock;
 use crate::output::stderr;
 
-/// Prints a line to stderr. Unlike `eprintln!` it neither waits nor panics if nobody reads it.
+const MINUTE: u64 = 60;
+const HOUR: u64 = 60 * MINUTE;
+const DAY: u64 = 24 * HOUR;
+/// The width that we assume for a terminal that reports none.
+const DEFAULT_COLUMNS: usize = 80;
+
+/// Prints a line to stderr. Unlike `eprintln!`, it neither hangs nor panics if nobody reads it.
 pub(crate) fn print_status(text: &str) {
     stderr::write(format!("leaselock: {text}\n"));
 }
 
-/// `3m 20s`; below a second `0s`.
+/// A duration rounded down to two units at most, such as `3m 20s`. Less than a second is `0s`.
 pub(crate) fn duration(time: Duration) -> String {
-    // Two units at most: `2days 3h`, without minutes.
     let seconds = time.as_secs();
     let rounded = match seconds {
-        0..3_600 => seconds,
-        3_600..86_400 => seconds / 60 * 60,
-        _ => seconds / 3_600 * 3_600,
+        0..HOUR => seconds,
+        HOUR..DAY => seconds / MINUTE * MINUTE,
+        _ => seconds / HOUR * HOUR,
     };
     exact_duration(Duration::from_secs(rounded))
 }
 
-/// `60days 5s`. Days are the largest unit: a month of `humantime` has 30.44 of them.
+/// A duration without rounding, such as `60days 5s`. Days are the largest unit, because a month of
+/// `humantime` has 30.44 of them, which would turn `60days` into a string of odd hours.
 pub(crate) fn exact_duration(time: Duration) -> String {
-    let days = time.as_secs() / 86_400;
-    let rest = time - Duration::from_secs(days * 86_400);
+    let days = time.as_secs() / DAY;
+    let rest = time - Duration::from_secs(days * DAY);
     match days {
         0 | 1 => humantime::format_duration(time).to_string(),
         _ if rest.is_zero() => format!("{days}days"),
@@ -38,7 +46,7 @@ pub(crate) fn exact_duration(time: Duration) -> String {
     }
 }
 
-/// Why a released entry is still there.
+/// Says why the entry of a holder that has released is still in the record.
 pub(crate) fn min_hold(holder: &HolderInfo) -> String {
     format!(
         "busy by --min-hold until about {}",
@@ -57,68 +65,78 @@ pub(crate) fn field(name: &str, value: &str) -> String {
     format!("{name:<12}{value}")
 }
 
-/// `label (host, pid 123)`
+/// `label (host, pid 123)`, without the parts that are unknown. The result is [`printable`].
 pub(crate) fn owner(owner: &Owner) -> String {
-    let mut place = owner.host.clone();
+    let mut process = owner.host.clone();
     if let Some(pid) = owner.pid {
-        if !place.is_empty() {
-            place.push_str(", ");
+        if !process.is_empty() {
+            process.push_str(", ");
         }
-        place.push_str(&format!("pid {pid}"));
+        process.push_str(&format!("pid {pid}"));
     }
-    printable(&match (owner.label.is_empty(), place.is_empty()) {
-        (true, _) => place,
-        (false, true) => owner.label.clone(),
-        (false, false) => format!("{} ({place})", owner.label),
-    })
+
+    if owner.label.is_empty() {
+        printable(&process)
+    } else if process.is_empty() {
+        printable(&owner.label)
+    } else {
+        printable(&format!("{} ({process})", owner.label))
+    }
 }
 
-/// An estimate of the time until the lease expires.
+/// An estimate of the time until the lease expires. We prefer the library's, by the store's clock,
+/// because the other compares our wall clock with the holder's.
 pub(crate) fn time_left(holder: &HolderInfo) -> Duration {
     holder.remaining.unwrap_or_else(|| clock::ahead(holder.expires_at))
 }
 
 /// One line about the holders and the queue, for a waiter.
 pub(crate) fn lock_summary(info: &LockInfo) -> String {
-    let mut text = match (info.state, info.holders.as_slice()) {
-        (_, [holder]) if holder.released_at.is_some() => {
-            format!(
-                "{} is kept {}: {} has finished",
-                info.name,
-                min_hold(holder),
-                owner(&holder.owner)
-            )
-        }
-        (LockState::Held | LockState::Expired, [holder, rest @ ..]) => {
-            let mut text = format!("{} is held by {}", info.name, owner(&holder.owner));
-            if !rest.is_empty() {
-                text.push_str(&format!(" and {} more", rest.len()));
-            }
-            text.push_str(&format!(" for {}", duration(clock::age(holder.acquired_at))));
-            if rest.is_empty() && holder.broken {
-                text.push_str(", broken: waiting for it to stop");
-            // The end of a session is in another record.
-            } else if rest.is_empty() && holder.session.is_none() {
-                text.push_str(&format!(", {} left unless renewed", duration(time_left(holder))));
-            }
-            text
-        }
-        (LockState::Free | LockState::Absent, _) => {
-            format!("{} is free, but the store has not confirmed a lease yet", info.name)
-        }
-        (state, _) => format!("{} is {state}", info.name),
-    };
-    if let Some(usage) =
-        usage(info).filter(|_| info.holders.iter().all(|holder| holder.released_at.is_none()))
-    {
+    let mut text = holders_summary(info);
+
+    // For an entry that only `--min-hold` keeps, the usage would repeat what we have just said.
+    let has_released_entry = info.holders.iter().any(|holder| holder.released_at.is_some());
+    if !has_released_entry && let Some(usage) = usage(info) {
         text.push_str(&format!(" ({usage})"));
     }
-    match (place(&info.waiters), info.waiters.len()) {
-        (_, 0) => {}
-        (Some(place), count) => text.push_str(&format!("; number {place} of {count} in the queue")),
-        (None, count) => text.push_str(&format!("; {count} in the queue")),
+
+    let count = info.waiters.len();
+    if let Some(position) = own_position(&info.waiters) {
+        text.push_str(&format!("; number {position} of {count} in the queue"));
+    } else if count > 0 {
+        text.push_str(&format!("; {count} in the queue"));
     }
     text
+}
+
+/// Who holds the lock, since when, and if we can tell, for how much longer.
+fn holders_summary(info: &LockInfo) -> String {
+    let name = &info.name;
+    match (info.state, info.holders.as_slice()) {
+        (_, [holder]) if holder.released_at.is_some() => {
+            format!("{name} is kept {}: {} has finished", min_hold(holder), owner(&holder.owner))
+        }
+        (LockState::Held | LockState::Expired, [holder, others @ ..]) => {
+            let who = owner(&holder.owner);
+            let age = duration(clock::age(holder.acquired_at));
+            if !others.is_empty() {
+                format!("{name} is held by {who} and {} more for {age}", others.len())
+            } else if holder.broken {
+                format!("{name} is held by {who} for {age}, broken: waiting for it to stop")
+            } else if holder.session.is_some() {
+                // This lease ends with its session, whose record we have not read.
+                format!("{name} is held by {who} for {age}")
+            } else {
+                let left = duration(time_left(holder));
+                format!("{name} is held by {who} for {age}, {left} left unless renewed")
+            }
+        }
+        // A waiter sees this if its own write is slow. A bare "is free" would puzzle the user.
+        (LockState::Free | LockState::Absent, _) => {
+            format!("{name} is free, but the store has not confirmed a lease yet")
+        }
+        (state, _) => format!("{name} is {state}"),
+    }
 }
 
 /// [`lock_summary`] for a lock on several stores.
@@ -136,7 +154,8 @@ pub(crate) fn quorum_summary(info: &QuorumInfo) -> String {
     }
 }
 
-/// How much of a semaphore is held, how a read-write lock is held, or that only a minimum hold is left.
+/// How much of a semaphore is held, in which mode a read-write lock is held, or that only
+/// `--min-hold` keeps a lock busy. `None` if there is nothing to add to the lock's state.
 pub(crate) fn usage(info: &LockInfo) -> Option<String> {
     match (info.kind?, info.limit, info.holders.as_slice()) {
         (Kind::Semaphore, Some(limit), holders) => {
@@ -150,43 +169,52 @@ pub(crate) fn usage(info: &LockInfo) -> Option<String> {
     }
 }
 
-/// This process's place in a queue, from 1.
-fn place(waiters: &[WaiterInfo]) -> Option<usize> {
+/// The position of this process in a queue, counted from 1.
+fn own_position(waiters: &[WaiterInfo]) -> Option<usize> {
     Some(waiters.iter().position(|waiter| is_this_process(&waiter.owner))? + 1)
 }
 
+/// Whether `owner` has our pid and host name. That is good enough for display, but it proves
+/// nothing: two containers can have both in common.
 pub(crate) fn is_this_process(owner: &Owner) -> bool {
     owner.pid == Some(std::process::id()) && gethostname().is_ok_and(|host| *owner.host == *host)
 }
 
-/// Replaces control characters. Any client of the store can write labels and notes that would drive the
-/// terminal.
+/// Replaces control characters. Any client of the store can write labels and notes, and their
+/// escape sequences would otherwise control the terminal of whoever lists the locks.
 pub(crate) fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
 }
 
 /// As much of a line as fits into a terminal. One of unknown size reports 0 columns.
 pub(crate) fn cut(mut line: String, columns: u16) -> String {
-    while line.width() > if columns == 0 { 80 } else { usize::from(columns) } {
+    let columns = if columns == 0 { DEFAULT_COLUMNS } else { usize::from(columns) };
+    while line.width() > columns {
         line.pop();
     }
     line
 }
 
-/// Whether `NO_COLOR` is unset (no-color.org).
+/// Whether `NO_COLOR` is unset or empty (see no-color.org).
 pub(crate) fn wants_colour() -> bool {
     std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
 /// The name of the current user.
 pub(crate) fn user() -> String {
-    // The system comes last: its user database may be remote (LDAP).
-    ["USER", "LOGNAME"]
-        .into_iter()
-        .filter_map(|variable| std::env::var(variable).ok())
-        .find(|name| !name.is_empty())
-        .or_else(|| Some(User::from_uid(getuid()).ok()??.name))
-        .unwrap_or_else(|| format!("uid {}", getuid()))
+    for variable in ["USER", "LOGNAME"] {
+        if let Ok(name) = std::env::var(variable)
+            && !name.is_empty()
+        {
+            return name;
+        }
+    }
+
+    // The user database comes last, because it may be remote (LDAP) and slow.
+    match User::from_uid(getuid()) {
+        Ok(Some(user)) => user.name,
+        _ => format!("uid {}", getuid()),
+    }
 }
 
 /// `user@host`, or `user` if the host is unknown.
@@ -212,5 +240,11 @@ mod tests {
     #[test]
     fn printable_replaces_control_characters() {
         assert_eq!(printable("a\u{1b}[2Jb\nc"), "a\u{fffd}[2Jb\u{fffd}c");
+    }
+
+    #[test]
+    fn cut_counts_columns_and_not_characters() {
+        assert_eq!(cut("日本語".to_owned(), 5), "日本");
+        assert_eq!(cut("x".repeat(100), 0).len(), DEFAULT_COLUMNS);
     }
 }

@@ -1,11 +1,12 @@
-//! The question before a command that cannot be undone.
+//! Asks for confirmation before `break` and `forget`, which cannot be undone.
 
 use std::io::{self, IsTerminal, Write};
 
 use crate::output::exit::{self, CliError};
 use crate::output::format;
 
-/// Fails unless a person can answer.
+/// Fails unless a person can see the question and answer it. In a script, we would otherwise hang,
+/// or take a line of the script's input for the answer.
 pub(crate) fn require_terminal() -> Result<(), CliError> {
     if io::stdin().is_terminal() && io::stderr().is_terminal() {
         return Ok(());
@@ -14,8 +15,10 @@ pub(crate) fn require_terminal() -> Result<(), CliError> {
         .hint("pass the token with --expect-token (see `leaselock show`), or --force"))
 }
 
-/// Shows the `facts` and asks. Returns whether the answer was yes.
+/// Shows `facts`, asks, and blocks until the answer. Anything but `y` or `yes` means no.
 pub(crate) fn ask(facts: &[String], question: &str) -> Result<bool, CliError> {
+    // We bypass the queue of `output::stderr`, which may drop text. Nobody should answer a question
+    // that they have not seen.
     let mut terminal = io::stderr().lock();
     let mut answer = String::new();
     write!(terminal, "{}\n{question} [y/N] ", facts.join("\n"))

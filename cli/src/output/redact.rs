@@ -1,49 +1,68 @@
 //! Keeps secrets out of messages, logs and variables.
+//!
+//! There are two cases. In free text, such as an error of an HTTP client, [`redact`] removes every
+//! part of a URL that could hold a secret. For a setting we know the structure, so [`shown_url`]
+//! and [`shown_option`] hide only the secrets and keep what helps to find a mistake.
 
-/// Removes query and user from every URL in `text`, and the query from words that only resemble a URL. They may
-/// contain credentials, and errors often contain the whole URL.
+/// Removes the user, the query and the fragment from every URL in `text`. A word without a scheme
+/// loses its query too if that has a `=`, because it may be a mistyped URL.
 pub(crate) fn redact(text: &str) -> String {
-    text.split_inclusive(is_no_part_of_a_url).map(redact_word).collect()
+    text.split_inclusive(is_separator).map(redact_word).collect()
 }
 
+/// Redacts one word, which may end with its separator.
 fn redact_word(word: &str) -> String {
-    let (body, end) = word.split_at(word.trim_end_matches(is_url_end).len());
+    let (body, punctuation) = word.split_at(word.trim_end_matches(is_url_end).len());
     let (scheme, rest) = match body.find("://") {
-        Some(at) => body.split_at(at + 3),
+        Some(at) => body.split_at(at + "://".len()),
         None => ("", body),
     };
-    let (place, query) = rest.split_at(rest.find(['?', '#']).unwrap_or(rest.len()));
+    let (mut location, query) = rest.split_at(rest.find(['?', '#']).unwrap_or(rest.len()));
+    // An ordinary word keeps its question mark.
     if scheme.is_empty() && !query.contains('=') {
         return word.to_owned();
     }
-    let authority = place.find('/').unwrap_or(place.len());
-    let user = place[..authority].rfind('@').filter(|_| !scheme.is_empty());
-    let place = user.map_or(place, |at| &place[at + 1..]);
+
+    // Only an `@` before the path ends a user. We take the last, since a password may have one.
+    let end_of_authority = location.find('/').unwrap_or(location.len());
+    if !scheme.is_empty()
+        && let Some(at) = location[..end_of_authority].rfind('@')
+    {
+        location = &location[at + 1..];
+    }
+
     let query = if query.is_empty() { "" } else { "?…" };
-    format!("{scheme}{place}{query}{end}")
+    format!("{scheme}{location}{query}{punctuation}")
 }
 
-/// Punctuation after a URL that belongs to the sentence.
+/// Whether `c`, at the end of a word, belongs to the sentence around the URL.
 fn is_url_end(c: char) -> bool {
-    is_no_part_of_a_url(c) || matches!(c, '\'' | '(' | ')')
+    is_separator(c) || matches!(c, '\'' | '(' | ')')
 }
 
-fn is_no_part_of_a_url(c: char) -> bool {
+/// Whether `c` cannot occur in a URL. `'` and parentheses can, for example in a password, and if we
+/// split there, the rest of the password would be printed.
+fn is_separator(c: char) -> bool {
     c.is_whitespace() || matches!(c, '"' | '`' | '>' | '<')
 }
 
 /// Replaces a secret.
 const HIDDEN: &str = "(hidden)";
 
-/// Whether the value of this store option is a secret. In doubt it is: its source still has the value.
+/// Whether the value of this store option is a secret, going by its name.
+///
+/// We look for words and not for known options, so that a misspelt name is covered too. Hiding too
+/// much does no harm, because the user can look the value up at its source.
 pub(crate) fn is_secret(option: &str) -> bool {
     let name = option.to_ascii_lowercase();
-    let words = ["secret", "password", "token", "key", "credential", "signature", "sas"];
-    let is_whole = |word: &str| ["sig", "pass", "auth", "authorization"].contains(&word);
-    // An escaped name may be one of these.
+    let parts = ["secret", "password", "token", "key", "credential", "signature", "sas"];
+    // These count only as whole words, because harmless names such as `authority` contain them.
+    let words = ["sig", "pass", "auth", "authorization"];
+    // A name with a percent escape could spell any of them.
     let suspect = name.contains('%')
-        || words.iter().any(|word| name.contains(word))
-        || name.split(['_', '-', '.']).any(is_whole);
+        || parts.iter().any(|part| name.contains(part))
+        || name.split(['_', '-', '.']).any(|word| words.contains(&word));
+
     // The id of an access key is no secret, and helps if access is denied.
     suspect && !name.ends_with("_id")
 }
@@ -55,28 +74,31 @@ pub(crate) fn shown_option<'a>(name: &str, value: &'a str) -> &'a str {
 
 /// The URL of a store without user and secret options.
 pub(crate) fn shown_url(url: &str) -> String {
-    // Any part of another text may be a secret.
+    // This is no URL, so we cannot tell which part of it is a secret.
     let Some((scheme, rest)) = url.split_once("://") else { return HIDDEN.to_owned() };
-    // Stores ignore the fragment.
+
+    // Stores ignore the fragment, but it may be the rest of a secret that contains a `#`.
     let (rest, _) = rest.split_once('#').unwrap_or((rest, ""));
-    let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
-    let (authority, path) = place.split_at(place.find('/').unwrap_or(place.len()));
-    let place = match authority.rsplit_once('@') {
+    let (location, query) = rest.split_once('?').unwrap_or((rest, ""));
+    let (authority, path) = location.split_at(location.find('/').unwrap_or(location.len()));
+    let location = match authority.rsplit_once('@') {
         Some((user, host)) if !is_container(scheme, user) => {
             format!("{scheme}://{HIDDEN}@{host}{path}")
         }
-        _ => format!("{scheme}://{place}"),
+        _ => format!("{scheme}://{location}"),
     };
+
+    // An option without a name or without a `=` may be a bare secret.
     let options = query.split('&').map(|option| match option.split_once('=') {
-        // Perhaps a secret without its name.
         None | Some(("", _)) => HIDDEN.to_owned(),
         Some((name, value)) => format!("{name}={}", shown_option(name, value)),
     });
     let options = options.collect::<Vec<_>>().join("&");
-    if query.is_empty() { place } else { format!("{place}?{options}") }
+    if query.is_empty() { location } else { format!("{location}?{options}") }
 }
 
-/// `abfs://container@account` has no user.
+/// Whether the part before the `@` is a container, as in `abfs://container@account`, and not a
+/// user. With a colon it has a password.
 fn is_container(scheme: &str, user: &str) -> bool {
     matches!(scheme, "abfs" | "abfss") && !user.contains(':')
 }

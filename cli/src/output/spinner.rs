@@ -1,4 +1,7 @@
-//! A moving line on stderr. Those of other crates would wait for the terminal after Ctrl-S.
+//! A line on stderr that is redrawn in place while the user waits.
+//!
+//! We draw it ourselves, through [`stderr`], because the spinners of other crates block when the
+//! terminal is paused with Ctrl-S.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
@@ -9,37 +12,45 @@ use rustix::termios::tcgetwinsize;
 use crate::output::format;
 use crate::output::stderr;
 
-/// Shorter waits show nothing.
+/// How long to wait before the first frame, so that quick commands do not flicker.
 pub(crate) const DELAY: Duration = Duration::from_millis(500);
 /// The time between two frames.
 pub(crate) const TICK: Duration = Duration::from_millis(125);
 const FRAMES: [char; 4] = ['⠋', '⠙', '⠴', '⠦'];
+/// Moves the cursor to the start of the line, and erases the line.
 const CLEAR: &str = "\r\x1b[2K";
 
 /// Dropping it removes the line.
 #[derive(Debug, Default)]
 pub(crate) struct Spinner {
+    /// How many frames have been drawn.
     frames: usize,
 }
 
 impl Spinner {
-    /// Whether stderr is a free terminal. If this process is in the background, the shell's prompt is there.
+    /// Whether stderr is a terminal that we may draw on. A dumb one would print the escape
+    /// sequences. If we are in the background, we would overwrite the shell's prompt.
     pub(crate) fn is_possible() -> bool {
         std::env::var_os("TERM").is_some_and(|name| name != "dumb")
             && io::stderr().is_terminal()
-            // An error means that the terminal does not control this process.
+            // An error means that it is not our controlling terminal, so we cannot be in its
+            // background.
             && tcgetpgrp(io::stderr()).map_or(true, |group| group == getpgrp())
     }
 
-    /// Draws the next frame. Returns whether that was possible.
+    /// Draws the next frame with `text`. Returns false, and draws nothing, if that is not possible.
     pub(crate) fn draw(&mut self, text: &str) -> bool {
         if !Self::is_possible() {
             return false;
         }
         self.frames += 1;
         let line = format!("{} {text}", FRAMES[self.frames % FRAMES.len()]);
+
+        // If the line wrapped, the next frame would erase only its last row.
         let line = format::cut(line, tcgetwinsize(io::stderr()).map_or(0, |size| size.ws_col));
-        // The cursor goes back: at the right edge, the terminal would print ^C on a new line.
+
+        // We move the cursor back, because at the right edge the terminal would print ^C on a new
+        // line.
         stderr::write(format!("{CLEAR}{line}\x1b[4D"));
         true
     }
@@ -47,6 +58,7 @@ impl Spinner {
 
 impl Drop for Spinner {
     fn drop(&mut self) {
+        // Otherwise the current line is not ours to erase.
         if self.frames > 0 && Self::is_possible() {
             stderr::write(CLEAR.to_owned());
         }

@@ -1,6 +1,12 @@
-//! stderr, which nobody may be reading: after Ctrl-S, or with a full pipe. A message may be lost, never the work.
+//! Writes to stderr without ever waiting long for its reader.
 //!
-//! A thread of its own writes the messages, and is the only one that waits for the reader.
+//! A write to stderr blocks after Ctrl-S, or when its pipe is full. If that stopped a thread that
+//! renews the lease or forwards signals, a slow reader of the log could cost us the lock. We would
+//! rather lose a message.
+//!
+//! So messages go into a bounded queue, and a *writer* thread is the only one that waits for the
+//! reader. Before the fork of the watchdog no thread may exist. Until [`allow_thread`], therefore,
+//! each message is written directly, as far as stderr is ready for it.
 
 use std::collections::VecDeque;
 use std::io;
@@ -13,49 +19,73 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, SigmaskHow, Signal};
 
-/// How many messages wait for the reader. The oldest are lost first: the last one says how the command ended.
-const QUEUE: usize = 1_000;
-/// How long the sender waits for its message, so that it comes before the next output of CMD.
-const IN_ORDER: Duration = Duration::from_millis(100);
+/// How many messages may wait for the reader. Beyond that we drop the oldest, because the last one
+/// says how the command ended.
+const MAX_QUEUED: usize = 1_000;
+/// How long a sender waits for its message to be written, so that it normally appears before the
+/// child's next output.
+const ORDERING_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long the last messages may delay the exit.
-const AT_EXIT: Duration = Duration::from_secs(2);
-/// A pipe that is ready takes this many bytes without a wait: the least `PIPE_BUF` of POSIX.
-const PART: usize = 512;
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A pipe that is ready takes this many bytes without blocking: the least `PIPE_BUF` of POSIX.
+const MIN_PIPE_BUF: usize = 512;
 
-/// The first message is being written.
+/// The queue. The message that is being written keeps its slot at the front until it is done, so an
+/// empty queue means that everything has been written.
 static MESSAGES: Mutex<VecDeque<String>> = Mutex::new(VecDeque::new());
+/// Notified whenever a message is added to [`MESSAGES`] or has been written.
 static CHANGED: Condvar = Condvar::new();
 static MAY_START_THREAD: AtomicBool = AtomicBool::new(false);
 
-/// Call it before a store is opened, and so after the fork of the watchdog. Earlier messages can delay no lease, and
-/// a run without later ones needs no thread.
+/// Lets the next message start the writer. Call it after the fork of the watchdog, and before a
+/// store is opened: until then there is no lease that a message could delay.
 pub(crate) fn allow_thread() {
     MAY_START_THREAD.store(true, Ordering::Relaxed);
 }
 
+/// Writes `text`, or drops it if the reader is too far behind.
 pub(crate) fn write(text: String) {
-    static HAS_THREAD: OnceLock<bool> = OnceLock::new();
-    let start = || std::thread::Builder::new().spawn(write_messages).is_ok();
-    if !(MAY_START_THREAD.load(Ordering::Relaxed) && *HAS_THREAD.get_or_init(start)) {
-        return write_when_ready(&text, IN_ORDER.try_into().unwrap_or(PollTimeout::ZERO));
+    if !ensure_writer() {
+        let timeout = ORDERING_TIMEOUT.try_into().unwrap_or(PollTimeout::ZERO);
+        write_when_ready(&text, timeout);
+        return;
     }
+
     let mut messages = messages();
-    if messages.len() == QUEUE {
+    if messages.len() == MAX_QUEUED {
+        // Not the front, which the writer removes when it is done with it.
         messages.remove(1);
     }
     messages.push_back(text);
     CHANGED.notify_all();
+
+    // If others are still queued, the reader is slow, and each message would cost the full timeout.
     if messages.len() == 1 {
-        drop(CHANGED.wait_timeout_while(messages, IN_ORDER, |left| !left.is_empty()));
+        wait_until_written(messages, ORDERING_TIMEOUT);
     }
 }
 
-/// Call it before the exit.
+/// Waits for the queued messages, but not for long. Call it before the exit, which would lose them.
 pub(crate) fn flush() {
-    drop(CHANGED.wait_timeout_while(messages(), AT_EXIT, |left| !left.is_empty()));
+    wait_until_written(messages(), EXIT_TIMEOUT);
 }
 
-/// Runs a call for which the terminal would stop a background process, and with it the renewals.
+/// Starts the writer if that is allowed and has not been tried. Returns whether there is one.
+fn ensure_writer() -> bool {
+    static HAS_WRITER: OnceLock<bool> = OnceLock::new();
+
+    if !MAY_START_THREAD.load(Ordering::Relaxed) {
+        return false;
+    }
+    *HAS_WRITER.get_or_init(|| std::thread::Builder::new().spawn(run_writer).is_ok())
+}
+
+fn wait_until_written(messages: MutexGuard<'_, VecDeque<String>>, timeout: Duration) {
+    let _messages = CHANGED.wait_timeout_while(messages, timeout, |queue| !queue.is_empty());
+}
+
+/// Runs `call` with TTOU blocked. The terminal sends that signal to a background process that
+/// changes its settings, or writes to it under `stty tostop`. It would stop our renewals too.
 pub(crate) fn without_stopping<T>(call: impl FnOnce() -> nix::Result<T>) -> nix::Result<T> {
     let before = SigSet::from(Signal::SIGTTOU).thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
     let result = call();
@@ -67,23 +97,36 @@ fn messages() -> MutexGuard<'static, VecDeque<String>> {
     MESSAGES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn write_messages() {
-    while let Ok(mut waiting) = CHANGED.wait_while(messages(), |left| left.is_empty()) {
-        let text = std::mem::take(&mut waiting[0]);
-        drop(waiting);
+/// The main function of the writer.
+fn run_writer() {
+    while let Ok(mut queue) = CHANGED.wait_while(messages(), |queue| queue.is_empty()) {
+        let text = std::mem::take(&mut queue[0]);
+        // The write may block, and senders must not block on the mutex meanwhile.
+        drop(queue);
         write_when_ready(&text, PollTimeout::NONE);
+
         messages().pop_front();
         CHANGED.notify_all();
     }
 }
 
+/// Writes `text`, and drops the rest of it as soon as stderr is not ready within `timeout`.
+///
+/// We poll instead of making stderr non-blocking, because the child shares that flag with us.
 fn write_when_ready(text: &str, timeout: PollTimeout) {
-    let (stderr, mut rest) = (io::stderr(), text.as_bytes());
-    let part = if timeout.is_none() { usize::MAX } else { PART };
-    while !rest.is_empty()
-        && poll(&mut [PollFd::new(stderr.as_fd(), PollFlags::POLLOUT)], timeout) != Ok(0)
-    {
-        match without_stopping(|| nix::unistd::write(&stderr, &rest[..rest.len().min(part)])) {
+    let stderr = io::stderr();
+    // A larger write could block in spite of the poll, which only matters if there is a timeout.
+    let max_chunk = if timeout.is_none() { usize::MAX } else { MIN_PIPE_BUF };
+
+    let mut rest = text.as_bytes();
+    while !rest.is_empty() {
+        let ready = poll(&mut [PollFd::new(stderr.as_fd(), PollFlags::POLLOUT)], timeout);
+        if ready == Ok(0) {
+            return;
+        }
+
+        let chunk = &rest[..rest.len().min(max_chunk)];
+        match without_stopping(|| nix::unistd::write(&stderr, chunk)) {
             Ok(written @ 1..) => rest = &rest[written..],
             Err(Errno::EINTR | Errno::EAGAIN) => {}
             // The reader has gone, as in `leaselock … 2>&1 | head`.

@@ -1,19 +1,34 @@
-//! stdout, for programs and people.
+//! Writes results to stdout.
+//!
+//! `println!` panics when the reader has gone, as in `leaselock ls | head`. Here that is an
+//! ordinary outcome, which most callers ignore.
 
 use std::io::{self, Write};
 
 use crate::output::exit::{self, CliError};
 
-/// Prints a line. Returns false if nobody reads it any more, as in `leaselock ls | head`.
-pub(crate) fn print(line: &str) -> Result<bool, CliError> {
+/// What has become of some output.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Delivery {
+    Written,
+    /// The reader has closed the pipe, so there is no point in printing more.
+    NoReader,
+}
+
+/// Like [`write`], but adds a newline.
+pub(crate) fn print(line: &str) -> Result<Delivery, CliError> {
     write(format!("{line}\n").as_bytes())
 }
 
-pub(crate) fn write(bytes: &[u8]) -> Result<bool, CliError> {
+/// Writes and flushes `bytes`. It blocks for as long as the reader does not read.
+///
+/// # Errors
+/// Any other failure than a closed pipe, such as a full disk.
+pub(crate) fn write(bytes: &[u8]) -> Result<Delivery, CliError> {
     let mut out = io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
-        Ok(()) => Ok(true),
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
+        Ok(()) => Ok(Delivery::Written),
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(Delivery::NoReader),
         Err(error) => Err(CliError::new(exit::INTERNAL, format!("cannot print: {error}"))),
     }
 }

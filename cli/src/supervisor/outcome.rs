@@ -44,7 +44,7 @@ impl ChildEnd {
     pub(crate) fn exit_code(&self) -> u8 {
         match self.status {
             ChildStatus::Exited(code) => u8::try_from(code & 0xff).unwrap_or(u8::MAX),
-            ChildStatus::Killed(signal) | ChildStatus::Stopped(signal) => exit::of_signal(signal),
+            ChildStatus::Killed(signal) | ChildStatus::Stopped(signal) => exit::for_signal(signal),
         }
     }
 

@@ -1,4 +1,9 @@
-//! The file of `--handle`: all that `renew` and `release` need.
+//! The *handle file* of `--handle`, which has all that `renew` and `release` need to find a lease.
+//!
+//! The file tells a later command which store to contact, with the user's credentials. Someone who
+//! can plant or change it, for example in a shared workspace of CI, must not be able to send those
+//! credentials to a server of their own. So we read only files that belong to the user, and even
+//! then accept only a URL that names a bucket and no server (see [`fault_of_store`]).
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -18,7 +23,7 @@ use crate::sys::owned_file::{self, OpenError};
 /// In bytes, far more than a handle needs.
 const MAX_SIZE: u64 = 64 * 1024;
 
-/// A lease that is on record and that no process renews.
+/// A *detached* lease: it is in the record, but no process renews it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Handle {
     pub(super) name: String,
@@ -27,7 +32,7 @@ pub(super) struct Handle {
     pub(super) holder: HolderId,
     pub(super) token: FencingToken,
     pub(super) ttl: Duration,
-    /// The lock is certainly held until then, by the wall clock of this machine.
+    /// The lock is certainly held until then, by the wall clock of this host.
     pub(super) expires_at: SystemTime,
 }
 
@@ -43,29 +48,34 @@ impl Handle {
         })
     }
 
+    /// Reads a handle file. Check its store with [`fault_of_store`] before you open that.
+    ///
     /// # Errors
-    /// The file is unreadable or no handle, or another user may have written it.
+    /// The file is unreadable or is not a handle, or another user may have written it.
     pub(super) fn read(path: &Path) -> Result<Self, CliError> {
         let refuse = |fault: &str| {
             CliError::new(exit::CONFIGURATION, format!("refusing {}: {fault}", shown(path)))
         };
-        let mut text = String::new();
-        match owned_file::open(path, &[geteuid()]) {
-            Ok(file) => file.take(MAX_SIZE).read_to_string(&mut text),
-            Err(OpenError::Absent) => Err(io::ErrorKind::NotFound.into()),
-            Err(OpenError::Unreadable(error)) => Err(error),
+        let unreadable = |error| io_error("read", path, &error);
+
+        let file = match owned_file::open(path, &[geteuid()]) {
+            Ok(file) => file,
+            Err(OpenError::Absent) => return Err(unreadable(io::ErrorKind::NotFound.into())),
+            Err(OpenError::Unreadable(error)) => return Err(unreadable(error)),
             Err(OpenError::Untrusted(fault)) => return Err(refuse(&fault)),
-        }
-        .map_err(|error| cannot("read", path, &error))?;
+        };
+        let text = io::read_to_string(file.take(MAX_SIZE)).map_err(unreadable)?;
         let handle = Self::parse(&text).map_err(|fault| {
             let message = format!("{} is no handle: {}", shown(path), format::printable(&fault));
             CliError::new(exit::CONFIGURATION, message)
         })?;
-        // `acquire` never writes options. They could send credentials to another server.
-        match handle.store.contains(['?', '#']) {
-            true => Err(refuse("the URL of its store has options")),
-            false => Ok(handle),
+
+        // `acquire` never writes options. One such as an endpoint could send the user's credentials
+        // to another server.
+        if handle.store.contains(['?', '#']) {
+            return Err(refuse("the URL of its store has options"));
         }
+        Ok(handle)
     }
 
     fn parse(text: &str) -> Result<Self, String> {
@@ -88,82 +98,99 @@ impl Handle {
         })
     }
 
+    /// Replaces the file after a renewal. If that fails, the old file is still intact.
     pub(super) fn replace(&self, path: &Path) -> Result<(), CliError> {
-        let mut draft = path.as_os_str().to_owned();
-        draft.push(".new");
-        owned_file::replace(path, Path::new(&draft), self.to_json())
-            .map_err(|error| cannot("write", path, &error))
+        let mut temporary = path.as_os_str().to_owned();
+        temporary.push(".new");
+        owned_file::replace(path, Path::new(&temporary), self.to_json())
+            .map_err(|error| io_error("write", path, &error))
     }
 }
 
-/// The reason why leaselock opens the store of a handle only if the user names it.
+/// Says why we must not open the store at this URL on the word of a handle file, if there is a
+/// reason. The user then has to name the store.
 ///
-/// `s3://`, `gs://` and `az://` have the name of a bucket, which the provider resolves. The owner of the bucket
-/// sees requests, but no credentials. A host would receive both.
+/// `s3://`, `gs://` and `az://` have the name of a bucket, which the provider resolves. The owner
+/// of a foreign bucket sees our requests, but no credentials. A foreign host would receive both.
 pub(super) fn fault_of_store(text: &str) -> Option<&'static str> {
-    // The library reports an invalid URL.
+    // The library refuses an invalid URL, with a better message.
     let url = Url::parse(text).ok()?;
     let host = url.host_str().unwrap_or_default();
-    let is_name = match (url.scheme(), url.username()) {
+    let is_bucket_name = match (url.scheme(), url.username()) {
         ("memory", _) => return Some("no other process sees a store in memory"),
         ("http" | "https", _) => false,
+        // This form has a host, `container@account.dfs.core.windows.net`, so it must be
+        // Microsoft's.
         ("abfs" | "abfss", container) if !container.is_empty() => {
-            let of_microsoft = [".dfs.core.windows.net", ".blob.core.windows.net"];
-            let account = of_microsoft.iter().find_map(|end| host.strip_suffix(end));
+            let microsoft_domains = [".dfs.core.windows.net", ".blob.core.windows.net"];
+            let account = microsoft_domains.iter().find_map(|end| host.strip_suffix(end));
             is_label(container) && account.is_some_and(is_label)
         }
+        // A `file://` URL has no host.
         (_, user) => user.is_empty() && (host.is_empty() || host.split('.').all(is_label)),
     };
-    let names_a_server = !is_name || url.password().is_some() || url.port().is_some();
+    let names_a_server = !is_bucket_name || url.password().is_some() || url.port().is_some();
     names_a_server.then_some("its URL names a server or a user")
 }
 
-/// One part of a host name. It cannot end the name.
+/// Whether `text` is one plain part of a host name. The bucket becomes part of the provider's host
+/// name, and a character such as `/` or `%` could end that name early, at another server.
 fn is_label(text: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     !text.is_empty() && text.bytes().all(is_plain)
 }
 
-/// The path of a handle whose lock is not held yet.
+/// A path that has been checked for a handle file, while the lock is not held yet.
+///
+/// We check before we wait, so that a wrong path does not cost the wait and an acquisition.
 #[derive(Debug)]
-pub(super) struct TempHandleFile<'a>(&'a Path);
+pub(super) struct TempHandleFile<'a> {
+    path: &'a Path,
+}
 
 impl<'a> TempHandleFile<'a> {
-    /// Checks the path, but leaves no file: a process that is killed during its wait could not delete it.
+    /// Checks the path, but leaves no file, because a process that is killed during its wait could
+    /// not delete it.
     ///
     /// # Errors
-    /// The directory is not writable, or the file exists. It may belong to a lease that is still held.
+    /// The directory is not writable, or the file exists. An existing file may be the only handle
+    /// of a lease that is still held, so we never overwrite it.
     pub(super) fn prepare(path: &'a Path) -> Result<Self, CliError> {
         match fs::symlink_metadata(path) {
-            Ok(_) => return Err(exists(path)),
+            Ok(_) => return Err(already_exists_error(path)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(cannot("write", path, &error)),
+            Err(error) => return Err(io_error("write", path, &error)),
         }
-        let trial = create_beside(path).map_err(|error| cannot("write", path, &error))?;
-        // Some mounts give every file to one user, or let every user write. `release` would refuse the file.
+
+        // Some mounts give every file to one user, or let every user write. `release` would refuse
+        // the handle there, so we try it out with a temporary file.
+        let trial = create_beside(path).map_err(|error| io_error("write", path, &error))?;
         if let Err(OpenError::Untrusted(fault)) = owned_file::open(trial.path(), &[geteuid()]) {
             let message = format!("`release` would refuse {}: {fault}", shown(path));
             return Err(CliError::new(exit::CONFIGURATION, message)
                 .hint("use a file on another file system, or no --handle"));
         }
-        Ok(Self(path))
+        Ok(Self { path })
     }
 
-    /// Writes the handle to a temporary file, and renames that when it is complete.
+    /// Writes the handle to a temporary file and renames that, so nobody sees half a handle.
     ///
     /// # Errors
-    /// The handle cannot be written, or the path exists by now. That file stays.
+    /// The handle cannot be written, or someone has created the path during our wait. Their file
+    /// stays.
     pub(super) fn write(self, handle: &Handle) -> Result<(), CliError> {
-        let cannot = |error| cannot("write", self.0, &error);
-        let mut file = create_beside(self.0).map_err(cannot)?;
-        writeln!(file, "{}", handle.to_json()).map_err(cannot)?;
-        file.as_file().sync_all().map_err(cannot)?;
-        match file.persist_noclobber(self.0) {
+        let unwritable = |error| io_error("write", self.path, &error);
+        let mut file = create_beside(self.path).map_err(unwritable)?;
+        writeln!(file, "{}", handle.to_json()).map_err(unwritable)?;
+        // After a power cut, the rename could otherwise survive without the content.
+        file.as_file().sync_all().map_err(unwritable)?;
+
+        match file.persist_noclobber(self.path) {
             Ok(_) => Ok(()),
             Err(failed) if failed.error.kind() == io::ErrorKind::AlreadyExists => {
-                Err(exists(self.0))
+                Err(already_exists_error(self.path))
             }
-            Err(failed) => Err(cannot(failed.error)),
+            Err(failed) => Err(unwritable(failed.error)),
         }
     }
 }
@@ -174,7 +201,8 @@ fn create_beside(path: &Path) -> io::Result<NamedTempFile> {
     tempfile::Builder::new().prefix(".leaselock-").tempfile_in(directory.unwrap_or(Path::new(".")))
 }
 
-fn exists(path: &Path) -> CliError {
+/// The error for a path that is taken, with a hint that depends on what the file is.
+fn already_exists_error(path: &Path) -> CliError {
     let shown = shown(path);
     let failure = CliError::new(exit::USAGE, format!("{shown} already exists"));
     let fault = match Handle::read(path) {
@@ -185,17 +213,17 @@ fn exists(path: &Path) -> CliError {
         None => failure.hint(format!(
             "`leaselock release --handle {shown}` releases its lock, and deletes the file"
         )),
-        // The hint must not suggest a command that uses this file.
+        // `release` would refuse this file, so the hint must not suggest that.
         Some(fault) => failure.detail(&fault).hint("delete it, or choose another file"),
     }
 }
 
+/// Deletes a handle file. A failure does no harm to the lock, so we ignore it.
 pub(super) fn remove(path: &Path) {
-    // The file may be missing.
     let _ = fs::remove_file(path);
 }
 
-fn cannot(what: &str, path: &Path, error: &io::Error) -> CliError {
+fn io_error(what: &str, path: &Path, error: &io::Error) -> CliError {
     CliError::new(exit::CONFIGURATION, format!("cannot {what} {}: {error}", shown(path)))
 }
 

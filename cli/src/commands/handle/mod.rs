@@ -1,5 +1,12 @@
-//! `leaselock acquire`, `renew` and `release`: a lock over several steps of a script.
+//! `leaselock acquire`, `renew` and `release`: a lock that is held over several steps of a script.
+//!
+//! `acquire` takes the lock and *detaches* the lease: it exits without releasing, and nothing
+//! renews the lease until `renew` is called. Later commands identify the lease by its *handle*,
+//! which is either the lock's name and the holder's id, or a file that has them (see [`file`]).
+//!
+//! Unlike with `run`, no process watches the work, so nothing stops it when the lease ends.
 
+use std::path::Path;
 use std::time::Duration;
 
 use leaselock::{DetachedLease, ErrorKind, HolderId, LockGuard, Store};
@@ -15,21 +22,24 @@ use crate::config::open;
 use crate::metrics;
 use crate::output::exit::{self, CliError};
 use crate::output::format;
-use crate::output::stdout;
+use crate::output::stdout::{self, Delivery};
 use crate::sys::signals::Signals;
 
 mod file;
 
+/// Waits for the lock, passes its handle to the caller, and leaves the lease in the record.
 pub(crate) async fn acquire(global: &GlobalArgs, args: &AcquireArgs) -> Result<u8, CliError> {
     metrics::start(global, &args.lock);
-    // First, because a lock without a handle could not be released.
-    let draft = args.handle.as_deref().map(TempHandleFile::prepare).transpose()?;
+
+    // We check the path first, so that we do not wait for a lock that we would have to give back.
+    let handle_file = args.handle.as_deref().map(TempHandleFile::prepare).transpose()?;
     let mut signals = Signals::listen()?;
     let store = tokio::select! {
         biased;
-        signal = signals.termination_signal() => return Ok(exit::of_signal(signal)),
+        signal = signals.termination_signal() => return Ok(exit::for_signal(signal)),
         store = open::open(global) => store?,
     };
+
     let mut lock = store.lock(&args.lock).ttl(args.ttl).owner(args.owner.label()).auto_renew(false);
     if let Some(note) = &args.owner.note {
         lock = lock.note(note);
@@ -37,75 +47,95 @@ pub(crate) async fn acquire(global: &GlobalArgs, args: &AcquireArgs) -> Result<u
     if let Some(command) = &args.owner.dead_if {
         lock = lock.dead_if(dead_if::callback(command));
     }
-    let (stores, request) = ([store.clone()], AcquireRequest::Lock(lock));
-    let limit = args.busy.limit();
-    match wait::acquire(&stores, &request, limit, &mut signals, global.quiet).await? {
-        AcquireOutcome::Acquired(AnyGuard::Lock(guard)) => detach(&store, guard, args, draft).await,
+
+    let stores = [store.clone()];
+    let request = AcquireRequest::Lock(lock);
+    let timeout = args.busy.timeout();
+    match wait::acquire(&stores, &request, timeout, &mut signals, global.quiet).await? {
+        AcquireOutcome::Acquired(AnyGuard::Lock(guard)) => {
+            detach(&store, guard, args, handle_file).await
+        }
         AcquireOutcome::Busy(_) => Ok(args.busy.exit_code()),
-        AcquireOutcome::Interrupted(signal) => Ok(exit::of_signal(signal)),
+        AcquireOutcome::Interrupted(signal) => Ok(exit::for_signal(signal)),
+        // A request for a plain lock has neither of these outcomes.
         AcquireOutcome::Acquired(_) | AcquireOutcome::Done(_) => {
             Err(CliError::new(exit::INTERNAL, "another kind of lock was acquired"))
         }
     }
 }
 
-/// Writes the handle and detaches the lease. Releases the lock if the handle cannot be written.
+/// Passes the handle to the caller, and detaches the lease.
+///
+/// If the caller does not get the handle, we release the lock. Nobody else could, and it would stay
+/// taken for its whole TTL, which may be hours.
 async fn detach(
     store: &Store,
     guard: LockGuard,
     args: &AcquireArgs,
-    draft: Option<TempHandleFile<'_>>,
+    handle_file: Option<TempHandleFile<'_>>,
 ) -> Result<u8, CliError> {
-    let handle = Handle::of_guard(store, &guard, args.ttl);
-    let failure = match write(&handle, args, draft) {
-        Ok(()) => return guard.detach().await.map(|_| 0).map_err(CliError::from),
-        Err(failure) => failure,
-    };
-    // The first failure matters more than one of the release.
-    let _ = guard.release().await;
-    Err(failure.hint("the lock was released"))
+    let handle = handle_from_guard(store, &guard, args.ttl);
+    if let Err(failure) = deliver_handle(&handle, args, handle_file) {
+        // The first failure matters more than one of the release.
+        let _ = guard.release().await;
+        return Err(failure.hint("the lock was released"));
+    }
+
+    guard.detach().await?;
+    Ok(0)
 }
 
-/// Writes the handle to the file, to stdout, or to both. After a failure no file remains.
-fn write(
+/// Writes the handle to the file, to stdout, or to both. After a failure no file of ours remains.
+fn deliver_handle(
     handle: &Handle,
     args: &AcquireArgs,
-    draft: Option<TempHandleFile<'_>>,
+    handle_file: Option<TempHandleFile<'_>>,
 ) -> Result<(), CliError> {
-    let has_file = draft.is_some();
-    if let Some(draft) = draft {
-        draft.write(handle)?;
+    if let Some(handle_file) = handle_file {
+        handle_file.write(handle)?;
+        if !args.json {
+            return Ok(());
+        }
     }
-    let text = match args.json {
-        true => handle.to_json().to_string(),
-        false if has_file => return Ok(()),
-        false => handle.holder.to_string(),
+
+    let text = if args.json { handle.to_json().to_string() } else { handle.holder.to_string() };
+    let failure = match stdout::print(&text) {
+        Ok(Delivery::Written) => return Ok(()),
+        Ok(Delivery::NoReader) => {
+            CliError::new(exit::INTERNAL, "nobody reads the holder's id from stdout")
+        }
+        Err(failure) => failure,
     };
-    let printed = match stdout::print(&text) {
-        Ok(false) => Err(CliError::new(exit::INTERNAL, "nobody reads the holder's id from stdout")),
-        printed => printed.map(drop),
-    };
-    if let (Err(_), Some(path)) = (&printed, &args.handle) {
+
+    // The lock is about to be released, and a stale file would make the next `acquire` fail.
+    if let Some(path) = &args.handle {
         file::remove(path);
     }
-    printed
+    Err(failure)
 }
 
+/// Extends a detached lease by its TTL, and detaches it again.
 pub(crate) async fn renew(global: &GlobalArgs, args: &RenewArgs) -> Result<u8, CliError> {
     let RenewArgs { lease: args, owner, note } = args;
-    let (store, name, holder) = find(global, args).await?;
+    let LeaseLocation { store, name, holder } = locate_lease(global, args).await?;
     metrics::start(global, &name);
 
+    // The record names whoever has renewed last. Another job may have taken the handle over, and a
+    // `--dead-if` that saw the first job ended would otherwise free the lock (hazard H54).
     let label = owner.clone().unwrap_or_else(format::user);
     let mut lock = store.lock(name).owner(label).auto_renew(false);
     if let Some(note) = note {
         lock = lock.note(note);
     }
+
+    // Resuming is what renews the lease.
     let guard = lock.resume(holder).await?;
 
-    let handle = Handle::of_lease(&store, guard.detach().await?);
-    if let Some(Err(failure)) = args.handle.as_ref().map(|path| handle.replace(path)) {
-        // The lease was renewed, and the old file still works.
+    let handle = handle_from_lease(&store, guard.detach().await?);
+    if let Some(path) = &args.handle
+        && let Err(failure) = handle.replace(path)
+    {
+        // This is only a warning: the lease was renewed, and the old file still identifies it.
         format::print_status(&format!("{} (the lease was renewed)", failure.message));
     }
     if args.json {
@@ -114,17 +144,25 @@ pub(crate) async fn renew(global: &GlobalArgs, args: &RenewArgs) -> Result<u8, C
     Ok(0)
 }
 
+/// Releases a detached lease.
+///
+/// # Errors
+/// If the lease had been lost, the exit code is [`exit::OVERRUN`], because the script's steps may
+/// have overlapped with another holder.
 pub(crate) async fn release(global: &GlobalArgs, args: &HandleArgs) -> Result<u8, CliError> {
-    let (store, name, holder) = find(global, args).await?;
+    let LeaseLocation { store, name, holder } = locate_lease(global, args).await?;
     metrics::start(global, &name);
+
     let lost = match store.lock(&name).release_detached(holder).await {
         Ok(()) => None,
         Err(error) if error.kind() == ErrorKind::Lost => Some(error),
+        // The lease may still be held, so we keep the file for another attempt.
         Err(error) => return Err(error.into()),
     };
     if let Some(path) = &args.handle {
         file::remove(path);
     }
+
     if args.json {
         let outcome = if lost.is_some() { "lost" } else { "released" };
         let object = json!({ "name": name, "holder": holder.to_string(), "outcome": outcome });
@@ -138,27 +176,45 @@ pub(crate) async fn release(global: &GlobalArgs, args: &HandleArgs) -> Result<u8
     }
 }
 
-/// Finds the store, the lock's name and the holder, from the arguments or the file.
-async fn find(
-    global: &GlobalArgs,
-    args: &HandleArgs,
-) -> Result<(Store, String, HolderId), CliError> {
-    let Some(path) = &args.handle else {
-        let (Some(name), Some(holder)) = (&args.lock, args.holder) else {
-            return Err(CliError::new(exit::USAGE, "LOCK and --holder, or --handle, are needed"));
-        };
-        return Ok((open::open(global).await?, name.clone(), holder));
+/// Where to find a detached lease.
+struct LeaseLocation {
+    store: Store,
+    name: String,
+    holder: HolderId,
+}
+
+/// Finds the lease that the arguments or the handle file name, and opens its store.
+async fn locate_lease(global: &GlobalArgs, args: &HandleArgs) -> Result<LeaseLocation, CliError> {
+    if let Some(path) = &args.handle {
+        let handle = Handle::read(path)?;
+        let store = open_store_of_handle(global, &handle, path).await?;
+        return Ok(LeaseLocation { store, name: handle.name, holder: handle.holder });
+    }
+
+    let (Some(name), Some(holder)) = (&args.lock, args.holder) else {
+        return Err(CliError::new(exit::USAGE, "LOCK and --holder, or --handle, are needed"));
     };
-    let handle = Handle::read(path)?;
+    Ok(LeaseLocation { store: open::open(global).await?, name: name.clone(), holder })
+}
+
+/// Opens the configured store, or if there is none, the one that the file at `path` names.
+async fn open_store_of_handle(
+    global: &GlobalArgs,
+    handle: &Handle,
+    path: &Path,
+) -> Result<Store, CliError> {
     if global.stores().is_empty() {
+        // A forged file must not make us send the user's credentials to a server of its choice.
         if let Some(fault) = file::fault_of_store(&handle.store) {
             let message = format!("refusing {}: {fault}", path.display());
             return Err(CliError::new(exit::CONFIGURATION, message)
                 .hint("name the lock's store with --store or LEASELOCK_STORE"));
         }
-        let store = open::open_at(global, &handle.store).await?;
-        return Ok((store, handle.name, handle.holder));
+        return open::open_at(global, &handle.store).await;
     }
+
+    // In another store we would not find the lease. `release` would delete the file, while the lock
+    // is still held.
     let store = open::open(global).await?;
     if store.url() != handle.store {
         let message = format!(
@@ -169,23 +225,21 @@ async fn find(
         );
         return Err(CliError::new(exit::USAGE, message).hint("name the lock's store"));
     }
-    Ok((store, handle.name, handle.holder))
+    Ok(store)
 }
 
-impl Handle {
-    fn of_guard(store: &Store, guard: &LockGuard, ttl: Duration) -> Self {
-        Self {
-            name: guard.name().to_owned(),
-            store: store.url().to_owned(),
-            holder: guard.id(),
-            token: guard.token(),
-            ttl,
-            expires_at: guard.watch().status().wall_deadline,
-        }
+fn handle_from_guard(store: &Store, guard: &LockGuard, ttl: Duration) -> Handle {
+    Handle {
+        name: guard.name().to_owned(),
+        store: store.url().to_owned(),
+        holder: guard.id(),
+        token: guard.token(),
+        ttl,
+        expires_at: guard.watch().status().wall_deadline,
     }
+}
 
-    fn of_lease(store: &Store, lease: DetachedLease) -> Self {
-        let DetachedLease { name, holder, token, ttl, deadline, .. } = lease;
-        Self { name, store: store.url().to_owned(), holder, token, ttl, expires_at: deadline }
-    }
+fn handle_from_lease(store: &Store, lease: DetachedLease) -> Handle {
+    let DetachedLease { name, holder, token, ttl, deadline, .. } = lease;
+    Handle { name, store: store.url().to_owned(), holder, token, ttl, expires_at: deadline }
 }

@@ -1,8 +1,12 @@
-//! `leaselock hold`: a lock for the program at the other end of stdin and stdout.
+//! `leaselock hold`: holds a lock for the program at the other end of stdin and stdout.
 //!
-//! **Invariant.** After the event `held`, only a line from the program frees the lock: `release`, and with `--once`
-//! also `finish` and `fail`. Every other end leaves the lease to expire, because the program or its children may
-//! still work.
+//! The *program* starts us, waits for the event `held`, does its work, and writes the line
+//! `release`. Meanwhile we renew the lease, and send it [`events`] such as `at_risk` and `lost`.
+//! Unlike `run`, we cannot stop the work, so the program has to do that itself after a loss.
+//!
+//! **Invariant.** After `held`, only the program's *last line* frees the lock: `release`, or with
+//! `--once` also `finish` or `fail`. If we end in any other way, we *abandon* the lease and let it
+//! expire, because the program or its children may still be working.
 
 use std::mem::ManuallyDrop;
 use std::pin::pin;
@@ -10,10 +14,8 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{Fuse, FusedFuture};
-use leaselock::once::{Completed, Recording, Run};
-use leaselock::{
-    ErrorKind, FencingToken, LeasePhase, LeaseStatus, LockInfo, LossReason, ReleaseOutcome,
-};
+use leaselock::once::{Recording, Run};
+use leaselock::{ErrorKind, LeasePhase, LeaseStatus, LossReason, ReleaseOutcome};
 use serde_json::json;
 
 use crate::acquire::guard::AnyGuard;
@@ -21,7 +23,8 @@ use crate::acquire::request::{self, AcquireOutcome, AcquireRequest};
 use crate::acquire::wait;
 use crate::args::{GlobalArgs, HoldArgs, RunArgs};
 use crate::clock::{self, Timestamp};
-use crate::commands::hold::pipes::{Line, Pipes, WorkResult};
+use crate::commands::hold::line::{Line, WorkResult};
+use crate::commands::hold::pipes::Pipes;
 use crate::config::open;
 use crate::metrics::{self, Stopwatch};
 use crate::output::exit::{self, CliError};
@@ -29,10 +32,12 @@ use crate::output::format;
 use crate::output::redact;
 use crate::sys::signals::{self, Signals};
 
+mod events;
+mod line;
 mod pipes;
 
-/// The longest sleep between two readings of the clocks, because timers pause during suspend.
-const SLICE: Duration = Duration::from_secs(1);
+/// The longest sleep between two looks at the clocks, because timers pause during suspend.
+const MAX_SLEEP: Duration = Duration::from_secs(1);
 
 pub(crate) async fn hold(global: &GlobalArgs, args: HoldArgs) -> Result<u8, CliError> {
     let reports_deadlines = args.deadlines;
@@ -60,241 +65,284 @@ pub(crate) async fn hold(global: &GlobalArgs, args: HoldArgs) -> Result<u8, CliE
     let name = locks.join(", ");
     metrics::start(global, &name);
 
-    let mut holder = Holder { global, name, reports_deadlines, signals, pipes, has_lost: false };
+    let mut holder =
+        Holder { global, name, reports_deadlines, signals, pipes, has_reported_loss: false };
     let ended = holder.run(&args, &locks).await;
     holder.pipes.close().await;
     ended
 }
 
+/// Our side of the conversation with the program.
 struct Holder<'a> {
     global: &'a GlobalArgs,
-    /// All locks, for messages.
+    /// The names of all locks, for messages.
     name: String,
+    /// Set by `--deadlines`.
     reports_deadlines: bool,
     signals: Signals,
     pipes: Pipes,
-    /// The event `lost` was sent.
-    has_lost: bool,
+    /// Whether we have sent the event `lost`. It is final, so no event about the lease may follow.
+    has_reported_loss: bool,
 }
 
 /// How a program has ended its hold.
 enum LastLine {
     /// `release` or `fail`, with the reason for the history.
     Release(Option<String>),
+    /// `finish`, which only a run of `--once` accepts.
     Finish(WorkResult),
 }
 
 impl Holder<'_> {
+    /// Acquires the lock, holds it until the program's last line, and returns the exit code.
     async fn run(&mut self, args: &RunArgs, locks: &[String]) -> Result<u8, CliError> {
         let stores = tokio::select! {
             biased;
-            signal = self.signals.termination_signal() => return Ok(exit::of_signal(signal)),
+            signal = self.signals.termination_signal() => return Ok(exit::for_signal(signal)),
             stores = open::open_all(self.global) => stores?,
         };
         let request = AcquireRequest::new(args, locks, &stores)?;
-        let (limit, quiet) = (args.busy.limit(), self.global.quiet);
+        let timeout = args.busy.timeout();
+        let quiet = self.global.quiet;
+
         let ended = loop {
+            let signals = &mut self.signals;
             let outcome = tokio::select! {
                 biased;
+                // The program has gone or given up. We must not take a lock that nobody would
+                // release, so we also undo an acquisition that is in flight.
                 _ = self.pipes.next_line() => {
-                    self.say("not acquired: a line arrived or a pipe closed before the event `held`");
+                    self.inform(
+                        "not acquired: a line arrived or a pipe closed before the event `held`",
+                    );
                     wait::shut_down(&stores, &mut self.signals, wait::WITHDRAWAL).await;
                     return Ok(exit::BUSY);
                 }
-                outcome = wait::acquire(&stores, &request, limit, &mut self.signals, quiet) => outcome,
+                outcome = wait::acquire(&stores, &request, timeout, signals, quiet) => outcome,
             };
-            match outcome {
-                // This process was frozen after the acquisition, and the lease has expired.
-                Ok(AcquireOutcome::Acquired(late)) if !late.is_held() => {}
-                Ok(AcquireOutcome::Acquired(held)) => {
-                    held.renew_first_lease(args.ttl).await;
-                    // A drop would release the lock, and so would the shutdown below.
-                    let held = ManuallyDrop::new(held);
-                    let Some(line) = self.serve(&held).await else { return Ok(exit::LOST) };
 
-                    let ended = match (ManuallyDrop::into_inner(held), line) {
-                        (AnyGuard::Run(run), LastLine::Finish(result)) => {
-                            self.finish(run, &result).await
-                        }
-                        (held, LastLine::Release(reason)) => Ok(self.release(held, reason).await),
-                        (_, LastLine::Finish(_)) => unreachable!("only a run accepts `finish`"),
-                    };
+            match outcome {
+                // This process was frozen after the acquisition, and the lease has run out. The
+                // program knows nothing of it yet, so we can simply try again.
+                Ok(AcquireOutcome::Acquired(guard)) if !guard.is_held() => {}
+                Ok(AcquireOutcome::Acquired(guard)) => {
+                    // A provisional lease from a queue would leave the program only seconds.
+                    guard.renew_provisional_lease(args.ttl).await;
+
+                    // Without a last line the lock must stay taken, even after a panic. So we keep
+                    // the guard from being dropped, and return without the shutdown below. Either
+                    // would release the lock.
+                    let guard = ManuallyDrop::new(guard);
+                    let Some(line) = self.serve(&guard).await else { return Ok(exit::LOST) };
+
+                    let ended = self.end_hold(ManuallyDrop::into_inner(guard), line).await;
                     wait::finish_checks(&stores, &mut self.signals, quiet).await;
                     break ended;
                 }
                 Ok(AcquireOutcome::Done(done)) => {
-                    self.announce_done(&done);
+                    self.pipes.send(events::done(&done));
                     break Ok(0);
                 }
                 Ok(AcquireOutcome::Busy(info)) => {
-                    self.announce_busy(&info);
+                    self.pipes.send(events::busy(&info));
                     break Ok(args.busy.exit_code());
                 }
-                Ok(AcquireOutcome::Interrupted(signal)) => return Ok(exit::of_signal(signal)),
+                // `wait::acquire` has shut the stores down already.
+                Ok(AcquireOutcome::Interrupted(signal)) => return Ok(exit::for_signal(signal)),
                 Err(failure) => break Err(failure),
             }
         };
+
+        // A session, or an entry at a slow store of a quorum, would otherwise stay until it
+        // expires.
         wait::shut_down(&stores, &mut self.signals, wait::CLEANUP).await;
         ended
     }
 
-    /// Reports events and answers lines, until the program ends its hold. Returns `None` after a loss that no such
-    /// line has followed.
-    async fn serve(&mut self, held: &AnyGuard) -> Option<LastLine> {
+    /// Sends `held`, and then reports on the lease and answers lines until the program's last line.
+    ///
+    /// Returns `None` if we stop waiting for that line. The program has then been sent `lost`, and
+    /// the caller must not release the lock.
+    async fn serve(&mut self, guard: &AnyGuard) -> Option<LastLine> {
         let _holding = Stopwatch::start(metrics::HOLD_SECONDS);
-        let mut watch = held.watch();
+        let mut watch = guard.watch();
+
+        // `reported` is the status as the program knows it. The program must not start its work
+        // under a lease that is lost already.
         let mut reported = watch.status();
         if let LeasePhase::Lost(reason) = &reported.phase {
             self.report_loss(reason);
             return None;
         }
-        self.announce_held(held, &reported);
+        self.report_held(guard, &reported);
+        // `held` has said nothing of a risk. If there is one, the loop now sees it as a change.
         reported.phase = LeasePhase::Held;
 
-        let is_once = matches!(held, AnyGuard::Run(_));
-        let mut wanted = held.wanted().fuse();
-        let mut own_confirmations = pin!(held.confirm_at_each_renewal());
+        let is_once = matches!(guard, AnyGuard::Run(_));
+        // Fused, so that `wanted` is sent only once.
+        let mut wanted = guard.wanted().fuse();
+        let mut own_confirmations = pin!(guard.confirm_at_each_renewal());
+        // The read for a line `confirm` while it is in flight, and then its result.
         let mut confirmation = pin!(Fuse::terminated());
-        let mut answer: Option<leaselock::Result<()>> = None;
+        let mut confirmation_result = None;
+
         loop {
-            if !self.has_lost {
+            if !self.has_reported_loss {
                 let status = watch.status();
                 self.report_change(&reported, &status);
                 reported = status;
             }
-            // This comes second, so that a program hears of a loss before the answer that has revealed it.
-            match answer.take() {
-                None => {}
-                Some(_) if self.has_lost => self.warn("unconfirmed", "the lease was lost"),
-                Some(Ok(())) => self.pipes.send(json!({ "event": "confirmed" })),
-                Some(Err(error)) => self.warn("unconfirmed", &format!("{error:#}")),
+            // This comes second, so that the program hears of a loss before the answer to the
+            // `confirm` that has revealed it.
+            if let Some(result) = confirmation_result.take() {
+                self.answer_confirm(result);
             }
-            let patience = end_of_patience(held, &reported).left(Timestamp::now());
-            if patience.is_zero() {
+
+            let time_left = last_line_deadline(guard, &reported).left(Timestamp::now());
+            if time_left.is_zero() {
                 return None;
             }
 
+            // We ask before the wait, because afterwards the answer includes the new signal.
             let was_asked_to_end = self.signals.asked_to_end();
             tokio::select! {
                 biased;
-                _ = watch.changed(), if !self.has_lost => {}
-                // Ctrl-C and service managers signal the program too, which needs the lock to clean up.
+                // The next round reports the change.
+                _ = watch.changed(), if !self.has_reported_loss => {}
+                // Ctrl-C and service managers signal the program too, and it needs the lock while
+                // it cleans up. So we give up only at the second request to end.
                 signal = self.signals.repeated_termination_signal() => {
                     let name = signals::name(signal);
                     if was_asked_to_end && signals::asks_to_end(signal) {
                         self.report_abandonment(&name);
                         return None;
                     }
-                    self.say(&format!("{name}: still waiting for the line `release`"));
+                    self.inform(&format!("{name}: still waiting for the line `release`"));
                 }
-                () = &mut wanted, if !self.has_lost => self.pipes.send(json!({ "event": "wanted" })),
-                never = &mut own_confirmations, if !self.has_lost => match never {},
-                confirmed = &mut confirmation => answer = Some(confirmed),
-                // One line at a time keeps the answers in order.
+                () = &mut wanted, if !self.has_reported_loss => {
+                    self.pipes.send(json!({ "event": "wanted" }));
+                }
+                never = &mut own_confirmations, if !self.has_reported_loss => match never {},
+                result = &mut confirmation => confirmation_result = Some(result),
+                // We take no line while a `confirm` is unanswered, so the answers stay in order.
                 line = self.pipes.next_line(), if confirmation.is_terminated() => match line {
                     Some(Line::Release) => return Some(LastLine::Release(None)),
                     Some(Line::Fail(reason)) if is_once => return Some(LastLine::Release(reason)),
                     Some(Line::Finish(result)) if is_once => return Some(LastLine::Finish(result)),
-                    Some(Line::Confirm) if self.has_lost => self.warn("unconfirmed", "the lease was lost"),
-                    Some(Line::Confirm) => confirmation.set(held.confirm().fuse()),
-                    Some(_) if is_once => self.warn("error", "expected `confirm`, `finish` or `fail`"),
-                    Some(_) => self.warn("error", "expected `confirm` or `release`"),
+                    Some(Line::Confirm) if self.has_reported_loss => self.refuse_confirm(),
+                    Some(Line::Confirm) => confirmation.set(guard.confirm().fuse()),
+                    Some(_) if is_once => {
+                        self.send_with_message("error", "expected `confirm`, `finish` or `fail`");
+                    }
+                    Some(_) => self.send_with_message("error", "expected `confirm` or `release`"),
                     None => {
                         self.report_abandonment("stdin or stdout closed");
                         return None;
                     }
                 },
-                () = clock::sleep(patience.min(SLICE)), if self.has_lost => {}
+                // After a loss, nothing else would wake us up at the deadline for the last line.
+                () = clock::sleep(time_left.min(MAX_SLEEP)), if self.has_reported_loss => {}
             }
         }
     }
 
-    fn announce_held(&self, held: &AnyGuard, status: &LeaseStatus) {
-        let tokens = held.tokens(&self.name);
-        let mut event = json!({
-            "event": "held",
-            "token": tokens.one().map(FencingToken::get),
-            "previous": held.previous().map(|past| past.ended),
-        });
-        if let Some(tokens) = tokens.to_json() {
-            event["tokens"] = tokens;
+    /// Does what the program's last line asks for, and returns the exit code.
+    async fn end_hold(&mut self, guard: AnyGuard, line: LastLine) -> Result<u8, CliError> {
+        match (guard, line) {
+            (guard, LastLine::Release(reason)) => Ok(self.release(guard, reason).await),
+            (AnyGuard::Run(run), LastLine::Finish(result)) => self.finish(run, &result).await,
+            (_, LastLine::Finish(_)) => unreachable!("only a run accepts `finish`"),
         }
+    }
+
+    /// Answers `confirm` with the result of its read.
+    fn answer_confirm(&self, result: leaselock::Result<()>) {
+        match result {
+            // The lease may have ended since the read, and `confirmed` must never follow `lost`.
+            _ if self.has_reported_loss => self.refuse_confirm(),
+            Ok(()) => self.pipes.send(json!({ "event": "confirmed" })),
+            Err(error) => self.send_with_message("unconfirmed", &format!("{error:#}")),
+        }
+    }
+
+    /// Answers `confirm` after a loss.
+    fn refuse_confirm(&self) {
+        self.send_with_message("unconfirmed", "the lease was lost");
+    }
+
+    fn report_held(&self, guard: &AnyGuard, status: &LeaseStatus) {
+        let mut event = events::held(guard, &self.name);
         if self.reports_deadlines {
-            event["deadline"] = deadline(status).into();
+            event["deadline"] = events::deadline(status);
         }
         self.pipes.send(event);
     }
 
-    fn announce_done(&self, done: &Completed) {
-        let mut event = json!({
-            "event": "done",
-            "token": done.token.get(),
-            "owner": done.owner,
-            "result": done.result,
-            "result_missing": done.result.is_none(),
-        });
-        if let Some(why) = &done.result_missing {
-            event["message"] = why.as_str().into();
-        }
-        self.pipes.send(event);
-    }
-
-    fn announce_busy(&self, info: &LockInfo) {
-        self.pipes.send(json!({
-            "event": "busy",
-            "owner": info.holders.first().map(|holder| &holder.owner),
-            "message": format::lock_summary(info),
-        }));
-    }
-
+    /// Sends the events that bring the program from the status `before` to `status`.
     fn report_change(&mut self, before: &LeaseStatus, status: &LeaseStatus) {
         if let LeasePhase::Lost(reason) = &status.phase {
             return self.report_loss(reason);
         }
         if self.reports_deadlines && status.wall_deadline != before.wall_deadline {
-            self.pipes.send(json!({ "event": "renewed", "deadline": deadline(status) }));
+            self.pipes.send(json!({ "event": "renewed", "deadline": events::deadline(status) }));
         }
         match &status.phase {
             phase if *phase == before.phase => {}
             LeasePhase::Held => self.pipes.send(json!({ "event": "recovered" })),
-            _ => self.warn("at_risk", status.last_error.as_deref().unwrap_or("a renewal is late")),
+            _ => self.send_with_message(
+                "at_risk",
+                status.last_error.as_deref().unwrap_or("a renewal is late"),
+            ),
         }
     }
 
-    /// Answers `release` and `fail`. Returns the exit code.
-    async fn release(&mut self, held: AnyGuard, reason: Option<String>) -> u8 {
+    /// Answers `release` and `fail`, and returns the exit code.
+    ///
+    /// The answer is `released` even if the store did not confirm it: the work was done under the
+    /// lock, and the lease expires by itself. After a loss the code is [`exit::LOST`], because
+    /// another holder may have worked at the same time.
+    async fn release(&mut self, guard: AnyGuard, reason: Option<String>) -> u8 {
         let released = tokio::select! {
             biased;
-            released = held.release(reason) => released,
+            released = guard.release(reason) => released,
+            // The work has stopped, so it is safe to let an impatient user skip a slow store.
             _ = self.signals.repeated_termination_signal() => Ok(ReleaseOutcome::Unconfirmed),
         };
+
         let unconfirmed = "the store did not confirm the release: the lock expires by itself";
         match released {
-            Ok(ReleaseOutcome::AlreadyLost(reason)) if !self.has_lost => self.report_loss(&reason),
+            // Only the release has found the loss. The program gets `lost` as its answer.
+            Ok(ReleaseOutcome::AlreadyLost(reason)) if !self.has_reported_loss => {
+                self.report_loss(&reason)
+            }
             Ok(ReleaseOutcome::Released | ReleaseOutcome::AlreadyLost(_)) => {
                 self.pipes.send(json!({ "event": "released" }));
             }
-            Ok(ReleaseOutcome::Unconfirmed) => self.warn("released", unconfirmed),
-            Err(error) => self.warn("released", &format!("{unconfirmed} ({error:#})")),
+            Ok(ReleaseOutcome::Unconfirmed) => self.send_with_message("released", unconfirmed),
+            Err(error) => self.send_with_message("released", &format!("{unconfirmed} ({error:#})")),
         }
-        if self.has_lost { exit::LOST } else { 0 }
+        if self.has_reported_loss { exit::LOST } else { 0 }
     }
 
-    /// Answers `finish`. The exit code is 0 exactly if the success is on record.
+    /// Answers `finish`. The exit code is 0 exactly if the success is in the record.
+    ///
+    /// We try even after a loss, because the library still records the success unless another run
+    /// came first, and that keeps the next caller from repeating the work.
     async fn finish(&mut self, run: Run, result: &WorkResult) -> Result<u8, CliError> {
-        let recording = tokio::select! {
+        let Recording { outcome, .. } = tokio::select! {
             biased;
-            recording = run.record(result.as_ref().map_err(String::clone)) => Ok(recording),
-            signal = self.signals.repeated_termination_signal() => Err(signals::name(signal)),
+            recording = run.record(result.as_ref().map_err(String::clone)) => recording,
+            signal = self.signals.repeated_termination_signal() => {
+                let name = &self.name;
+                let signal = signals::name(signal);
+                let message = format!("{name}: {signal}: the success may not have been recorded");
+                return Err(self.report_unrecorded(CliError::new(exit::UNAVAILABLE, message)));
+            }
         };
-        let Recording { outcome, .. } = recording.map_err(|signal| {
-            let message =
-                format!("{}: {signal}: the success may not have been recorded", self.name);
-            self.unrecorded(CliError::new(exit::UNAVAILABLE, message))
-        })?;
 
         match outcome {
             Ok(()) => self.pipes.send(json!({ "event": "finished", "result_missing": false })),
+            // The success is recorded, only without its result, so the work does not run again.
             Err(error) if error.kind() == ErrorKind::ResultMissing => {
                 let message = error.to_string();
                 format::print_status(&message);
@@ -302,22 +350,22 @@ impl Holder<'_> {
                     json!({ "event": "finished", "result_missing": true, "message": message });
                 self.pipes.send(event);
             }
-            Err(error) if error.kind() == ErrorKind::Lost && self.has_lost => {
-                // The loss has been counted and printed already.
-                self.warn("unrecorded", &error.to_string());
-                self.say(
+            Err(error) if error.kind() == ErrorKind::Lost && self.has_reported_loss => {
+                // If we returned the error, `main` would count and print the loss a second time.
+                self.send_with_message("unrecorded", &error.to_string());
+                self.inform(
                     "the success is not recorded: another run came first, or the store failed",
                 );
                 return Ok(exit::LOST);
             }
-            Err(error) => return Err(self.unrecorded(error.into())),
+            Err(error) => return Err(self.report_unrecorded(error.into())),
         }
         Ok(0)
     }
 
-    /// Tells the program that its success is not known to be on record.
-    fn unrecorded(&self, failure: CliError) -> CliError {
-        self.warn("unrecorded", &failure.message);
+    /// Tells the program that its success may not be in the record, and passes `failure` on.
+    fn report_unrecorded(&self, failure: CliError) -> CliError {
+        self.send_with_message("unrecorded", &failure.message);
         failure
     }
 
@@ -325,49 +373,51 @@ impl Holder<'_> {
         self.send_lost(reason.as_str(), &format!("the lease was lost: {reason}"));
     }
 
+    /// Tells the program that we stop renewing because of `cause`. For the program that is a loss
+    /// like any other, and it hears of only one.
     fn report_abandonment(&mut self, cause: &str) {
-        if !self.has_lost {
+        if !self.has_reported_loss {
             let message =
                 format!("{cause} before the end of the hold: the lease expires by itself");
             self.send_lost("abandoned", &message);
         }
     }
 
-    /// The line on stderr explains the exit code, so `-q` does not hide it.
+    /// Sends the event `lost`. It also prints a line, even with `-q`, to explain the exit code.
     fn send_lost(&mut self, reason: &str, message: &str) {
         let message = redact::redact(message);
-        self.has_lost = true;
+        self.has_reported_loss = true;
         self.pipes.send(json!({ "event": "lost", "reason": reason, "message": message }));
         metrics::count(metrics::LOST);
         format::print_status(&format!("{}: {}", self.name, format::printable(&message)));
     }
 
-    fn warn(&self, event: &str, message: &str) {
+    /// Sends an event with a message, which may quote an error of the store and so is redacted.
+    fn send_with_message(&self, event: &str, message: &str) {
         self.pipes.send(json!({ "event": event, "message": redact::redact(message) }));
     }
 
-    fn say(&self, text: &str) {
+    /// Prints a line for people to stderr, unless `-q` is set.
+    fn inform(&self, text: &str) {
         if !self.global.quiet {
             format::print_status(&format!("{}: {text}", self.name));
         }
     }
 }
 
-/// Until when `hold` waits for the program's last line. After a loss, that line is not always of any use.
-fn end_of_patience(held: &AnyGuard, status: &LeaseStatus) -> Timestamp {
+/// Until when we wait for the program's last line. After a loss, we wait only for as long as that
+/// line can still do some good.
+fn last_line_deadline(guard: &AnyGuard, status: &LeaseStatus) -> Timestamp {
     let LeasePhase::Lost(reason) = &status.phase else { return Timestamp::NEVER };
-    match (held, reason) {
+    match (guard, reason) {
         // The work may still succeed, and a late `finish` keeps the next caller from repeating it.
         (AnyGuard::Run(_), _) => Timestamp::NEVER,
-        // A broken entry keeps the next holder out until it is released or expires. So do the other locks after the
-        // loss of one.
+        // A broken entry keeps the next holder out until it is released or expires, and so do the
+        // other locks after the loss of one. A `release` spares that holder the rest of the lease.
         (AnyGuard::Locks(_), _) | (_, LossReason::Broken { .. }) => {
             Timestamp::at(status.boot_deadline, status.wall_deadline)
         }
+        // The lease is over, so nobody is waiting for our release.
         _ => Timestamp::now(),
     }
-}
-
-fn deadline(status: &LeaseStatus) -> String {
-    humantime::format_rfc3339_millis(status.wall_deadline).to_string()
 }

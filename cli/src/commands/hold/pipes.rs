@@ -1,4 +1,8 @@
-//! stdin and stdout of `hold`. Each has a thread, so a program that does not read or write delays nothing.
+//! The two pipes between `hold` and its program: lines come in on stdin, and events go out on
+//! stdout.
+//!
+//! Each has a thread of its own, because both can block. A program that neither reads nor writes
+//! must not keep us from noticing a signal or the loss of the lease.
 
 use std::io::{self, BufRead, BufReader, Read};
 use std::os::fd::AsFd;
@@ -10,144 +14,122 @@ use serde_json::Value;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::clock;
+use crate::commands::hold::line::Line;
 use crate::output::stdout;
 
 /// How long the last events wait for their reader.
-const AT_EXIT: Duration = Duration::from_secs(2);
-/// Bytes. A result has at most 64 KiB as compact JSON, but escapes and spaces can make its line much longer.
-const LONGEST_LINE: u64 = 1024 * 1024;
-
-/// What the work has returned, or why that cannot be stored.
-pub(super) type WorkResult = Result<Value, String>;
-
-pub(super) enum Line {
-    Confirm,
-    Release,
-    /// The work of `--once` has succeeded.
-    Finish(WorkResult),
-    /// The work of `--once` has failed, for this reason.
-    Fail(Option<String>),
-    Unknown,
-}
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
+/// In bytes. A result has at most 64 KiB as compact JSON, but escapes and spaces can make its line
+/// much longer.
+const MAX_LINE_LENGTH: u64 = 1024 * 1024;
+/// How many lines we read ahead. A program that writes faster than we answer then has to wait.
+const MAX_QUEUED_LINES: usize = 64;
 
 pub(super) struct Pipes {
     lines: mpsc::Receiver<Line>,
+    /// Unbounded, so that sending an event never waits for the program.
     events: mpsc::UnboundedSender<Value>,
-    printed: oneshot::Receiver<()>,
+    /// Completes when the thread that prints the events has ended.
+    printer_ended: oneshot::Receiver<()>,
 }
 
 impl Pipes {
+    /// Starts both threads.
     pub(super) fn open() -> io::Result<Self> {
-        let (to_lines, lines) = mpsc::channel(64);
-        let (events, mut unprinted) = mpsc::unbounded_channel::<Value>();
-        let (printing, printed) = oneshot::channel();
-        thread::Builder::new().spawn(move || read_lines(&to_lines))?;
+        let (line_sender, lines) = mpsc::channel(MAX_QUEUED_LINES);
+        thread::Builder::new().spawn(move || read_lines(&line_sender))?;
+
+        let (events, mut event_receiver) = mpsc::unbounded_channel();
+        let (printer_alive, printer_ended) = oneshot::channel();
         thread::Builder::new().spawn(move || {
-            // `Input` reports a broken pipe, after the lines that came before.
-            while unprinted.blocking_recv().is_some_and(|it| stdout::print(&it.to_string()).is_ok())
-            {
-            }
-            drop(printing);
+            print_events(&mut event_receiver);
+            drop(printer_alive);
         })?;
-        Ok(Self { lines, events, printed })
+        Ok(Self { lines, events, printer_ended })
     }
 
-    /// `None` if stdin or stdout has closed or failed. Cancel safe.
+    /// The program's next line, or `None` if stdin or stdout has closed or failed.
+    ///
+    /// # Cancel safety
+    /// No line is lost if the future is dropped.
     pub(super) async fn next_line(&mut self) -> Option<Line> {
         tokio::select! {
+            // A `release` that has arrived counts, even if stdout has failed since.
             biased;
             line = self.lines.recv() => line,
             () = self.events.closed() => None,
         }
     }
 
+    /// Queues an event for the program.
     pub(super) fn send(&self, event: Value) {
-        // `next_line` reports a failure.
+        // If stdout has failed, `next_line` reports that.
         let _ = self.events.send(event);
     }
 
+    /// Waits until the queued events are printed, but not for long. The exit would lose them.
     pub(super) async fn close(self) {
         drop(self.events);
-        clock::timeout(AT_EXIT, self.printed).await;
+        clock::timeout(EXIT_TIMEOUT, self.printer_ended).await;
     }
 }
 
+/// Prints events until there are no more, or stdout fails.
+fn print_events(events: &mut mpsc::UnboundedReceiver<Value>) {
+    while let Some(event) = events.blocking_recv() {
+        // A closed pipe is no error here. If we stopped, `next_line` could report the end before
+        // the program's last line has been read. `Input` reports it after that line instead.
+        if stdout::print(&event.to_string()).is_err() {
+            return;
+        }
+    }
+}
+
+/// Parses and forwards lines until the input ends. Blank lines are skipped.
 fn read_lines(lines: &mpsc::Sender<Line>) -> io::Result<()> {
     let mut input = BufReader::new(Input);
     loop {
         let mut text = Vec::new();
-        input.by_ref().take(LONGEST_LINE).read_until(b'\n', &mut text)?;
+        input.by_ref().take(MAX_LINE_LENGTH).read_until(b'\n', &mut text)?;
         if text.is_empty() {
             return Ok(());
         }
 
-        let is_cut = !text.ends_with(b"\n") && input.skip_until(b'\n')? > 0;
-        if is_cut || !text.trim_ascii().is_empty() {
-            lines.blocking_send(parse(&text, is_cut)).map_err(io::Error::other)?;
-        }
+        // Without a newline, either the input has ended or the line is too long. We discard the
+        // rest of a long line, which would otherwise be taken for a line of its own.
+        let discarded = if text.ends_with(b"\n") { 0 } else { input.skip_until(b'\n')? };
+        let line = if discarded > 0 {
+            Line::parse_truncated(&text)
+        } else if text.trim_ascii().is_empty() {
+            continue;
+        } else {
+            Line::parse(&text)
+        };
+        lines.blocking_send(line).map_err(io::Error::other)?;
     }
 }
 
-/// `is_cut` says that `line` is only the beginning of a line that was too long.
-fn parse(line: &[u8], is_cut: bool) -> Line {
-    let text = line.trim_ascii();
-    let end_of_word =
-        text.iter().position(|byte| !byte.is_ascii_alphabetic()).unwrap_or(text.len());
-    let (word, rest) = text.split_at(end_of_word);
-    let rest = rest.trim_ascii();
-
-    // The word `finish` says that the work is done. Nothing that follows may turn it into an unknown line, or the
-    // next caller would do the work again.
-    match (word, rest) {
-        (b"finish", _) if is_cut => Line::Finish(Err("the result is too large".to_owned())),
-        (b"finish", b"") => Line::Finish(Ok(Value::Null)),
-        // Every other value shows where it ends, but 12 may be the beginning of 1200.
-        (b"finish", _) if line.last().is_some_and(u8::is_ascii_digit) => {
-            Line::Finish(Err("the input ended within the result".to_owned()))
-        }
-        (b"finish", json) => Line::Finish(parse_result(json)),
-        (b"fail", b"") => Line::Fail(None),
-        (b"fail", reason) => Line::Fail(Some(String::from_utf8_lossy(reason).into_owned())),
-        (b"confirm", b"") if !is_cut => Line::Confirm,
-        (b"release", b"") if !is_cut => Line::Release,
-        _ => Line::Unknown,
-    }
-}
-
-fn parse_result(json: &[u8]) -> WorkResult {
-    let value =
-        serde_json::from_slice(json).map_err(|error| format!("the result is not JSON: {error}"))?;
-    if has_huge_number(&value) {
-        return Err("the result has a number beyond 64 bits: write it as a string".to_owned());
-    }
-    Ok(value)
-}
-
-/// The parser rounds an integer that does not fit into 64 bits, so later callers would get another one.
-fn has_huge_number(value: &Value) -> bool {
-    match value {
-        Value::Number(number) if number.is_f64() => {
-            number.as_f64().is_some_and(|float| float.abs() >= 2_f64.powi(63))
-        }
-        Value::Array(items) => items.iter().any(has_huge_number),
-        Value::Object(fields) => fields.values().any(has_huge_number),
-        _ => false,
-    }
-}
-
-/// stdin, which also ends when stdout has no reader: no program could learn of a loss.
+/// stdin, except that it also ends when stdout has no reader. Nobody could learn of a loss then, so
+/// we must not go on holding the lock for them.
 struct Input;
 
 impl Read for Input {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let (stdin, stdout) = (io::stdin(), io::stdout());
-        // In this order, the kernel sees the last line of a program whose exit has closed stdout.
+        let stdin = io::stdin();
+        let stdout = io::stdout();
+
+        // The kernel looks at them in this order. A program writes its last line and then exits, so
+        // if the kernel finds stdout closed, it also finds that line. In the other order it could
+        // miss the line, and a `release` would be lost.
         let mut ends = [
             PollFd::new(stdout.as_fd(), PollFlags::POLLHUP),
             PollFd::new(stdin.as_fd(), PollFlags::POLLIN),
         ];
         poll(&mut ends, PollTimeout::NONE)?;
-        match ends[1].any() {
+
+        let [_, stdin_end] = &ends;
+        match stdin_end.any() {
+            // There is nothing to read, so it was stdout that woke us up.
             Some(false) => Ok(0),
             _ => Ok(nix::unistd::read(&stdin, buffer)?),
         }

@@ -48,7 +48,7 @@ impl Summary {
             self.ctrl_c = Some(CtrlC::ToJob);
         }
         self.report.set_outcome(RunOutcome::Interrupted);
-        exit::of_signal(signal)
+        exit::for_signal(signal)
     }
 }
 
@@ -208,7 +208,8 @@ impl Campaign<'_> {
         let args = self.job.args;
         let quiet = self.job.global.quiet;
         // Zero does not wait, and `None` waits forever.
-        let mut timeout = if args.skip_if_busy { Some(Duration::ZERO) } else { args.busy.limit() };
+        let mut timeout =
+            if args.skip_if_busy { Some(Duration::ZERO) } else { args.busy.timeout() };
 
         loop {
             let started = Timestamp::now();
@@ -258,7 +259,7 @@ impl Campaign<'_> {
     async fn hold(&mut self, guard: AnyGuard) -> Result<TermEnd, CliError> {
         // A waiter that was admitted from a queue may have a provisional lease of a few seconds.
         // The deadlines for the child are counted back from its end, and could be due at once.
-        guard.renew_first_lease(self.job.args.ttl).await;
+        guard.renew_provisional_lease(self.job.args.ttl).await;
         self.summary.report.set_tokens(&guard.tokens(&self.job.name));
 
         let signals = &mut self.signals;

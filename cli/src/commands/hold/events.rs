@@ -1,0 +1,56 @@
+//! Tells the program what happens to its lock.
+//!
+//! An *event* is one line of JSON on stdout, whose field `event` has its name. `hold --help` lists
+//! them, and programs in other languages depend on their names and fields. The functions here build
+//! the events that have more than a name and a message.
+
+use leaselock::once::Completed;
+use leaselock::{FencingToken, LeaseStatus, LockInfo};
+use serde_json::{Value, json};
+
+use crate::acquire::guard::AnyGuard;
+use crate::output::format;
+
+/// The program may start its work. `name` is that of the lock.
+pub(super) fn held(guard: &AnyGuard, name: &str) -> Value {
+    let tokens = guard.tokens(name);
+    let mut event = json!({
+        "event": "held",
+        "token": tokens.one().map(FencingToken::get),
+        "previous": guard.previous().map(|past| past.ended),
+    });
+    if let Some(tokens) = tokens.to_json() {
+        event["tokens"] = tokens;
+    }
+    event
+}
+
+/// The work of `--once` has succeeded before. A result may be `null`, so a field of its own says
+/// whether there is one.
+pub(super) fn done(done: &Completed) -> Value {
+    let mut event = json!({
+        "event": "done",
+        "token": done.token.get(),
+        "owner": done.owner,
+        "result": done.result,
+        "result_missing": done.result.is_none(),
+    });
+    if let Some(why) = &done.result_missing {
+        event["message"] = why.as_str().into();
+    }
+    event
+}
+
+/// The wait has ended without the lock.
+pub(super) fn busy(info: &LockInfo) -> Value {
+    json!({
+        "event": "busy",
+        "owner": info.holders.first().map(|holder| &holder.owner),
+        "message": format::lock_summary(info),
+    })
+}
+
+/// The value of the field `deadline`: the end of the lease by the wall clock of this host.
+pub(super) fn deadline(status: &LeaseStatus) -> Value {
+    humantime::format_rfc3339_millis(status.wall_deadline).to_string().into()
+}

@@ -1,0 +1,106 @@
+//! The lines that a program writes to `hold`.
+//!
+//! A line is a word, which for `finish` and `fail` may be followed by an argument. The word
+//! `finish` says that the work is done. Nothing after it may make the line invalid, or no success
+//! would be recorded, and the next caller would do the work again. A result that we cannot store is
+//! therefore recorded as missing.
+
+use serde_json::Value;
+
+/// What the work has returned, or why that cannot be stored.
+pub(super) type WorkResult = Result<Value, String>;
+
+#[derive(Debug, PartialEq)]
+pub(super) enum Line {
+    /// Asks us to read the record, and to say whether it still names this holder.
+    Confirm,
+    /// The work has stopped, so the lock can go to the next holder.
+    Release,
+    /// The work of `--once` has succeeded.
+    Finish(WorkResult),
+    /// The work of `--once` has failed, for this reason.
+    Fail(Option<String>),
+    Unknown,
+}
+
+impl Line {
+    /// Parses a line with its newline. Only the last line of the input may lack one.
+    pub(super) fn parse(line: &[u8]) -> Self {
+        match split_word(line) {
+            (b"finish", b"") => Self::Finish(Ok(Value::Null)),
+            // Without a newline, the program may have died in the middle of the line. Every other
+            // JSON value shows where it ends, but 12 may be the beginning of 1200.
+            (b"finish", _) if line.last().is_some_and(u8::is_ascii_digit) => {
+                Self::Finish(Err("the input ended within the result".to_owned()))
+            }
+            (b"finish", json) => Self::Finish(parse_result(json)),
+            (b"fail", b"") => Self::Fail(None),
+            (b"fail", reason) => Self::Fail(Some(String::from_utf8_lossy(reason).into_owned())),
+            (b"confirm", b"") => Self::Confirm,
+            (b"release", b"") => Self::Release,
+            _ => Self::Unknown,
+        }
+    }
+
+    /// Parses the beginning of a line that was too long to keep.
+    pub(super) fn parse_truncated(beginning: &[u8]) -> Self {
+        match Self::parse(beginning) {
+            Self::Finish(_) => Self::Finish(Err("the result is too large".to_owned())),
+            Self::Fail(reason) => Self::Fail(reason),
+            // These take no argument, and we have not seen whether the rest of the line has one.
+            Self::Confirm | Self::Release | Self::Unknown => Self::Unknown,
+        }
+    }
+}
+
+/// Splits a line into its leading letters and the rest, both without surrounding white space.
+fn split_word(line: &[u8]) -> (&[u8], &[u8]) {
+    let text = line.trim_ascii();
+    let end = text.iter().position(|byte| !byte.is_ascii_alphabetic()).unwrap_or(text.len());
+    let (word, rest) = text.split_at(end);
+    (word, rest.trim_ascii())
+}
+
+fn parse_result(json: &[u8]) -> WorkResult {
+    let value =
+        serde_json::from_slice(json).map_err(|error| format!("the result is not JSON: {error}"))?;
+    if has_huge_number(&value) {
+        return Err("the result has a number beyond 64 bits: write it as a string".to_owned());
+    }
+    Ok(value)
+}
+
+/// Whether the parser may have rounded an integer that does not fit into 64 bits. Later callers
+/// would then get another number than the work has returned.
+fn has_huge_number(value: &Value) -> bool {
+    match value {
+        Value::Number(number) if number.is_f64() => {
+            number.as_f64().is_some_and(|float| float.abs() >= 2_f64.powi(63))
+        }
+        Value::Array(items) => items.iter().any(has_huge_number),
+        Value::Object(fields) => fields.values().any(has_huge_number),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_exact_word_releases() {
+        assert_eq!(Line::parse(b" release\r\n"), Line::Release);
+        assert_eq!(Line::parse(b"release later\n"), Line::Unknown);
+        assert_eq!(Line::parse_truncated(b"release   "), Line::Unknown);
+    }
+
+    #[test]
+    fn finish_is_a_success_whatever_follows() {
+        assert_eq!(Line::parse(b"finish 12\n"), Line::Finish(Ok(12.into())));
+
+        for line in ["finish 12", "finish {\n", "finish [99999999999999999999]\n"] {
+            assert!(matches!(Line::parse(line.as_bytes()), Line::Finish(Err(_))), "{line}");
+        }
+        assert!(matches!(Line::parse_truncated(b"finish true"), Line::Finish(Err(_))));
+    }
+}
