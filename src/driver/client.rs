@@ -1,32 +1,36 @@
-//! The state behind all handles of one opened store.
+//! What the rest of the library calls: a [`Client`] for an opened store, and a [`LockTarget`] for
+//! one lock in it. This file also puts the parts of the driver together.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
-use tokio::sync::{Semaphore, oneshot, watch};
+use futures::stream::BoxStream;
+use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::driver::sessions::OwnSessions;
-use crate::driver::timer::Timer;
-use crate::driver::{Attached, RecordHandle, Slot, SlotState};
-use crate::lease::guard::{GuardCommand, LeaseBackend, LockGuard, ReleaseKind, ReleaseOutcome};
+use crate::driver::acquire::AcquireHandle;
+use crate::driver::dead_if::DeadIf;
+pub use crate::driver::guards::ShutdownReport;
+use crate::driver::host::QueueHandoff;
+use crate::driver::outcome::AcquireOutcome;
+use crate::driver::record::{Driver, HostHandoff, RecordHandle};
+use crate::driver::services::{HostFeatures, Services};
+use crate::driver::sessions::SessionHandle;
+pub(crate) use crate::driver::slot_cache::IDLE_RECORDS;
+use crate::driver::{execute, list, sessions, telemetry};
+use crate::inspect::LockInfo;
+use crate::lease::guard::{LeaseBackend, LockGuard};
 use crate::lease::options::{LeaseConfig, LockOptions};
-use crate::lease::state::{BeginRelease, LeaseState};
-use crate::machine::{RecordMachine, StoreProfile};
-use crate::record::{Kind, key};
-use crate::runtime::clock::timeout;
-use crate::runtime::mutex::Mutex;
-use crate::runtime::tasks::{Spawn, Tasks};
+use crate::lease::state::LeaseState;
+use crate::machine::{AcquireRequest, Role, Update, Wait};
+use crate::protocol::admission::Access;
+use crate::record::{HolderEntry, Kind, Record, key};
+use crate::runtime::clock::{ClockReading, WallTime, timeout};
+use crate::runtime::tasks::Tasks;
 use crate::storage::RecordStore;
-use crate::types::error::{Result, ended_early, shut_down};
+use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
 
-/// The number of records that a process remembers without using them, at least.
-pub(crate) const IDLE_RECORDS: usize = 4096;
-/// The largest number of simultaneous releases under sessions.
-const RELEASES_AT_ONCE: usize = 32;
-/// How long a shutdown waits for releases and abandoned writes. Leases that are not released then expire.
+/// How long a shutdown waits for releases and cleanups. Leases that remain then simply expire.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The state that all handles of one opened store share.
@@ -36,295 +40,333 @@ pub(crate) struct Client {
     pub(crate) url: String,
     /// Starts tasks that no shutdown waits for.
     pub(crate) detached_tasks: Tasks,
-    /// The guards in their order, for a shutdown. Some of them may have ended.
-    guards: Mutex<Vec<ListedGuard>>,
-    closing: watch::Sender<bool>,
-    /// Each task that a shutdown waits for has a receiver.
-    shutdown_token: watch::Sender<()>,
-    /// Whether the writes of other processes on this host wake its waiters.
-    pub(super) has_bell: bool,
-    /// Whether it hands leases to other processes of this host, and takes theirs.
-    pub(super) has_host_handoff: bool,
-    records: Mutex<Records>,
-    pub(super) timer: Timer,
-    pub(super) sessions: OwnSessions,
-    pub(super) releases: Semaphore,
-    pub(super) ticket_rights: Mutex<TicketRights>,
-    /// The last options, checked. Thousands of calls and guards usually have the same.
-    lease_config: Mutex<Option<(LockOptions, Arc<LeaseConfig>)>>,
-}
-
-#[derive(Debug, Default)]
-struct Records {
-    /// By name: those of run-once, of sessions, and of all kinds that share the keys of locks.
-    slots: [HashMap<Arc<str>, Arc<Slot>>; 3],
-    last_number: u64,
-    /// How many were in use when the idle ones were last forgotten.
-    in_use: [usize; 3],
-}
-
-/// Whether the store lets this process create and delete ticket objects.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum TicketRights {
-    #[default]
-    Unknown,
-    Granted,
-    Denied,
-}
-
-type ListedGuard = (Kind, Weak<LeaseState>, Weak<dyn LeaseBackend>);
-
-/// The result of a shutdown.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct ShutdownReport {
-    /// The number of guards whose locks were released.
-    pub released: usize,
-    /// The number of guards whose release the store did not confirm, or that were lost during the shutdown.
-    /// Guards that were lost or dropped before their turn do not count.
-    pub unconfirmed: usize,
+    services: Arc<Services>,
+    driver: Arc<Driver>,
 }
 
 impl Client {
+    /// With `has_wakeups`, the releases of other processes of this host wake our waiters. With
+    /// `has_host_handoff`, we also exchange leases with those processes.
     pub(crate) fn new(
         store: RecordStore,
         url: String,
         tasks: Tasks,
-        has_bell: bool,
+        has_wakeups: bool,
         has_host_handoff: bool,
     ) -> Self {
-        Self {
-            store: Arc::new(store),
-            url,
-            detached_tasks: tasks,
-            guards: Mutex::default(),
-            closing: watch::Sender::default(),
-            shutdown_token: watch::Sender::default(),
-            has_bell,
-            has_host_handoff,
-            records: Mutex::default(),
-            timer: Timer::default(),
-            sessions: OwnSessions::default(),
-            releases: Semaphore::new(RELEASES_AT_ONCE),
-            ticket_rights: Mutex::default(),
-            lease_config: Mutex::default(),
+        let store = Arc::new(store);
+        let features = HostFeatures { has_wakeups, has_handoff: has_host_handoff };
+        let services = Arc::new(Services::new(Arc::clone(&store), tasks.clone(), features));
+
+        let host_handoff: Option<&'static dyn HostHandoff> =
+            if has_host_handoff { Some(&QueueHandoff) } else { None };
+        let driver = Arc::new(Driver::new(Arc::clone(&services), execute::start, host_handoff));
+
+        Self { store, url, detached_tasks: tasks, services, driver }
+    }
+
+    /// A target for an exclusive lease that has its own renewals, and does not queue.
+    pub(crate) fn target(self: &Arc<Self>, kind: Kind, name: impl Into<String>) -> LockTarget {
+        LockTarget {
+            client: Arc::clone(self),
+            kind,
+            name: name.into(),
+            access: Access::EXCLUSIVE,
+            session: None,
+            dead_if: None,
         }
     }
 
-    /// The record of this name. All handles of it share one machine.
+    /// The record of this kind and name. All handles of it share one machine.
     ///
     /// # Errors
     /// The name is invalid.
-    pub(crate) fn record(self: &Arc<Self>, kind: Kind, name: &str) -> Result<RecordHandle> {
-        let Records { slots, last_number, in_use } = &mut *self.records.lock();
-        let space = [Kind::Once, Kind::Session].iter().position(|own| *own == kind).unwrap_or(2);
-        let (slots, in_use) = (&mut slots[space], &mut in_use[space]);
-        if let Some(slot) = slots.get(name) {
-            return Ok(RecordHandle { client: Arc::clone(self), slot: Arc::clone(slot) });
-        }
-        let key = key::key_of(kind, &self.store.prefix, name)?;
-        if slots.len() >= *in_use * 2 + IDLE_RECORDS {
-            // Each call, guard, request and alarm has a handle.
-            slots.retain(|_, slot| Arc::strong_count(slot) > 1);
-            *in_use = slots.len();
-        }
-        *last_number += 1;
-        let name = Arc::from(name);
-        let open = Box::new((RecordMachine::new(Arc::clone(&name)), Attached::default()));
-        let slot = Arc::new(Slot {
-            number: *last_number,
-            name,
-            key,
-            state: Mutex::new(SlotState::Open(open)),
-        });
-        slots.insert(Arc::clone(&slot.name), Arc::clone(&slot));
-        Ok(RecordHandle { client: Arc::clone(self), slot })
+    pub(crate) fn record(&self, kind: Kind, name: &str) -> Result<RecordHandle> {
+        self.driver.record(kind, name)
     }
 
-    pub(crate) fn session_record(self: &Arc<Self>, id: HolderId) -> Result<RecordHandle> {
-        self.record(Kind::Session, &id.to_string())
+    /// The record of a session, whether it is ours or that of another process.
+    pub(crate) fn session_record(&self, id: HolderId) -> Result<RecordHandle> {
+        self.driver.session_record(id)
     }
 
-    pub(super) fn forget(&self, slot: &Slot) {
-        for slots in &mut self.records.lock().slots {
-            if slots.get(&slot.name).is_some_and(|known| known.number == slot.number) {
-                slots.remove(&slot.name);
-            }
-        }
-    }
-
+    /// Opens a new session.
+    ///
     /// # Errors
-    /// As [`LockOptions::check`].
-    pub(super) fn terms(&self, options: &LockOptions) -> Result<Arc<LeaseConfig>> {
-        let mut last = self.lease_config.lock();
-        match &*last {
-            Some((same, terms)) if same == options => Ok(Arc::clone(terms)),
-            _ => Ok(Arc::clone(&last.insert((options.clone(), options.check()?.into())).1)),
-        }
+    /// The options are invalid, or the session's record could not be written within `wait`.
+    pub(crate) async fn open_session(
+        &self,
+        options: &LockOptions,
+        wait: Wait,
+    ) -> Result<Arc<SessionHandle>> {
+        sessions::open(&self.driver, options, wait).await
     }
 
-    pub(super) fn facts(&self) -> StoreProfile {
-        StoreProfile {
-            round_trip: self.store.round_trip(),
-            write_time: self.store.write_time(),
-            margin: self.store.time_margin(),
-            is_verified: self.store.is_verified(),
-            has_ticket_objects: *self.ticket_rights.lock() != TicketRights::Denied,
-            has_host_handoff: self.has_host_handoff,
-        }
+    /// Reads the record of this kind and name, for display.
+    pub(crate) async fn inspect(&self, kind: Kind, name: &str) -> Result<LockInfo> {
+        let key = key::key_of(kind, &self.store.prefix, name)?;
+        self.call(list::read(Arc::clone(&self.store), Ok((name.to_owned(), key)))).await
+    }
+
+    /// Reads all records at the keys of this kind whose names start with `prefix`.
+    pub(crate) fn list(&self, kind: Kind, prefix: &str) -> BoxStream<'static, Result<LockInfo>> {
+        list::records(&self.services, kind, prefix)
+    }
+
+    /// The names of all locks that start with `prefix`.
+    pub(crate) fn names(&self, prefix: &str) -> BoxStream<'static, Result<String>> {
+        list::names(&self.services, prefix)
+    }
+
+    /// The items that a new task sends, at most `capacity` ahead of the reader. The task ends when
+    /// the stream is dropped, or at a shutdown.
+    pub(crate) fn stream<T: Send + 'static, F: Future<Output = ()> + Send + 'static>(
+        &self,
+        capacity: usize,
+        task: impl FnOnce(mpsc::Sender<T>) -> F,
+    ) -> BoxStream<'static, T> {
+        list::stream_from_task(&self.services, capacity, task)
     }
 
     /// Starts a task that a shutdown waits for.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.detached_tasks.spawn(self.counted(task));
+        self.services.spawn(task);
     }
 
-    /// Like [`spawn`](Self::spawn), but runs the task on this thread up to its first wait: for a caller that
-    /// waits for the result.
+    /// As [`spawn`](Self::spawn), but runs the task on this thread up to its first wait. That is
+    /// faster for a caller that waits for the result.
     pub(crate) fn spawn_inline(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.detached_tasks.spawn_inline(self.counted(task));
+        self.services.spawn_inline(task);
     }
 
-    fn counted<F: Future<Output = ()>>(&self, task: F) -> impl Future<Output = ()> + use<F> {
-        let running = self.running();
-        // An unboxed task would take its memory twice: before and during the run.
-        let task = Box::pin(task);
-        async move {
-            task.await;
-            drop(running);
-        }
-    }
-
-    /// Runs `work` in a task of the library and returns its result.
-    pub(crate) async fn call<T: Send + 'static>(
+    /// Runs `work` in a task of the library, and returns its result. The work runs to its end even
+    /// if the returned future is dropped (hazard H16).
+    pub(crate) fn call<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T>> + Send + 'static,
-    ) -> Result<T> {
-        let (send, answer) = oneshot::channel();
-        self.spawn_inline(async move {
-            let _ = send.send(work.await);
-        });
-        answer.await.unwrap_or_else(|_| Err(ended_early()))
+    ) -> impl Future<Output = Result<T>> + Send {
+        self.services.call(work)
     }
 
-    /// Keeps a shutdown waiting until the result is dropped.
-    pub(crate) fn running(&self) -> watch::Receiver<()> {
-        self.shutdown_token.subscribe()
-    }
-
-    /// As [`call`](Self::call), for work that only reads and waits. A shutdown drops it, and so does the caller.
-    pub(crate) async fn call_cancellable<T: Send + 'static>(
+    /// As [`call`](Self::call), for work that only reads and waits. It is dropped together with the
+    /// returned future, or when a shutdown begins.
+    pub(crate) fn call_cancellable<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T>> + Send + 'static,
-    ) -> Result<T> {
-        let (_waiting, caller) = oneshot::channel::<()>();
-        let mut closing = self.closing();
-        let work = async move {
-            tokio::select! {
-                biased;
-                _ = closing.wait_for(|closing| *closing) => Err(shut_down()),
-                _ = caller => Err(shut_down()),
-                output = work => output,
-            }
-        };
-        self.call(work).await
+    ) -> impl Future<Output = Result<T>> + Send {
+        self.services.call_cancellable(work)
     }
 
     /// # Errors
-    /// The store is shut down.
+    /// A shutdown has begun.
     pub(crate) fn ensure_open(&self) -> Result<()> {
-        if *self.closing.borrow() { Err(shut_down()) } else { Ok(()) }
+        self.services.ensure_open()
     }
 
-    /// Becomes true when the store is shut down.
+    /// Becomes true when a shutdown begins.
     pub(crate) fn closing(&self) -> watch::Receiver<bool> {
-        self.closing.subscribe()
+        self.services.closing()
     }
 
-    /// A new guard, which a shutdown releases.
+    /// Makes a guard that a shutdown of this store will release.
     pub(crate) fn guard(
         &self,
         kind: Kind,
         state: Arc<LeaseState>,
-        writer: Arc<dyn LeaseBackend>,
+        backend: Arc<dyn LeaseBackend>,
     ) -> LockGuard {
-        let guards = &mut *self.guards.lock();
-        if guards.len() == guards.capacity() {
-            guards.retain(|(.., writer)| writer.strong_count() > 0);
-            guards.reserve(guards.len());
-        }
-        guards.push((kind, Arc::downgrade(&state), Arc::downgrade(&writer)));
-        LockGuard { state, backend: writer }
+        self.services.guards.new_guard(kind, state, backend)
     }
 
-    /// Lets the records of the lost guards under `session` remove their entries (hazard H36).
-    ///
-    /// Such a guard has no alarm, because it normally ends only with its session. A session that allows a pause can
-    /// outlive it, though, and would then keep its entry alive until the program drops the guard.
-    pub(super) fn withdraw_lost_guards(&self, session: &Arc<LeaseState>) {
-        // A withdrawal may make a new guard, so the list is unlocked first.
-        let guards = self.guards.lock().clone();
-        for (_, state, writer) in guards {
-            let Some(state) = state.upgrade() else { continue };
-            if state.is_under(session)
-                && state.loss().is_some()
-                && let Some(writer) = writer.upgrade()
-            {
-                writer.handle_loss();
-            }
-        }
-    }
-
-    /// Releases the `chosen` guards at once.
+    /// Releases all guards that `is_chosen` accepts, concurrently, and waits for the outcomes.
     pub(crate) async fn release_all(
         &self,
-        chosen: impl Fn(Kind, &LeaseState) -> bool,
+        is_chosen: impl Fn(Kind, &LeaseState) -> bool,
     ) -> ShutdownReport {
-        // A release may make a new guard, so the list is unlocked first.
-        let (guards, mut answers) = (self.guards.lock().clone(), Vec::new());
-        for (kind, state, writer) in guards {
-            let state = state.upgrade().filter(|state| chosen(kind, state));
-            let Some((state, writer)) = state.zip(writer.upgrade()) else { continue };
-            if state.begin_release() == BeginRelease::Started {
-                let (done, answer) = oneshot::channel();
-                writer.submit(
-                    GuardCommand::Release(ReleaseKind::Release, Some(done)),
-                    Spawn::Background,
-                );
-                answers.push(answer);
-            } else if state.acknowledge_break() {
-                writer.submit(GuardCommand::Release(ReleaseKind::Release, None), Spawn::Background);
-            }
-        }
-        let outcomes = join_all(answers).await;
-        let released =
-            outcomes.iter().filter(|it| matches!(it, Ok(Ok(ReleaseOutcome::Released)))).count();
-        ShutdownReport { released, unconfirmed: outcomes.len() - released }
+        self.services.guards.release_all(is_chosen).await
     }
 
+    /// Refuses new work, cancels all acquisitions, releases all guards, and waits for the writes.
+    ///
+    /// # Cancel safety
+    /// Once the future has been polled, the shutdown goes on without it.
     pub(crate) async fn shutdown(self: Arc<Self>) -> ShutdownReport {
-        self.closing.send_replace(true);
-        let mut slots: Vec<_> =
-            self.records.lock().slots.iter().flat_map(HashMap::values).cloned().collect();
-        slots.sort_unstable_by_key(|slot| slot.number);
-        for slot in slots {
-            RecordHandle { client: Arc::clone(&self), slot }.drive(false, |it| it.refuse_calls());
-        }
-        let (send, report) = oneshot::channel();
+        // Acquisitions end first. Otherwise a release would hand its lock to one of them.
+        self.services.begin_shutdown();
+        self.driver.cancel_all_acquisitions();
+
+        // The task must be a detached one, or the shutdown would wait for itself.
+        let (reply_to, report) = oneshot::channel();
         self.detached_tasks.clone().spawn(async move {
-            let mut report = ShutdownReport::default();
-            let released = async {
-                // Sessions come last, because locks are held under them, and do not count.
-                report = self.release_all(|kind, _| kind != Kind::Session).await;
-                self.release_all(|kind, _| kind == Kind::Session).await;
-                // Guards that were dropped before may still release their locks.
-                self.shutdown_token.closed().await;
-            };
-            if let Err(late) = timeout(&*self.store.clock, SHUTDOWN_TIMEOUT, released).await {
-                tracing::warn!(%late, "the store was shut down with writes under way");
-            }
-            let _ = send.send(report);
+            let _ = reply_to.send(self.release_and_flush().await);
         });
         report.await.unwrap_or_default()
+    }
+
+    async fn release_and_flush(&self) -> ShutdownReport {
+        let mut report = ShutdownReport::default();
+        let flushed = async {
+            // Sessions come last, because the locks under them would be lost instead of released.
+            // They are no locks of the program, so the report does not count them.
+            report = self.release_all(|kind, _| kind != Kind::Session).await;
+            self.release_all(|kind, _| kind == Kind::Session).await;
+
+            // Guards that were dropped earlier and cancelled acquisitions may still be writing.
+            self.services.wait_for_shutdown_tokens().await;
+        };
+
+        if let Err(late) = timeout(&*self.store.clock, SHUTDOWN_TIMEOUT, flushed).await {
+            tracing::warn!(%late, "the store was shut down with writes in flight");
+        }
+        report
+    }
+}
+
+/// A lock, and the way in which a primitive wants to hold it.
+#[derive(Clone, Debug)]
+pub(crate) struct LockTarget {
+    pub(crate) client: Arc<Client>,
+    pub(crate) kind: Kind,
+    pub(crate) name: String,
+    pub(crate) access: Access,
+    /// The caller's session. Without one, an acquisition that queues uses the shared session.
+    pub(crate) session: Option<Arc<SessionHandle>>,
+    pub(crate) dead_if: Option<DeadIf>,
+}
+
+impl LockTarget {
+    /// # Errors
+    /// The name is invalid.
+    pub(crate) fn record(&self) -> Result<RecordHandle> {
+        self.client.record(self.kind, &self.name)
+    }
+
+    /// As [`acquire`](Self::acquire), for a primitive that stores no results. A busy lock is an
+    /// error.
+    pub(crate) async fn guard(&self, options: &LockOptions, wait: Wait) -> Result<LockGuard> {
+        self.acquire(options, wait).await?.into_guard(&self.name)
+    }
+
+    /// Acquires the lock under a new id.
+    ///
+    /// # Errors
+    /// The name or the options are invalid, or the acquisition has failed.
+    ///
+    /// # Cancel safety
+    /// Dropping the future cancels the acquisition, and what it has written is undone.
+    pub(crate) async fn acquire(
+        &self,
+        options: &LockOptions,
+        wait: Wait,
+    ) -> Result<AcquireOutcome> {
+        let config = self.lease_config(options)?;
+        telemetry::report_attempt(self.kind);
+
+        let outcome = match &self.dead_if {
+            None => self.start_with_new_id(config, wait)?.reply().await?,
+            Some(dead_if) => {
+                let start = || self.start_with_new_id(Arc::clone(&config), wait);
+                // Boxed, so that this rare and large future does not enlarge every acquisition.
+                Box::pin(dead_if.acquire(start, &config.owner, wait)).await?
+            }
+        };
+
+        telemetry::report_if_busy(&outcome);
+        Ok(outcome)
+    }
+
+    fn start_with_new_id(&self, config: Arc<LeaseConfig>, wait: Wait) -> Result<AcquireHandle> {
+        let id = HolderId::from_random(self.client.store.rng.bits());
+        self.start_acquire(id, config, Role::Single, wait)
+    }
+
+    /// Gives an acquisition to the record's machine. No earlier acquisition may have used `id`.
+    ///
+    /// # Errors
+    /// The name is invalid.
+    pub(crate) fn start_acquire(
+        &self,
+        id: HolderId,
+        config: Arc<LeaseConfig>,
+        role: Role,
+        wait: Wait,
+    ) -> Result<AcquireHandle> {
+        let session = self.session.as_ref();
+        let access = Access { session: session.map(|session| session.id), ..self.access };
+        let since = self.client.store.clock.now();
+
+        let request = AcquireRequest { id, kind: self.kind, access, config, role, since, wait };
+        Ok(AcquireHandle::start(self.record()?, request, session, None))
+    }
+
+    /// Makes a guard for a detached lease. The caller has just renewed its `entry`, by an update
+    /// that was sent after `sent`.
+    pub(crate) async fn resume(
+        &self,
+        config: LeaseConfig,
+        entry: &HolderEntry,
+        sent: ClockReading,
+    ) -> Result<LockGuard> {
+        let request = AcquireRequest {
+            id: entry.id,
+            kind: self.kind,
+            access: Access::EXCLUSIVE,
+            // A lease that may be handed off could not be detached again.
+            config: Arc::new(LeaseConfig { local_handoff: false, ..config }),
+            role: Role::Single,
+            since: sent,
+            wait: Wait::Try,
+        };
+
+        let mut acquisition =
+            AcquireHandle::start(self.record()?, request, self.session.as_ref(), Some(entry));
+        match acquisition.reply().await? {
+            AcquireOutcome::Acquired(guard) => Ok(guard),
+            _ => Err(Error::new(ErrorKind::Internal, "a resumed lease has no guard")),
+        }
+    }
+
+    /// Writes what `decide` makes of the record, as [`RecordHandle::update`] does. Returns the
+    /// record if one was written.
+    ///
+    /// # Errors
+    /// Those of an update, and a corrupt record.
+    pub(crate) async fn rewrite(
+        &self,
+        update: Update,
+        decide: impl Fn(Option<&Record>, WallTime) -> Result<Option<Record>> + Send + 'static,
+    ) -> Result<Option<Record>> {
+        self.record()?.rewrite(update, decide).await
+    }
+
+    /// Validates the options, also against the session that the lease would be held under.
+    fn lease_config(&self, options: &LockOptions) -> Result<Arc<LeaseConfig>> {
+        let invalid = |message: String| Err(Error::new(ErrorKind::InvalidOptions, message));
+
+        // An acquisition that queues holds its lease under the session of its ticket. Such an entry
+        // has no renewals of its own, so options for them would silently have no effect.
+        let has_session = self.access.queue || self.session.is_some();
+        if has_session && (options.manual_renewal || options.renew_every.is_some()) {
+            return invalid("a lock under a session is renewed with the session only".to_owned());
+        }
+        // An identity lets a restarted process take over its predecessor's entry at once. But a
+        // ticket carries no identity, and an entry under a session lasts as long as that session.
+        if has_session && options.identity.is_some() {
+            return invalid("a lock with an identity cannot be in a queue or a session".to_owned());
+        }
+
+        // The entry's TTL must be that of its session, because contenders fall back on it if the
+        // session's record is corrupt. A shorter one would let them take over too early.
+        let services = &self.client.services;
+        let session_ttl = self.session.as_ref().map(|session| session.state.config.ttl);
+        match (options.rounded_ttl(), session_ttl) {
+            (Some(own), Some(ttl)) if own != ttl => {
+                invalid(format!("the TTL is {own:?}, but the session has {ttl:?}"))
+            }
+            (None, Some(ttl)) => {
+                services.lease_config(&LockOptions { ttl: Some(ttl), ..options.clone() })
+            }
+            _ => services.lease_config(options),
+        }
     }
 }

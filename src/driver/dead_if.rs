@@ -1,6 +1,11 @@
-//! A call that asks the user whether the holders are dead, and force-releases those that are.
+//! Lets a waiter ask the program whether the holders are dead, and force-releases those that are.
 //!
-//! **Invariant.** An answer ends only the entry that it is about, and only if nothing has renewed that since.
+//! A crashed holder normally blocks the lock until its lease expires. A program may know better, for
+//! example because its scheduler reports that the job has ended. It says so through the callback of
+//! `dead_if`, which we call from time to time while an acquisition waits.
+//!
+//! **Invariant.** An answer ends only the entry that it is about, and only if nothing has renewed
+//! that entry since.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -9,9 +14,10 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 
-use crate::driver::{AcquireOutcome, LockTarget};
+use crate::driver::acquire::AcquireHandle;
+use crate::driver::outcome::AcquireOutcome;
+use crate::driver::record::RecordHandle;
 use crate::inspect::HolderInfo;
-use crate::lease::options::LeaseConfig;
 use crate::machine::{Snapshot, Update, Wait};
 use crate::protocol::expiry::session;
 use crate::protocol::lock::{break_lease, may_be_declared_dead};
@@ -20,82 +26,128 @@ use crate::runtime::clock::timeout;
 use crate::types::error::Result;
 use crate::types::holder::Owner;
 
-/// The pauses between questions double within these bounds. GitHub allows workflows 1,000 requests an hour.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(30));
+/// The delay between two rounds of questions doubles within these bounds. A callback may use an API
+/// with a rate limit: GitHub, for example, allows a workflow 1,000 requests an hour.
+const MIN_DELAY: Duration = Duration::from_millis(250);
+const MAX_DELAY: Duration = Duration::from_secs(30);
+
+/// A callback that takes longer counts as having answered "alive".
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The callback of `dead_if`.
+/// The callback of `dead_if`. It returns true for a holder that is certainly dead.
 #[derive(Clone)]
 pub(crate) struct DeadIf(pub Arc<dyn Fn(HolderInfo) -> BoxFuture<'static, bool> + Send + Sync>);
 
 impl DeadIf {
-    /// Asks while the call waits. A call that does not wait is repeated after one round of questions.
-    pub(super) async fn beside(
+    /// Runs the acquisition that `start` begins for `waiter`, and asks about the holders meanwhile.
+    ///
+    /// An acquisition that does not wait leaves no time for that. If it finds the lock busy, we ask
+    /// once, and then start a second one.
+    pub(super) async fn acquire(
         &self,
-        target: &LockTarget,
-        terms: Arc<LeaseConfig>,
+        start: impl Fn() -> Result<AcquireHandle>,
+        waiter: &Owner,
         wait: Wait,
     ) -> Result<AcquireOutcome> {
-        let (mut call, waiter) = (target.new_call(Arc::clone(&terms), wait)?, &terms.owner);
+        let mut acquisition = start()?;
+        let record = acquisition.record().clone();
+
         let outcome = tokio::select! {
             biased;
-            outcome = call.reply() => outcome?,
-            never = self.keep_asking(target, waiter, wait), if wait != Wait::Try => match never {},
+            outcome = acquisition.reply() => outcome?,
+            never = self.keep_asking(&record, waiter, wait), if wait != Wait::Try => match never {},
         };
-        let (AcquireOutcome::Busy(..), Wait::Try) = (&outcome, wait) else { return Ok(outcome) };
-        self.ask(target, waiter).await?;
-        target.new_call(terms, wait)?.reply().await
+
+        if wait == Wait::Try && matches!(outcome, AcquireOutcome::Busy(..)) {
+            self.release_dead_holders(&record, waiter).await?;
+            return start()?.reply().await;
+        }
+        Ok(outcome)
     }
 
-    async fn keep_asking(&self, target: &LockTarget, waiter: &Owner, wait: Wait) -> Infallible {
-        let clock = &target.client.store.clock;
+    async fn keep_asking(&self, record: &RecordHandle, waiter: &Owner, wait: Wait) -> Infallible {
+        let clock = &record.store().clock;
+
+        // The first question comes after `MIN_DELAY`, or halfway through a short wait, which would
+        // otherwise end before anybody was asked.
         let now = clock.now().boot;
-        // A short wait has its first question halfway.
-        let mut pause = wait.clamp_to_deadline(now.plus(PAUSE.0 * 2)).since(now) / 2;
+        let mut delay = wait.clamp_to_deadline(now.plus(MIN_DELAY * 2)).since(now) / 2;
+
         loop {
-            clock.sleep_until(clock.now().boot.plus(pause)).await;
-            pause = (pause * 2).clamp(PAUSE.0, PAUSE.1);
-            if let Err(error) = self.ask(target, waiter).await {
-                tracing::warn!(lock = target.name, %error, "cannot end the lease of a dead holder");
+            clock.sleep_until(clock.now().boot.plus(delay)).await;
+            delay = (delay * 2).clamp(MIN_DELAY, MAX_DELAY);
+
+            // The acquisition can still succeed by waiting, so a failure here does not end it.
+            if let Err(error) = self.release_dead_holders(record, waiter).await {
+                let lock: &str = record.name();
+                tracing::warn!(lock, %error, "cannot end the lease of a dead holder");
             }
         }
     }
 
-    /// Asks about the holders that the call has seen last, so a question costs no request.
-    async fn ask(&self, target: &LockTarget, waiter: &Owner) -> Result<()> {
-        let (known, clock) = (target.record()?.snapshot(), &*target.client.store.clock);
-        let Some(record) = known.record() else { return Ok(()) };
-        for (lease, holder) in record.holders.iter().zip(known.info(&target.name).holders) {
-            if !may_be_declared_dead(record, lease) {
-                tracing::info!(lock = target.name, "no question is asked: this lease only expires");
-            } else if timeout(clock, ANSWER_TIMEOUT, self.0(holder.clone())).await == Ok(true) {
-                tracing::warn!(lock = target.name, holder = %holder.owner, "the holder is dead");
-                force_release(target, holder, waiter).await?;
+    /// Asks about each holder, and force-releases the dead ones. We use the acquisition's latest
+    /// snapshot, so a question costs no request.
+    async fn release_dead_holders(&self, record: &RecordHandle, waiter: &Owner) -> Result<()> {
+        let Self(is_dead) = self;
+        let lock: &str = record.name();
+        let clock = &*record.store().clock;
+
+        let snapshot = record.snapshot();
+        let Some(current) = snapshot.record() else { return Ok(()) };
+
+        for (entry, holder) in current.holders.iter().zip(snapshot.info(lock).holders) {
+            // The owner that an entry names is not always the process that uses it. Its death would
+            // then prove nothing (hazard H54).
+            if !may_be_declared_dead(current, entry) {
+                tracing::info!(lock, "no question is asked: this lease only expires");
+                continue;
+            }
+
+            if timeout(clock, ANSWER_TIMEOUT, is_dead(holder.clone())).await == Ok(true) {
+                tracing::warn!(lock, holder = %holder.owner, "the holder is dead");
+                force_release(record, holder, waiter).await?;
             }
         }
         Ok(())
     }
 }
 
-async fn force_release(target: &LockTarget, dead: HolderInfo, waiter: &Owner) -> Result<()> {
-    let (by, reason) = (Some(waiter.to_string()), Some("found dead".to_owned()));
-    let marks = [PendingBreak { id: dead.id, by, reason }];
-    // Hazard H48: after a wrong answer, a holder under a session learns of its loss only there.
+/// Removes the entry of `dead` at once, as a break by `waiter`.
+async fn force_release(record: &RecordHandle, dead: HolderInfo, waiter: &Owner) -> Result<()> {
+    let breaks = [PendingBreak {
+        id: dead.id,
+        by: Some(waiter.to_string()),
+        reason: Some("found dead".to_owned()),
+    }];
+
+    // The answer may be wrong. A holder under a session renews only the session, and never reads the
+    // lock. Unless we write the break there, it would never learn of its loss (hazard H48).
     if let Some(session) = dead.session {
-        let marks = marks.clone();
-        let tell = move |known: &Snapshot, _| {
-            let open = known.record().filter(|record| !record.holders.is_empty());
-            Ok(open.and_then(|record| session::add_breaks(record, &marks)))
+        let breaks = breaks.clone();
+        let add_breaks = move |snapshot: &Snapshot, _| match snapshot.record() {
+            Some(open) if !open.holders.is_empty() => Ok(session::add_breaks(open, &breaks)),
+            // The session has ended, or cannot be renewed.
+            _ => Ok(None),
         };
-        target.client.session_record(session)?.update(Update::DEFAULT, tell).await?;
+        record.driver().session_record(session)?.update(Update::DEFAULT, add_breaks).await?;
     }
-    let released = target.rewrite(Update::DEFAULT, move |found, now| {
-        // Hazard H54: a hand-off to another process, a `resume` and a minimum hold all begin with a renewal.
-        let renewals = found.and_then(|found| Some(found.entry(dead.id)?.renewals));
-        let unchanged = found.filter(|_| renewals == Some(dead.renewals));
-        Ok(unchanged.map(|found| break_lease(found, &marks, |_| true, now)))
+
+    let removal = record.rewrite(Update::DEFAULT, move |current, now| {
+        let Some(current) = current else { return Ok(None) };
+
+        // Since the question, the entry may have passed to a live process by a hand-off or a
+        // `resume`, or have begun a minimum hold. Each of these begins with a renewal (hazard H54).
+        let is_unchanged =
+            current.entry(dead.id).is_some_and(|entry| entry.renewals == dead.renewals);
+        if !is_unchanged {
+            return Ok(None);
+        }
+
+        let remove_at_once = |_: &_| true;
+        Ok(Some(break_lease(current, &breaks, remove_at_once, now)))
     });
-    released.await.map(drop)
+    removal.await?;
+    Ok(())
 }
 
 impl fmt::Debug for DeadIf {

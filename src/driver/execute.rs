@@ -1,305 +1,265 @@
-//! The requests for each [`Step`]. They run in tasks of the library, so no caller can drop a write (hazard H16).
+//! Performs the actions of a machine: sends their requests, and gives the responses back.
+//!
+//! Actions run in tasks of the library and never in a caller's future, so that no caller can abandon
+//! a write by dropping that future (hazard H16). A response usually leads to another action, as when
+//! a read is followed by a write. The same task then goes on with it, which saves a spawn.
+//!
+//! The machine waits for the response to each read, write and query, and sends no other of that kind
+//! meanwhile. So each of them must be answered, even after a panic, or else the record be stopped.
 
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::OptionFuture;
-use tokio::sync::oneshot;
+use tokio::sync::SemaphorePermit;
 use tracing::Instrument;
 
-use crate::driver::client::TicketRights;
-use crate::driver::host::Bell;
-use crate::driver::sessions::{SessionProbe, open_shared};
-use crate::driver::{RecordHandle, SlotState};
-use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
-use crate::machine::{Action, Query, QueryResult, Response, Snapshot, Write};
-use crate::protocol::admission::ListedTickets;
-use crate::record::Ticket;
-use crate::runtime::clock::timeout;
-use crate::storage::{RecordStore, StoreTimeBounds, Version, WriteOutcome};
+use crate::driver::record::RecordHandle;
+use crate::driver::sessions::{self, Freshness, SessionProbe};
+use crate::driver::store_time::initial_token;
+use crate::driver::tickets;
+use crate::driver::wakeup::WakePipes;
+use crate::machine::{Action, Query, QueryResult, Response, Write};
+use crate::runtime::clock;
+use crate::runtime::tasks::Spawn;
+use crate::storage::{Version, WriteOutcome};
 use crate::types::error::{Error, ErrorKind, Result, shut_down};
-use crate::types::holder::HolderId;
-use crate::types::token::FencingToken;
 
-/// Steps after which a task leaves the next one to a new task. A store in memory never lets it wait.
-const STEPS_PER_TASK: usize = 16;
-/// An older ticket object is ignored and deleted: its writer has died, or its creation landed late.
-const MAX_TICKET_AGE: Duration = Duration::from_secs(600);
+/// After this many actions, a task leaves the next one to a new task. A store in memory responds
+/// without ever yielding, so one busy record could otherwise keep the thread to itself.
+const ACTIONS_PER_TASK: usize = 16;
 
-/// Stops the record if its task is dropped early: the runtime has ended.
-struct StepTask(Option<RecordHandle>);
+/// Starts a task for `action` and for those that follow from it.
+pub(super) fn start(record: &RecordHandle, action: Action, spawn: Spawn) {
+    let services = record.services();
 
-impl RecordHandle {
-    /// Starts a task for this step and those that follow from it.
-    pub(super) fn start(&self, step: Action, here: bool) {
-        let running = matches!(step, Action::DeleteTickets(..)).then(|| self.client.running());
-        let mut task = StepTask(Some(self.clone()));
-        let work = async move {
-            if let Some(record) = &task.0 {
-                record.run(step).await;
-            }
-            task.0 = None;
-            drop((task, running));
-        };
-        if here {
-            self.client.detached_tasks.spawn_inline(work)
-        } else {
-            self.client.detached_tasks.spawn(work)
+    // A shutdown waits for the writes that the machine still has. But the machine does not track
+    // this action, which has no response, so it needs a token of its own.
+    let shutdown_token = match action {
+        Action::DeleteTickets(..) => Some(services.shutdown_token()),
+        _ => None,
+    };
+
+    let mut stop_on_drop = StopOnDrop { record: Some(record.clone()) };
+    let task = async move {
+        if let Some(record) = &stop_on_drop.record {
+            run(record, action).await;
         }
-    }
-
-    async fn run(&self, mut step: Action) {
-        for _ in 0..STEPS_PER_TASK {
-            let sent = async {
-                self.send(&step)
-                    .instrument(tracing::info_span!("record", lock = %self.slot.name))
-                    .await
-            };
-            let answer = AssertUnwindSafe(sent)
-                .catch_unwind()
-                .await
-                .unwrap_or_else(|_| unanswered(&step, "a request panicked"));
-            let Some(answer) = answer else { return };
-            let decided = self.decide(|locked| {
-                locked.with(|local, moment| local.handle_response(answer, moment))
-            });
-            let mut steps = decided.into_iter().flat_map(|((), steps)| steps).peekable();
-            let next = steps.next_if(|step| !matches!(step, Action::DeleteTickets(..)));
-            steps.for_each(|step| self.start(step, false));
-            let Some(next) = next else { return };
-            step = next;
-        }
-        self.start(step, false);
-    }
-
-    async fn send(&self, step: &Action) -> Option<Response> {
-        let is_one_of_many = matches!(&*self.slot.state.lock(), SlotState::Open(open) if open.0.releases_under_session());
-        let clock = &*self.client.store.clock;
-        let patience = match step {
-            Action::Write(write) if is_one_of_many => {
-                Some(write.policy.until.since(clock.now().boot))
-            }
-            Action::Read { timeout: limit, .. } if is_one_of_many => Some(*limit),
-            _ => None,
-        };
-        let turn =
-            patience.map(|patience| timeout(clock, patience, self.client.releases.acquire()));
-        let Ok(_permit) = OptionFuture::from(turn).await.transpose() else {
-            return unanswered(step, "earlier releases took all the time");
-        };
-        // Each future is boxed, so that a task has only the memory of the present one.
-        Some(match step {
-            Action::Read { if_none_match: unless, expect_present: existed, timeout: limit } => {
-                Box::pin(self.send_read(unless.as_ref(), *existed, *limit)).await
-            }
-            Action::Write(write) => Response::Write(Box::pin(self.send_write(write)).await),
-            Action::Query(question, limit) => {
-                Response::Query(self.ask(*question, *limit).boxed().await)
-            }
-            Action::ListTickets(id, turns, limit) => {
-                let mut listed = Box::pin(self.list_tickets(&[], *limit)).await;
-                listed.tickets.retain(|ticket| turns.is_new(ticket));
-                Response::Tickets(*id, listed)
-            }
-            Action::DeleteTickets(dead, limit) => {
-                Box::pin(self.list_tickets(dead, *limit)).await;
-                return None;
-            }
-            Action::CreateTicket(..) => return None,
-        })
-    }
-
-    /// Updates a caller's own copy of the record. It bypasses the machine, where calls and a shutdown would wait for it.
-    pub(crate) async fn poll(&self, known: &mut Snapshot, limit: Duration) -> Result<()> {
-        let version = known.version_for_conditional_read();
-        let read =
-            self.client.store.read(&self.slot.key, version, version.is_some(), limit).await?;
-        *known = std::mem::take(known).after_read(read);
-        Ok(())
-    }
-
-    /// Reads the record for a caller that does not retry. It waits longer for a slow store than the machine does.
-    pub(crate) async fn read_once(&self) -> Result<Snapshot> {
-        let read =
-            self.client.store.read(&self.slot.key, None, false, DEFAULT_REQUEST_TIMEOUT).await?;
-        Ok(Snapshot::default().after_read(read))
-    }
-
-    async fn send_read(
-        &self,
-        unless: Option<&Version>,
-        existed: bool,
-        limit: Duration,
-    ) -> Response {
-        let (store, limit) = (&self.client.store, self.client.store.read_attempt_timeout(limit));
-        let read = store.read(&self.slot.key, unless, existed || unless.is_some(), limit);
-        Response::Read(store.with_cache_prefetch(limit, read).await.map(Box::new))
-    }
-
-    async fn send_write(&self, write: &Write) -> WriteOutcome {
-        let (store, key) = (&self.client.store, &self.slot.key);
-        // An acquisition has waited for the full check, which includes this one.
-        if let Err(error) = store.ensure_basic_check().await {
-            return WriteOutcome::Failed(error);
-        }
-        let outcome =
-            store.compare_and_swap(key, write.expected.as_ref(), &write.record, write.policy).await;
-        match (&outcome, &write.before) {
-            (WriteOutcome::Applied(_), _) if write.closes_session => {
-                store.delete(key, write.policy.request).await
-            }
-            (WriteOutcome::Applied(_), Some(before)) => {
-                if let Some(bell) = Bell::of(self) {
-                    bell.ring(before, &write.record);
-                }
-            }
-            _ => {}
-        }
-        outcome
-    }
-
-    async fn ask(&self, question: Query, limit: Duration) -> Result<QueryResult> {
-        let (client, store) = (&self.client, &self.client.store);
-        let fact = async {
-            Ok(match question {
-                // The check outlasts its caller. Otherwise callers with little patience would never get a lock.
-                Query::CheckStore => {
-                    store.ensure_verified().await.map(|()| QueryResult::StoreChecked)?
-                }
-                Query::StoreTime => QueryResult::StoreTime(store.fetch_time(limit).await),
-                Query::InitialToken(now) => {
-                    QueryResult::InitialToken(initial_token(store, now, limit).await?)
-                }
-                Query::OpenSession(ttl, wait) => {
-                    open_shared(client, ttl, wait).await.map(|()| QueryResult::SessionOpened)?
-                }
-                Query::Session { id, ttl, store_clock } => {
-                    let checkup =
-                        SessionProbe { lock: &self.slot.name, ttl, store_clock, timeout: limit };
-                    QueryResult::Session(id, checkup.run(&client.session_record(id)?, false).await?)
-                }
-            })
-        };
-        if matches!(question, Query::InitialToken(_)) {
-            // A withdrawal needs it during a shutdown too.
-            return fact.await;
-        }
-        let mut closing = client.closing();
-        tokio::select! {
-            biased;
-            _ = closing.wait_for(|closing| *closing) => Err(shut_down()),
-            fact = fact => fact,
-        }
-    }
-
-    /// The ticket objects. Deletes those that are old, and those of `dead` acquisitions.
-    async fn list_tickets(&self, dead: &[HolderId], limit: Duration) -> ListedTickets {
-        let (store, key) = (&self.client.store, &self.slot.key);
-        let now = store.clock.now();
-        let listed = store.list_tickets(key, limit).await;
-        let listed =
-            listed.inspect_err(|error| tracing::debug!(%error, "ticket objects were not listed"));
-        let is_useful =
-            |it: &Ticket| now.wall.since(it.since) < MAX_TICKET_AGE && !dead.contains(&it.id);
-        // A release may wait for the list, so a failure counts as an empty one.
-        let (tickets, useless): (_, Vec<_>) = listed.into_iter().flatten().partition(is_useful);
-        for ticket in useless {
-            // If this fails, the next list tries again.
-            let _ = store.delete_ticket(key, &ticket, limit).await;
-        }
-        ListedTickets { sent: now.boot, tickets }
-    }
-
-    /// Keeps a ticket object until it is `used`. The machine learns of a failure.
-    pub(super) async fn offer_ticket(
-        self,
-        ticket: Box<Ticket>,
-        limit: Duration,
-        used: oneshot::Receiver<()>,
-    ) {
-        let Err(error) = self.keep_ticket(&ticket, limit, used).await else { return };
-        tracing::debug!(%error, "a ticket object was not created or deleted");
-        if error.kind() != ErrorKind::Unavailable {
-            *self.client.ticket_rights.lock() = TicketRights::Denied;
-        }
-        let answer = Response::TicketFailed(ticket.id);
-        self.drive(false, |it| it.with(|local, moment| local.handle_response(answer, moment)));
-    }
-
-    /// Creates a ticket object, and deletes it once it is `used` (hazard H33).
-    async fn keep_ticket(
-        &self,
-        ticket: &Ticket,
-        limit: Duration,
-        used: oneshot::Receiver<()>,
-    ) -> Result<()> {
-        let (client, store, key) = (&self.client, &self.client.store, &self.slot.key);
-        // An object that nobody may delete would come back until it is old.
-        if *client.ticket_rights.lock() == TicketRights::Unknown {
-            store.delete_ticket(key, ticket, limit).await?;
-            *client.ticket_rights.lock() = TicketRights::Granted;
-        }
-        store.create_ticket(key, ticket, limit).await?;
-        let _ = used.await;
-        let is_valid =
-            || client.sessions.state(ticket.session).is_some_and(|session| session.is_held());
-        let mut backoff = store.backoff();
-        loop {
-            match store.delete_ticket(key, ticket, limit).await {
-                Err(error) if error.kind() == ErrorKind::Unavailable && is_valid() => {}
-                deleted => return deleted,
-            }
-            store.clock.sleep_until(store.clock.now().boot.plus(backoff.next())).await;
-        }
+        stop_on_drop.disarm();
+        drop(shutdown_token);
+    };
+    match spawn {
+        Spawn::Inline => services.detached_tasks.spawn_inline(task),
+        Spawn::Background => services.detached_tasks.spawn(task),
     }
 }
 
-impl Drop for StepTask {
+/// Stops a record whose task is dropped before its end, which happens when the runtime shuts down.
+/// The machine and its callers would otherwise wait forever for the response.
+struct StopOnDrop {
+    record: Option<RecordHandle>,
+}
+
+impl StopOnDrop {
+    fn disarm(&mut self) {
+        self.record = None;
+    }
+}
+
+impl Drop for StopOnDrop {
     fn drop(&mut self) {
-        self.0.iter().for_each(RecordHandle::stop);
+        if let Some(record) = &self.record {
+            record.stop();
+        }
     }
 }
 
-/// The result of a step without an answer, such as after a panic in code of the user (hazard H31). A write may have landed.
-fn unanswered(step: &Action, why: &str) -> Option<Response> {
-    let error = Error::new(ErrorKind::Unavailable, why);
-    match step {
+/// Performs `action`, then the first action that follows from its response, and so on.
+async fn run(record: &RecordHandle, mut action: Action) {
+    for _ in 0..ACTIONS_PER_TASK {
+        // The span is created inside the block, because the user's subscriber may panic too.
+        let performed = async {
+            perform(record, &action)
+                .instrument(tracing::info_span!("record", lock = %record.name()))
+                .await
+        };
+        let response = match AssertUnwindSafe(performed).catch_unwind().await {
+            Ok(response) => response,
+            Err(_panic) => failure_response(&action, "a request panicked"),
+        };
+        let Some(response) = response else { return };
+
+        // This task goes on with the first action, and the others get tasks of their own. A deletion
+        // of tickets always goes through `start`, which makes a shutdown wait for it.
+        let mut actions = record.handle_response(response).into_iter().peekable();
+        let next = actions.next_if(|action| !matches!(action, Action::DeleteTickets(..)));
+        for other in actions {
+            start(record, other, Spawn::Background);
+        }
+
+        let Some(next) = next else { return };
+        action = next;
+    }
+    start(record, action, Spawn::Background);
+}
+
+/// Sends the requests of one action. Returns `None` for an action that has no response.
+async fn perform(record: &RecordHandle, action: &Action) -> Option<Response> {
+    let Ok(_permit) = acquire_release_permit(record, action).await else {
+        return failure_response(action, "earlier releases took all the time");
+    };
+
+    // Each future is boxed. Otherwise every task would be as large as the largest of them.
+    match action {
+        Action::Read { if_none_match, expect_present, timeout } => {
+            let read = send_read(record, if_none_match.as_ref(), *expect_present, *timeout);
+            Some(Box::pin(read).await)
+        }
+        Action::Write(write) => Some(Response::Write(Box::pin(send_write(record, write)).await)),
+        Action::Query(query, timeout) => {
+            Some(Response::Query(answer_unless_closing(record, *query, *timeout).boxed().await))
+        }
+        Action::ListTickets(entry, seen, timeout) => {
+            let listing = tickets::list_and_prune(record.store(), record.key(), &[], *timeout);
+            let mut listed = Box::pin(listing).await;
+            // An object may outlast its waiter's turn, and must not give it a second (hazard H33).
+            listed.tickets.retain(|ticket| seen.is_new(ticket));
+            Some(Response::Tickets(*entry, listed))
+        }
+        Action::DeleteTickets(dead, timeout) => {
+            Box::pin(tickets::list_and_prune(record.store(), record.key(), dead, *timeout)).await;
+            None
+        }
+        // The record starts the task for a ticket object itself, so this never gets here.
+        Action::CreateTicket(..) => None,
+    }
+}
+
+/// The action's timeout has passed before it was its turn.
+struct NoPermit;
+
+/// Waits for a permit if `action` is part of a release under a session. Others need none.
+///
+/// One session can have thousands of locks, which are often released together. Without a limit we
+/// would send thousands of requests at once, and open a connection for each.
+async fn acquire_release_permit<'r>(
+    record: &'r RecordHandle,
+    action: &Action,
+) -> Result<Option<SemaphorePermit<'r>>, NoPermit> {
+    if !record.is_releasing_under_session() {
+        return Ok(None);
+    }
+
+    let clock = &*record.store().clock;
+    let timeout = match action {
+        Action::Write(write) => write.policy.until.since(clock.now().boot),
+        Action::Read { timeout, .. } => *timeout,
+        _ => return Ok(None),
+    };
+    match clock::timeout(clock, timeout, record.services().release_permits.acquire()).await {
+        // The semaphore is never closed.
+        Ok(permit) => Ok(permit.ok()),
+        Err(_elapsed) => Err(NoPermit),
+    }
+}
+
+async fn send_read(
+    record: &RecordHandle,
+    if_none_match: Option<&Version>,
+    expect_present: bool,
+    timeout: Duration,
+) -> Response {
+    let store = record.store();
+    // The machine retries, so it is better to give up early on a connection that hangs.
+    let timeout = store.read_attempt_timeout(timeout);
+    // If we have a version, the record has existed, and a 404 deserves suspicion (hazard H30).
+    let expect_present = expect_present || if_none_match.is_some();
+
+    let read = store.read(record.key(), if_none_match, expect_present, timeout);
+    Response::Read(store.with_cache_prefetch(timeout, read).await.map(Box::new))
+}
+
+async fn send_write(record: &RecordHandle, write: &Write) -> WriteOutcome {
+    let store = record.store();
+    let key = record.key();
+
+    // A store that ignores conditions would let this write overwrite a holder (hazard H14). An
+    // acquisition has already waited for the full check, but an update or a resumed lease has not.
+    if let Err(error) = store.ensure_basic_check().await {
+        return WriteOutcome::Failed(error);
+    }
+
+    let outcome =
+        store.compare_and_swap(key, write.expected.as_ref(), &write.record, write.policy).await;
+
+    if matches!(outcome, WriteOutcome::Applied(_)) {
+        if write.closes_session {
+            // No session's name is used twice, so the records would only pile up.
+            store.delete(key, write.policy.request).await;
+        } else if let Some(before) = &write.before
+            && let Some(pipes) = WakePipes::for_record(store, key)
+        {
+            // Nobody waits for a record that did not exist, so a creation wakes nobody.
+            pipes.notify_waiters(before, &write.record);
+        }
+    }
+    outcome
+}
+
+/// Answers a query, or fails when a shutdown begins, which cancels the acquisitions that asked.
+async fn answer_unless_closing(
+    record: &RecordHandle,
+    query: Query,
+    timeout: Duration,
+) -> Result<QueryResult> {
+    // The cleanup of a cancelled acquisition may have to create the record, in order to invalidate
+    // an ambiguous write. So this query is still needed during a shutdown (hazard H2).
+    if matches!(query, Query::InitialToken(_)) {
+        return answer(record, query, timeout).await;
+    }
+
+    let mut closing = record.services().closing();
+    tokio::select! {
+        biased;
+        _ = closing.wait_for(|closing| *closing) => Err(shut_down()),
+        result = answer(record, query, timeout) => result,
+    }
+}
+
+async fn answer(record: &RecordHandle, query: Query, timeout: Duration) -> Result<QueryResult> {
+    let store = record.store();
+    match query {
+        Query::CheckStore => {
+            // The check ignores the timeout, and outlasts the acquisition that asked for it.
+            // Otherwise callers with short timeouts would keep restarting it, and never get a lock.
+            store.ensure_verified().await?;
+            Ok(QueryResult::StoreChecked)
+        }
+        Query::StoreTime => Ok(QueryResult::StoreTime(store.fetch_time(timeout).await)),
+        Query::InitialToken(store_time) => {
+            Ok(QueryResult::InitialToken(initial_token(store, store_time, timeout).await?))
+        }
+        Query::OpenSession(ttl, wait) => {
+            sessions::ensure_shared(record.driver(), ttl, wait).await?;
+            Ok(QueryResult::SessionOpened)
+        }
+        Query::Session { id, ttl, store_clock } => {
+            let session = record.driver().session_record(id)?;
+            let probe = SessionProbe { lock: record.name(), ttl, store_clock, timeout };
+            Ok(QueryResult::Session(id, probe.run(&session, Freshness::MayBeCached).await?))
+        }
+    }
+}
+
+/// The response for an action that got none from the store, as after a panic in the user's own
+/// store (hazard H31). The error is transient, so the machine will try again.
+fn failure_response(action: &Action, reason: &str) -> Option<Response> {
+    let error = Error::new(ErrorKind::Unavailable, reason);
+    match action {
         Action::Read { .. } => Some(Response::Read(Err(error))),
+        // A panic may have come after the write was sent, so we cannot say that it has failed.
         Action::Write(_) => Some(Response::Write(WriteOutcome::Unknown(error))),
         Action::Query(..) => Some(Response::Query(Err(error))),
         Action::CreateTicket(..) | Action::ListTickets(..) | Action::DeleteTickets(..) => None,
     }
-}
-
-/// Adds the store's time to a record, if that could show the end of a lease.
-pub(crate) async fn fetch_store_time(store: &RecordStore, known: &mut Snapshot, limit: Duration) {
-    if known.needs_store_time(store.clock.now().wall, store.time_margin()) {
-        known.on_store_time(store.fetch_time(limit).await);
-    }
-}
-
-/// A lower bound for the first token of a new record: the latest possible store time in microseconds. Tokens
-/// therefore keep rising when a record is deleted and created again (hazard H9). `now` comes from the answer
-/// that found no record.
-///
-/// # Errors
-/// The store's time is unknown. The clock of this machine is no substitute, because clocks differ between
-/// machines.
-pub(crate) async fn initial_token(
-    store: &RecordStore,
-    now: Option<StoreTimeBounds>,
-    limit: Duration,
-) -> Result<FencingToken> {
-    // Answers from a cache have no valid time. The time stamp of a new object is valid.
-    let now = match store.time_without_request(now, limit).await {
-        Some(now) => now,
-        None => store.probe_time(limit).await?,
-    };
-    let at_most = now.at_most.plus(store.clock.now().boot.since(now.at));
-    let start = u64::try_from(at_most.micros()).ok().and_then(FencingToken::new);
-    start.filter(|start| *start < FencingToken::LAST).ok_or_else(|| {
-        let message = "the store's clock is far off: fencing tokens cannot start from its time";
-        Error::new(ErrorKind::UnfitStore, message)
-    })
 }

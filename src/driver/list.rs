@@ -1,7 +1,8 @@
 //! Listings: [`Store::list`](crate::Store::list) and [`Store::list_names`](crate::Store::list_names).
 //!
-//! A task of the library lists and reads. It reports the end of a listing with a message. Without that
-//! message, the listing ends with an error, and never looks complete.
+//! A task of the library lists and reads, and sends the results to the caller's stream. That task
+//! can end early, by a shutdown or a panic, and a closed channel would then look like a complete
+//! listing. So the task marks the real end with a message. Without it, the stream ends in an error.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -11,125 +12,159 @@ use futures::{FutureExt, StreamExt, TryStreamExt};
 use object_store::path::Path;
 use tokio::sync::mpsc;
 
-use crate::driver::client::Client;
+use crate::driver::services::Services;
 use crate::inspect::{LockInfo, LockState};
 use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
 use crate::record::{Kind, key};
 use crate::storage::RecordStore;
 use crate::types::error::{Error, ErrorKind, Result, shut_down};
 
-/// The largest number of locks that are being read, or wait for the caller.
-const AHEAD: usize = 16;
+/// The largest number of records that are being read, or that wait for the caller.
+const READ_AHEAD: usize = 16;
 
-/// A lock's name and the key of its record.
+/// A lock's name and the key of its record, or the error of the store's listing.
 type Listed = Result<(String, Path)>;
 
-impl Client {
-    /// Reads the record of this kind and name.
-    pub(crate) async fn inspect(&self, kind: Kind, name: &str) -> Result<LockInfo> {
-        let key = key::key_of(kind, &self.store.prefix, name)?;
-        self.call(read(Arc::clone(&self.store), Ok((name.to_owned(), key)))).await
-    }
-
-    /// All records at keys of this kind whose names start with `prefix`.
-    pub(crate) fn list(
-        self: &Arc<Self>,
-        kind: Kind,
-        prefix: &str,
-    ) -> BoxStream<'static, Result<LockInfo>> {
-        let store = Arc::clone(&self.store);
-        self.listing(kind, prefix, move |listed| read(Arc::clone(&store), listed))
-    }
-
-    /// All names of locks that start with `prefix`.
-    pub(crate) fn names(self: &Arc<Self>, prefix: &str) -> BoxStream<'static, Result<String>> {
-        self.listing(Kind::Lock, prefix, |listed| ready(listed.map(|(name, _)| name)))
-    }
-
-    /// Starts a task that lists, and returns its items.
-    fn listing<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
-        self: &Arc<Self>,
-        kind: Kind,
-        prefix: &str,
-        read: impl Fn(Listed) -> F + Send + 'static,
-    ) -> BoxStream<'static, Result<T>> {
-        let (client, prefix, closing) = (Arc::clone(self), prefix.to_owned(), self.closing());
-        let items = self.stream(AHEAD, |send| async move {
-            send_all(client.names_and_keys(kind, &prefix), read, send).await;
-        });
-        let cut_short = stream::once(async move {
-            let message = "the listing is incomplete: its task has ended early";
-            let internal = Error::new(ErrorKind::Internal, message);
-            Some(Err(if *closing.borrow() { shut_down() } else { internal }))
-        });
-        items.chain(cut_short).scan((), |(), item| ready(item)).boxed()
-    }
-
-    /// The items that a task sends, at most `ahead` of the reader. The task ends with the stream, or at a shutdown.
-    pub(crate) fn stream<T: Send + 'static, F: Future<Output = ()> + Send + 'static>(
-        self: &Arc<Self>,
-        ahead: usize,
-        task: impl FnOnce(mpsc::Sender<T>) -> F,
-    ) -> BoxStream<'static, T> {
-        let (send, mut receive) = mpsc::channel(ahead);
-        let (work, client) = (task(send.clone()), Arc::clone(self));
-        self.spawn(async move {
-            // The stream may outlive all handles of its store.
-            let mut closing = client.closing();
-            tokio::select! {
-                biased;
-                _ = closing.wait_for(|closing| *closing) => {}
-                () = send.closed() => {}
-                () = work => {}
-            }
-        });
-        stream::poll_fn(move |waker| receive.poll_recv(waker)).boxed()
-    }
-
-    fn names_and_keys(&self, kind: Kind, prefix: &str) -> BoxStream<'static, Listed> {
-        // A store lists by whole segments. The filter compares the rest of the prefix.
-        let folder = prefix.rsplit_once('/').map_or("", |(folder, _)| folder);
-        let (root, prefix) = (self.store.prefix.clone(), prefix.to_owned());
-        let folder: Path = root.parts().chain(Path::from(folder).parts()).collect();
-        let records = self.store.list(&folder).try_filter_map(move |meta| {
-            let name = key::record_name(kind, &root, &meta.location);
-            ready(Ok(name.filter(|name| name.starts_with(&prefix)).zip(Some(meta.location))))
-        });
-        records.boxed()
-    }
+/// What the task of a listing sends.
+enum Message<T> {
+    Item(Result<T>),
+    End,
 }
 
+/// Reads all records at the keys of this kind whose names start with `prefix`.
+pub(super) fn records(
+    services: &Arc<Services>,
+    kind: Kind,
+    prefix: &str,
+) -> BoxStream<'static, Result<LockInfo>> {
+    let store = Arc::clone(&services.store);
+    listing(services, kind, prefix, move |listed| read(Arc::clone(&store), listed))
+}
+
+/// The names of all locks that start with `prefix`. This reads no record.
+pub(super) fn names(services: &Arc<Services>, prefix: &str) -> BoxStream<'static, Result<String>> {
+    listing(services, Kind::Lock, prefix, |listed| ready(listed.map(|(name, _key)| name)))
+}
+
+/// Reads one record for display. A corrupt record is no error, but is shown as unreadable, so that
+/// an operator can find it in a listing.
 pub(crate) async fn read(store: Arc<RecordStore>, listed: Listed) -> Result<LockInfo> {
     let (name, key) = listed?;
-    let read = store.read(&key, None, false, DEFAULT_REQUEST_TIMEOUT).await?;
-    if let Some(damage) = read.corruption {
-        let (state, problem) = (LockState::Unreadable, Some(damage.0.to_string()));
-        return Ok(LockInfo { name, state, problem, ..LockInfo::default() });
+    let expect_present = false;
+    let read = store.read(&key, None, expect_present, DEFAULT_REQUEST_TIMEOUT).await?;
+
+    if let Some(corruption) = read.corruption {
+        let (error, _salvaged) = *corruption;
+        let problem = Some(error.to_string());
+        return Ok(LockInfo { name, state: LockState::Unreadable, problem, ..LockInfo::default() });
     }
     let Some(record) = read.record else { return Ok(LockInfo::absent(&name)) };
-    let now = store.time_without_request(read.now, DEFAULT_REQUEST_TIMEOUT).await;
-    Ok(LockInfo::with_expiry_checked(&name, &record, read.last_modified, now, &store))
+
+    // A reader may have no right to write, so we do not create an object to learn the store's time.
+    let store_time = store.time_without_request(read.now, DEFAULT_REQUEST_TIMEOUT).await;
+    Ok(LockInfo::with_expiry_checked(&name, &record, read.last_modified, store_time, &store))
 }
 
-/// Reads and sends all locks, and then `None` as the end.
+/// The items that a new task sends, at most `capacity` ahead of the reader.
+///
+/// The task ends when the stream is dropped. It also ends when a shutdown begins, which would
+/// otherwise wait for a reader that may never come.
+pub(super) fn stream_from_task<T: Send + 'static, F: Future<Output = ()> + Send + 'static>(
+    services: &Arc<Services>,
+    capacity: usize,
+    task: impl FnOnce(mpsc::Sender<T>) -> F,
+) -> BoxStream<'static, T> {
+    let (sender, mut receiver) = mpsc::channel(capacity);
+    let work = task(sender.clone());
+
+    // The stream may outlive all handles of its store. The task keeps the services alive, since
+    // their end would close the channel of `closing`, and look like a shutdown.
+    let kept_services = Arc::clone(services);
+    services.spawn(async move {
+        let mut closing = kept_services.closing();
+        tokio::select! {
+            biased;
+            _ = closing.wait_for(|closing| *closing) => {}
+            () = sender.closed() => {}
+            () = work => {}
+        }
+    });
+
+    stream::poll_fn(move |cx| receiver.poll_recv(cx)).boxed()
+}
+
+/// Starts a task that lists the records, and returns what `to_item` makes of each.
+fn listing<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
+    services: &Arc<Services>,
+    kind: Kind,
+    prefix: &str,
+    to_item: impl Fn(Listed) -> F + Send + 'static,
+) -> BoxStream<'static, Result<T>> {
+    let store = Arc::clone(&services.store);
+    let prefix = prefix.to_owned();
+    let closing = services.closing();
+
+    let messages = stream_from_task(services, READ_AHEAD, |sender| async move {
+        send_all(names_and_keys(&store, kind, &prefix), to_item, sender).await;
+    });
+
+    // The stream stops at `Message::End`, so it only gets here if the task has not sent that.
+    let incomplete = stream::once(async move {
+        let error = if *closing.borrow() {
+            shut_down()
+        } else {
+            Error::new(ErrorKind::Internal, "the listing is incomplete: its task has ended early")
+        };
+        Message::Item(Err(error))
+    });
+
+    let until_end = messages.chain(incomplete).scan((), |(), message| match message {
+        Message::Item(item) => ready(Some(item)),
+        Message::End => ready(None),
+    });
+    until_end.boxed()
+}
+
+fn names_and_keys(store: &RecordStore, kind: Kind, prefix: &str) -> BoxStream<'static, Listed> {
+    // A store lists by whole segments of a path. For `jobs/night` we therefore list `jobs`, and
+    // compare the rest of the prefix ourselves.
+    let folder = prefix.rsplit_once('/').map_or("", |(folder, _)| folder);
+    let root = store.prefix.clone();
+    let folder: Path = root.parts().chain(Path::from(folder).parts()).collect();
+
+    let prefix = prefix.to_owned();
+    let records = store.list(&folder).try_filter_map(move |object| {
+        let listed = match key::record_name(kind, &root, &object.location) {
+            Some(name) if name.starts_with(&prefix) => Some((name, object.location)),
+            // Another name, or an object that is no record of this kind.
+            _ => None,
+        };
+        ready(Ok(listed))
+    });
+    records.boxed()
+}
+
+/// Sends the item for each listed record in order, and then [`Message::End`].
 async fn send_all<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
     listed: BoxStream<'static, Listed>,
-    read: impl Fn(Listed) -> F + Send + 'static,
-    send: mpsc::Sender<Option<Result<T>>>,
+    to_item: impl Fn(Listed) -> F + Send + 'static,
+    sender: mpsc::Sender<Message<T>>,
 ) {
-    let room = send.clone();
-    // Room for the answer is reserved before the read. A slow caller therefore never stalls a request under
-    // way, which would time out.
+    // We reserve room in the channel before each read. If we waited for room afterwards, a slow
+    // caller would keep us from polling the other reads in flight, and they would time out.
+    let reserving = sender.clone();
     listed
-        .then(move |listed| room.clone().reserve_owned().map(|room| (room, listed)))
-        .map(move |(room, listed)| read(listed).map(|item| (room, item)))
-        .buffered(AHEAD)
-        .for_each(|(room, item)| {
-            if let Ok(room) = room {
-                room.send(Some(item));
+        .then(move |listed| reserving.clone().reserve_owned().map(|permit| (permit, listed)))
+        .map(move |(permit, listed)| to_item(listed).map(|item| (permit, item)))
+        .buffered(READ_AHEAD)
+        .for_each(|(permit, item)| {
+            // There is no permit if the caller has dropped the stream.
+            if let Ok(permit) = permit {
+                permit.send(Message::Item(item));
             }
             ready(())
         })
         .await;
-    let _ = send.send(None).await;
+
+    let _ = sender.send(Message::End).await;
 }

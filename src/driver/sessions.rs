@@ -1,197 +1,259 @@
-//! The sessions that this process has open, and the check of those of others. A session is a lease on a record of
-//! its own, so it has a machine like any lock.
+//! Opens the sessions of this process, and checks those of others.
+//!
+//! A *session* is one lease that keeps many entries and tickets alive, like a lease in etcd. It is
+//! held on a record of its own, so it has a machine and a guard like any lock. An acquisition that
+//! needs a session and was given none uses the process's *shared session* for its TTL.
+//!
+//! An entry under a session has no renewals of its own. To learn whether its owner is alive, a
+//! contender looks at the session's record, with a [`SessionProbe`].
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use object_store::path::Path;
 
-use crate::driver::client::Client;
-use crate::driver::{RecordHandle, fetch_store_time};
-use crate::lease::guard::LockGuard;
+use crate::driver::acquire::AcquireHandle;
+pub(crate) use crate::driver::own_sessions::SessionHandle;
+use crate::driver::own_sessions::Sharing;
+use crate::driver::record::{Driver, RecordHandle};
+use crate::driver::services::Services;
+use crate::driver::store_time::fetch_store_time;
+use crate::driver::telemetry;
 use crate::lease::options::{DEFAULT_TTL, LockOptions, request_allowance};
-use crate::lease::state::LeaseState;
-use crate::machine::{SessionLiveness, Snapshot, Update, Wait};
+use crate::machine::{AcquireRequest, Role, SessionLiveness, Snapshot, Update, Wait};
+use crate::protocol::admission::Access;
 use crate::protocol::expiry::{Expiry, SessionStatus, Sessions, session};
 use crate::record::{HolderEntry, Kind, RecordError};
-use crate::runtime::clock::timeout;
-use crate::runtime::mutex::Mutex;
+use crate::runtime::clock::{BootTime, ClockReading, timeout};
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
 
-/// An open session. It ends with its last handle.
-#[derive(Debug)]
-pub(crate) struct SessionHandle {
-    pub(crate) id: HolderId,
-    pub(crate) state: Arc<LeaseState>,
-    pub(crate) guard: LockGuard,
+/// Opens a session. Its name is a new random id, so a session that has ended never comes back.
+///
+/// # Errors
+/// The options are invalid, or the session's record could not be written within `wait`.
+pub(super) async fn open(
+    driver: &Arc<Driver>,
+    options: &LockOptions,
+    wait: Wait,
+) -> Result<Arc<SessionHandle>> {
+    let services = driver.services();
+    let store = &services.store;
+    let id = HolderId::from_random(store.rng.bits());
+
+    let config = services.lease_config(options)?;
+    let request = AcquireRequest {
+        id: HolderId::from_random(store.rng.bits()),
+        kind: Kind::Session,
+        access: Access::EXCLUSIVE,
+        config,
+        role: Role::Single,
+        since: store.clock.now(),
+        wait,
+    };
+    let record = driver.session_record(id)?;
+    let outcome = AcquireHandle::start(record, request, None, None).reply().await?;
+    telemetry::report_if_busy(&outcome);
+
+    let guard = outcome.into_guard(&id.to_string())?;
+    Ok(services.sessions.register(id, guard))
 }
 
-/// The sessions of one opened store.
-#[derive(Debug, Default)]
-pub(super) struct OwnSessions {
-    states: Mutex<BTreeMap<HolderId, Arc<LeaseState>>>,
-    /// Tickets and permits share one for each TTL.
-    shared: Mutex<BTreeMap<Duration, SharedSession>>,
+/// Opens the shared session for this TTL, unless it is open and held.
+///
+/// # Errors
+/// It was not opened within `wait`, neither by this caller nor by another.
+pub(super) async fn ensure_shared(driver: &Arc<Driver>, ttl: Duration, wait: Wait) -> Result<()> {
+    let services = driver.services();
+    let clock = &*services.store.clock;
+
+    // Another caller may be opening the session, and may be far more patient than we are. Even a
+    // caller without a deadline comes back now and then, so that its machine sees the failure.
+    let max_wait = match wait {
+        Wait::Try => request_allowance(ttl),
+        Wait::Until(deadline) => deadline.since(clock.now().boot),
+        Wait::Forever => DEFAULT_TTL,
+    };
+    let opening = services.sessions.opening_mutex(ttl);
+    let Ok(_opening) = timeout(clock, max_wait, opening.lock()).await else {
+        let message = "the session to wait under could not be opened in time";
+        return Err(Error::new(ErrorKind::Unavailable, message));
+    };
+
+    // Whoever had the mutex before us has probably opened it.
+    if services.sessions.shared(ttl).is_some_and(|session| session.state.is_held()) {
+        return Ok(());
+    }
+
+    let options = LockOptions { ttl: Some(ttl), ..LockOptions::default() };
+    let session = open(driver, &options, wait).await?;
+    services.spawn(close_when_idle(Arc::clone(services), session.id, ttl));
+    services.sessions.share(ttl, session);
+    Ok(())
 }
 
-#[derive(Debug, Default)]
-struct SharedSession {
-    handle: Option<Arc<SessionHandle>>,
-    /// Locked while a call opens the session.
-    opening: Arc<tokio::sync::Mutex<()>>,
+/// Closes a shared session once nothing uses it, since it would otherwise be renewed forever. We
+/// only look three times in a TTL, so a process that needs it again soon finds it still open.
+async fn close_when_idle(services: Arc<Services>, id: HolderId, ttl: Duration) {
+    let clock = &*services.store.clock;
+    let mut closing = services.closing();
+    loop {
+        // A shutdown waits for this task, so it must not sleep through one.
+        let is_closing =
+            timeout(clock, ttl / 3, closing.wait_for(|closing| *closing)).await.is_ok();
+
+        let sharing = services.sessions.end_sharing_if(ttl, id, |session| {
+            // Each record that relies on the session has a handle, beside the shared one.
+            let is_idle = Arc::strong_count(session) == 1;
+            is_closing || is_idle || !session.state.is_live()
+        });
+        if sharing == Sharing::Ended {
+            return;
+        }
+    }
 }
 
-/// How to judge the session of another owner.
+/// Finds out whether the session of another owner is alive, and ends it if it has expired.
 pub(crate) struct SessionProbe<'a> {
-    /// The lock that it holds or waits for, and its TTL there.
+    /// The lock that the owner holds or waits for. It is only used in messages.
     pub(crate) lock: &'a str,
+    /// The TTL in the owner's entry or ticket, which stands in if the session's record is corrupt.
     pub(crate) ttl: Duration,
+    /// Whether the store's clock may prove an expiry.
     pub(crate) store_clock: bool,
     /// The timeout of each request.
     pub(crate) timeout: Duration,
 }
 
-impl OwnSessions {
-    pub(super) fn state(&self, id: HolderId) -> Option<Arc<LeaseState>> {
-        self.states.lock().get(&id).cloned()
-    }
-
-    pub(super) fn shared(&self, ttl: Duration) -> Option<Arc<SessionHandle>> {
-        self.shared.lock().get(&ttl)?.handle.clone()
-    }
-}
-
-/// Opens a session under a new name.
-pub(crate) async fn open_session(
-    client: &Arc<Client>,
-    options: &LockOptions,
-    wait: Wait,
-) -> Result<Arc<SessionHandle>> {
-    let id = HolderId::from_random(client.store.rng.bits());
-    let request = client.target(Kind::Session, id.to_string());
-    let guard = request.guard(options, wait).await?;
-    let (state, mut states) = (Arc::clone(&guard.state), client.sessions.states.lock());
-    states.retain(|_, state| state.is_live());
-    states.insert(id, Arc::clone(&state));
-    Ok(Arc::new(SessionHandle { id, state, guard }))
-}
-
-/// Opens the shared session of this TTL, unless it is open.
-///
-/// # Errors
-/// It was not opened within `wait`, by this call or another.
-pub(super) async fn open_shared(client: &Arc<Client>, ttl: Duration, wait: Wait) -> Result<()> {
-    let (clock, shared) = (&*client.store.clock, &client.sessions.shared);
-    let longest = match wait {
-        Wait::Try => request_allowance(ttl),
-        Wait::Until(end) => end.since(clock.now().boot),
-        Wait::Forever => DEFAULT_TTL,
-    };
-    let opening = Arc::clone(&shared.lock().entry(ttl).or_default().opening);
-    let _opening = timeout(clock, longest, opening.lock()).await.map_err(|_| {
-        Error::new(ErrorKind::Unavailable, "the session to wait under could not be opened in time")
-    })?;
-    if client.sessions.shared(ttl).is_none_or(|open| !open.state.is_held()) {
-        let open =
-            open_session(client, &LockOptions { ttl: Some(ttl), ..LockOptions::default() }, wait)
-                .await?;
-        client.spawn(end_when_idle(Arc::clone(client), open.id, ttl));
-        let _lost = shared.lock().entry(ttl).or_default().handle.replace(open);
-    }
-    Ok(())
-}
-
-/// Ends a shared session once nothing uses it. A process that needs it again soon finds it open.
-async fn end_when_idle(client: Arc<Client>, id: HolderId, ttl: Duration) {
-    let (clock, mut closing) = (&client.store.clock, client.closing());
-    loop {
-        let is_closing =
-            timeout(&**clock, ttl / 3, closing.wait_for(|closing| *closing)).await.is_ok();
-        let mut shared = client.sessions.shared.lock();
-        let handle = &mut shared.entry(ttl).or_default().handle;
-        let Some(open) = handle.as_ref().filter(|open| open.id == id) else { return };
-        if is_closing || Arc::strong_count(open) == 1 || !open.state.is_live() {
-            let idle = handle.take();
-            drop(shared);
-            return drop(idle);
-        }
-    }
+/// Whether a probe has to read the session's record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Freshness {
+    AlwaysRead,
+    /// It sends no request if an earlier read still answers the question. Many locks may wait for
+    /// one session, and would otherwise each read it.
+    MayBeCached,
 }
 
 impl SessionProbe<'_> {
-    /// Judges a session, and ends it if it has expired. `None` after its end. A read of its last renewal
-    /// suffices, unless the caller `reads_first`.
+    /// Checks the session's `record`. Returns `None` if the session has ended, now or before.
     ///
     /// # Errors
-    /// The store does not answer, or a newer version may have written the record.
+    /// The store does not answer, or a newer version of the library may have written the record.
     pub(crate) async fn run(
         &self,
         record: &RecordHandle,
-        reads_first: bool,
+        freshness: Freshness,
     ) -> Result<Option<SessionLiveness>> {
-        let store = &record.client.store;
-        let edit = Update {
+        // An unknown or corrupt snapshot has no record, which would look like an ended session.
+        let cached = record.snapshot();
+        let is_usable = !cached.is_unknown() && cached.corruption().is_none();
+
+        if freshness == Freshness::MayBeCached && is_usable {
+            let now = record.store().clock.now();
+            match self.status(record, &cached, now) {
+                // The end of a session is final, however old the snapshot is.
+                SessionStatus::Ended => return Ok(None),
+                SessionStatus::Open(Expiry::AliveUntil(until)) => {
+                    // Once the next renewal is due, only a read can tell whether it has come.
+                    let liveness = self.liveness(&cached, until);
+                    if now.boot < liveness.renewed_by {
+                        return Ok(Some(liveness));
+                    }
+                }
+                // The session may well have been renewed since our snapshot.
+                _expired => {}
+            }
+        }
+        self.read_and_check(record).await
+    }
+
+    async fn read_and_check(&self, record: &RecordHandle) -> Result<Option<SessionLiveness>> {
+        let update = Update {
             needs_fresh_read: true,
+            // An absent record means that the session has ended, which frees its locks. So we must
+            // not believe a 404 that comes from a proxy (hazard H30).
             expect_present: true,
             request_timeout: self.timeout,
             total_timeout: self.timeout,
         };
-        let mut known = record.snapshot();
-        let mut is_read = reads_first || known.is_unknown() || known.corruption().is_some();
+        let store = record.store();
+
         loop {
-            if is_read {
-                known = self.legible(record, record.read(edit).await?)?;
+            let mut snapshot = record.read(update).await?;
+            self.substitute_if_corrupt(record, &mut snapshot)?;
+            if self.store_clock {
+                fetch_store_time(store, &mut snapshot, self.timeout).await;
             }
-            if self.store_clock && is_read {
-                fetch_store_time(store, &mut known, self.timeout).await;
-            }
-            let (now, margin) = (store.clock.now(), self.store_clock.then(|| store.time_margin()));
-            let found = known.record();
-            match (session::status(found, &known.evidence(now, margin, &Sessions::new())), found) {
-                (SessionStatus::Ended, _) => return Ok(None),
-                (SessionStatus::Open(Expiry::AliveUntil(until)), _) => {
-                    let interval =
-                        known.holder().and_then(HolderEntry::renews_in).unwrap_or(self.ttl / 3);
-                    let renewed_by = known.last_seen().plus(interval);
-                    if is_read || now.boot < renewed_by {
-                        return Ok(Some(SessionLiveness { until, renewed_by }));
-                    }
+
+            let now = store.clock.now();
+            match self.status(record, &snapshot, now) {
+                SessionStatus::Ended => return Ok(None),
+                SessionStatus::Open(Expiry::AliveUntil(until)) => {
+                    return Ok(Some(self.liveness(&snapshot, until)));
                 }
-                (_, Some(found)) if is_read => {
-                    let ended = session::end(found, now.wall);
-                    if record.replace(&known, ended, edit).await? {
-                        tracing::info!(lock = %self.lock, session = %record.slot.name, "ended an expired session");
-                        return Ok(None);
-                    }
-                }
-                _ => {}
+                _expired => {}
             }
-            is_read = true;
+
+            // It is not enough to know that the session has expired. A renewal may still be in
+            // flight, and would revive it after we have taken its lock. Our write makes that renewal
+            // fail (hazard H25). If the record has changed instead, we check it again.
+            let Some(expired) = snapshot.record() else { continue };
+            let ended = session::end(expired, now.wall);
+            if record.replace(&snapshot, ended, update).await? {
+                tracing::info!(lock = %self.lock, session = %record.name(), "ended an expired session");
+                return Ok(None);
+            }
         }
     }
 
-    /// A damaged record counts as a session that its owner does not renew (hazard H10).
-    fn legible(&self, record: &RecordHandle, mut known: Snapshot) -> Result<Snapshot> {
-        let Some((error, _)) = known.corruption().cloned() else {
-            return Ok(known);
-        };
-        let (store, key) = (&record.client.store, &record.slot.key);
+    fn status(
+        &self,
+        record: &RecordHandle,
+        snapshot: &Snapshot,
+        now: ClockReading,
+    ) -> SessionStatus {
+        let margin = if self.store_clock { Some(record.store().time_margin()) } else { None };
+        // The entry in a session's record is never under another session.
+        let no_sessions = Sessions::new();
+        session::status(snapshot.record(), &snapshot.evidence(now, margin, &no_sessions))
+    }
+
+    fn liveness(&self, snapshot: &Snapshot, until: BootTime) -> SessionLiveness {
+        // Without a hint in the entry, we assume the default interval between renewals.
+        let interval = snapshot.holder().and_then(HolderEntry::renews_in).unwrap_or(self.ttl / 3);
+        SessionLiveness { until, renewed_by: snapshot.last_seen().plus(interval) }
+    }
+
+    /// Treats a corrupt record as a session that is open, but that nobody renews (hazard H10).
+    ///
+    /// Its owner may still trust its last renewal, so the session must not count as ended at once.
+    /// But the owner cannot renew a corrupt record, so it does expire after a TTL.
+    ///
+    /// # Errors
+    /// The record may be valid for a newer version of the library, whose owner can renew it.
+    fn substitute_if_corrupt(&self, record: &RecordHandle, snapshot: &mut Snapshot) -> Result<()> {
+        let Some((error, _salvaged)) = snapshot.corruption() else { return Ok(()) };
+        let key = record.key();
         if error.may_be_newer {
-            return Err(unreadable_session(self.lock, key, error));
+            return Err(unreadable_session(self.lock, key, error.clone()));
         }
-        if known.first_seen() == known.last_seen() {
-            tracing::warn!(lock = %self.lock, %key, %error, "a session's record is damaged");
+
+        // We warn at the first read of this version, and not at every poll.
+        if snapshot.first_seen() == snapshot.last_seen() {
+            tracing::warn!(lock = %self.lock, %key, %error, "a session's record is corrupt");
         }
-        let id = HolderId::from_random(0);
-        let substitute = session::placeholder(id, self.ttl, store.clock.now().wall);
-        known.substitute(substitute);
-        Ok(known)
+
+        let any_id = HolderId::from_random(0);
+        snapshot.substitute(session::placeholder(
+            any_id,
+            self.ttl,
+            record.store().clock.now().wall,
+        ));
+        Ok(())
     }
 }
 
-/// The error for a damaged record of a session under which an owner holds `lock` or waits for it.
+/// The error for an unparseable record of a session whose owner holds `lock` or waits for it.
 pub(crate) fn unreadable_session(lock: &str, key: &Path, error: RecordError) -> Error {
     let message = format!(
         "{key} cannot be understood, the record of a session that holds {lock:?} or waits for it; a \

@@ -1,36 +1,41 @@
-//! Changes of a record that need no lease: breaks, arrivals at a latch, assignments of shards.
+//! The types for updates: changes of a record that need no lease, such as a break, an arrival at a
+//! latch, or an assignment of shards.
+//!
+//! An update is a read-modify-write. It goes through the record's machine, so that it does not race
+//! with the renewals and releases of this process (hazard H12).
 
 use std::sync::Arc;
 
-use tokio::sync::oneshot;
-
-use crate::driver::events::Caller;
-use crate::driver::{LockTarget, RecordHandle};
 use crate::lease::options::{DEFAULT_REQUEST_TIMEOUT, DEFAULT_TTL};
 use crate::machine::{Snapshot, Update};
 use crate::record::Record;
 use crate::runtime::clock::{ClockReading, WallTime};
-use crate::types::error::{Result, ended_early};
+use crate::types::error::Result;
 use crate::types::holder::HolderId;
 
+/// The "modify" of an update: returns the record to write over a snapshot, or `None` to write
+/// nothing. It is called again after each conflict, and runs while the record is locked.
 pub(super) type Decide = Box<dyn FnMut(&Snapshot, WallTime) -> Result<Option<Record>> + Send>;
 
-/// A record after an edit.
+/// The result of an update.
 pub(crate) struct Updated {
+    /// The record afterwards.
     pub(crate) snapshot: Snapshot,
-    /// A reading before the write. `None` if the edit has changed nothing.
+    /// A timestamp from before the write was sent. `None` if the update has written nothing.
     pub(crate) sent: Option<ClockReading>,
 }
 
 impl Updated {
-    /// The record that the edit wrote, and a reading before the write.
+    /// The record that the update has written, if any, and a timestamp from before that write.
     pub(crate) fn written(self) -> Option<(Arc<Record>, ClockReading)> {
-        self.snapshot.shared_record().cloned().zip(self.sent)
+        let sent = self.sent?;
+        let record = self.snapshot.shared_record()?;
+        Some((Arc::clone(record), sent))
     }
 }
 
 impl Update {
-    /// For a change on which no lease depends.
+    /// Generous timeouts, for an update that has no lease's deadline to meet.
     pub(crate) const DEFAULT: Self = Self {
         needs_fresh_read: true,
         expect_present: false,
@@ -39,81 +44,15 @@ impl Update {
     };
 }
 
-impl LockTarget {
-    /// As [`RecordHandle::edit`], but a damaged record is an error. Returns the record if it was written.
-    pub(crate) async fn rewrite(
-        &self,
-        edit: Update,
-        decide: impl Fn(Option<&Record>, WallTime) -> Result<Option<Record>> + Send + 'static,
-    ) -> Result<Option<Record>> {
-        let name = self.name.clone();
-        let decide = move |known: &Snapshot, now| decide(known.readable(&name)?, now);
-        let written = self.record()?.update(edit, decide).await?.written();
-        Ok(written.map(|(record, _)| Arc::unwrap_or_clone(record)))
-    }
-}
-
-impl RecordHandle {
-    /// Writes what `decide` makes of the record, and decides again after a conflict. `None` writes nothing.
-    ///
-    /// # Errors
-    /// Those of `decide` and of the store. A write may have landed, also one before a conflict.
-    ///
-    /// # Cancel safety
-    /// Dropping the future does not stop the edit.
-    pub(crate) async fn update(
-        &self,
-        edit: Update,
-        decide: impl FnMut(&Snapshot, WallTime) -> Result<Option<Record>> + Send + 'static,
-    ) -> Result<Updated> {
-        let (send, answer) = oneshot::channel();
-        self.drive(true, |locked| {
-            let caller = Caller::Edit(Box::new(decide), send);
-            locked.process.attached.callers.insert(locked.local.update(edit), caller);
-        });
-        answer.await.unwrap_or_else(|_| Err(ended_early()))
-    }
-
-    /// Reads the record, with one request.
-    pub(crate) async fn read(&self, edit: Update) -> Result<Snapshot> {
-        Ok(self.update(edit, |_, _| Ok(None)).await?.snapshot)
-    }
-
-    /// Writes `record` over the version that was `judged`. Returns false if there is another version.
-    pub(crate) async fn replace(
-        &self,
-        judged: &Snapshot,
-        record: Record,
-        edit: Update,
-    ) -> Result<bool> {
-        let version = judged.version().cloned();
-        let decide = move |known: &Snapshot, _| {
-            Ok(known.has_version(version.as_ref()).then(|| record.clone()))
-        };
-        Ok(self.update(Update { needs_fresh_read: false, ..edit }, decide).await?.sent.is_some())
-    }
-}
-
-/// Reads and writes of one record: through its machine, or in the futures of a `LeaseStore`.
+/// Reads and writes of one record, for code that runs both on the driver and on a `LeaseStore`,
+/// which has no machines and no tasks.
 pub(crate) trait RecordAccess: Sized {
     /// The record of a session on the same store.
     fn session_record(&self, id: HolderId) -> Result<Self>;
-    /// As [`RecordHandle::read`].
+
+    /// Reads the record from the store.
     async fn load(&self) -> Result<Snapshot>;
-    /// As [`RecordHandle::replace`].
-    async fn save(&self, judged: &Snapshot, record: &Record) -> Result<bool>;
-}
 
-impl RecordAccess for RecordHandle {
-    fn session_record(&self, id: HolderId) -> Result<Self> {
-        self.client.session_record(id)
-    }
-
-    async fn load(&self) -> Result<Snapshot> {
-        self.read(Update::DEFAULT).await
-    }
-
-    async fn save(&self, judged: &Snapshot, record: &Record) -> Result<bool> {
-        self.replace(judged, record.clone(), Update::DEFAULT).await
-    }
+    /// Writes `record` over the version of `expected`. Returns false if there is another version.
+    async fn save(&self, expected: &Snapshot, record: &Record) -> Result<bool>;
 }

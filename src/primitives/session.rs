@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use crate::driver::LockTarget;
 use crate::driver::client::Client;
-use crate::driver::sessions::{SessionHandle, open_session};
+use crate::driver::sessions::SessionHandle;
 use crate::lease::guard::{ReleaseKind, ReleaseOutcome};
 use crate::lease::options::LockOptions;
 use crate::lease::state::{LeaseWatch, LossReason};
@@ -92,7 +92,7 @@ impl SessionBuilder {
     /// # Cancel safety
     /// Cancel safe. A write that has begun is completed in the background, and undone.
     pub async fn open(self) -> Result<Session> {
-        let handle = open_session(&self.client, &self.options, Wait::Forever).await?;
+        let handle = self.client.open_session(&self.options, Wait::Forever).await?;
         Ok(Session { client: self.client, handle })
     }
 }

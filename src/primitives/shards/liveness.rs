@@ -23,7 +23,7 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 
 use crate::driver::client::Client;
-use crate::driver::sessions::SessionProbe;
+use crate::driver::sessions::{Freshness, SessionProbe};
 use crate::machine::Snapshot;
 use crate::primitives::shards::schedule::{Pulse, Sighting, SilenceDetector, Verdict};
 use crate::record::Record;
@@ -232,7 +232,7 @@ async fn check_session(
     let record = client.session_record(member.session)?;
     let probe =
         SessionProbe { lock: group, ttl: member.ttl, store_clock: true, timeout: USUAL_REQUEST };
-    let liveness = probe.run(&record, true).await?;
+    let liveness = probe.run(&record, Freshness::AlwaysRead).await?;
     Ok(liveness.map(|alive| OpenSession { snapshot: record.snapshot(), expires_by: alive.until }))
 }
 

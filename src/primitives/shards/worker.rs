@@ -23,7 +23,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::driver::LockTarget;
 use crate::driver::client::Client;
-use crate::driver::sessions::{SessionHandle, open_session};
+use crate::driver::sessions::SessionHandle;
 use crate::lease::guard::{LockGuard, ReleaseOutcome, lost};
 use crate::lease::options::{LeaseConfig, LockOptions, until_renewal};
 use crate::lease::state::{LeaseState, LeaseWatch, LossReason};
@@ -100,7 +100,7 @@ impl WorkerTask {
 
         // The worker has a session of its own, since others end it when they find the worker dead.
         // The semaphore only serves as a list of members: it has more permits than entries fit.
-        let session = open_session(client, options, Wait::Forever).await?;
+        let session = client.open_session(options, Wait::Forever).await?;
         let mut target = client.target(Kind::Semaphore, name);
         target.session = Some(Arc::clone(&session));
         let owner = options.owner.clone().unwrap_or_default();

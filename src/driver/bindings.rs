@@ -1,0 +1,249 @@
+//! What the ids in one record's machine stand for.
+//!
+//! The machine is plain data, so that the model checker can copy and compare it. It knows callers,
+//! guards, sessions and ticket objects only by id. [`Bindings`] has the channels and handles behind
+//! those ids. They are locked together with the machine.
+
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+
+use crate::driver::outcome::AcquireOutcome;
+use crate::driver::own_sessions::SessionHandle;
+use crate::driver::services::ShutdownToken;
+use crate::driver::update::{Decide, Updated};
+use crate::driver::wakeup::Subscription;
+use crate::lease::guard::ReleaseOutcome;
+use crate::lease::options::LeaseConfig;
+use crate::lease::state::LeaseState;
+use crate::machine::{HostWaiters, OpId};
+use crate::runtime::clock::BootTime;
+use crate::types::error::Result;
+use crate::types::holder::HolderId;
+
+/// Records are only packed if their session has more handles than this. Packing costs time at each
+/// input, and the memory that it saves only matters when there are many records.
+const MANY_RECORDS: usize = 64;
+
+/// Where the outcome of a release goes. `None` if nobody waits, as when the guard was dropped.
+pub(super) type ReleaseReply = Option<oneshot::Sender<Result<ReleaseOutcome>>>;
+
+/// Somebody who waits for the machine's reply to an operation.
+pub(super) enum Caller {
+    Acquire(oneshot::Sender<Result<AcquireOutcome>>),
+    /// A guard that has submitted an operation other than its release.
+    LeaseOp(oneshot::Sender<Result<()>>),
+    Release(ReleaseReply),
+    Update(Decide, oneshot::Sender<Result<Updated>>),
+}
+
+/// What the opt-in hand-off between processes keeps for one record. Only it knows the type.
+pub(super) trait HostState: Any + Send {
+    /// Whether other processes of this host wait for a lease with this config.
+    fn waiters(&self, config: &LeaseConfig, now: BootTime) -> HostWaiters;
+}
+
+#[derive(Default)]
+pub(super) struct Bindings {
+    callers: BTreeMap<OpId, Caller>,
+    guards: Vec<BoundGuard>,
+    /// These handles keep the sessions open while acquisitions or entries rely on them.
+    sessions: Vec<Arc<SessionHandle>>,
+    tickets: Vec<BoundTicket>,
+    host: Option<Box<dyn HostState>>,
+    wakeups: Subscription,
+    /// Held while the machine has writes that a shutdown must wait for.
+    shutdown_token: Option<ShutdownToken>,
+    /// The deadline under which the timer has this record.
+    deadline: Option<BootTime>,
+}
+
+#[derive(Clone)]
+struct BoundGuard {
+    /// The id of the acquisition that created the guard.
+    op: OpId,
+    state: Arc<LeaseState>,
+}
+
+struct BoundTicket {
+    id: HolderId,
+    /// Dropping this makes the ticket's task delete its object.
+    _keep: oneshot::Sender<()>,
+}
+
+/// The bindings of a record that is merely held under a session.
+pub(super) struct PackedBindings {
+    guard: BoundGuard,
+    session: Arc<SessionHandle>,
+}
+
+impl Bindings {
+    pub(super) fn add_caller(&mut self, op: OpId, caller: Caller) {
+        self.callers.insert(op, caller);
+    }
+
+    pub(super) fn take_caller(&mut self, op: OpId) -> Option<Caller> {
+        self.callers.remove(&op)
+    }
+
+    /// The acquisitions whose callers wait, oldest first.
+    pub(super) fn acquisitions(&self) -> Vec<OpId> {
+        let acquiring =
+            self.callers.iter().filter(|(_, caller)| matches!(caller, Caller::Acquire(_)));
+        acquiring.map(|(op, _)| *op).collect()
+    }
+
+    /// The closure that decides the update `op`.
+    pub(super) fn update_closure(&mut self, op: OpId) -> Option<&mut Decide> {
+        match self.callers.get_mut(&op) {
+            Some(Caller::Update(decide, _)) => Some(decide),
+            _ => None,
+        }
+    }
+
+    /// Frees the node that an emptied `BTreeMap` keeps. There may be thousands of held records.
+    pub(super) fn shrink(&mut self) {
+        if self.callers.is_empty() {
+            self.callers = BTreeMap::new();
+        }
+    }
+
+    pub(super) fn add_guard(&mut self, op: OpId, state: Arc<LeaseState>) {
+        // Most records have one guard, and a plain `push` would allocate room for four.
+        self.guards.reserve_exact(1);
+        self.guards.push(BoundGuard { op, state });
+    }
+
+    pub(super) fn remove_guard(&mut self, op: OpId) {
+        self.guards.retain(|guard| guard.op != op);
+    }
+
+    pub(super) fn guard(&self, op: OpId) -> Option<&Arc<LeaseState>> {
+        self.guards.iter().find(|guard| guard.op == op).map(|guard| &guard.state)
+    }
+
+    pub(super) fn guards(&self) -> impl Iterator<Item = &Arc<LeaseState>> {
+        self.guards.iter().map(|guard| &guard.state)
+    }
+
+    /// Keeps `session` open until [`take_unused_session`](Self::take_unused_session) returns it.
+    pub(super) fn keep_session(&mut self, session: &Arc<SessionHandle>) {
+        if self.session(session.id).is_none() {
+            self.sessions.push(Arc::clone(session));
+        }
+    }
+
+    pub(super) fn session(&self, id: HolderId) -> Option<&Arc<SessionHandle>> {
+        self.sessions.iter().find(|session| session.id == id)
+    }
+
+    /// The session under which the guard `op` holds its lease, if any.
+    pub(super) fn session_of_guard(&self, op: OpId) -> Option<&Arc<SessionHandle>> {
+        let guard = self.guard(op)?;
+        self.sessions.iter().find(|session| guard.is_under(&session.state))
+    }
+
+    /// Removes one session that is no longer used. It may be the last handle, whose drop releases
+    /// the session, so the caller must keep it until the record is unlocked.
+    pub(super) fn take_unused_session(
+        &mut self,
+        is_used: impl Fn(HolderId) -> bool,
+    ) -> Option<Arc<SessionHandle>> {
+        let index = self.sessions.iter().position(|session| !is_used(session.id))?;
+        Some(self.sessions.swap_remove(index))
+    }
+
+    /// Notes a ticket object. The returned channel closes when the object is no longer needed.
+    pub(super) fn add_ticket(&mut self, id: HolderId) -> oneshot::Receiver<()> {
+        let (keep, used) = oneshot::channel();
+        self.tickets.push(BoundTicket { id, _keep: keep });
+        used
+    }
+
+    pub(super) fn remove_ticket(&mut self, id: HolderId) {
+        self.tickets.retain(|ticket| ticket.id != id);
+    }
+
+    pub(super) fn host_waiters(&self, config: &LeaseConfig, now: BootTime) -> HostWaiters {
+        match &self.host {
+            Some(host) => host.waiters(config, now),
+            None => HostWaiters::None,
+        }
+    }
+
+    pub(super) fn host_state(&mut self) -> &mut Option<Box<dyn HostState>> {
+        &mut self.host
+    }
+
+    pub(super) fn wakeups(&mut self) -> &mut Subscription {
+        &mut self.wakeups
+    }
+
+    /// Keeps a shutdown waiting. `new_token` is only called if we have no token yet.
+    pub(super) fn hold_shutdown_token(&mut self, new_token: impl FnOnce() -> ShutdownToken) {
+        if self.shutdown_token.is_none() {
+            self.shutdown_token = Some(new_token());
+        }
+    }
+
+    pub(super) fn take_shutdown_token(&mut self) -> Option<ShutdownToken> {
+        self.shutdown_token.take()
+    }
+
+    pub(super) fn deadline(&self) -> Option<BootTime> {
+        self.deadline
+    }
+
+    pub(super) fn set_deadline(&mut self, deadline: Option<BootTime>) {
+        self.deadline = deadline;
+    }
+
+    /// The compact form, if there is just one guard under one session that has many records.
+    ///
+    /// That form has no room for a deadline, without which we could not find our entry in the timer
+    /// again, nor for a place among the host's processes. Callers, tickets and the rest only exist
+    /// while the machine is busy, and such a machine refuses to be packed.
+    pub(super) fn pack(&self) -> Option<PackedBindings> {
+        if self.deadline.is_some() || self.host.is_some() {
+            return None;
+        }
+        let ([guard], [session]) = (&self.guards[..], &self.sessions[..]) else { return None };
+        if Arc::strong_count(session) <= MANY_RECORDS {
+            return None;
+        }
+        Some(PackedBindings { guard: guard.clone(), session: Arc::clone(session) })
+    }
+
+    pub(super) fn unpack(packed: PackedBindings) -> Self {
+        Self { guards: vec![packed.guard], sessions: vec![packed.session], ..Self::default() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::oneshot::error::TryRecvError;
+
+    use super::*;
+
+    #[test]
+    fn ticket_object_is_kept_until_its_own_ticket_is_removed() {
+        let mut bindings = Bindings::default();
+        let mut first = bindings.add_ticket(HolderId::from_random(1));
+        let mut second = bindings.add_ticket(HolderId::from_random(2));
+
+        bindings.remove_ticket(HolderId::from_random(1));
+
+        assert_eq!(first.try_recv(), Err(TryRecvError::Closed));
+        assert_eq!(second.try_recv(), Err(TryRecvError::Empty));
+    }
+
+    #[test]
+    fn release_is_no_acquisition_that_a_shutdown_would_cancel() {
+        let mut bindings = Bindings::default();
+        bindings.add_caller(OpId::default(), Caller::Release(None));
+
+        assert!(bindings.acquisitions().is_empty());
+    }
+}

@@ -1,0 +1,83 @@
+//! Answers a machine's questions about the process in which it runs.
+//!
+//! The machine asks while its record is locked, so nothing here may wait or drive a record.
+
+use std::time::Duration;
+
+use crate::driver::bindings::Bindings;
+use crate::driver::services::Services;
+use crate::lease::options::LeaseConfig;
+use crate::lease::state::LossReason;
+use crate::machine::{Environment, HostWaiters, OpId, Snapshot, StoreProfile};
+use crate::record::Record;
+use crate::runtime::clock::{BootTime, ClockReading};
+use crate::runtime::rng::Randomness;
+use crate::types::error::Result;
+use crate::types::holder::HolderId;
+
+/// The real [`Environment`], for one call into one machine.
+pub(super) struct DriverEnv<'a> {
+    services: &'a Services,
+    bindings: &'a mut Bindings,
+}
+
+impl<'a> DriverEnv<'a> {
+    pub(super) fn new(services: &'a Services, bindings: &'a mut Bindings) -> Self {
+        Self { services, bindings }
+    }
+}
+
+impl Environment for DriverEnv<'_> {
+    fn rng(&self) -> &dyn Randomness {
+        &*self.services.store.rng
+    }
+
+    fn store(&self) -> StoreProfile {
+        self.services.store_profile()
+    }
+
+    fn loss(&self, guard: OpId) -> Option<LossReason> {
+        let state = self.bindings.guard(guard)?;
+        // A lease only notices its deadline when somebody makes it look at the clocks. Without this,
+        // the machine could renew or hand off a lease that has expired.
+        state.refresh();
+        state.loss()
+    }
+
+    fn session_end(&self, session: HolderId) -> Option<BootTime> {
+        let state = self.services.sessions.state(session)?;
+        if state.is_held() {
+            Some(state.write_deadline())
+        } else if state.is_live() {
+            // The session is overdue: we must not trust it now, but a late renewal may continue it.
+            // A time in the past says so, whereas `None` would give up everything under it.
+            Some(BootTime::default())
+        } else {
+            None
+        }
+    }
+
+    fn shared_session(&mut self, ttl: Duration) -> Option<HolderId> {
+        let session = self.services.sessions.shared(ttl)?;
+        // The machine only gets the id. Without a handle, the session would be closed as idle.
+        self.bindings.keep_session(&session);
+        // A ticket under a lost session would be dead at once. `None` makes the machine open another.
+        if session.state.is_held() { Some(session.id) } else { None }
+    }
+
+    fn host_waiters(&self, config: &LeaseConfig, now: BootTime) -> HostWaiters {
+        self.bindings.host_waiters(config, now)
+    }
+
+    fn apply_update(
+        &mut self,
+        op: OpId,
+        snapshot: &Snapshot,
+        now: ClockReading,
+    ) -> Result<Option<Record>> {
+        match self.bindings.update_closure(op) {
+            Some(decide) => decide(snapshot, now.wall),
+            None => Ok(None),
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! The list of all guards of a store.
+//!
+//! Guards belong to the program, but a shutdown and the end of a session have to reach them without
+//! its help. The list has only weak references, so dropping a guard works as if it were not listed.
+
+use std::sync::{Arc, Weak};
+
+use futures::future::join_all;
+use tokio::sync::oneshot;
+
+use crate::lease::guard::{GuardCommand, LeaseBackend, LockGuard, ReleaseKind, ReleaseOutcome};
+use crate::lease::state::{BeginRelease, LeaseState};
+use crate::record::Kind;
+use crate::runtime::mutex::Mutex;
+use crate::runtime::tasks::Spawn;
+
+/// The result of a shutdown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ShutdownReport {
+    /// The number of guards whose locks were released.
+    pub released: usize,
+    /// The number of guards whose release the store did not confirm, or that were lost during the
+    /// shutdown. Guards that were lost or dropped before their turn do not count.
+    pub unconfirmed: usize,
+}
+
+/// The guards in the order of their creation. Some of them may have ended.
+#[derive(Debug, Default)]
+pub(super) struct GuardList {
+    guards: Mutex<Vec<ListedGuard>>,
+}
+
+#[derive(Clone, Debug)]
+struct ListedGuard {
+    kind: Kind,
+    state: Weak<LeaseState>,
+    backend: Weak<dyn LeaseBackend>,
+}
+
+impl GuardList {
+    /// Makes a guard, and lists it.
+    pub(super) fn new_guard(
+        &self,
+        kind: Kind,
+        state: Arc<LeaseState>,
+        backend: Arc<dyn LeaseBackend>,
+    ) -> LockGuard {
+        let mut guards = self.guards.lock();
+
+        // Dropped guards are only removed when the list would have to grow. We then leave as much
+        // room as is in use, or a nearly full list would be scanned for each new guard.
+        if guards.len() == guards.capacity() {
+            guards.retain(|guard| guard.backend.strong_count() > 0);
+            let in_use = guards.len();
+            guards.reserve(in_use);
+        }
+
+        guards.push(ListedGuard {
+            kind,
+            state: Arc::downgrade(&state),
+            backend: Arc::downgrade(&backend),
+        });
+        LockGuard { state, backend }
+    }
+
+    /// Lets the records of the lost guards under `session` remove their entries (hazard H36).
+    ///
+    /// Such a guard has no timer, because it normally ends only with its session. A session that
+    /// allows a pause can outlive it, though, and would then keep its entry alive until the program
+    /// drops the guard.
+    pub(super) fn withdraw_lost_guards(&self, session: &Arc<LeaseState>) {
+        for guard in self.copy() {
+            let Some(state) = guard.state.upgrade() else { continue };
+            if state.is_under(session)
+                && state.loss().is_some()
+                && let Some(backend) = guard.backend.upgrade()
+            {
+                backend.handle_loss();
+            }
+        }
+    }
+
+    /// Releases all guards that `is_chosen` accepts, concurrently, and waits for the outcomes.
+    pub(super) async fn release_all(
+        &self,
+        is_chosen: impl Fn(Kind, &LeaseState) -> bool,
+    ) -> ShutdownReport {
+        let mut replies = Vec::new();
+        for guard in self.copy() {
+            let Some(state) = guard.state.upgrade() else { continue };
+            if !is_chosen(guard.kind, &state) {
+                continue;
+            }
+            let Some(backend) = guard.backend.upgrade() else { continue };
+
+            // The guard must stop trusting its lease before the release is sent, because the next
+            // holder may start as soon as that is applied.
+            if state.begin_release() == BeginRelease::Started {
+                let (reply_to, reply) = oneshot::channel();
+                let release = GuardCommand::Release(ReleaseKind::Release, Some(reply_to));
+                backend.submit(release, Spawn::Background);
+                replies.push(reply);
+            } else if state.acknowledge_break() {
+                // A broken guard is lost, and does not count. But its entry is still in the record,
+                // and waiters would have to wait for it to expire (hazard H47).
+                let release = GuardCommand::Release(ReleaseKind::Release, None);
+                backend.submit(release, Spawn::Background);
+            }
+        }
+
+        let mut report = ShutdownReport::default();
+        for outcome in join_all(replies).await {
+            match outcome {
+                Ok(Ok(ReleaseOutcome::Released)) => report.released += 1,
+                _ => report.unconfirmed += 1,
+            }
+        }
+        report
+    }
+
+    /// The list must be unlocked while we call a backend. That call may grant the lock to a waiter,
+    /// and listing the new guard would deadlock.
+    fn copy(&self) -> Vec<ListedGuard> {
+        self.guards.lock().clone()
+    }
+}

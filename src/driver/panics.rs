@@ -1,0 +1,54 @@
+//! Survives panics in code of the user.
+//!
+//! The store, the clock, the `tracing` subscriber and the metrics recorder may all be the user's.
+//! If a panic in one of them unwound through the driver, the next renewal would never be scheduled,
+//! or a caller would never get its reply (hazard H31).
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+/// After this many panics in a row we give up, because the cause is evidently permanent: the
+/// runtime is shutting down, or the clock is broken.
+pub(super) const MAX_PANICS: u32 = 8;
+
+/// Runs `work`, and returns `None` if it panics.
+pub(super) fn catch_panic<T>(work: impl FnOnce() -> T) -> Option<T> {
+    catch_unwind(AssertUnwindSafe(work)).ok()
+}
+
+/// Runs `work` until it returns without a panic. Returns `None` after [`MAX_PANICS`] panics.
+pub(super) fn retry_on_panic<T>(mut work: impl FnMut() -> T) -> Option<T> {
+    for _ in 0..MAX_PANICS {
+        if let Some(output) = catch_panic(&mut work) {
+            return Some(output);
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use std::panic::resume_unwind;
+
+    use super::*;
+
+    fn succeed_after(panics: u32) -> Option<u32> {
+        let mut attempts = 0;
+        retry_on_panic(|| {
+            attempts += 1;
+            if attempts <= panics {
+                resume_unwind(Box::new("code of the user"));
+            }
+            attempts
+        })
+    }
+
+    #[test]
+    fn work_is_repeated_after_a_panic() {
+        assert_eq!(succeed_after(2), Some(3));
+    }
+
+    #[test]
+    fn work_that_keeps_panicking_is_given_up() {
+        assert_eq!(succeed_after(MAX_PANICS), None);
+    }
+}

@@ -1,0 +1,949 @@
+//! The core of the driver: locks a record, gives its machine an input, and carries out what follows.
+//!
+//! Every input takes the same path, whether it is a caller's request, a guard's command, the
+//! store's response or a deadline:
+//!
+//! 1. [`RecordHandle::drive`] locks the record, and passes a [`LockedRecord`] to a closure, which
+//!    gives the input to the machine.
+//! 2. [`LockedRecord::advance`] polls the machine until it has nothing more to do. It collects the
+//!    machine's actions, delivers its events, and sets the record's deadline in the timer.
+//! 3. The record is unlocked. Only now does the *deferred* work run: replying to callers, spawning
+//!    tasks, and dropping guards or sessions. Any of it may drive this record again, and would
+//!    deadlock under the lock.
+//! 4. A task is started for each action. The store's response comes back to step 1.
+//!
+//! The types here refer to each other in a circle, which is why they share a file. The [`Driver`]
+//! finds a record by name and has it in its timer, a [`RecordHandle`] points back to the driver, a
+//! locked record makes guards, and a guard's [`RecordBackend`] drives its record.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use object_store::path::Path;
+use tokio::sync::oneshot;
+
+use crate::driver::bindings::{Bindings, Caller, PackedBindings, ReleaseReply};
+use crate::driver::environment::DriverEnv;
+use crate::driver::outcome::AcquireOutcome;
+use crate::driver::own_sessions::SessionHandle;
+use crate::driver::panics::{catch_panic, retry_on_panic};
+use crate::driver::services::Services;
+use crate::driver::slot_cache::{SlotCache, SlotId};
+use crate::driver::telemetry;
+use crate::driver::timer::{NewTask, Timed, Timer};
+use crate::driver::update::{RecordAccess, Updated};
+use crate::lease::guard::{GuardCommand, LeaseBackend, LeaseOp, LockGuard, ReleaseOutcome};
+use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
+use crate::lease::state::{LeaseState, LossReason};
+use crate::machine::{
+    AcquireRequest, Action, Context, Event, Grant, HandoffOffer, IdleMachine, NEVER, OpId,
+    RecordMachine, Reply, Response, Snapshot, Update, Wait,
+};
+use crate::record::{HolderEntry, Kind, Record, Ticket, key};
+use crate::runtime::clock::{BootTime, ClockReading, WallTime};
+use crate::runtime::mutex::Mutex;
+use crate::runtime::tasks::Spawn;
+use crate::storage::RecordStore;
+use crate::types::error::{Result, ended_early, shut_down};
+use crate::types::holder::HolderId;
+
+/// Starts a task that performs an action, and gives the response to the record. It is a callback
+/// because performing an action may drive other records, such as that of a session.
+pub(super) type StartAction = fn(&RecordHandle, Action, Spawn);
+
+/// The opt-in hand-off of leases between the processes of one host. By default there is none.
+pub(super) trait HostHandoff: fmt::Debug + Sync {
+    /// Called before each poll of the machine, so that the machine does not contend at the store
+    /// while another process of this host does so for both.
+    fn before_poll(&self, locked: &mut LockedRecord<'_>);
+
+    /// Takes over a lease that the machine has given up, and the duty to reply to its `release`.
+    fn offer(&self, locked: &mut LockedRecord<'_>, release: Option<OpId>, offer: HandoffOffer);
+}
+
+/// The records of one opened store.
+#[derive(Debug)]
+pub(super) struct Driver {
+    services: Arc<Services>,
+    slots: Mutex<SlotCache<Slot>>,
+    timer: Arc<Timer<RecordHandle>>,
+    start_action: StartAction,
+    host_handoff: Option<&'static dyn HostHandoff>,
+}
+
+impl Driver {
+    pub(super) fn new(
+        services: Arc<Services>,
+        start_action: StartAction,
+        host_handoff: Option<&'static dyn HostHandoff>,
+    ) -> Self {
+        Self {
+            services,
+            slots: Mutex::new(SlotCache::new()),
+            timer: Arc::new(Timer::new()),
+            start_action,
+            host_handoff,
+        }
+    }
+
+    pub(super) fn services(&self) -> &Arc<Services> {
+        &self.services
+    }
+
+    /// The record of this kind and name. All handles of it share one machine.
+    ///
+    /// # Errors
+    /// The name is invalid.
+    pub(super) fn record(self: &Arc<Self>, kind: Kind, name: &str) -> Result<RecordHandle> {
+        let mut slots = self.slots.lock();
+        let slot = match slots.get(kind, name) {
+            Some(slot) => slot,
+            None => {
+                let key = key::key_of(kind, &self.services.store.prefix, name)?;
+                slots.insert(kind, name, |id, name| Slot::new(id, name, key))
+            }
+        };
+        Ok(RecordHandle { driver: Arc::clone(self), slot })
+    }
+
+    /// The record of a session, whether it is ours or that of another process.
+    pub(super) fn session_record(self: &Arc<Self>, id: HolderId) -> Result<RecordHandle> {
+        self.record(Kind::Session, &id.to_string())
+    }
+
+    /// Ends the pending acquisitions of all records, because a shutdown has begun.
+    pub(super) fn cancel_all_acquisitions(self: &Arc<Self>) {
+        let mut slots = self.slots.lock().all();
+        // The cache's order differs from run to run, and a simulation has to repeat exactly.
+        slots.sort_unstable_by_key(|slot| slot.id);
+
+        for slot in slots {
+            let record = RecordHandle { driver: Arc::clone(self), slot };
+            record.drive(Spawn::Background, |locked| {
+                for op in locked.bindings.acquisitions() {
+                    locked.cancel_acquisition(op);
+                }
+            });
+        }
+    }
+}
+
+/// All that this process has of one record.
+struct Slot {
+    id: SlotId,
+    name: Arc<str>,
+    key: Path,
+    state: Mutex<SlotState>,
+}
+
+impl Slot {
+    fn new(id: SlotId, name: Arc<str>, key: Path) -> Self {
+        let machine = RecordMachine::new(Arc::clone(&name));
+        let active = ActiveRecord { machine, bindings: Bindings::default() };
+        Self { id, name, key, state: Mutex::new(SlotState::Active(Box::new(active))) }
+    }
+}
+
+impl fmt::Debug for Slot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Slot").field("key", &self.key).finish_non_exhaustive()
+    }
+}
+
+enum SlotState {
+    Active(Box<ActiveRecord>),
+    /// The record is held under a session, and nothing else is going on. A process may have
+    /// thousands of these, so they are kept in a compact form between two inputs.
+    Packed(Box<PackedRecord>),
+    /// No task can run for the record any more, and it ignores all inputs. This is final.
+    Stopped,
+}
+
+struct ActiveRecord {
+    machine: RecordMachine,
+    bindings: Bindings,
+}
+
+struct PackedRecord {
+    machine: IdleMachine,
+    bindings: PackedBindings,
+}
+
+impl SlotState {
+    /// Unpacks the record if necessary, and returns it. `None` if it has stopped.
+    fn activate(&mut self, name: &Arc<str>, now: BootTime) -> Option<&mut ActiveRecord> {
+        *self = match std::mem::replace(self, Self::Stopped) {
+            Self::Packed(packed) => Self::Active(Box::new(ActiveRecord {
+                machine: RecordMachine::unpack(packed.machine, Arc::clone(name), now),
+                bindings: Bindings::unpack(packed.bindings),
+            })),
+            unchanged => unchanged,
+        };
+        match self {
+            Self::Active(active) => Some(active),
+            Self::Packed(_) | Self::Stopped => None,
+        }
+    }
+
+    /// Packs the record, if neither its bindings nor its machine would lose anything by that.
+    fn pack_if_idle(&mut self) {
+        if let Self::Active(active) = self
+            && let Some(bindings) = active.bindings.pack()
+            && let Some(machine) = active.machine.pack()
+        {
+            *self = Self::Packed(Box::new(PackedRecord { machine, bindings }));
+        }
+    }
+}
+
+/// One record of an opened store. While a handle exists, the record's machine is not evicted.
+#[derive(Clone)]
+pub(crate) struct RecordHandle {
+    driver: Arc<Driver>,
+    slot: Arc<Slot>,
+}
+
+impl RecordHandle {
+    pub(super) fn driver(&self) -> &Arc<Driver> {
+        &self.driver
+    }
+
+    pub(super) fn services(&self) -> &Arc<Services> {
+        &self.driver.services
+    }
+
+    pub(super) fn store(&self) -> &RecordStore {
+        &self.driver.services.store
+    }
+
+    pub(super) fn name(&self) -> &Arc<str> {
+        &self.slot.name
+    }
+
+    pub(super) fn key(&self) -> &Path {
+        &self.slot.key
+    }
+
+    /// Runs `input` on the locked record, and starts the actions that follow from it. Returns what
+    /// `input` has returned, or `None` if the record has stopped.
+    pub(super) fn drive<T>(
+        &self,
+        spawn: Spawn,
+        input: impl FnOnce(&mut LockedRecord<'_>) -> T,
+    ) -> Option<T> {
+        let (output, actions) = self.apply_input(input)?;
+        for action in actions {
+            (self.driver.start_action)(self, action, spawn);
+        }
+        Some(output)
+    }
+
+    /// Gives the machine a response, and returns the actions that follow. The caller must perform
+    /// them all, because the machine already counts them as in flight.
+    pub(super) fn handle_response(&self, response: Response) -> Vec<Action> {
+        match self.apply_input(|locked| locked.handle_response(response)) {
+            Some(((), actions)) => actions,
+            None => Vec::new(),
+        }
+    }
+
+    /// As [`drive`](Self::drive), but returns the actions instead of starting them.
+    fn apply_input<T>(
+        &self,
+        input: impl FnOnce(&mut LockedRecord<'_>) -> T,
+    ) -> Option<(T, Vec<Action>)> {
+        let mut state = self.slot.state.lock();
+
+        // We read the clock under the lock. Otherwise two threads could pass their timestamps in the
+        // wrong order, and time would run backwards for the machine.
+        let Some(now) = retry_on_panic(|| self.store().clock.now()) else {
+            drop(state);
+            self.stop();
+            return None;
+        };
+
+        let active = state.activate(&self.slot.name, now.boot)?;
+        let mut locked = LockedRecord::new(self, active, now);
+        let output = input(&mut locked);
+        // Advancing calls code of the user. If a panic there ended it, the record might be left
+        // without a deadline, and its lease would never be renewed (hazard H31).
+        let output = retry_on_panic(|| locked.advance()).map(|()| output);
+        let LockedRecord { actions, deferred, .. } = locked;
+
+        state.pack_if_idle();
+        drop(state);
+
+        // A panic in one piece of work must not cost another caller its reply.
+        for work in deferred {
+            catch_panic(work);
+        }
+
+        match output {
+            Some(output) => Some((output, actions)),
+            None => {
+                self.stop();
+                None
+            }
+        }
+    }
+
+    /// Ends the record for good, because its runtime has shut down or its inputs keep panicking.
+    ///
+    /// Its guards are told, since a lease that nothing renews must not seem held. Its callers find
+    /// their channels closed. The next user of the name gets a new machine.
+    pub(super) fn stop(&self) {
+        // The old state is dropped at the end of this function, when the record is unlocked.
+        let mut state = std::mem::replace(&mut *self.slot.state.lock(), SlotState::Stopped);
+        // The clock may be what is broken, and this machine will never look at the time again.
+        let Some(active) = state.activate(&self.slot.name, NEVER) else { return };
+
+        self.driver.slots.lock().remove(&self.slot.name, &self.slot);
+        // Removing a deadline never needs a new task.
+        let _ = self.driver.timer.reschedule(self, active.bindings.deadline(), None);
+
+        for guard in active.bindings.guards() {
+            catch_panic(|| guard.end(LossReason::DriverStopped));
+        }
+    }
+
+    /// Lets the machine notice what has changed around it: the time, or the state of its guards.
+    fn wake(&self) {
+        self.drive(Spawn::Background, |_| {});
+    }
+
+    /// Whether the machine is releasing an entry that is held under a session.
+    pub(super) fn is_releasing_under_session(&self) -> bool {
+        match &*self.slot.state.lock() {
+            SlotState::Active(active) => active.machine.releases_under_session(),
+            SlotState::Packed(_) | SlotState::Stopped => false,
+        }
+    }
+
+    /// The latest version of the record that the machine has seen. This sends no request.
+    pub(crate) fn snapshot(&self) -> Snapshot {
+        self.drive(Spawn::Background, |locked| locked.machine.snapshot().clone())
+            .unwrap_or_default()
+    }
+
+    /// Writes what `decide` makes of the record, and decides again after each conflict. If `decide`
+    /// returns `None`, nothing is written. It runs while the record is locked.
+    ///
+    /// # Errors
+    /// Those of `decide` and of the store. A write may have been applied all the same, even one
+    /// that was followed by a conflict.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop the update.
+    pub(crate) async fn update(
+        &self,
+        update: Update,
+        decide: impl FnMut(&Snapshot, WallTime) -> Result<Option<Record>> + Send + 'static,
+    ) -> Result<Updated> {
+        let (reply_to, reply) = oneshot::channel();
+        self.drive(Spawn::Inline, |locked| {
+            let op = locked.machine.update(update);
+            locked.bindings.add_caller(op, Caller::Update(Box::new(decide), reply_to));
+        });
+        reply.await.unwrap_or_else(|_| Err(ended_early()))
+    }
+
+    /// As [`update`](Self::update), but a corrupt record is an error, so that `decide` cannot take
+    /// it for an absent one and overwrite it. Returns the record if one was written.
+    pub(super) async fn rewrite(
+        &self,
+        update: Update,
+        decide: impl Fn(Option<&Record>, WallTime) -> Result<Option<Record>> + Send + 'static,
+    ) -> Result<Option<Record>> {
+        let name = Arc::clone(&self.slot.name);
+        let decide = move |snapshot: &Snapshot, now| decide(snapshot.readable(&name)?, now);
+
+        let written = self.update(update, decide).await?.written();
+        Ok(written.map(|(record, _sent)| Arc::unwrap_or_clone(record)))
+    }
+
+    /// Reads the record through the machine, as an update that writes nothing.
+    pub(crate) async fn read(&self, update: Update) -> Result<Snapshot> {
+        Ok(self.update(update, |_, _| Ok(None)).await?.snapshot)
+    }
+
+    /// Writes `record` over the version of `expected`. Returns false if there is another version,
+    /// for which the caller's decision may not hold.
+    pub(crate) async fn replace(
+        &self,
+        expected: &Snapshot,
+        record: Record,
+        update: Update,
+    ) -> Result<bool> {
+        let version = expected.version().cloned();
+        let decide = move |current: &Snapshot, _| {
+            Ok(if current.has_version(version.as_ref()) { Some(record.clone()) } else { None })
+        };
+
+        // The caller has just read the record, and the compare-and-swap fails if that is stale.
+        let update = Update { needs_fresh_read: false, ..update };
+        Ok(self.update(update, decide).await?.sent.is_some())
+    }
+
+    /// Brings an observer's own `snapshot` up to date, with a conditional read. This bypasses the
+    /// machine, where acquisitions and a shutdown would have to wait for it.
+    pub(crate) async fn poll(&self, snapshot: &mut Snapshot, timeout: Duration) -> Result<()> {
+        let version = snapshot.version_for_conditional_read();
+        let expect_present = version.is_some();
+
+        let read = self.store().read(self.key(), version, expect_present, timeout).await?;
+        *snapshot = std::mem::take(snapshot).after_read(read);
+        Ok(())
+    }
+
+    /// Reads the record for a caller that does not retry. This bypasses the machine, which gives up
+    /// on a slow response early because it can ask again.
+    pub(crate) async fn read_once(&self) -> Result<Snapshot> {
+        let expect_present = false;
+        let read =
+            self.store().read(self.key(), None, expect_present, DEFAULT_REQUEST_TIMEOUT).await?;
+        Ok(Snapshot::default().after_read(read))
+    }
+}
+
+impl RecordAccess for RecordHandle {
+    fn session_record(&self, id: HolderId) -> Result<Self> {
+        self.driver.session_record(id)
+    }
+
+    async fn load(&self) -> Result<Snapshot> {
+        self.read(Update::DEFAULT).await
+    }
+
+    async fn save(&self, expected: &Snapshot, record: &Record) -> Result<bool> {
+        self.replace(expected, record.clone(), Update::DEFAULT).await
+    }
+}
+
+impl Timed for RecordHandle {
+    fn id(&self) -> SlotId {
+        self.slot.id
+    }
+
+    fn on_timer(&self) {
+        self.wake();
+    }
+
+    fn on_timer_lost(&self) {
+        self.stop();
+    }
+}
+
+impl fmt::Debug for RecordHandle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.slot.fmt(f)
+    }
+}
+
+/// A record while its mutex is held, for the duration of one input.
+pub(super) struct LockedRecord<'a> {
+    record: &'a RecordHandle,
+    machine: &'a mut RecordMachine,
+    bindings: &'a mut Bindings,
+    /// The time of the input. It stands still while the record is locked.
+    now: ClockReading,
+    /// False if the input cannot have changed what the machine does next.
+    needs_advance: bool,
+    actions: Vec<Action>,
+    /// What has to happen after the unlock, in this order.
+    deferred: Vec<Box<dyn FnOnce()>>,
+}
+
+// Access and inputs.
+impl<'a> LockedRecord<'a> {
+    fn new(record: &'a RecordHandle, active: &'a mut ActiveRecord, now: ClockReading) -> Self {
+        Self {
+            record,
+            machine: &mut active.machine,
+            bindings: &mut active.bindings,
+            now,
+            needs_advance: true,
+            actions: Vec::new(),
+            deferred: Vec::new(),
+        }
+    }
+
+    pub(super) fn record(&self) -> &'a RecordHandle {
+        self.record
+    }
+
+    pub(super) fn now(&self) -> BootTime {
+        self.now.boot
+    }
+
+    pub(super) fn machine(&mut self) -> &mut RecordMachine {
+        self.machine
+    }
+
+    pub(super) fn bindings(&mut self) -> &mut Bindings {
+        self.bindings
+    }
+
+    /// Calls a method of the machine that needs a [`Context`].
+    pub(super) fn with_machine<T>(
+        &mut self,
+        call: impl FnOnce(&mut RecordMachine, &mut Context<'_>) -> T,
+    ) -> T {
+        let mut env = DriverEnv::new(self.record.services(), self.bindings);
+        call(self.machine, &mut Context::new(self.now, &mut env))
+    }
+
+    /// Runs `work` after the record has been unlocked.
+    pub(super) fn defer(&mut self, work: impl FnOnce() + 'static) {
+        self.deferred.push(Box::new(work));
+    }
+
+    /// Replies to a caller after the record has been unlocked.
+    pub(super) fn defer_reply<T: 'static>(&mut self, reply_to: oneshot::Sender<T>, reply: T) {
+        self.defer(move || {
+            // The caller may have stopped waiting.
+            let _ = reply_to.send(reply);
+        });
+    }
+
+    /// Gives the machine an acquisition under the caller's `session`, if any. With a `resumed`
+    /// entry, it continues that detached lease. Returns `None` if a shutdown has begun.
+    pub(super) fn begin_acquisition(
+        &mut self,
+        request: AcquireRequest,
+        session: Option<&Arc<SessionHandle>>,
+        resumed: Option<&HolderEntry>,
+        reply_to: oneshot::Sender<Result<AcquireOutcome>>,
+    ) -> Option<OpId> {
+        // A shutdown first sets its flag, and then locks each record to cancel its acquisitions. We
+        // check under the same lock, so either we see the flag or the shutdown sees us.
+        self.record.services().ensure_open().ok()?;
+
+        if let Some(session) = session {
+            self.bindings.keep_session(session);
+        }
+
+        let has_no_deadline = request.wait == Wait::Forever;
+        let op = match resumed {
+            None => self.with_machine(|machine, cx| machine.acquire(request, cx)),
+            Some(entry) => self.machine.resume(request, entry),
+        };
+        self.bindings.add_caller(op, Caller::Acquire(reply_to));
+
+        // This is the common case when many tasks share a lock, and it needs neither a request nor a
+        // timer. An acquisition with a deadline does need the timer, or it would never time out.
+        if has_no_deadline && self.machine.is_queued_behind_another(op) {
+            self.needs_advance = false;
+        }
+        Some(op)
+    }
+
+    /// Ends an acquisition, unless it has been answered already. The machine undoes its writes.
+    pub(super) fn cancel_acquisition(&mut self, op: OpId) {
+        if let Some(Caller::Acquire(reply_to)) = self.bindings.take_caller(op) {
+            self.with_machine(|machine, cx| machine.cancel(op, cx));
+            // A caller that still listens has not cancelled itself, so the cause is a shutdown.
+            self.defer_reply(reply_to, Err(shut_down()));
+        }
+    }
+
+    fn handle_response(&mut self, response: Response) {
+        self.with_machine(|machine, cx| machine.handle_response(response, cx));
+    }
+
+    /// Returns the channel for the machine's reply to a confirmation of `guard`.
+    ///
+    /// The machine only confirms that the entry is in the record. Under a session that proves too
+    /// little, because the entry is worthless once the session has ended. So we confirm the session
+    /// afterwards. It never opens again, so if it is open then, it was when the entry was read.
+    fn chain_session_confirmation(
+        &mut self,
+        guard: OpId,
+        reply_to: oneshot::Sender<Result<()>>,
+    ) -> oneshot::Sender<Result<()>> {
+        let Some(session) = self.bindings.session_of_guard(guard).cloned() else { return reply_to };
+
+        let (entry_reply_to, entry_reply) = oneshot::channel();
+        let confirm_both = async move {
+            let result = match entry_reply.await {
+                Ok(Ok(())) => session.guard.confirm().await,
+                Ok(Err(error)) => Err(error),
+                // The machine no longer has the lease. We close the guard's channel likewise.
+                Err(_closed) => return,
+            };
+            let _ = reply_to.send(result);
+        };
+
+        let services = Arc::clone(self.record.services());
+        self.defer(move || services.detached_tasks.spawn(confirm_both));
+        entry_reply_to
+    }
+}
+
+// Polling the machine.
+impl LockedRecord<'_> {
+    /// Collects all actions that the machine has now, and arranges for it to be woken again.
+    fn advance(&mut self) {
+        if !self.needs_advance {
+            return;
+        }
+
+        // Events are delivered before each poll, because the machine asks the guards whether they
+        // still trust their leases. A guard that had not heard of its renewal might say no.
+        self.deliver_events();
+        let timeout = loop {
+            if let Some(host_handoff) = self.record.driver.host_handoff {
+                host_handoff.before_poll(self);
+            }
+            // A waiter may only sleep after a request that was sent with the wake-up pipes open. If
+            // we open them before the poll, the next request counts, and no extra read is needed.
+            self.update_wakeups();
+
+            let (action, timeout) =
+                self.with_machine(|machine, cx| (machine.poll_action(cx), cx.poll_timeout()));
+            let is_idle = action.is_none() && timeout.is_none_or(|time| time > self.now.boot);
+            match action {
+                Some(Action::CreateTicket(ticket, timeout)) => self.create_ticket(ticket, timeout),
+                Some(action) => self.actions.push(action),
+                None => {}
+            }
+            self.deliver_events();
+
+            // If this poll has made an acquisition wait, the pipes open only now, and the machine
+            // needs another poll to send that request.
+            let has_opened_pipes = self.update_wakeups();
+            if is_idle && !has_opened_pipes {
+                break timeout;
+            }
+        };
+
+        self.update_deadline(timeout);
+        self.release_unused();
+    }
+
+    /// Opens the wake-up pipes when acquisitions begin to wait for another process, and closes them
+    /// when none is left. Returns whether it has opened them in this call.
+    fn update_wakeups(&mut self) -> bool {
+        let record = self.record;
+        let subscription = self.bindings.wakeups();
+        if !record.services().has_wakeups() || !self.machine.is_polling() {
+            subscription.end();
+            return false;
+        }
+        // If all holders and waiters are ours, the machine learns of each release by itself.
+        if subscription.has_begun() || !self.machine.knows_other_processes() {
+            return false;
+        }
+
+        // The pipes are opened while the record is locked. Otherwise another thread could send a
+        // request before they are open, and the machine would take it for one that came after.
+        let Some(listener) = subscription.begin(record.store(), record.key()) else { return false };
+        self.machine.on_wakeups_enabled();
+
+        let record = record.clone();
+        self.defer(move || {
+            let services = Arc::clone(record.services());
+            services.spawn(async move {
+                let poll_now = || {
+                    record.drive(Spawn::Background, |locked| locked.machine.poll_now());
+                };
+                listener.run(&*record.store().clock, poll_now).await;
+            });
+        });
+        true
+    }
+
+    /// Starts the task that creates a ticket object, and deletes it when it has been used.
+    ///
+    /// Unlike other actions, this one is bound while the record is still locked. The very next event
+    /// may say that the ticket is used, and would otherwise find nothing to end.
+    fn create_ticket(&mut self, ticket: Box<Ticket>, timeout: Duration) {
+        let used = self.bindings.add_ticket(ticket.id);
+
+        let record = self.record.clone();
+        let services = Arc::clone(record.services());
+        let task = async move {
+            let Services { tickets, store, sessions, .. } = &**record.services();
+            let kept =
+                tickets.keep_until_used(store, sessions, record.key(), &ticket, timeout, used);
+            if kept.await.is_err() {
+                let response = Response::TicketFailed(ticket.id);
+                record.drive(Spawn::Background, |locked| locked.handle_response(response));
+            }
+        };
+        self.defer(move || services.spawn(task));
+    }
+
+    /// Asks the timer to wake this record at the machine's timeout, or when a guard next changes
+    /// by the passing of time, whichever comes first.
+    fn update_deadline(&mut self, machine_timeout: Option<BootTime>) {
+        let timed_guards = self.bindings.guards().filter(|guard| guard.changes_by_time());
+        let guard_events = timed_guards.map(|guard| guard.next_event());
+        // An acquisition must learn that its session or the runtime has ended, even if it has no
+        // timeout. With any deadline, the timer wakes us at each of its periodic clock checks, and
+        // stops us if its task is dropped.
+        let periodic = if self.machine.has_acquisitions() { Some(NEVER) } else { None };
+        let wanted = guard_events.chain(machine_timeout).chain(periodic).min();
+
+        // Waking too early is harmless, so an earlier deadline stays, which spares each hand-off the
+        // timer's mutex. But one that has passed must move, or the timer would fire it forever.
+        let current = self.bindings.deadline();
+        let is_early_enough = match (current, wanted) {
+            (Some(current), Some(wanted)) => self.now.boot < current && current <= wanted,
+            _ => false,
+        };
+        if is_early_enough || current == wanted {
+            return;
+        }
+
+        self.bindings.set_deadline(wanted);
+        let driver = &self.record.driver;
+        if driver.timer.reschedule(self.record, current, wanted) == NewTask::Needed {
+            let timer = Arc::clone(&driver.timer);
+            let services = Arc::clone(&driver.services);
+            self.defer(move || timer.start_task(&services));
+        }
+    }
+
+    /// Lets go of the sessions and the shutdown token if the machine no longer needs them.
+    fn release_unused(&mut self) {
+        while let Some(session) =
+            self.bindings.take_unused_session(|session| self.machine.uses_session(session))
+        {
+            self.defer(move || drop(session));
+        }
+        self.bindings.shrink();
+
+        // A program may exit right after its shutdown, so that has to wait for our last writes. The
+        // token is dropped last, after the deferred work above has begun to release the sessions.
+        if self.machine.has_unflushed_writes() {
+            self.bindings.hold_shutdown_token(|| self.record.services().shutdown_token());
+        } else if let Some(token) = self.bindings.take_shutdown_token() {
+            self.defer(move || drop(token));
+        }
+    }
+}
+
+// Delivering the machine's events.
+impl LockedRecord<'_> {
+    pub(super) fn deliver_events(&mut self) {
+        for event in self.machine.take_events() {
+            match event {
+                Event::Reply(op, reply) => self.deliver_reply(op, reply),
+                Event::Offered(release, offer) => {
+                    // The machine makes no offers unless there is a hand-off between processes.
+                    if let Some(host_handoff) = self.record.driver.host_handoff {
+                        host_handoff.offer(self, release, *offer);
+                    }
+                }
+                // Guards read the user's clock, and log. The events have left the machine, so a
+                // panic that ended this loop would lose the rest of them (hazard H31).
+                event => {
+                    retry_on_panic(|| self.deliver_notification(&event));
+                }
+            }
+        }
+    }
+
+    /// Delivers an event that nobody is waiting for. It is safe to repeat after a panic.
+    fn deliver_notification(&mut self, event: &Event) {
+        match event {
+            Event::Renewed(guard, sent) => self.on_renewed(*guard, *sent),
+            Event::RenewalFailed(guard, error) => {
+                if let Some(state) = self.bindings.guard(*guard) {
+                    state.on_renewal_failed(error);
+                }
+            }
+            Event::Lost(guard, reason) => {
+                if let Some(state) = self.bindings.guard(*guard) {
+                    state.end(reason.clone());
+                }
+            }
+            Event::Ended(guard) => self.bindings.remove_guard(*guard),
+            Event::WaitersSeen(since) => {
+                for state in self.bindings.guards() {
+                    state.on_waiters_seen(*since);
+                }
+            }
+            Event::BreaksSeen(breaks) => {
+                for state in self.bindings.guards() {
+                    state.on_breaks_seen(breaks);
+                }
+            }
+            Event::TicketUsed(id) => self.bindings.remove_ticket(*id),
+            Event::TookOver(rule) => telemetry::report_takeover(self.record.name(), *rule),
+            Event::Outage(error) => {
+                tracing::warn!(%error, "the store does not respond: trying again");
+            }
+            // `deliver_events` handles these.
+            Event::Reply(..) | Event::Offered(..) => {}
+        }
+    }
+
+    fn on_renewed(&mut self, guard: OpId, sent: ClockReading) {
+        let Some(state) = self.bindings.guard(guard).cloned() else { return };
+        state.extend(sent);
+
+        // A session that allows a pause may just have come back from one. Guards under it that
+        // allow none are lost, and the session would keep their entries alive (hazard H36).
+        if state.allows_pause() && key::kind_of(self.record.key()) == Kind::Session {
+            let services = Arc::clone(self.record.services());
+            self.defer(move || services.guards.withdraw_lost_guards(&state));
+        }
+    }
+
+    fn deliver_reply(&mut self, op: OpId, reply: Result<Reply>) {
+        // The machine also starts operations of its own, which have no caller.
+        let Some(caller) = self.bindings.take_caller(op) else { return };
+
+        match (caller, reply) {
+            (Caller::Acquire(reply_to), Ok(Reply::Granted(grant))) => {
+                let outcome = AcquireOutcome::Acquired(self.new_guard(op, grant));
+                self.defer(move || {
+                    // If the caller has gone meanwhile, the guard comes back to us unused.
+                    if let Err(Ok(unused)) = reply_to.send(Ok(outcome)) {
+                        unused.abandon();
+                    }
+                });
+            }
+            (Caller::Acquire(reply_to), Ok(Reply::Busy(snapshot, until))) => {
+                self.defer_reply(reply_to, Ok(AcquireOutcome::Busy(snapshot, until)));
+            }
+            (Caller::Acquire(reply_to), Ok(Reply::Done(result))) => {
+                self.defer_reply(reply_to, Ok(AcquireOutcome::Done(result)));
+            }
+            (Caller::Acquire(reply_to), Err(error)) => self.defer_reply(reply_to, Err(error)),
+
+            (Caller::LeaseOp(reply_to), reply) => self.defer_reply(reply_to, reply.map(|_| ())),
+
+            (Caller::Release(reply_to), Ok(Reply::Released(outcome))) => {
+                self.finish_release(reply_to, Ok(outcome));
+            }
+            (Caller::Release(reply_to), Err(error)) => self.finish_release(reply_to, Err(error)),
+
+            (Caller::Update(_, reply_to), Ok(Reply::Updated(snapshot, sent))) => {
+                self.defer_reply(reply_to, Ok(Updated { snapshot: *snapshot, sent }));
+            }
+            (Caller::Update(_, reply_to), Err(error)) => self.defer_reply(reply_to, Err(error)),
+
+            (_, Ok(reply)) => debug_assert!(false, "no such caller waits for {reply:?}"),
+        }
+    }
+
+    fn finish_release(&mut self, reply_to: ReleaseReply, outcome: Result<ReleaseOutcome>) {
+        catch_panic(|| telemetry::report_release(self.record.name(), &outcome));
+        if let Some(reply_to) = reply_to {
+            self.defer_reply(reply_to, outcome);
+        }
+    }
+
+    /// Makes the guard for the acquisition `op`, and binds it, so that the machine's events reach it.
+    fn new_guard(&mut self, op: OpId, grant: Grant) -> LockGuard {
+        let Grant {
+            request,
+            entry,
+            token,
+            valid_from,
+            renewals,
+            session,
+            provisional_ttl,
+            previous,
+        } = grant;
+        let record = self.record;
+
+        let name = Arc::clone(record.name());
+        let clock = Arc::clone(&record.store().clock);
+        let mut state = LeaseState::new(name, request.id, token, self.now, &request.config, clock);
+        if let Some(session) = session.and_then(|id| self.bindings.session(id)) {
+            state = state.under_session(Arc::clone(&session.state), provisional_ttl);
+        }
+        let state = Arc::new(state.with_entry(entry, valid_from, renewals, previous));
+        self.bindings.add_guard(op, Arc::clone(&state));
+
+        // A panic here would leave the machine renewing a lease for which no guard exists.
+        catch_panic(|| telemetry::report_acquired(record.name(), &request, entry, token, self.now));
+
+        let backend = RecordBackend {
+            record: record.clone(),
+            guard: op,
+            kind: request.kind,
+            can_detach: session.is_none() && !request.can_hand_off(),
+            has_released: AtomicBool::new(false),
+        };
+        record.services().guards.new_guard(request.kind, state, Arc::new(backend))
+    }
+}
+
+/// Carries the commands of one guard to its record's machine.
+#[derive(Debug)]
+struct RecordBackend {
+    record: RecordHandle,
+    guard: OpId,
+    kind: Kind,
+    /// Another process can only resume an entry that is this guard's alone: not one that ends with
+    /// our session, and not one that several guards use in turn.
+    can_detach: bool,
+    /// Whether the machine has been given this guard's release.
+    has_released: AtomicBool,
+}
+
+impl RecordBackend {
+    fn is_broken_session(&self, bindings: &Bindings) -> bool {
+        self.kind == Kind::Session
+            && bindings.guard(self.guard).is_some_and(|state| state.is_broken())
+    }
+}
+
+impl LeaseBackend for RecordBackend {
+    fn submit(self: Arc<Self>, command: GuardCommand, spawn: Spawn) {
+        self.record.drive(spawn, |locked| {
+            let (op, caller) = match command {
+                GuardCommand::Op(LeaseOp::Confirm, reply_to) => {
+                    let op = locked.machine.submit(self.guard, LeaseOp::Confirm);
+                    let reply_to = locked.chain_session_confirmation(self.guard, reply_to);
+                    (op, Caller::LeaseOp(reply_to))
+                }
+                GuardCommand::Op(lease_op, reply_to) => {
+                    (locked.machine.submit(self.guard, lease_op), Caller::LeaseOp(reply_to))
+                }
+                // Releasing a session frees all locks under it at once. After a break, the work under
+                // them may not have stopped yet, so we let the session expire instead (hazard H47).
+                GuardCommand::Release(..) if self.is_broken_session(locked.bindings) => return,
+                GuardCommand::Release(kind, reply_to) => {
+                    self.has_released.store(true, Ordering::Relaxed);
+                    (locked.machine.release(self.guard, kind), Caller::Release(reply_to))
+                }
+            };
+
+            // Without an id, the machine no longer has the lease. Dropping the caller then closes
+            // its channel, which tells the guard so.
+            if let Some(op) = op {
+                locked.bindings.add_caller(op, caller);
+            }
+        });
+    }
+
+    fn handle_loss(&self) {
+        // The machine asks its guards for losses whenever it is polled.
+        self.record.wake();
+    }
+
+    fn can_detach(&self) -> bool {
+        self.can_detach
+    }
+}
+
+impl Drop for RecordBackend {
+    /// A guard that was lost or detached submits no release. The machine must forget it all the
+    /// same, or it would keep renewing a detached lease.
+    fn drop(&mut self) {
+        if *self.has_released.get_mut() {
+            return;
+        }
+        // The machine has to learn of a loss first. It may then have to remove the entry, which a
+        // session would keep alive, whereas `detach` leaves the entry in the record (hazard H36).
+        self.handle_loss();
+        self.record.drive(Spawn::Background, |locked| locked.machine.detach(self.guard));
+    }
+}

@@ -1,0 +1,107 @@
+//! The runtime directory: a private folder in which the processes of one user and one host meet.
+//!
+//! It holds the wake-up pipes and, if that is turned on, the queues of the hand-off between
+//! processes. Processes trust what they find there, even a lease. So the folder is only used if no
+//! other user can reach into it, and if it is on a local file system that other hosts do not see.
+
+use std::fs::DirBuilder;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use leaselock_directory::is_local;
+
+const ROOT: u32 = 0;
+const WRITABLE_BY_OTHERS: u32 = 0o022;
+const ACCESSIBLE_BY_OTHERS: u32 = 0o077;
+/// In a folder with this bit, such as `/tmp`, users can only rename or remove what they own.
+const STICKY: u32 = 0o1000;
+
+/// Where the directory is. It may not exist, and must not be trusted unless it [`is_usable`].
+pub(super) fn path() -> &'static Path {
+    static PATH: OnceLock<PathBuf> = OnceLock::new();
+    PATH.get_or_init(|| {
+        let parent = match std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from) {
+            // A relative path would differ between processes, and `sudo` or `su` can keep the
+            // variable of another user.
+            Some(parent) if parent.is_absolute() && is_safe_parent(&parent) => parent,
+            _ => std::env::temp_dir(),
+        };
+        parent.join(format!("leaselock-{}", user()))
+    })
+}
+
+/// Whether the directory is safe to use. The first call creates it.
+pub(super) fn is_usable() -> bool {
+    boot_id().is_some()
+}
+
+/// The id of this boot of the host, or `None` if the directory is not safe to use. The first call
+/// creates the directory.
+pub(super) fn boot_id() -> Option<&'static String> {
+    static BOOT_ID: OnceLock<Option<String>> = OnceLock::new();
+    let boot_id = BOOT_ID.get_or_init(|| {
+        let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+        // The pipes and the queues rely on Linux's behaviour, and on its `/proc`.
+        if !cfg!(target_os = "linux") || !is_safe_parent(path().parent()?) {
+            return None;
+        }
+
+        // It may exist already. If so, we have yet to find out who made it.
+        let _ = DirBuilder::new().mode(0o700).create(path());
+        if is_private(path()) && is_local(path()) { Some(boot_id) } else { None }
+    });
+    boot_id.as_ref()
+}
+
+/// Whether no other user but root can rename what we create in `parent`. Whoever can do that could
+/// replace our directory by one of their own after we have checked it.
+fn is_safe_parent(parent: &Path) -> bool {
+    let Ok(metadata) = std::fs::metadata(parent) else { return false };
+    let has_trusted_owner = [ROOT, user()].contains(&metadata.uid());
+    let mode = metadata.mode();
+    has_trusted_owner && (mode & WRITABLE_BY_OTHERS == 0 || mode & STICKY != 0)
+}
+
+/// Whether `folder` is ours, and closed to others. A symbolic link does not count, because another
+/// user may have put it there.
+fn is_private(folder: &Path) -> bool {
+    let Ok(metadata) = std::fs::symlink_metadata(folder) else { return false };
+    metadata.is_dir() && metadata.uid() == user() && metadata.mode() & ACCESSIBLE_BY_OTHERS == 0
+}
+
+fn user() -> u32 {
+    rustix::process::geteuid().as_raw()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::Permissions;
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    fn folder_with_mode(mode: u32) -> tempfile::TempDir {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::set_permissions(folder.path(), Permissions::from_mode(mode)).unwrap();
+        folder
+    }
+
+    #[test]
+    fn parent_that_others_can_write_is_only_safe_if_it_is_sticky() {
+        assert!(is_safe_parent(folder_with_mode(0o755).path()));
+        assert!(!is_safe_parent(folder_with_mode(0o777).path()));
+        assert!(is_safe_parent(folder_with_mode(0o1777).path()));
+    }
+
+    #[test]
+    fn open_folder_or_link_is_not_private() {
+        let private = folder_with_mode(0o700);
+        let link = private.path().join("link");
+        std::os::unix::fs::symlink(private.path(), &link).unwrap();
+
+        assert!(is_private(private.path()));
+        assert!(!is_private(&link));
+        assert!(!is_private(folder_with_mode(0o750).path()));
+    }
+}

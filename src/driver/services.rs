@@ -1,0 +1,195 @@
+//! What all records of one opened store share: the store itself, the tasks, the shutdown, and the
+//! lists of guards and sessions. Nothing here knows a record's machine.
+//!
+//! A shutdown has two signals. `closing` goes from the shutdown to everybody else, and says that no
+//! new work may begin. A [`ShutdownToken`] goes the other way: while one exists, some write still
+//! has to finish, and the shutdown waits.
+
+use std::sync::Arc;
+
+use tokio::sync::{Semaphore, oneshot, watch};
+
+use crate::driver::guards::GuardList;
+use crate::driver::own_sessions::OwnSessions;
+use crate::driver::tickets::TicketObjects;
+use crate::lease::options::{LeaseConfig, LockOptions};
+use crate::machine::StoreProfile;
+use crate::runtime::mutex::Mutex;
+use crate::runtime::tasks::Tasks;
+use crate::storage::RecordStore;
+use crate::types::error::{Result, ended_early, shut_down};
+
+/// The largest number of concurrent requests for releases under sessions.
+const MAX_CONCURRENT_RELEASES: usize = 32;
+
+#[derive(Debug)]
+pub(super) struct Services {
+    pub(super) store: Arc<RecordStore>,
+    /// Starts tasks that no shutdown waits for.
+    pub(super) detached_tasks: Tasks,
+    pub(super) guards: GuardList,
+    pub(super) sessions: OwnSessions,
+    pub(super) tickets: TicketObjects,
+    /// One permit for each request of a release under a session.
+    pub(super) release_permits: Semaphore,
+    features: HostFeatures,
+    closing: watch::Sender<bool>,
+    /// Each [`ShutdownToken`] is a receiver of this channel, on which nothing is ever sent.
+    shutdown_tokens: watch::Sender<()>,
+    last_config: Mutex<Option<CachedConfig>>,
+}
+
+/// How this process cooperates with the other processes of its host.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct HostFeatures {
+    /// Their writes wake our waiters.
+    pub(super) has_wakeups: bool,
+    /// We hand leases to them, and take theirs.
+    pub(super) has_handoff: bool,
+}
+
+/// Keeps a shutdown waiting until it is dropped.
+#[derive(Debug)]
+pub(super) struct ShutdownToken {
+    _receiver: watch::Receiver<()>,
+}
+
+#[derive(Debug)]
+struct CachedConfig {
+    options: LockOptions,
+    config: Arc<LeaseConfig>,
+}
+
+impl Services {
+    pub(super) fn new(store: Arc<RecordStore>, tasks: Tasks, features: HostFeatures) -> Self {
+        Self {
+            store,
+            detached_tasks: tasks,
+            guards: GuardList::default(),
+            sessions: OwnSessions::default(),
+            tickets: TicketObjects::default(),
+            release_permits: Semaphore::new(MAX_CONCURRENT_RELEASES),
+            features,
+            closing: watch::Sender::default(),
+            shutdown_tokens: watch::Sender::default(),
+            last_config: Mutex::default(),
+        }
+    }
+
+    pub(super) fn has_wakeups(&self) -> bool {
+        self.features.has_wakeups
+    }
+
+    /// What this process has learned about the store so far.
+    pub(super) fn store_profile(&self) -> StoreProfile {
+        StoreProfile {
+            round_trip: self.store.round_trip(),
+            write_time: self.store.write_time(),
+            margin: self.store.time_margin(),
+            is_verified: self.store.is_verified(),
+            has_ticket_objects: self.tickets.are_usable(),
+            has_host_handoff: self.features.has_handoff,
+        }
+    }
+
+    /// Validates `options`. We remember the last result, because thousands of acquisitions and
+    /// guards usually have the same options, and can then share one config.
+    ///
+    /// # Errors
+    /// As [`LockOptions::check`].
+    pub(super) fn lease_config(&self, options: &LockOptions) -> Result<Arc<LeaseConfig>> {
+        let mut last = self.last_config.lock();
+        if let Some(cached) = &*last
+            && cached.options == *options
+        {
+            return Ok(Arc::clone(&cached.config));
+        }
+
+        let config = Arc::new(options.check()?);
+        *last = Some(CachedConfig { options: options.clone(), config: Arc::clone(&config) });
+        Ok(config)
+    }
+
+    /// Starts a task that a shutdown waits for.
+    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.detached_tasks.spawn(self.with_shutdown_token(task));
+    }
+
+    /// As [`spawn`](Self::spawn), but runs the task on this thread up to its first wait.
+    pub(super) fn spawn_inline(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.detached_tasks.spawn_inline(self.with_shutdown_token(task));
+    }
+
+    fn with_shutdown_token<F: Future<Output = ()>>(
+        &self,
+        task: F,
+    ) -> impl Future<Output = ()> + use<F> {
+        // We take the token now, so that a shutdown also waits for a task that has not run yet.
+        let token = self.shutdown_token();
+        // Unboxed, the task would take its memory twice: as a capture, and while it is awaited.
+        let task = Box::pin(task);
+        async move {
+            task.await;
+            drop(token);
+        }
+    }
+
+    /// Runs `work` in a task of the library, and returns its result.
+    ///
+    /// # Cancel safety
+    /// The work runs to its end even if the future is dropped (hazard H16).
+    pub(super) async fn call<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Result<T> {
+        let (reply_to, reply) = oneshot::channel();
+        self.spawn_inline(async move {
+            // The caller may have stopped waiting.
+            let _ = reply_to.send(work.await);
+        });
+        reply.await.unwrap_or_else(|_| Err(ended_early()))
+    }
+
+    /// As [`call`](Self::call), for work that only reads and waits, perhaps forever. It is dropped
+    /// when the caller drops the future, or when a shutdown begins, which it would otherwise block.
+    pub(super) async fn call_cancellable<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Result<T> {
+        let (_dropped_with_caller, caller_gone) = oneshot::channel::<()>();
+        let mut closing = self.closing();
+        let work = async move {
+            tokio::select! {
+                biased;
+                _ = closing.wait_for(|closing| *closing) => Err(shut_down()),
+                _ = caller_gone => Err(shut_down()),
+                output = work => output,
+            }
+        };
+        self.call(work).await
+    }
+
+    pub(super) fn begin_shutdown(&self) {
+        self.closing.send_replace(true);
+    }
+
+    /// # Errors
+    /// A shutdown has begun.
+    pub(super) fn ensure_open(&self) -> Result<()> {
+        if *self.closing.borrow() { Err(shut_down()) } else { Ok(()) }
+    }
+
+    /// Becomes true when a shutdown begins.
+    pub(super) fn closing(&self) -> watch::Receiver<bool> {
+        self.closing.subscribe()
+    }
+
+    pub(super) fn shutdown_token(&self) -> ShutdownToken {
+        ShutdownToken { _receiver: self.shutdown_tokens.subscribe() }
+    }
+
+    /// Waits until no [`ShutdownToken`] is left.
+    pub(super) async fn wait_for_shutdown_tokens(&self) {
+        self.shutdown_tokens.closed().await;
+    }
+}

@@ -1,0 +1,56 @@
+//! The two uses of the store's clock: to prove that a lease has expired, and to choose the first
+//! fencing token of a new record.
+
+use std::time::Duration;
+
+use crate::machine::Snapshot;
+use crate::storage::{RecordStore, StoreTimeBounds};
+use crate::types::error::{Error, ErrorKind, Result};
+use crate::types::token::FencingToken;
+
+/// Adds the store's time to `snapshot`. That may cost requests, so we only do it if the time could
+/// prove that a lease or a stored result has expired.
+pub(crate) async fn fetch_store_time(
+    store: &RecordStore,
+    snapshot: &mut Snapshot,
+    timeout: Duration,
+) {
+    if snapshot.needs_store_time(store.clock.now().wall, store.time_margin()) {
+        snapshot.on_store_time(store.fetch_time(timeout).await);
+    }
+}
+
+/// The token from which the counter of a new record starts: an upper bound of the store's time in
+/// microseconds. `from_response` is the time in the response that found no record.
+///
+/// The record may have existed before and have been deleted together with its counter. A lock
+/// issues fewer than a million tokens a second, so the time has outrun that counter, and tokens
+/// keep rising (hazard H9).
+///
+/// # Errors
+/// The store's time is unknown, or outside the range of tokens. Our own clock is no substitute,
+/// because the earlier record may have been created by a host whose clock is ahead of ours.
+pub(crate) async fn initial_token(
+    store: &RecordStore,
+    from_response: Option<StoreTimeBounds>,
+    timeout: Duration,
+) -> Result<FencingToken> {
+    // A response from a cache has no valid time, but the Last-Modified time of a new object is valid.
+    let bounds = match store.time_without_request(from_response, timeout).await {
+        Some(bounds) => bounds,
+        None => store.probe_time(timeout).await?,
+    };
+
+    // The store's clock has moved on since we measured it, and the bound has to hold now.
+    let elapsed = store.clock.now().boot.since(bounds.at);
+    let at_most = bounds.at_most.plus(elapsed);
+
+    match u64::try_from(at_most.micros()).ok().and_then(FencingToken::new) {
+        // A counter that starts at the last token could not issue any.
+        Some(token) if token < FencingToken::LAST => Ok(token),
+        _ => {
+            let message = "the store's clock is far off: fencing tokens cannot start from its time";
+            Err(Error::new(ErrorKind::UnfitStore, message))
+        }
+    }
+}

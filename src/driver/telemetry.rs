@@ -1,0 +1,62 @@
+//! The logs and metrics of acquisitions and releases.
+//!
+//! The subscriber and the recorder are code of the user, and may panic (hazard H31). Sessions are
+//! leases too, but a program does not ask for them as locks, so they are not counted as such.
+
+use crate::driver::outcome::AcquireOutcome;
+use crate::lease::guard::ReleaseOutcome;
+use crate::machine::AcquireRequest;
+use crate::protocol::expiry::ExpiryRule;
+use crate::record::Kind;
+use crate::runtime::clock::ClockReading;
+use crate::types::error::Result;
+use crate::types::holder::HolderId;
+use crate::types::token::FencingToken;
+
+pub(super) fn report_attempt(kind: Kind) {
+    if kind != Kind::Session {
+        metrics::counter!("leaselock_acquire_attempts_total").increment(1);
+    }
+}
+
+pub(super) fn report_if_busy(outcome: &AcquireOutcome) {
+    if matches!(outcome, AcquireOutcome::Busy(..)) {
+        metrics::counter!("leaselock_busy_total").increment(1);
+    }
+}
+
+/// Reports that `request` has got a lease, whose entry in the record has the id `entry`.
+pub(super) fn report_acquired(
+    lock: &str,
+    request: &AcquireRequest,
+    entry: HolderId,
+    token: FencingToken,
+    now: ClockReading,
+) {
+    if request.kind != Kind::Session {
+        metrics::counter!("leaselock_acquired_total").increment(1);
+        metrics::histogram!("leaselock_wait_seconds").record(now.since(request.since));
+    }
+
+    // After a hand-off, the entry still has the id of an earlier request. There can be thousands of
+    // hand-offs a second, so they are counted instead of logged.
+    if entry == request.id {
+        tracing::info!(%lock, %token, holder = %request.id, "acquired");
+    } else {
+        metrics::counter!("leaselock_local_handovers_total").increment(1);
+    }
+}
+
+pub(super) fn report_takeover(lock: &str, rule: ExpiryRule) {
+    tracing::info!(%lock, rule = rule.as_str(), "took over an expired lease");
+    metrics::counter!("leaselock_takeovers_total", "rule" => rule.as_str()).increment(1);
+}
+
+/// Logs a release that went wrong. If the guard was dropped, nobody else would ever learn of it.
+pub(super) fn report_release(lock: &str, outcome: &Result<ReleaseOutcome>) {
+    match outcome {
+        Ok(ReleaseOutcome::Unconfirmed) => tracing::warn!(%lock, "the release is not confirmed"),
+        Err(error) => tracing::warn!(%lock, %error, "the release failed"),
+        Ok(_) => {}
+    }
+}

@@ -1,0 +1,146 @@
+//! Creates, lists and deletes ticket objects.
+//!
+//! A waiter normally queues by writing a ticket into the lock's record. Where those writes would
+//! keep conflicting, it creates a *ticket object* instead: an empty object whose name is the
+//! ticket, and which a holder later copies into the record. These objects only affect the order of
+//! waiters, never who holds the lock, so no failure here is reported to a caller.
+
+use std::time::Duration;
+
+use object_store::path::Path;
+use tokio::sync::oneshot;
+
+use crate::driver::own_sessions::OwnSessions;
+use crate::protocol::admission::ListedTickets;
+use crate::record::Ticket;
+use crate::runtime::mutex::Mutex;
+use crate::storage::RecordStore;
+use crate::types::error::{ErrorKind, Result};
+use crate::types::holder::HolderId;
+
+/// An older ticket object is ignored and deleted. Its writer has died, or its creation was applied
+/// after the writer had given up.
+const MAX_TICKET_AGE: Duration = Duration::from_secs(600);
+
+/// The ticket objects that this process creates on one store.
+#[derive(Debug, Default)]
+pub(super) struct TicketObjects {
+    permission: Mutex<Permission>,
+}
+
+/// Whether the store lets this process create and delete ticket objects.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Permission {
+    #[default]
+    Unknown,
+    Granted,
+    Denied,
+}
+
+impl TicketObjects {
+    /// False once the store has refused a request. Waiters then queue in the record only.
+    pub(super) fn are_usable(&self) -> bool {
+        *self.permission.lock() != Permission::Denied
+    }
+
+    /// Creates the object for `ticket`, and deletes it once the sender of `used` is dropped.
+    ///
+    /// # Errors
+    /// The object could not be created, or not be deleted.
+    pub(super) async fn keep_until_used(
+        &self,
+        store: &RecordStore,
+        sessions: &OwnSessions,
+        key: &Path,
+        ticket: &Ticket,
+        timeout: Duration,
+        used: oneshot::Receiver<()>,
+    ) -> Result<()> {
+        let lifetime = async {
+            self.create(store, key, ticket, timeout).await?;
+            let _ = used.await;
+            delete(store, sessions, key, ticket, timeout).await
+        };
+        let result = lifetime.await;
+
+        if let Err(error) = &result {
+            tracing::debug!(%error, "a ticket object was not created or deleted");
+            // An outage is transient, but a refusal would be repeated for every later waiter.
+            if error.kind() != ErrorKind::Unavailable {
+                *self.permission.lock() = Permission::Denied;
+            }
+        }
+        result
+    }
+
+    async fn create(
+        &self,
+        store: &RecordStore,
+        key: &Path,
+        ticket: &Ticket,
+        timeout: Duration,
+    ) -> Result<()> {
+        // Credentials may allow writes but no deletions. An object that we cannot delete would be
+        // listed again and again until it is old, so we try a deletion before the first creation.
+        if *self.permission.lock() == Permission::Unknown {
+            store.delete_ticket(key, ticket, timeout).await?;
+            *self.permission.lock() = Permission::Granted;
+        }
+        store.create_ticket(key, ticket, timeout).await?;
+        Ok(())
+    }
+}
+
+/// Deletes one of our ticket objects.
+///
+/// If it stayed, a holder could admit a waiter that no longer waits (hazard H33). So we retry
+/// through an outage, but only while the ticket's session is held: after that, others can tell that
+/// the ticket is dead.
+async fn delete(
+    store: &RecordStore,
+    sessions: &OwnSessions,
+    key: &Path,
+    ticket: &Ticket,
+    timeout: Duration,
+) -> Result<()> {
+    let is_session_held = || sessions.state(ticket.session).is_some_and(|state| state.is_held());
+
+    let mut backoff = store.backoff();
+    loop {
+        match store.delete_ticket(key, ticket, timeout).await {
+            Err(error) if error.kind() == ErrorKind::Unavailable && is_session_held() => {}
+            result => return result,
+        }
+        store.clock.sleep_until(store.clock.now().boot.plus(backoff.next())).await;
+    }
+}
+
+/// Lists the ticket objects of the record at `key`. Those that are too old, or that belong to the
+/// `dead` acquisitions, are deleted instead of returned.
+pub(super) async fn list_and_prune(
+    store: &RecordStore,
+    key: &Path,
+    dead: &[HolderId],
+    timeout: Duration,
+) -> ListedTickets {
+    let sent = store.clock.now();
+    let listed = match store.list_tickets(key, timeout).await {
+        Ok(listed) => listed,
+        Err(error) => {
+            // A release may be waiting for the listing, so a failure counts as an empty one.
+            tracing::debug!(%error, "ticket objects were not listed");
+            Vec::new()
+        }
+    };
+
+    let is_current = |ticket: &Ticket| {
+        sent.wall.since(ticket.since) < MAX_TICKET_AGE && !dead.contains(&ticket.id)
+    };
+    let (tickets, stale): (Vec<_>, Vec<_>) = listed.into_iter().partition(is_current);
+    for ticket in stale {
+        // If this fails, a later listing finds the object again.
+        let _ = store.delete_ticket(key, &ticket, timeout).await;
+    }
+
+    ListedTickets { sent: sent.boot, tickets }
+}
