@@ -122,8 +122,8 @@ macro_rules! waiting_methods {
         /// most `limit`. A limit of zero does not wait; `None` waits forever.
         ///
         /// # Errors
-        /// [`Busy`](crate::ErrorKind::Busy) if another owner is still in the way at the limit; the error names
-        /// the [holder](crate::Error::holder).
+        /// [`Busy`](crate::ErrorKind::Busy) if another owner is still in the way at the limit; the
+        /// error names the [holder](crate::Error::holder).
         #[doc = concat!("Otherwise as [`", stringify!($name), "`](Self::", stringify!($name), "), but a store that")]
         /// does not answer is retried until the limit.
         ///

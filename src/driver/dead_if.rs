@@ -1,8 +1,8 @@
 //! Lets a waiter ask the program whether the holders are dead, and force-releases those that are.
 //!
-//! A crashed holder normally blocks the lock until its lease expires. A program may know better, for
-//! example because its scheduler reports that the job has ended. It says so through the callback of
-//! `dead_if`, which we call from time to time while an acquisition waits.
+//! A crashed holder normally blocks the lock until its lease expires. A program may know better,
+//! for example because its scheduler reports that the job has ended. It says so through the
+//! callback of `dead_if`, which we call from time to time while an acquisition waits.
 //!
 //! **Invariant.** An answer ends only the entry that it is about, and only if nothing has renewed
 //! that entry since.
@@ -120,8 +120,8 @@ async fn force_release(record: &RecordHandle, dead: HolderInfo, waiter: &Owner) 
         reason: Some("found dead".to_owned()),
     }];
 
-    // The answer may be wrong. A holder under a session renews only the session, and never reads the
-    // lock. Unless we write the break there, it would never learn of its loss (hazard H48).
+    // The answer may be wrong. A holder under a session renews only the session, and never reads
+    // the lock. Unless we write the break there, it would never learn of its loss (hazard H48).
     if let Some(session) = dead.session {
         let breaks = breaks.clone();
         let add_breaks = move |snapshot: &Snapshot, _| match snapshot.record() {

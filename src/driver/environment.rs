@@ -38,8 +38,8 @@ impl Environment for DriverEnv<'_> {
 
     fn loss(&self, guard: OpId) -> Option<LossReason> {
         let state = self.bindings.guard(guard)?;
-        // A lease only notices its deadline when somebody makes it look at the clocks. Without this,
-        // the machine could renew or hand off a lease that has expired.
+        // A lease only notices its deadline when somebody makes it look at the clocks. Without
+        // this, the machine could renew or hand off a lease that has expired.
         state.refresh();
         state.loss()
     }
@@ -61,7 +61,8 @@ impl Environment for DriverEnv<'_> {
         let session = self.services.sessions.shared(ttl)?;
         // The machine only gets the id. Without a handle, the session would be closed as idle.
         self.bindings.keep_session(&session);
-        // A ticket under a lost session would be dead at once. `None` makes the machine open another.
+        // A ticket under a lost session would be dead at once. `None` makes the machine open
+        // another.
         if session.state.is_held() { Some(session.id) } else { None }
     }
 

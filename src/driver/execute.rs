@@ -1,11 +1,13 @@
 //! Performs the actions of a machine: sends their requests, and gives the responses back.
 //!
-//! Actions run in tasks of the library and never in a caller's future, so that no caller can abandon
-//! a write by dropping that future (hazard H16). A response usually leads to another action, as when
-//! a read is followed by a write. The same task then goes on with it, which saves a spawn.
+//! Actions run in tasks of the library and never in a caller's future, so that no caller can
+//! abandon a write by dropping that future (hazard H16). A response usually leads to another
+//! action, as when a read is followed by a write. The same task then goes on with it, which saves a
+//! spawn.
 //!
-//! The machine waits for the response to each read, write and query, and sends no other of that kind
-//! meanwhile. So each of them must be answered, even after a panic, or else the record be stopped.
+//! The machine waits for the response to each read, write and query, and sends no other of that
+//! kind meanwhile. So each of them must be answered, even after a panic, or else the record be
+//! stopped.
 
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -89,8 +91,8 @@ async fn run(record: &RecordHandle, mut action: Action) {
         };
         let Some(response) = response else { return };
 
-        // This task goes on with the first action, and the others get tasks of their own. A deletion
-        // of tickets always goes through `start`, which makes a shutdown wait for it.
+        // This task goes on with the first action, and the others get tasks of their own. A
+        // deletion of tickets always goes through `start`, which makes a shutdown wait for it.
         let mut actions = record.handle_response(response).into_iter().peekable();
         let next = actions.next_if(|action| !matches!(action, Action::DeleteTickets(..)));
         for other in actions {

@@ -1,4 +1,5 @@
-//! Listings: [`Store::list`](crate::Store::list) and [`Store::list_names`](crate::Store::list_names).
+//! Listings: [`Store::list`](crate::Store::list) and
+//! [`Store::list_names`](crate::Store::list_names).
 //!
 //! A task of the library lists and reads, and sends the results to the caller's stream. That task
 //! can end early, by a shutdown or a panic, and a closed channel would then look like a complete

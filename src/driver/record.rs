@@ -1,4 +1,5 @@
-//! The core of the driver: locks a record, gives its machine an input, and carries out what follows.
+//! The core of the driver: locks a record, gives its machine an input, and carries out what
+//! follows.
 //!
 //! Every input takes the same path, whether it is a caller's request, a guard's command, the
 //! store's response or a deadline:
@@ -256,8 +257,8 @@ impl RecordHandle {
     ) -> Option<(T, Vec<Action>)> {
         let mut state = self.slot.state.lock();
 
-        // We read the clock under the lock. Otherwise two threads could pass their timestamps in the
-        // wrong order, and time would run backwards for the machine.
+        // We read the clock under the lock. Otherwise two threads could pass their timestamps in
+        // the wrong order, and time would run backwards for the machine.
         let Some(now) = retry_on_panic(|| self.store().clock.now()) else {
             drop(state);
             self.stop();
@@ -531,8 +532,8 @@ impl<'a> LockedRecord<'a> {
         };
         self.bindings.add_caller(op, Caller::Acquire(reply_to));
 
-        // This is the common case when many tasks share a lock, and it needs neither a request nor a
-        // timer. An acquisition with a deadline does need the timer, or it would never time out.
+        // This is the common case when many tasks share a lock, and it needs neither a request nor
+        // a timer. An acquisition with a deadline does need the timer, or it would never time out.
         if has_no_deadline && self.machine.is_queued_behind_another(op) {
             self.needs_advance = false;
         }
@@ -656,8 +657,8 @@ impl LockedRecord<'_> {
 
     /// Starts the task that creates a ticket object, and deletes it when it has been used.
     ///
-    /// Unlike other actions, this one is bound while the record is still locked. The very next event
-    /// may say that the ticket is used, and would otherwise find nothing to end.
+    /// Unlike other actions, this one is bound while the record is still locked. The very next
+    /// event may say that the ticket is used, and would otherwise find nothing to end.
     fn create_ticket(&mut self, ticket: Box<Ticket>, timeout: Duration) {
         let used = self.bindings.add_ticket(ticket.id);
 
@@ -686,8 +687,8 @@ impl LockedRecord<'_> {
         let periodic = if self.machine.has_acquisitions() { Some(NEVER) } else { None };
         let wanted = guard_events.chain(machine_timeout).chain(periodic).min();
 
-        // Waking too early is harmless, so an earlier deadline stays, which spares each hand-off the
-        // timer's mutex. But one that has passed must move, or the timer would fire it forever.
+        // Waking too early is harmless, so an earlier deadline stays, which spares each hand-off
+        // the timer's mutex. But one that has passed must move, or the timer would fire it forever.
         let current = self.bindings.deadline();
         let is_early_enough = match (current, wanted) {
             (Some(current), Some(wanted)) => self.now.boot < current && current <= wanted,
@@ -838,7 +839,8 @@ impl LockedRecord<'_> {
         }
     }
 
-    /// Makes the guard for the acquisition `op`, and binds it, so that the machine's events reach it.
+    /// Makes the guard for the acquisition `op`, and binds it, so that the machine's events reach
+    /// it.
     fn new_guard(&mut self, op: OpId, grant: Grant) -> LockGuard {
         let Grant {
             request,
@@ -907,8 +909,9 @@ impl LeaseBackend for RecordBackend {
                 GuardCommand::Op(lease_op, reply_to) => {
                     (locked.machine.submit(self.guard, lease_op), Caller::LeaseOp(reply_to))
                 }
-                // Releasing a session frees all locks under it at once. After a break, the work under
-                // them may not have stopped yet, so we let the session expire instead (hazard H47).
+                // Releasing a session frees all locks under it at once. After a break, the work
+                // under them may not have stopped yet, so we let the session expire instead (hazard
+                // H47).
                 GuardCommand::Release(..) if self.is_broken_session(locked.bindings) => return,
                 GuardCommand::Release(kind, reply_to) => {
                     self.has_released.store(true, Ordering::Relaxed);

@@ -161,7 +161,7 @@ impl SessionProbe<'_> {
                     }
                 }
                 // The session may well have been renewed since our snapshot.
-                _expired => {}
+                SessionStatus::Open(Expiry::Expired(_)) => {}
             }
         }
         self.read_and_check(record).await
@@ -191,12 +191,12 @@ impl SessionProbe<'_> {
                 SessionStatus::Open(Expiry::AliveUntil(until)) => {
                     return Ok(Some(self.liveness(&snapshot, until)));
                 }
-                _expired => {}
+                SessionStatus::Open(Expiry::Expired(_)) => {}
             }
 
             // It is not enough to know that the session has expired. A renewal may still be in
-            // flight, and would revive it after we have taken its lock. Our write makes that renewal
-            // fail (hazard H25). If the record has changed instead, we check it again.
+            // flight, and would revive it after we have taken its lock. Our write makes that
+            // renewal fail (hazard H25). If the record has changed instead, we check it again.
             let Some(expired) = snapshot.record() else { continue };
             let ended = session::end(expired, now.wall);
             if record.replace(&snapshot, ended, update).await? {

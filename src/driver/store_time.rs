@@ -35,7 +35,8 @@ pub(crate) async fn initial_token(
     from_response: Option<StoreTimeBounds>,
     timeout: Duration,
 ) -> Result<FencingToken> {
-    // A response from a cache has no valid time, but the Last-Modified time of a new object is valid.
+    // A response from a cache has no valid time, but the Last-Modified time of a new object is
+    // valid.
     let bounds = match store.time_without_request(from_response, timeout).await {
         Some(bounds) => bounds,
         None => store.probe_time(timeout).await?,

@@ -123,7 +123,8 @@ impl<R: Timed> Timer<R> {
             Round::ClockCheck => NEVER,
         };
 
-        // A woken record reschedules itself, which would deadlock if the schedule were still locked.
+        // A woken record reschedules itself, which would deadlock if the schedule were still
+        // locked.
         let due = self.schedule.lock().due_by(until);
         for record in due {
             record.on_timer();

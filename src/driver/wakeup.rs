@@ -1,10 +1,10 @@
 //! Wakes the waiters of this host when one of its processes frees a lock, or grants it to a ticket.
 //!
-//! A *wake-up pipe* is a named pipe that waiters have open for reading. No data ever flows. A writer
-//! of the record *notifies* the pipe by opening and closing it, and every reader then sees the end
-//! of the file. A waiting process listens at two pipes of a lock. All processes share the first,
-//! which is notified when the lock becomes free. The second is its own, and is notified when one of
-//! its tickets is granted, so that a long queue does not wake up for each turn.
+//! A *wake-up pipe* is a named pipe that waiters have open for reading. No data ever flows. A
+//! writer of the record *notifies* the pipe by opening and closing it, and every reader then sees
+//! the end of the file. A waiting process listens at two pipes of a lock. All processes share the
+//! first, which is notified when the lock becomes free. The second is its own, and is notified when
+//! one of its tickets is granted, so that a long queue does not wake up for each turn.
 //!
 //! A wake-up decides nothing, and only causes an early poll. But a lost one costs the whole delay
 //! between two polls, so two rules make sure that none is lost:

@@ -46,7 +46,8 @@ pub(in crate::driver) struct QueueHandoff;
 impl HostHandoff for QueueHandoff {
     fn before_poll(&self, locked: &mut LockedRecord<'_>) {
         // The machine first takes the steps that need no request, such as making an offer or
-        // granting a lease. We would otherwise move in the queue by what it wanted before the input.
+        // granting a lease. We would otherwise move in the queue by what it wanted before the
+        // input.
         locked.with_machine(RecordMachine::advance);
         locked.deliver_events();
 
@@ -179,8 +180,8 @@ fn spin_until_taken(record: &RecordHandle, pending: &PendingOffer, deadline: Boo
     }
 }
 
-/// Waits until another process has taken our offer. From `reclaim_at` on, it tries to take the offer
-/// back, and to release its lease at the store.
+/// Waits until another process has taken our offer. From `reclaim_at` on, it tries to take the
+/// offer back, and to release its lease at the store.
 async fn await_pickup(
     record: &RecordHandle,
     config: &Arc<LeaseConfig>,
@@ -203,7 +204,8 @@ async fn await_pickup(
         {
             let (reply_to, outcome) = oneshot::channel();
             let is_reclaimed = record.drive(Spawn::Inline, |locked| {
-                // With a write in flight the machine cannot take the offer, so it stays in the file.
+                // With a write in flight the machine cannot take the offer, so it stays in the
+                // file.
                 if !locked.machine().can_accept_offer() {
                     return false;
                 }

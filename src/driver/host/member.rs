@@ -150,7 +150,8 @@ impl QueueMember {
             return;
         }
 
-        // If we have just released the lock at the store, our snapshot saves the next process a read.
+        // If we have just released the lock at the store, our snapshot saves the next process a
+        // read.
         let is_snapshot_useful =
             turn.had_lease && machine.snapshot().holder().is_none() && turn.lock.has_waiter();
         if is_snapshot_useful && let Some(offer) = machine.snapshot_offer(now) {
@@ -315,7 +316,8 @@ impl HostState for QueueMember {
     }
 }
 
-/// The ids that a queue may be named after: the holders, and then the history from its newest entry.
+/// The ids that a queue may be named after: the holders, and then the history from its newest
+/// entry.
 fn recent_holders(record: &Record) -> impl Iterator<Item = HolderId> {
     let current = record.holders.iter().map(|entry| entry.id);
     current.chain(record.history.iter().rev().map(|entry| entry.id))

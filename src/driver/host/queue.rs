@@ -1,10 +1,10 @@
 //! The queue of one host's processes for a lock, and the file through which they pass a lease on.
 //!
-//! A queue is a folder with two files, each of which has a kernel lock (`flock`). The *holder lock*,
-//! on the file `holder`, belongs to the process that has the lease or contends for it at the store.
-//! The lock on the file `next` belongs to the process that waits for the holder lock. It shows the
-//! holder that somebody waits, and keeps the holder from overtaking that waiter when it comes back.
-//! The kernel frees both locks when a process ends.
+//! A queue is a folder with two files, each of which has a kernel lock (`flock`). The *holder
+//! lock*, on the file `holder`, belongs to the process that has the lease or contends for it at the
+//! store. The lock on the file `next` belongs to the process that waits for the holder lock. It
+//! shows the holder that somebody waits, and keeps the holder from overtaking that waiter when it
+//! comes back. The kernel frees both locks when a process ends.
 //!
 //! The file `holder` also carries the *offer* that a process leaves to the next:
 //!
@@ -17,7 +17,8 @@
 //! **Invariants.** Only the owner of the holder lock writes that file. The file offers a lease only
 //! after its last guard has ended, and no longer once a process has taken it. So no two processes
 //! ever use the lease at once. A process that has made an offer watches it until it is taken,
-//! because the next process may be suspended, or have been killed while a child still has its locks.
+//! because the next process may be suspended, or have been killed while a child still has its
+//! locks.
 
 use std::fs::File;
 use std::io;
@@ -219,8 +220,8 @@ impl HostQueue {
     /// Whether this process may use the files.
     ///
     /// A forked child shares the kernel locks of its parent, and would free them for both (hazard
-    /// H22). A program may also have closed all descriptors, as daemons do, and the same numbers may
-    /// now stand for its own files, which we must not write.
+    /// H22). A program may also have closed all descriptors, as daemons do, and the same numbers
+    /// may now stand for its own files, which we must not write.
     fn is_own(&self) -> bool {
         self.pid == std::process::id() && self.id == queue_id(&self.holder)
     }
@@ -302,8 +303,8 @@ impl HolderLock {
         Some(offer)
     }
 
-    /// Writes `offer` into the file. It cannot be taken before [`publish`](Self::publish), so a crash
-    /// in the middle never offers half of it.
+    /// Writes `offer` into the file. It cannot be taken before [`publish`](Self::publish), so a
+    /// crash in the middle never offers half of it.
     ///
     /// # Errors
     /// The file cannot be written, or the offer has no record or is too large.
