@@ -127,13 +127,13 @@ pub(crate) const ALL: &[Mutant] = &[
         "a renewal creates a deleted record again",
         &[edit(
             "src/driver/execute.rs",
-            "match (&outcome, &write.before) {",
+            "if matches!(outcome, WriteOutcome::Applied(_)) {",
             "if matches!(&outcome, WriteOutcome::Conflict(read) if read.version.is_none())
                 && write.record.holders.iter().any(|lease| lease.renewals > 0)
             {
-                return store.swap(key, None, &write.record, write.policy).await;
+                return store.compare_and_swap(key, None, &write.record, write.policy).await;
             }
-            match (&outcome, &write.before) {",
+            if matches!(outcome, WriteOutcome::Applied(_)) {",
         )],
     ),
     library(
@@ -174,7 +174,7 @@ pub(crate) const ALL: &[Mutant] = &[
     library(
         "token-reset",
         "a new record starts at token 1",
-        &[edit("src/driver/execute.rs", "at_most.micros()", "at_most.micros() * 0")],
+        &[edit("src/driver/store_time.rs", "at_most.micros()", "at_most.micros() * 0")],
     ),
     store("reused-etag", "equal contents have equal ETags"),
     store("ignored-if-match", "the store ignores If-Match"),
@@ -316,8 +316,8 @@ pub(crate) const ALL: &[Mutant] = &[
         "a contender takes over a lease under an expired session without ending the session",
         &[edit(
             "src/driver/sessions.rs",
-            "record.replace(&known, ended, edit)",
-            "true || record.replace(&known, ended, edit)",
+            "record.replace(&snapshot, ended, update)",
+            "true || record.replace(&snapshot, ended, update)",
         )],
     ),
     tested(
@@ -366,8 +366,8 @@ pub(crate) const ALL: &[Mutant] = &[
         "a process ends its shared session while it holds a lock under it",
         &[edit(
             "src/driver/sessions.rs",
-            "Arc::strong_count(open) == 1",
-            "Arc::strong_count(open) == 1 || { open.state.end(crate::LossReason::SessionClosed); true }",
+            "Arc::strong_count(session) == 1",
+            "Arc::strong_count(session) == 1 || { session.state.end(crate::LossReason::SessionClosed); true }",
         )],
     ),
     tested(
