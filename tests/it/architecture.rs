@@ -3,9 +3,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use leaselock_test_support::imports::Imports;
+
 /// The modules of `src/`, from the top. Each imports only modules further down.
-const LAYERS: [&str; 17] = [
-    "lib", // the public interface
+const LAYERS: [&str; 16] = [
     "internals",
     "blocking",
     "quorum",      // a lock over several stores
@@ -53,7 +54,7 @@ fn files(folder: &str, extensions: &[&str]) -> Vec<(PathBuf, String)> {
 }
 
 fn before_tests(text: &str) -> &str {
-    text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default()
+    text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default()
 }
 
 /// The sources below `folder`, without comments and unit tests.
@@ -82,29 +83,22 @@ fn offenders(folder: &str, words: &[&str], allowed: &[&str]) -> Vec<String> {
     offenders
 }
 
-/// Which layer a name of `src/` is, counted from the top.
-fn layer(name: &str) -> Option<usize> {
-    LAYERS.iter().position(|layer| *layer == name)
+#[test]
+fn each_layer_imports_only_lower_layers() {
+    assert_eq!(Imports::read(&root().join("src")).upward(&LAYERS), [""; 0]);
 }
 
 #[test]
-fn each_layer_imports_only_lower_layers() {
-    let mut upward = Vec::new();
-    for (path, code) in sources("src") {
-        let module = path.components().nth(1).expect("is in src").as_os_str().to_string_lossy();
-        let module = module.trim_end_matches(".rs");
-        let own = layer(module).unwrap_or_else(|| panic!("{module} has no place in LAYERS"));
-        if module == "lib" {
-            continue;
-        }
-        for import in code.split("crate::").skip(1) {
-            let name = word(import);
-            if layer(name).is_none_or(|imported| imported < own) {
-                upward.push(format!("{} imports crate::{name}", path.display()));
-            }
-        }
+fn each_layer_of_the_python_binding_imports_only_lower_layers() {
+    let layers = ["classes", "state", "calls", "convert", "interpreter"];
+    assert_eq!(Imports::read(&root().join("python/src")).upward(&layers), [""; 0]);
+}
+
+#[test]
+fn files_import_each_other_without_a_circle() {
+    for src in ["src", "python/src"] {
+        assert_eq!(Imports::read(&root().join(src)).in_circles(), [""; 0], "in {src}");
     }
-    assert_eq!(upward, [""; 0]);
 }
 
 #[test]

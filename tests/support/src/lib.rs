@@ -7,6 +7,7 @@ pub mod counting;
 pub mod directory_object;
 pub mod emulators;
 pub mod exclusion;
+pub mod imports;
 pub mod proxy;
 pub mod record;
 pub mod recorder;

@@ -57,7 +57,7 @@ enum StoreFault {
 }
 
 /// This many seeds show every event that must happen sometimes.
-const STANDARD: u64 = 2000;
+const STANDARD: u64 = 5000;
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
