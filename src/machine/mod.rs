@@ -24,7 +24,8 @@
 //! - One write is in flight at a time, and it is a compare-and-swap on the version from which it was
 //!   decided (hazard H12).
 //! - We never reply to a caller on the basis of a write that we are still preparing, because that
-//!   write may fail. Every reply follows from a record that the store has returned or acknowledged.
+//!   write may fail. What a reply says about the record comes from a version that the store has
+//!   returned or acknowledged.
 //! - A lease is measured from before its write was sent, and a lost lease is never renewed.
 //! - An id that may have left the record is never written again (hazard H2).
 
@@ -262,8 +263,14 @@ impl RecordMachine {
     /// Leases come first, so that one which is lost is never handed off. The queues come last, because
     /// the first two steps may have removed their predecessors.
     pub(crate) fn advance(&mut self, cx: &mut Context<'_>) {
-        let cleanups = self.leases.advance(&self.snapshot, &self.in_flight, &mut self.outbox, cx);
-        self.cleanups.extend(cleanups);
+        // Backwards, because a lease may be removed. Each cleanup is stored at once: asking the
+        // next guard about a loss runs the user's clock, and a panic there must not lose it (hazard
+        // H31).
+        for index in (0..self.leases.len()).rev() {
+            let outbox = &mut self.outbox;
+            let cleanup = self.leases.advance(index, &self.snapshot, &self.in_flight, outbox, cx);
+            self.cleanups.extend(cleanup);
+        }
 
         self.resolve_acquisitions(cx);
 

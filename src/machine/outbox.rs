@@ -9,7 +9,7 @@ use crate::types::error::Result;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Outbox {
     events: Vec<Event>,
-    /// Requests that no decision waits for. They may overlap with any other request.
+    /// Requests about ticket objects. They may overlap with any other request.
     background_actions: Vec<Action>,
     last_op: OpId,
 }

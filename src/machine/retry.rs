@@ -8,8 +8,8 @@ use crate::runtime::backoff::RETRYING;
 use crate::types::error::{Error, ErrorKind};
 use crate::types::time::BootTime;
 
-/// After this many conflicts in a row, a writer treats them as a failure. It then backs off or
-/// gives up, instead of racing other processes for ever.
+/// After this many conflicts in a row, a lease or a cleanup backs off and an update fails,
+/// instead of racing other processes for ever.
 pub(crate) const MAX_CONFLICTS: u32 = 8;
 
 /// The failures and conflicts of one group of writers since its last success.

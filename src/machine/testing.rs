@@ -20,6 +20,9 @@ use crate::types::token::FencingToken;
 
 pub(super) const TTL: Duration = Duration::from_secs(30);
 
+/// The number of the session that [`TestEnv`] holds.
+pub(super) const OWN_SESSION: u128 = 50;
+
 /// The time at which each test begins.
 pub(super) const START: ClockReading = ClockReading {
     boot: BootTime::new(Duration::from_secs(1000)),
@@ -78,16 +81,18 @@ pub(super) fn absent() -> Read {
     Read { received: START.boot, ..Read::default() }
 }
 
-/// A process without sessions, on a store that has passed its check.
+/// A process with one open session, on a store that has passed its check.
 pub(super) struct TestEnv {
     rng: Box<dyn Randomness>,
     /// Set this to make all guards report that their lease has expired.
     pub(super) has_expired: bool,
+    /// Asking this guard about a loss panics, as a faulty clock of the user would.
+    pub(super) panicking_guard: Option<OpId>,
 }
 
 impl TestEnv {
     pub(super) fn new() -> Self {
-        Self { rng: Box::new(SeededRandomness::new(1)), has_expired: false }
+        Self { rng: Box::new(SeededRandomness::new(1)), has_expired: false, panicking_guard: None }
     }
 
     /// Every random delay is as long as it can be.
@@ -105,12 +110,13 @@ impl Environment for TestEnv {
         StoreProfile { is_verified: true, ..StoreProfile::default() }
     }
 
-    fn loss(&self, _: OpId) -> Option<LossReason> {
+    fn loss(&self, guard: OpId) -> Option<LossReason> {
+        assert_ne!(Some(guard), self.panicking_guard, "on purpose, in a test");
         self.has_expired.then_some(LossReason::Expired)
     }
 
-    fn session_end(&self, _: HolderId) -> Option<BootTime> {
-        None
+    fn session_end(&self, session: HolderId) -> Option<BootTime> {
+        (session == id(OWN_SESSION)).then(|| START.boot.plus(TTL))
     }
 
     fn shared_session(&mut self, _: Duration) -> Option<HolderId> {

@@ -1,19 +1,21 @@
 //! Conversations with a whole machine. The test plays the callers and the store: it gives an input,
 //! and then says which request or event it expects.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use crate::lease::guard::{LeaseOp, ReleaseKind, ReleaseOutcome};
 use crate::lease::state::LossReason;
 use crate::machine::testing::{
-    START, TTL, TestEnv, absent, found, id, later, request, token, unavailable, version,
+    OWN_SESSION, START, TTL, TestEnv, absent, found, id, later, request, token, unavailable,
+    version,
 };
 use crate::machine::{
     Action, Context, Event, Grant, OpId, Query, QueryResult, RecordMachine, Reply, Response, Wait,
     Write,
 };
 use crate::protocol::expiry::takeover_delay;
-use crate::record::{EndReason, HolderEntry, Kind, PendingBreak, Record};
+use crate::record::{EndReason, HolderEntry, Kind, Mode, PendingBreak, Record};
 use crate::storage::{Read, WriteOutcome};
 use crate::types::holder::Owner;
 use crate::types::time::{BootTime, ClockReading};
@@ -334,6 +336,28 @@ fn lost_lease_is_never_written_again() {
 
     talk.expect_no_action();
     assert_eq!(talk.machine.release(guard, ReleaseKind::Release), None);
+}
+
+#[test]
+fn lost_leases_under_a_session_are_removed_even_if_the_users_clock_panics() {
+    let mut talk = Conversation::new();
+    let readers = [1, 2].map(|number| {
+        let mut reader = request(number, Wait::Forever);
+        reader.kind = Kind::RwLock;
+        reader.access.mode = Mode::Shared;
+        reader.access.session = Some(id(OWN_SESSION));
+        talk.machine.acquire(reader, &Context::new(talk.now, &mut talk.env))
+    });
+    talk.expect_read_and_return(&Record::free(Kind::RwLock, 1, token(7)));
+    assert_eq!(talk.expect_write_and_apply().holders.len(), 2);
+    talk.events();
+
+    talk.env.has_expired = true;
+    talk.env.panicking_guard = Some(readers[0]);
+    assert!(catch_unwind(AssertUnwindSafe(|| talk.next_action())).is_err());
+    talk.env.panicking_guard = None;
+
+    assert!(talk.expect_write().record.holders.is_empty());
 }
 
 #[test]

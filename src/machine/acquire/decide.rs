@@ -8,7 +8,8 @@
 //!
 //! - A write may be tried on any snapshot, however old, because the compare-and-swap fails if the
 //!   record has changed. A reply without a write needs a snapshot that was requested after the
-//!   acquisition began.
+//!   acquisition began. The exceptions are in a quorum: any snapshot proves that a token has been
+//!   used, and a pre-vote that finds the lock free is checked again by the vote.
 //! - No guard is made here. Even the acquisition that takes a free lock only adds a mutation. It is
 //!   granted later, when its entry is in a record that the store has acknowledged.
 
@@ -514,7 +515,7 @@ impl Decider<'_> {
         }
     }
 
-    /// An acquisition's first read is a full one. The snapshot may come from a write of ours, without
+    /// A snapshot from before the acquisition is read again in full. It may come from a write of ours, without
     /// the `Last-Modified` time that could prove an expiry, and "not modified" would not supply it.
     fn read(&self) -> Next {
         let has_read = self.view.snapshot.was_received_after(self.acquire.started_op());

@@ -237,8 +237,8 @@ impl Acquirers {
         in_flight: &InFlight,
         cx: &mut Context<'_>,
     ) -> bool {
-        // The acquisition that has asked a query goes first when the answer arrives. Deciding without
-        // it would let later ones overtake it.
+        // Only one query may be in flight, and a round may need another. Waiting for its answer also
+        // keeps later acquisitions from overtaking the one that has asked.
         if self.is_empty() || in_flight.is_querying() || !self.retry.poll_ready(cx) {
             return false;
         }

@@ -6,7 +6,7 @@
 //! - The entry can appear at any time, by that write or because a release admits our ticket. A lease
 //!   is then measured from before the write, since contenders may have been counting from there.
 //! - If the acquisition ends without a guard, a [`Cleanup`] has to remove the id.
-//! - If the id turns out not to be in the record, it is never written again.
+//! - Once the id is not in the record and can no longer arrive there, it is never written again.
 //!
 //! ```text
 //!  NeverSent ── we write an entry or a ticket ──► MaybeInRecord ── entry is ready ──► granted

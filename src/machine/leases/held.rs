@@ -39,7 +39,8 @@ use crate::types::time::{BootTime, ClockReading, WallTime};
 use crate::types::token::FencingToken;
 
 /// How often an operation of a guard is tried before its caller gets the error. Automatic renewals
-/// and releases have no such limit: they are retried for as long as the lease lasts.
+/// and releases have no such limit: they are retried for as long as the lease lasts, although a
+/// release also ends at a permanent error.
 const MAX_OP_ATTEMPTS: u32 = 3;
 
 #[derive(Clone, Debug)]

@@ -180,37 +180,34 @@ impl Leases {
         }
     }
 
-    /// Does all that needs no request: ends the leases that their guards have lost or whose release
-    /// has run out of time, and answers operations. Returns cleanups for entries that stay behind.
+    /// Does all that needs no request for the lease at `index`: ends it if its guard has lost it or
+    /// its release has run out of time, and answers operations. Returns a cleanup if the lease has
+    /// ended and its entry stays behind.
     pub(super) fn advance(
         &mut self,
+        index: usize,
         snapshot: &Snapshot,
         in_flight: &InFlight,
         outbox: &mut Outbox,
         cx: &mut Context<'_>,
-    ) -> Vec<Cleanup> {
-        let mut cleanups = Vec::new();
-        for index in (0..self.leases.len()).rev() {
-            let lease = &mut self.leases[index];
-            match cx.env.loss(lease.guard()) {
-                None => {}
-                // A broken holder still releases its entry when it has stopped (hazard H47).
-                Some(reason @ LossReason::Broken { .. }) => lease.on_broken(reason, outbox),
-                // Any other loss is final. The guard has told its work to stop, so renewing the
-                // entry would keep the lock for nobody, and handing it off could make two holders.
-                Some(reason) => {
-                    let outcome = Ok(ReleaseOutcome::AlreadyLost(reason));
-                    cleanups.extend(self.abandon(index, outcome, outbox, cx));
-                    continue;
-                }
-            }
-
-            lease.complete_local_ops(snapshot, in_flight, outbox);
-            if lease.poll_release_deadline(in_flight, cx) {
-                cleanups.extend(self.abandon(index, Ok(ReleaseOutcome::Unconfirmed), outbox, cx));
+    ) -> Option<Cleanup> {
+        let lease = &mut self.leases[index];
+        match cx.env.loss(lease.guard()) {
+            None => {}
+            // A broken holder still releases its entry when it has stopped (hazard H47).
+            Some(reason @ LossReason::Broken { .. }) => lease.on_broken(reason, outbox),
+            // Any other loss is final. The guard has told its work to stop, so renewing the entry
+            // would keep the lock for nobody, and handing it off could make two holders.
+            Some(reason) => {
+                return self.abandon(index, Ok(ReleaseOutcome::AlreadyLost(reason)), outbox, cx);
             }
         }
-        cleanups
+
+        lease.complete_local_ops(snapshot, in_flight, outbox);
+        if lease.poll_release_deadline(in_flight, cx) {
+            return self.abandon(index, Ok(ReleaseOutcome::Unconfirmed), outbox, cx);
+        }
+        None
     }
 
     /// Adds the renewals, operations and releases that are due to `batch`.

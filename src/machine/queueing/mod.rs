@@ -209,8 +209,8 @@ impl Queueing {
 /// The ids of dead waiters and holders that our write from `before` to `after` has removed.
 ///
 /// They may have left ticket objects behind. Unless we delete those, a later holder would copy them
-/// into the record, and the queue would wait for the dead once more. A holder without a session has
-/// never had a ticket.
+/// into the record, and the queue would wait for the dead once more. A holder without a session either
+/// had no ticket, or gave up its object before it left the session.
 pub(super) fn removed_ticket_owners(before: &Record, after: &Record) -> Vec<HolderId> {
     if before.kind != Kind::Lock {
         return Vec::new();

@@ -329,8 +329,8 @@ impl Waiter {
                 // ticket objects race for the lock.
                 let is_near =
                     ahead == 0 || (ahead <= NEAR_THE_FRONT && has_short_holds(record, cx));
-                let future_token = record.token.get() + ahead as u64;
-                is_near && future_token.is_multiple_of(LONG_QUEUE_LIST_ONE_IN)
+                let token_before_ours = record.token.get() + ahead as u64;
+                is_near && token_before_ours.is_multiple_of(LONG_QUEUE_LIST_ONE_IN)
             }
         }
     }

@@ -433,7 +433,7 @@ pub(crate) const ALL: &[Mutant] = &[
         &[
             edit("src/machine/leases/mod.rs", "Some(reason) => {", "Some(_) if lease.hands_off_to(lease.config()) && !lease.is_releasing() => {
                     lease.begin_release(outbox.next_op(), ReleaseKind::Release);
-                    continue;
+                    return None;
                 }
                 Some(reason) => {"),
             edit("src/machine/leases/held.rs", " && self.is_healthy(cx)", ""),
@@ -454,8 +454,8 @@ pub(crate) const ALL: &[Mutant] = &[
         "queue-misses-loss",
         "the waiters in a process do not learn that their shared lease is lost",
         &[
-            edit("src/machine/mod.rs", "let cleanups = self.leases.advance(", "self.leases.ignores_losses = !self.handoff.is_empty();
-                let cleanups = self.leases.advance("),
+            edit("src/machine/mod.rs", "let cleanup = self.leases.advance(", "self.leases.ignores_losses = !self.handoff.is_empty();
+                let cleanup = self.leases.advance("),
             edit("src/machine/leases/mod.rs", "leases: Vec<HeldLease>,", "leases: Vec<HeldLease>, pub(super) ignores_losses: bool,"),
             edit("src/machine/leases/mod.rs", ".loss(lease.guard())", ".loss(lease.guard()).filter(|_| !self.ignores_losses)"),
         ],
