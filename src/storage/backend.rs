@@ -36,14 +36,18 @@ pub(super) enum Delivery {
 }
 
 impl Backend {
+    /// Whether an error can hide an applied write. If a write that was applied were reported as
+    /// failed, it would leave an entry in the record that nobody releases.
     pub(super) fn delivery(&self) -> Delivery {
         if self.is_local() { Delivery::AtMostOnce } else { Delivery::MayDuplicate }
     }
 
-    /// Whether no network is involved. Conditional writes are then atomic by construction.
+    /// Whether no network is involved. Conditional writes are then atomic by construction, so the
+    /// store is used without the check of its conditions.
     ///
-    /// A directory on a share is not local: a network file system may send a request twice, and
-    /// may let two writers win.
+    /// A directory on a share, which `share` names if there is one, is not local: a network file
+    /// system may send a request twice, and may let two writers win. The caller's own store may be
+    /// anything.
     pub(super) fn is_local(&self) -> bool {
         match self {
             Self::Memory => true,
@@ -53,6 +57,10 @@ impl Backend {
     }
 
     /// Whether two writes of equal bodies may get the same version (hazard H3).
+    ///
+    /// A conditional write would then overlook a change that was made since its read. Records
+    /// always differ by their nonce, but on such a store the users' objects are padded to make them
+    /// differ. Memory and directories give each write a new version, whatever its body.
     pub(super) fn may_repeat_versions(&self) -> bool {
         match self {
             Self::Memory | Self::Directory(_) => false,

@@ -1,7 +1,8 @@
 //! Tells whether two opened stores are the same one.
 //!
-//! A quorum needs this to refuse members that would fail together, and processes of one host need
-//! it to find others that wait for the same lock.
+//! A quorum needs this to refuse members that would fail together, processes of one host need it to
+//! find others that wait for the same lock, and `once` needs it to notice work that calls the same
+//! `once` again.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -11,8 +12,10 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 /// variable or a profile. Both parts are digests, because settings may be secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct StoreIdentity {
-    /// The server and the bucket, or the directory. It is equal for all spellings of a store.
-    /// Prefixes do not count, because all prefixes of one bucket fail together.
+    /// The server and the bucket, or the directory. It is equal for the spellings of a store that
+    /// we can recognise, which two DNS names of one server are not. A quorum refuses two members
+    /// with one address as listed twice. Prefixes do not count, because all prefixes of one bucket
+    /// fail together.
     pub(crate) address: u64,
     /// Everything else that could make one address lead to different objects, such as the account.
     /// A lease is only handed off to a process for which this is equal too, because otherwise that
@@ -27,7 +30,9 @@ impl StoreIdentity {
 }
 
 fn digest(value: impl Hash) -> u64 {
-    // Unlike the hasher of a `HashMap`, this one has fixed keys, so that processes agree.
+    // Unlike the hasher of a `HashMap`, this one has fixed keys, so that processes agree. Another
+    // release of Rust may hash differently. Its processes then miss our hand-offs and wake-ups,
+    // which costs only time.
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
     hasher.finish()

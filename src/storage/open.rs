@@ -36,7 +36,8 @@ pub(crate) fn url(text: &str, mut options: OpenOptions) -> Result<(RecordStore, 
     let mut url = Url::parse(text).map_err(|error| not_a_url(text, error))?;
     reject_misleading(text, &url)?;
 
-    // Options in the URL override all others. From here on, errors may quote `url`.
+    // An option in the URL replaces the caller's option of the same spelling. Once the secrets are
+    // removed, errors may quote `url`.
     options.store_options.extend(options_in(&url));
     remove_secrets(&mut url);
 
@@ -49,6 +50,7 @@ pub(crate) fn url(text: &str, mut options: OpenOptions) -> Result<(RecordStore, 
         ObjectStoreScheme::MicrosoftAzure => cloud::azure::open(&url, &options)?,
         #[cfg(feature = "gcp-base")]
         ObjectStoreScheme::GoogleCloudStorage => cloud::gcs::open(&url, &options)?,
+        // Plain HTTP servers end up here, and so do the clouds whose Cargo feature is off.
         other => return Err(unsupported(&url, &other)),
     };
     opened.prefix = full_prefix(&opened.prefix, &options)?;
@@ -82,7 +84,8 @@ pub(crate) fn with_object_store(store: &RecordStore, objects: Arc<dyn ObjectStor
 /// A store whose `clock` tells the time but cannot sleep, for use without a runtime.
 ///
 /// The check of conditional writes needs timers, so the caller has to vouch for them. Whether the
-/// store keeps metadata is still checked before the first fenced write.
+/// store keeps metadata is still checked before the first fenced write, because an object's fencing
+/// token is kept there.
 pub(crate) fn without_timers(
     objects: Arc<dyn ObjectStore>,
     prefix: Path,
@@ -93,10 +96,14 @@ pub(crate) fn without_timers(
     RecordStore::new(transport, Capabilities::trusted_except_for_metadata(), None)
 }
 
+/// Makes the [`RecordStore`], and decides whether it has to pass the check of conditional writes.
 fn assemble(opened: OpenedStore, options: OpenOptions) -> RecordStore {
     let OpenedStore { objects, backend, prefix, identity } = opened;
 
-    // A store needs no check if the user vouches for it, or if it is correct by construction.
+    // Some servers accept conditions and ignore them, which would give a lock two holders. So an
+    // unverified store is checked before its first lock. That takes hundreds of requests, which we
+    // save if the user vouches for the store, or if it is memory or a directory on a local disk,
+    // whose writes are atomic by construction.
     let capabilities = if options.check && !backend.is_local() {
         Capabilities::unverified(&backend)
     } else {
@@ -113,6 +120,7 @@ fn not_a_url(text: &str, error: url::ParseError) -> Error {
     let invalid = invalid_url(&redacted(text), fault);
 
     // With one of these characters it may be a mistyped URL, whose secrets the hint would repeat.
+    // The two conversions fail only in odd cases, such as an empty text, and then we give no hint.
     if !text.contains([':', '@', '?', '#'])
         && let Ok(path) = std::path::absolute(text)
         && let Ok(url) = Url::from_file_path(path)
@@ -125,11 +133,15 @@ fn not_a_url(text: &str, error: url::ParseError) -> Error {
 /// Refuses a URL that would silently lead to another place than its author means.
 fn reject_misleading(text: &str, url: &Url) -> Result<()> {
     let fault = match url.scheme() {
-        // We look at `text`, because the parser has already replaced the backslash in `url`.
+        // The parser turns a backslash into a slash in an `https` URL, but not in one such as
+        // `s3://`, so the same prefix would name different records in the two. We look at `text`,
+        // because `url` no longer shows it. In the query, a backslash stays as it is.
         "https" if before_query(text).contains('\\') => {
             "a backslash would be read as a slash; write it as %5C"
         }
-        // In az://container@account, the account would be taken for the container.
+        // In az://container@account, `remove_secrets` would drop the container as a user's name,
+        // and the account would be taken for the container. It keeps that part only for `abfs` and
+        // `abfss`.
         "az" | "adl" | "azure" if !url.username().is_empty() => {
             "write az://CONTAINER/PREFIX, or abfss://CONTAINER@ACCOUNT.dfs.core.windows.net/PREFIX"
         }
@@ -165,6 +177,7 @@ fn unsupported(url: &Url, scheme: &ObjectStoreScheme) -> Error {
         ObjectStoreScheme::AmazonS3 => "the Cargo feature `aws`",
         ObjectStoreScheme::MicrosoftAzure => "the Cargo feature `azure`",
         ObjectStoreScheme::GoogleCloudStorage => "the Cargo feature `gcp`",
+        // Only a kind that a later `object_store` adds: directories and memory are always built in.
         _ => "support for it",
     };
     invalid_url(url.as_str(), &format!("leaselock was built without {missing}"))
@@ -201,7 +214,9 @@ fn open_directory(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
     let directory = opened.map_err(|error| unusable_directory(&root, error))?;
 
     // Containers may have different directories under one path, so the device and the inode are
-    // part of the identity too.
+    // part of the identity too. Otherwise a lease could be handed to a process whose record is in
+    // another directory. The path is resolved, so that a quorum notices a directory that is listed
+    // again through a link. If either look-up fails, we make do with what we have.
     let real_path = std::fs::canonicalize(&root).unwrap_or(root);
     let inode = std::fs::metadata(&real_path).ok().map(|metadata| (metadata.dev(), metadata.ino()));
     Ok(OpenedStore {
@@ -213,11 +228,16 @@ fn open_directory(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
     })
 }
 
+/// The error for a directory that cannot be opened or created.
+///
+/// `hints::explain` recognises common causes, such as a full disk, and returns an error with a
+/// message and a hint for each.
 fn unusable_directory(root: &std::path::Path, error: object_store::Error) -> Error {
     use object_store::Error::{NotFound, NotSupported, PermissionDenied};
 
     let kind = match error {
         PermissionDenied { .. } => ErrorKind::PermissionDenied,
+        // Whatever else is wrong, there is no usable store at this path.
         _ => ErrorKind::StoreAbsent,
     };
     let unusable = Error::new(kind, format!("the directory {} cannot hold locks", root.display()));
@@ -225,6 +245,7 @@ fn unusable_directory(root: &std::path::Path, error: object_store::Error) -> Err
     match hints::explain(&error) {
         // The explanation of a missing directory or of a mounted bucket says everything already.
         Some(explanation) if matches!(error, NotFound { .. } | NotSupported { .. }) => explanation,
+        // Any other may not name the directory, so we keep our message and take only the hint.
         Some(explanation) => {
             unusable.with_hint(explanation.hint().unwrap_or_default()).caused_by(error)
         }

@@ -16,7 +16,7 @@ pub(crate) struct OpenOptions {
     /// A path to append to the prefix in the URL.
     pub(crate) prefix: Option<String>,
     /// Whether to verify that the store honours conditional writes. If not, the user vouches for
-    /// it.
+    /// it, and a store that ignores them could give a lock two holders.
     pub(crate) check: bool,
     #[cfg_attr(not(feature = "__http"), allow(dead_code))]
     pub(crate) credentials: OwnCredentials,

@@ -36,7 +36,8 @@ pub(super) fn remove_secrets(url: &mut Url) {
 
     // These calls fail only for URLs that cannot have such a part.
     let _ = url.set_password(None);
-    // In abfs://container@account, what looks like the user is the container.
+    // In abfs://container@account, what looks like the user is the container. Without it, the
+    // account's host would be taken for the container.
     if !matches!(url.scheme(), "abfs" | "abfss") {
         let _ = url.set_username("");
     }
@@ -61,6 +62,8 @@ pub(super) fn before_query(text: &str) -> &str {
 /// The part of a URL that is safe to show, even if the URL cannot be parsed.
 pub(crate) fn redacted(text: &str) -> String {
     let location = before_query(text);
+    // Without an `@` there is no user or password. We search the whole text, because a password
+    // with a `?` or `#` in it ends `location` before the `@`, and its first part would be shown.
     if !text.contains('@') {
         return location.to_owned();
     }

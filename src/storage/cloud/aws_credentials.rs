@@ -45,12 +45,15 @@ pub(super) const CREDENTIAL_HELP: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_A
      identities, and the roles of EC2, ECS and EKS";
 
 /// We fetch new credentials this long before the old ones expire, so that a short outage of their
-/// source can be bridged with the old ones.
+/// source can be bridged with the old ones. It must not be less than `VALID_FOR` in
+/// `credentials.rs`, for which the old ones are taken to be valid.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(5 * 60);
-/// How often credentials without an expiry are read again, since login tools replace them.
+/// How often credentials without an expiry are read again, since login tools replace them. A
+/// shorter interval would notice that sooner, but run a `credential_process` more often.
 const REREAD_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
-/// Every usable profile has at least one of these keys.
+/// We take a profile without any of these keys for one that does not exist, because `reqsign`
+/// returns an empty profile for an unknown name.
 const PROFILE_KEYS: [&str; 9] = [
     "aws_access_key_id",
     "credential_process",
@@ -94,6 +97,8 @@ impl CredentialSources {
         // Token services are reached like the store, such as through the same proxy.
         let mut options = ClientOptions::new();
         for setting in settings.iter() {
+            // Only these settings are about the HTTP client. The others reach `reqsign` as
+            // variables.
             if let AmazonS3ConfigKey::Client(key) = setting.key {
                 options = options.with_config(key, &setting.value);
             }
@@ -122,10 +127,12 @@ impl CredentialSources {
         settings: &Settings<AmazonS3ConfigKey>,
     ) -> Result<AmazonS3Builder> {
         // Opening a store is not async. This future only reads files, which `System` does without
-        // waiting, so it is ready at once.
+        // waiting, so it is ready at once. The `else` is merely defensive.
         let Some(profile) = self.load_profile().now_or_never() else { return Ok(builder) };
         let profile = profile.map_err(invalid_settings)?;
 
+        // The builder has the settings already, and a value from the profile would override them.
+        // Each has two names, and either one counts.
         let has_region = settings.contains("aws_region") || settings.contains("aws_default_region");
         if !has_region && let Some(region) = profile.get("region") {
             builder = builder.with_region(region);
@@ -157,7 +164,8 @@ impl CredentialSources {
     async fn fetch(&self) -> reqsign_core::Result<aws::Credential> {
         let profile = self.load_profile().await?;
 
-        // With a mistyped profile, we would go on to the host's role, and act as somebody else.
+        // With a mistyped profile, we would go on to the host's role, and act as somebody else. If
+        // no profile is named, an empty default one is normal, as on a host with a role.
         let is_empty = PROFILE_KEYS.iter().all(|key| profile.get(key).is_none());
         if is_empty && self.context.env_var("AWS_PROFILE").is_some() {
             let message = format!("~/.aws has no profile {:?}: check AWS_PROFILE", profile.name());
@@ -177,6 +185,8 @@ impl CredentialSources {
     /// The sources in the order in which we ask them.
     fn sources(&self, profile: &aws::Profile) -> Vec<Source> {
         // Of reqsign's own chain we keep what reads `~/.aws`, and add the other sources ourselves.
+        // The chain would pass over one of those that fails, and we would act as whoever comes
+        // next. Keys in the environment are settings, and are not looked for here.
         let files = aws::DefaultCredentialProvider::builder()
             .no_env()
             .no_web_identity()
@@ -185,6 +195,8 @@ impl CredentialSources {
             .no_imds();
         let mut sources: Vec<Source> = vec![Box::new(files.build())];
 
+        // This only saves work: without the key, the source would read the file again and find
+        // nothing.
         if profile.get("credential_process").is_some() {
             sources.push(Box::new(aws::ProcessCredentialProvider::new()));
         }
@@ -193,6 +205,8 @@ impl CredentialSources {
 
         // The host's metadata service comes last, since only a timeout may show that there is none.
         let mut host = aws::IMDSv2CredentialProvider::new();
+        // Some metadata services know only version 1 of the protocol, which has no session token
+        // and is less safe. As in `object_store`, the user has to ask for it.
         if self.context.env_var("AWS_IMDSV1_FALLBACK").is_some_and(|on| on != "false") {
             host = host.with_imdsv1_fallback();
         }
@@ -205,7 +219,9 @@ impl CredentialSources {
 impl CredentialProvider for CredentialSources {
     type Credential = AwsCredential;
 
-    /// This is called for every request, so it answers from memory until a refetch is due.
+    /// This is called for every request, so it answers from memory until a refetch is due. A failed
+    /// fetch is returned as an error, and the next call tries again. It is `CachedCredentials`,
+    /// around this provider, that falls back to the old ones.
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
         let mut current = self.current.lock().await;
         if let Some(current) = &*current
@@ -248,12 +264,14 @@ fn effective_variables(
     }
 
     // As in the settings, white space around a value is dropped, and an empty value is unset.
+    // Otherwise `reqsign` would look for a profile or a file with an empty name.
     for value in variables.values_mut() {
         *value = value.trim().to_owned();
     }
     variables.retain(|_, value| !value.is_empty());
 
-    // `AWS_DEFAULT_PROFILE` is the older name, which the command `aws` still reads.
+    // `AWS_DEFAULT_PROFILE` is the older name, which the command `aws` still reads. `reqsign` gets
+    // it under the newer name, unless that is set too. The option wins over both.
     if let Some(older) = variables.get("AWS_DEFAULT_PROFILE").cloned() {
         variables.entry("AWS_PROFILE".to_owned()).or_insert(older);
     }
@@ -341,9 +359,11 @@ fn output_of(command: &mut Command) -> io::Result<CommandOutput> {
     let status = match child.wait() {
         // A child that a signal has ended has no code.
         Ok(status) => status.code().unwrap_or(-1),
+        // `ECHILD`: the child has been reaped already, and its exit code is lost.
         Err(error) if error.raw_os_error() == Some(rustix::io::Errno::CHILD.raw_os_error()) => 0,
         Err(error) => return Err(error),
     };
+    // The join fails only if the reader has panicked. The credentials are in the other pipe.
     let stderr = stderr_reader?.join().unwrap_or_else(|_| Ok(Vec::new()))?;
     Ok(CommandOutput { status, stdout: stdout?, stderr })
 }

@@ -39,7 +39,8 @@ pub(super) use configured_builder;
 /// Builds a store with our connector, and with credentials that survive an outage of their source.
 ///
 /// `$own` is the program's own provider of credentials, if any, which overrides all others. `$help`
-/// is the hint for a user who has none.
+/// is the hint for a user who has no credentials. It lists the provider's variables, which would be
+/// of no use with `$own`, so that case has its own hint.
 macro_rules! build_store {
     ($builder:expr, $own:expr, $help:expr, $clock:expr) => {{
         use std::sync::Arc;
@@ -81,7 +82,9 @@ pub(super) fn finish<S: ObjectStore, K>(
 
     let objects = built.map_err(|error| {
         let fault = without_values(&error, settings);
-        // The other complaints of a builder are mostly about a missing account or a malformed key.
+        // This only chooses the hint. The two phrases are how `object_store` reports a value that
+        // it cannot parse, and options from which it can make no HTTP client. Its other complaints
+        // are mostly about a missing account or a malformed key.
         let is_about_an_option =
             fault.contains("Config error") || fault.contains("HTTP client error");
         let hint = if is_about_an_option {
@@ -99,17 +102,21 @@ pub(super) fn finish<S: ObjectStore, K>(
 /// Refuses an endpoint with plain HTTP unless the settings allow it. The builders accept such an
 /// endpoint, but every request to it would fail.
 fn reject_plain_http<K>(settings: &Settings<K>) -> Result<()> {
-    // The builder for Azure allows plain HTTP by itself for the emulator.
+    // The builder for Azure allows plain HTTP by itself for the emulator, so its requests succeed
+    // without `allow_http`, and we would refuse a store that works.
     if settings.is_on("allow_http") || settings.is_on("azure_storage_use_emulator") {
         return Ok(());
     }
 
-    // The endpoint for S3 comes first, because the builder prefers it to the general one.
+    // The endpoint for S3 comes first, because the builder prefers it to the general one. Only the
+    // first that is set counts, since an endpoint that is not used does no harm.
     let names =
         ["aws_endpoint_url_s3", "aws_endpoint", "azure_storage_endpoint", "google_base_url"];
     let endpoint = names.into_iter().find_map(|name| settings.get(name));
     match endpoint.map(str::to_ascii_lowercase) {
         Some(endpoint) if endpoint.starts_with("http:") => Err(hints::plain_http(&endpoint)),
+        // It is HTTPS, or none is set. An endpoint from a profile of AWS is checked where it is
+        // read.
         _ => Ok(()),
     }
 }
@@ -117,7 +124,8 @@ fn reject_plain_http<K>(settings: &Settings<K>) -> Result<()> {
 /// The text of a builder's `error` without the values of the settings. `object_store` quotes a
 /// secret key that it cannot parse, and the message may end up in a log.
 fn without_values<K>(error: &dyn StdError, settings: &Settings<K>) -> String {
-    // Very short values are no secrets, and would match inside ordinary words.
+    // Very short values, such as `1` or `yes`, are no secrets. They would match inside ordinary
+    // words and make the message unreadable. The exact limit is a judgment call.
     let values = settings.iter().map(|setting| setting.value.as_str());
     let mut values: Vec<_> = values.filter(|value| value.len() > 3).collect();
     // If one value is a part of another, replacing it first would leave the rest of the other.

@@ -26,10 +26,12 @@ use crate::runtime::mutex::Mutex;
 use crate::types::error::with_causes;
 
 /// After this long without a response, we suspect the connection. It is just below the shortest
-/// timeout, a sixth of a second, so a request that is dropped sooner was merely cancelled.
+/// timeout, which is a sixth of the shortest TTL of one second, so a request that is dropped sooner
+/// was merely cancelled. With a higher value, the timeouts of short leases would leave a dead pool
+/// in use. A needless replacement costs only new handshakes.
 const SUSPICIOUS_SILENCE: Duration = Duration::from_millis(150);
 /// The largest body in bytes that we receive together with its head. Records and listings are
-/// smaller.
+/// smaller. The limit bounds the memory that one response can take.
 const MAX_BUFFERED_BODY: usize = 8 << 20;
 
 #[derive(Debug)]
@@ -70,6 +72,9 @@ pub(super) enum Certificates {
 
 impl Connections {
     pub(super) fn new(options: ClientOptions, clock: Arc<dyn Clock>) -> object_store::Result<Self> {
+        // Unless plain HTTP is allowed, every request needs the certificates, so we load them at
+        // once. A wrong guess only costs time: `send` loads them when it meets the first HTTPS
+        // request.
         let allow_http = options.get_config_value(&ClientConfigKey::AllowHttp);
         let needs_tls = allow_http.is_none_or(|allowed| allowed == "false");
         let certificates = if needs_tls { Certificates::Load } else { Certificates::Skip };
@@ -79,15 +84,17 @@ impl Connections {
 
     /// Sends the request, so that it reaches the server at most once.
     pub(super) async fn send(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
-        // To allow plain HTTP does not mean to use it.
+        // To allow plain HTTP does not mean to use it. A pool without certificates would fail this
+        // request's handshake.
         if request.uri().scheme_str() == Some("https") {
             self.enable_tls();
         }
 
         match self.attempt(request.clone()).await {
             // The handshake has failed, so the request has not been sent, and we may try again.
-            // The second attempt has a new pool with fresh certificates. The first may have had
-            // none, because a proxy or a redirect can lead from plain HTTP to TLS.
+            // `attempt` has marked the pool as stale, so the second attempt has a new one with
+            // fresh certificates. The first may have had none, because a proxy or a redirect can
+            // lead from plain HTTP to TLS.
             Err(error) if is_untrusted_certificate(&error) => {
                 self.enable_tls();
                 self.attempt(request.clone()).await
@@ -101,6 +108,8 @@ impl Connections {
         self.current.lock().mark_stale();
     }
 
+    /// Makes all later pools load the certificates. Only the first call replaces the pool, which
+    /// has none. Otherwise every HTTPS request would throw away all connections.
     fn enable_tls(&self) {
         let was_enabled = self.needs_tls.swap(true, Ordering::Relaxed);
         if !was_enabled {
@@ -129,6 +138,8 @@ impl Connections {
     /// Whether a new pool may help after this `error` of a request that was `sent` then.
     fn implicates_pool(&self, error: &HttpError, sent: BootTime) -> bool {
         // That was a new connection already, so all that a new pool can change is the certificates.
+        // To replace it for a refused connection or an unknown host would only make a new client
+        // for each request of an outage.
         if error.kind() == HttpErrorKind::Connect {
             return is_untrusted_certificate(error);
         }
@@ -137,6 +148,11 @@ impl Connections {
         if was_closed(error) {
             return self.clock.now().boot.since(sent) >= SUSPICIOUS_SILENCE;
         }
+        // What remains is a timeout of the client itself or of the system, a response that cannot
+        // be decoded, and errors of no known kind, such as those of TLS or HTTP/2 on an open
+        // connection. Any of them may mean a dead path. A needless new pool costs handshakes, while
+        // a dead one that we keep can cost the lease. A status such as 500 is a response, and never
+        // gets here.
         true
     }
 
@@ -176,6 +192,8 @@ impl TimeoutWatch<'_> {
 
 impl Drop for TimeoutWatch<'_> {
     fn drop(&mut self) {
+        // A request with a result is judged by `implicates_pool`. One that is dropped early was
+        // cancelled, which says nothing about its connection.
         if let Some(sent) = self.in_flight_since
             && self.clock.now().boot.since(sent) >= SUSPICIOUS_SILENCE
         {
@@ -192,14 +210,17 @@ async fn receive(client: &HttpClient, request: HttpRequest) -> Result<HttpRespon
     let is_write = request.method() == Method::PUT;
     let response = client.execute(request).await?;
 
-    // A large body is left as a stream, because the caller may not want it in memory. And the head
-    // alone acknowledges a write, which a body that breaks off must not turn into an error.
+    // A body that is announced as large is left as a stream, because the caller may not want it in
+    // memory. And the head alone acknowledges a write, which a body that breaks off must not turn
+    // into an error.
     let is_large = response.body().size_hint().lower() > MAX_BUFFERED_BODY as u64;
     let is_acknowledgement = is_write && response.status().is_success();
     if is_large || is_acknowledgement {
         return Ok(response);
     }
 
+    // `Interrupted` makes `was_closed` true, so that the connector may repeat the request. A body
+    // that exceeds the limit without having announced its length fails in the same way.
     let (head, body) = response.into_parts();
     let interrupted =
         |error| HttpError::new(HttpErrorKind::Interrupted, std::io::Error::other(error));
@@ -225,10 +246,16 @@ pub(super) fn new_client(
 }
 
 /// Whether the connection was closed before the whole response had come.
+///
+/// `object_store` says `Request` if the HTTP library has found the connection closed, and
+/// `Interrupted` for a reset, a broken pipe or an early end. The server may have got the request.
 pub(super) fn was_closed(error: &HttpError) -> bool {
     matches!(error.kind(), HttpErrorKind::Request | HttpErrorKind::Interrupted)
 }
 
+/// Whether the handshake has failed over the server's certificate. The error has no kind for that,
+/// so we search its text. Only `Connect` proves that nothing was sent, without which `send` could
+/// deliver a request twice.
 fn is_untrusted_certificate(error: &HttpError) -> bool {
     error.kind() == HttpErrorKind::Connect && with_causes(error).contains("certificate")
 }

@@ -35,11 +35,14 @@ use crate::storage::transport::response::{
 use crate::types::error::with_causes;
 
 /// A request is only repeated this soon after it began. A connection that breaks later was not
-/// merely closed while idle, and the layers above decide what to do, with a backoff.
+/// merely closed while idle, and the layers above decide what to do, with a backoff. The exact
+/// value is a judgment call.
 const RESEND_WITHIN: Duration = Duration::from_secs(1);
-/// How often a `GET` is sent at most.
+/// How often a `GET` is sent at most. A read changes nothing, so it can afford more attempts than a
+/// write. The limit keeps us from hammering a server that closes every connection.
 const MAX_READ_SENDS: u32 = 5;
-/// How often any other request is sent at most.
+/// How often any other request is sent at most. One repetition covers the usual case of a single
+/// closed connection. After that, the layers above read back what has become of a write.
 const MAX_WRITE_SENDS: u32 = 2;
 /// How long a metadata service may take to hand out credentials. It runs on this host or next to
 /// it. Where there is none, its address often swallows requests, and the user would wait for long
@@ -95,6 +98,8 @@ impl HttpService for ObservingClient {
 
         let mut result = self.send_once(&request).await;
         for _ in 1..max_sends {
+            // We repeat neither a response, whatever its status, nor another error such as a
+            // refused connection, which an immediate attempt would only meet again.
             let is_closed = result.as_ref().is_err_and(was_closed);
             if !is_closed || self.clock.now().boot >= resend_deadline {
                 break;
@@ -102,7 +107,8 @@ impl HttpService for ObservingClient {
 
             result = self.send_once(&request).await;
             // One closed connection is normal. After two in a row, the other idle ones are likely
-            // to be closed as well, and would use up our attempts.
+            // to be closed as well, and would use up our attempts, or those of the next request. So
+            // we drop them all.
             if result.as_ref().is_err_and(was_closed) {
                 self.connections.replace();
             }
@@ -125,6 +131,8 @@ impl ObservingClient {
         let sent = self.clock.now().boot;
         let response = match self.connections.send(request).await {
             Ok(response) => response,
+            // `NoConnection` in the error tells the transport that this send was not applied, which
+            // saves it a read-back. After any other error, it has to assume that it may have been.
             Err(error) if was_never_sent(&error) => {
                 return Err(HttpError::new(error.kind(), self.no_connection(request.uri(), error)));
             }
@@ -150,13 +158,18 @@ impl ObservingClient {
         let is_write = request.method() == Method::PUT;
         let has_body = !response.body().is_end_stream();
 
+        // The monitor turns the date into bounds of the store's time, or gives `None` while it
+        // distrusts that clock. Without bounds, a contender has to watch a lease for its whole TTL.
         let now = match date_of(headers) {
             Some(date) => self.dates.observe(date, RESOLUTION, sent, received),
             None => None,
         };
 
-        // Most headers of a read depend on the object, or on whether there is one. If we learned
-        // those as usual, the store's response about another object would look suspect.
+        // The transport learns which headers the store usually sends, and suspects a response that
+        // lacks some of coming from a proxy. Reads and writes have different ones, so each has its
+        // own usual shape. Most headers of a read depend on the object, or on whether there is one.
+        // If we learned those as usual, the store's response about another object would look
+        // suspect.
         let telling_headers = headers.keys().filter(|name| is_write || is_request_id(name));
         let shape = ResponseShape {
             headers: telling_headers.cloned().collect(),
@@ -164,8 +177,9 @@ impl ObservingClient {
         };
         let usual = if is_write { &self.usual_for_writes } else { &self.usual_for_reads };
 
-        // HTML alone does not make a login page (hazard H30). A user's object may be HTML, and some
-        // stores label empty responses so.
+        // The transport does not believe a login page, whose 200 acknowledges a write that was
+        // never made (hazard H30). But HTML alone does not make one. A user's object may be HTML,
+        // and then comes with a request id, and some stores label empty responses so.
         let content_type = text(CONTENT_TYPE).unwrap_or_default().to_ascii_lowercase();
         let is_html_page =
             content_type.starts_with("text/html") && has_body && !headers.keys().any(is_request_id);
@@ -203,7 +217,10 @@ fn proxy_from_environment(uri: &http::Uri) -> Option<String> {
 }
 
 /// Whether no byte of the request can have left: there was no connection, or the client refused to
-/// use plain HTTP.
+/// use plain HTTP. The latter has no kind of its own, so we search the text.
+///
+/// A wrong "yes" would report a write as not applied although it was, and leave an entry in the
+/// record that nobody releases.
 fn was_never_sent(error: &HttpError) -> bool {
     error.kind() == HttpErrorKind::Connect
         || with_causes(error).contains("URL scheme is not allowed")
@@ -218,7 +235,9 @@ fn is_request_id(name: &HeaderName) -> bool {
 /// The `Date` of a response, if it tells the store's current time.
 ///
 /// A response with an `Age` has come from a cache, and its date is that of an earlier request. It
-/// would break the upper bound of the store's time, from which new tokens start (hazard H24).
+/// would break the upper bound of the store's time, from which new tokens start, so that a token
+/// could be lower than an earlier one (hazard H24). An age of zero means that the cache has only
+/// just got the response from the store.
 pub fn date_of(headers: &HeaderMap) -> Option<WallTime> {
     if headers.get(AGE).is_some_and(|age| age != "0") {
         return None;
@@ -255,7 +274,10 @@ struct CredentialClient {
 #[async_trait]
 impl HttpService for CredentialClient {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        // Among the sources of credentials, it is the metadata services that speak plain HTTP.
+        // Among the sources of credentials, it is the metadata services that speak plain HTTP. We
+        // take any such address for one: it needs no certificates, and gets the short timeout. A
+        // token service is further away and may well take longer, so only the limit on the whole
+        // fetch in `credentials.rs` applies.
         let is_metadata_service = request.uri().scheme_str() == Some("http");
 
         // These requests are rare, so each can have a new client. It then cannot meet a connection

@@ -19,12 +19,16 @@ use crate::runtime::mutex::Mutex;
 use crate::storage::transport::error::BoxError;
 use crate::types::error::{Error, ErrorKind, with_causes};
 
-/// How long a request waits for new credentials while the last ones are still valid.
+/// How long a request waits for new credentials while the last ones are still valid. A healthy
+/// source usually answers within it, and a longer wait would use up the time of a renewal.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a source may take. Some sources are programs that ask a person for a code.
+/// How long a source may take. It is long, because some sources are programs that ask a person for
+/// a code.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long credentials are certainly valid after their source last returned them. Every source
-/// fetches new ones at least this long before the old ones expire.
+/// How long we take credentials to be valid after their source last returned them. The built-in
+/// sources fetch new ones four or five minutes before the old ones expire. Credentials that live
+/// for less, or those of the program's own provider, may expire sooner, and the store then denies
+/// the request.
 const VALID_FOR: Duration = Duration::from_secs(4 * 60);
 
 /// Provides the credentials of a source, and during an outage of the source its last ones.
@@ -75,7 +79,9 @@ impl<C: Send + Sync + 'static> CachedCredentials<C> {
             let limited = timeout(&*self.clock, REFRESH_TIMEOUT, fetch).await;
             limited.map_err(|timed_out| timed_out.to_string())?
         } else {
-            // The request's own timeout ends this wait.
+            // We have no credentials, or only ones that may have expired. To give up early would
+            // turn a slow source into an error or a denial, so we wait until the request's own
+            // timeout.
             fetch.await
         };
         result.map_err(|error| describe(&error))
@@ -85,6 +91,8 @@ impl<C: Send + Sync + 'static> CachedCredentials<C> {
     /// during an outage would start another, and a person might be asked for many codes.
     fn join_or_start_fetch(&self) -> SharedFetch<C> {
         let mut latest = self.fetch.lock();
+        // `peek` has a result once the fetch has finished. If we joined such a fetch, we would
+        // return its credentials or its error for ever.
         if let Some(fetch) = &*latest
             && fetch.peek().is_none()
         {
@@ -103,7 +111,8 @@ impl<C: Send + Sync + 'static> CachedCredentials<C> {
         latest.insert(fetch.boxed().shared()).clone()
     }
 
-    /// Whether the last credentials are certainly still valid.
+    /// Whether the last credentials are recent enough to count as valid. That only decides how long
+    /// we wait for new ones.
     fn has_valid_credentials(&self) -> bool {
         let now = self.clock.now().boot;
         self.last.lock().as_ref().is_some_and(|last| now.since(last.returned_at) < VALID_FOR)

@@ -29,7 +29,9 @@ pub(super) mod s3;
 /// Where the records of a store are.
 #[derive(Debug)]
 pub(super) struct StoreAddress {
-    /// The server, in one form for all its spellings.
+    /// The server, in one form for all its spellings. It is only compared and hashed into the
+    /// identity, by which a quorum refuses a store that is listed twice. It must not be printed,
+    /// because for an emulator of Google's it is a whole private key.
     pub(super) server: String,
     /// The bucket, or Azure's container.
     pub(super) bucket: String,
@@ -55,8 +57,9 @@ impl StoreAddress {
         if bucket.is_empty() {
             return Err(refusal(url, "it names no bucket", hint));
         }
-        // The name becomes a part of each request's URL, where a slash or a dot alone would lead
-        // elsewhere. Azure has names such as `$root`, and Ceph has `tenant:bucket`.
+        // The name becomes a part of each request's URL, where a slash, a `?`, or a name such as
+        // `..` would lead to another bucket or key. Azure has names such as `$root`, and Ceph has
+        // `tenant:bucket`.
         let is_legal = |letter: char| letter.is_ascii_alphanumeric() || "-_.$:".contains(letter);
         if !bucket.chars().all(is_legal) || bucket.chars().all(|letter| letter == '.') {
             return Err(refusal(url, "no bucket can have this name", hint));
@@ -66,7 +69,9 @@ impl StoreAddress {
     }
 
     /// The identity of the store. Some servers have a bucket of this name for each account, and any
-    /// of the settings or the `profile` may choose the account, so all of them count.
+    /// of the settings or the `profile` may choose the account, so all of them count. Otherwise a
+    /// lease could be handed to a process of this host whose record is in the bucket of another
+    /// account.
     pub(super) fn identity<K>(
         &self,
         settings: &Settings<K>,
@@ -91,13 +96,17 @@ fn parse_endpoint(url: &Url, endpoint: &str) -> Result<Url> {
     Url::parse(endpoint).map_err(|_| refusal(url, "its endpoint is not an address", hint))
 }
 
-/// An endpoint in the form for a builder. The builders add a slash of their own, and a second one
-/// would become a part of each key, so that this spelling had other records than the rest.
+/// An endpoint in the form for a builder. The builders add a slash of their own, and most do not
+/// remove ours. A second one would become a part of each request's path, so that this spelling
+/// could have other records than the rest.
 fn without_last_slash(endpoint: &Url) -> String {
     endpoint.as_str().trim_end_matches('/').to_owned()
 }
 
 /// The server behind an endpoint: its host, port and path, in one form for all their spellings.
+///
+/// If two spellings gave two servers, a quorum would not notice that it has one store twice, and
+/// would give it two votes. `Url` has already dropped a default port and lowered the host's case.
 fn server_of(endpoint: &Url) -> String {
     let host = match endpoint.host_str().unwrap_or_default() {
         "localhost" => "127.0.0.1",

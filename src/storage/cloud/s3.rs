@@ -32,7 +32,8 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
     let mut settings = Settings::load(&VARIABLES, &options.store_options)?;
     remove_overridden_variables(&mut settings, profile_option.as_deref());
 
-    // The profile may choose the account, so it is part of the store's identity.
+    // The profile may choose the account, so it is part of the store's identity. Otherwise a lease
+    // could be handed to a process of this host whose bucket has the same name in another account.
     let profile_in_use = profile_option
         .clone()
         .or(std::env::var("AWS_PROFILE").ok())
@@ -40,7 +41,8 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
 
     // With keys in the settings, or without signatures, we leave `~/.aws` alone, so that a profile
     // for another account cannot redirect the store. A program's own credentials replace ours when
-    // the store is built, but it still gets the region and the endpoint of the profile.
+    // the store is built, but it still gets the region and the endpoint of the profile, even if the
+    // settings have keys. `aws_skip_signature` counts here whatever its value.
     let mut builder = configured_builder!(AmazonS3Builder, settings);
     let settings_decide_signing =
         [KEY_ID, SECRET_KEY, "aws_skip_signature"].iter().any(|name| settings.contains(name));
@@ -54,6 +56,7 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
     let built = build_store!(builder, options.credentials.aws, CREDENTIAL_HELP, options.clock);
     Ok(OpenedStore {
         objects: finish(built, CREDENTIAL_HELP, &settings)?,
+        // An ETag of S3 is usually a digest of the body, so equal bodies get equal versions.
         backend: Backend::Cloud { has_digest_etags: true },
         identity: Some(address.identity(&settings, profile_in_use.as_deref())),
         prefix: address.prefix,
@@ -61,19 +64,21 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
 }
 
 /// Removes the option `aws_profile` and returns its value. `object_store` does not know profiles,
-/// so the option would be refused as unknown.
+/// so the option would be refused as unknown. Like all options, it may be written in any case.
 fn take_profile_option(options: &mut OpenOptions) -> Option<String> {
     let mut names = options.store_options.keys();
     let name = names.find(|name| name.eq_ignore_ascii_case("aws_profile"))?.clone();
     options.store_options.remove(&name)
 }
 
-/// Removes the variables that would defeat an option of another name.
+/// Removes the variables that would defeat an option of another name. `remove_variable` leaves a
+/// setting alone if an option has set it.
 fn remove_overridden_variables(
     settings: &mut Settings<AmazonS3ConfigKey>,
     profile_option: Option<&str>,
 ) {
-    // The builder prefers the endpoint for S3 to the general one, wherever each has come from.
+    // The builder prefers the endpoint for S3 to the general one, wherever each has come from. The
+    // variable would thus send the requests to another server than the option names.
     if settings.is_option("aws_endpoint") {
         settings.remove_variable("aws_endpoint_url_s3");
     }
@@ -82,7 +87,8 @@ fn remove_overridden_variables(
     if settings.is_option(KEY_ID) || profile_option.is_some() {
         settings.remove_variable(SESSION_TOKEN);
     }
-    // Keys in the settings would keep us from reading the profile at all.
+    // Keys in the settings would keep us from reading the profile at all, and we would act as the
+    // environment's account instead of the one that the option names.
     if profile_option.is_some() {
         settings.remove_variable(KEY_ID);
         settings.remove_variable(SECRET_KEY);

@@ -6,7 +6,8 @@
 //!
 //! People paste these values, and scripts cut them out of files. So we remove white space around a
 //! value, and refuse an impossible one by name. Otherwise the user would only learn from the store
-//! that access is denied. Messages never show a value, because it may be a secret.
+//! that access is denied. These messages do not show the value, because it may be a secret. The one
+//! exception is the absolute path of a key file that cannot be read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
@@ -25,6 +26,8 @@ pub(super) struct Variables {
 impl Variables {
     /// The name under which `object_store` may know a variable, if it belongs to this provider.
     fn setting_name(&self, variable: &str) -> Option<String> {
+        // Synonyms come first, because some of them have the prefix too, and would otherwise get a
+        // name that `object_store` does not know.
         match self.synonyms.iter().find(|(synonym, _)| *synonym == variable) {
             Some((_, name)) => Some((*name).to_owned()),
             None if variable.starts_with(self.prefix) => Some(variable.to_ascii_lowercase()),
@@ -58,21 +61,26 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
         let mut settings = Self { by_name: BTreeMap::new(), option_names: BTreeSet::new() };
         settings.add_environment(variables)?;
         settings.add_options(options)?;
+        // Only now, so that an empty option has first replaced its variable. A builder would take
+        // an empty value for a real key or endpoint.
         settings.by_name.retain(|_, setting| !setting.value.is_empty());
         Ok(settings)
     }
 
     fn add_environment(&mut self, variables: &Variables) -> Result<()> {
-        // Sorted, so that all processes choose the same one of two variables for one setting.
+        // Sorted, so that all processes choose the same one of two variables for one setting. The
+        // later name wins.
         let environment: BTreeMap<_, _> = std::env::vars_os().collect();
 
         for (variable, value) in &environment {
+            // A name that is not UTF-8 cannot be that of a setting.
             let Some(variable) = variable.to_str() else { continue };
             let Some(name) = variables.setting_name(variable) else { continue };
             // Unlike an unknown option, this is no mistake: it may be for the provider's own tools.
             let Ok(key) = name.parse::<K>() else { continue };
 
-            // A value that is not UTF-8 gets replacement characters here, which are refused.
+            // A value that is not UTF-8 gets replacement characters here, which are refused unless
+            // the setting is free text.
             let origin = format!("the variable {variable}");
             let value = clean_value(&origin, key.as_ref(), &value.to_string_lossy())?;
             // An empty variable must not hide another one for the same setting.
@@ -93,7 +101,9 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
             let name = key.as_ref();
             let value = clean_value(&format!("the store option {option}"), name, value)?;
 
-            // To let one of two spellings win would silently choose between two servers.
+            // To let one of two spellings win would silently choose between two servers, and a
+            // process that got only the other would use other records. Two with the same value are
+            // harmless. For all other settings, the option whose name sorts last wins.
             if LOCATION_KEYS.contains(&name) {
                 let earlier = locations.insert(name.to_owned(), (option, value.clone()));
                 if let Some((earlier_option, earlier_value)) = earlier
@@ -143,7 +153,8 @@ impl<K> Settings<K> {
         self.option_names.contains(name)
     }
 
-    /// Removes a setting if it has come from the environment.
+    /// Removes a setting if it has come from the environment. An option stays, because the user has
+    /// chosen it for this very store.
     #[cfg(feature = "aws-base")]
     pub(super) fn remove_variable(&mut self, name: &str) {
         if !self.is_option(name) {
@@ -170,6 +181,8 @@ fn clean_value(origin: &str, name: &str, value: &str) -> Result<String> {
     let value = value.trim();
     let is_free_text = FREE_TEXT.iter().any(|ending| name.ends_with(ending));
 
+    // An empty value means "unset", and must not be refused as a missing file or a bad address. A
+    // path may have spaces and any letters, so we open the file instead of judging its name.
     let fault = if value.is_empty() || is_free_text {
         None
     } else if FILES.contains(&name) {
@@ -211,7 +224,9 @@ const FILES: [&str; 2] = ["google_service_account", "google_application_credenti
 fn why_unreadable(path: &str) -> Option<String> {
     let error = std::fs::File::open(path).err()?;
 
-    // People put the key itself where its path belongs, so we only quote what looks like a path.
+    // People put the key itself where its path belongs, so we only quote what looks like an
+    // absolute path, and has neither the brace of JSON nor a line break. Otherwise the message
+    // would put a private key into a log.
     if path.starts_with('/') && !path.contains(['{', '\n']) {
         return Some(format!("the file {path} cannot be read: {error}"));
     }
@@ -223,6 +238,8 @@ fn why_unreadable(path: &str) -> Option<String> {
 /// The description gives a position instead of quoting the value, which may be a secret.
 fn typing_error(value: &str) -> Option<String> {
     let quotes = ['"', '\'', '`', '“', '”', '‘', '’'];
+    // Quotes get here from files of variables that no shell has read. The plain ones are printable
+    // ASCII, so the search below would miss them, and they would be sent as a part of the value.
     if value.starts_with(quotes) || value.ends_with(quotes) {
         return Some("remove the quotes around it".to_owned());
     }
@@ -232,6 +249,7 @@ fn typing_error(value: &str) -> Option<String> {
         '\n' | '\r' => "a line break",
         odd if odd.is_whitespace() => "white space",
         odd if odd.is_alphabetic() => "a letter that is not ASCII",
+        // Such as a byte order mark, a control character or a long dash.
         _ => "an invisible or typographic character",
     };
     Some(format!("it has {what} after {before} characters: copy it again"))
@@ -240,13 +258,15 @@ fn typing_error(value: &str) -> Option<String> {
 /// Why a setting that must be an address or a region is none. `object_store` makes the URLs of its
 /// requests from both, and panics if they are invalid.
 fn why_malformed(name: &str, value: &str) -> Option<String> {
-    // `azure_use_fabric_endpoint` is a switch.
+    // `azure_use_fabric_endpoint` is a switch despite its name, and its `true` must not be refused.
     let is_address =
         name == "google_base_url" || (name.contains("endpoint") && !name.starts_with("azure_use_"));
     if is_address && !is_http(value) {
         return Some("it must be an address such as https://store.example:9000".to_owned());
     }
 
+    // A region becomes a part of a host. Other providers have their own names for regions, so we
+    // check only the letters.
     let is_legal = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
     if name.ends_with("region") && !value.chars().all(is_legal) {
         return Some("it must be a region such as eu-west-1".to_owned());
@@ -254,7 +274,8 @@ fn why_malformed(name: &str, value: &str) -> Option<String> {
     None
 }
 
-/// Whether this is an HTTP or HTTPS address.
+/// Whether this is an HTTP or HTTPS address. That it parses is not enough: `localhost:9000` does,
+/// with the scheme `localhost` and no host.
 pub(super) fn is_http(address: &str) -> bool {
     let url = url::Url::parse(address);
     url.is_ok_and(|url| matches!(url.scheme(), "http" | "https") && url.has_host())

@@ -10,6 +10,8 @@
 //! ```
 //!
 //! The hosts with `.dfs.` and with `.blob.` serve the same objects, so they count as one server.
+//! The *server* in a `StoreAddress` directs no request. It is compared and hashed into the store's
+//! identity, so that a quorum can refuse a store that is listed twice under two spellings.
 
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use url::Url;
@@ -40,12 +42,16 @@ pub(in crate::storage::cloud) fn locate(
         Some(endpoint) => Some(parse_endpoint(url, endpoint)?),
         None => None,
     };
+    // For the emulator the builder ignores the endpoint, so the checks of the other branch do not
+    // apply. `emulator_server` only makes sure that the endpoint names no other server.
     if settings.is_on("azure_storage_use_emulator") {
         address.server = emulator_server(url, endpoint.as_ref(), account)?;
     } else if let Some(endpoint) = endpoint {
         // The builder adds the container to each path. If the endpoint names it too, the records
-        // would end up in a folder of that name, where other processes do not look. But the path
-        // of an emulator's endpoint is the account, which may happen to have the same name.
+        // would end up in a folder of that name, where other processes do not look. But the path of
+        // an emulator's endpoint is the account, which may happen to have the same name, and must
+        // not be refused for that. A host with `.blob.` names the account itself, so its path is
+        // never the account.
         let path_is_account = endpoint.domain().is_none_or(|host| !host.contains(".blob."))
             && endpoint.path().trim_matches('/') == account;
         if ends_with_bucket(&endpoint, container) && !path_is_account {
@@ -53,19 +59,24 @@ pub(in crate::storage::cloud) fn locate(
         }
 
         // A variable must not lead away from the server that the URL names, because processes with
-        // the same URL but without the variable would use other records.
+        // the same URL but without the variable would use other records. An option may, because it
+        // was written together with the URL. And az://CONTAINER names no server from which to lead
+        // away.
         let server = server_of(&endpoint).replace(".dfs.", ".blob.");
         if names_account(url) && !settings.is_option(ENDPOINT) && server != address.server {
             return Err(redirected(url));
         }
 
         address.server = server;
+        // The builder adds a slash of its own. With two, this spelling of the endpoint would
+        // request other paths, and not find the records that other processes use.
         builder = builder.with_endpoint(without_last_slash(&endpoint));
     }
     Ok((builder.with_url(url.as_str()), address))
 }
 
-/// Whether the host of the URL is that of an account. Otherwise it is the container.
+/// Whether the host of the URL is that of an account. Otherwise it is the container. In the `abfss`
+/// form, the container stands before the `@`, where other URLs have a user.
 fn names_account(url: &Url) -> bool {
     url.scheme() == "https" || !url.username().is_empty()
 }
@@ -76,15 +87,20 @@ fn container_and_path<'a>(
     settings: &'a Settings<AzureConfigKey>,
 ) -> Result<(&'a str, &'a str)> {
     let (container, path) = match url.scheme() {
+        // The URL names only the account, so a setting has to name the container. If none does,
+        // `StoreAddress::new` refuses the empty name.
         "https" if url.path() == "/" => {
             (settings.get("azure_container_name").unwrap_or_default(), "")
         }
         "https" => split_path(url),
+        // abfss://CONTAINER@ACCOUNT…/PREFIX
         _ if names_account(url) => (url.username(), url.path()),
+        // az://CONTAINER/PREFIX
         _ => (url.host_str().unwrap_or_default(), url.path()),
     };
 
-    // We would decode the name and the builder would not, so we would disagree about the container.
+    // `StoreAddress::new` would decode the name and the builder would not, so we would validate and
+    // identify another container than the one to which the requests go.
     if container.contains('%') {
         let hint = "write the container's name as it is";
         return Err(refusal(url, "the container's name has a percent sign", hint));
@@ -97,19 +113,25 @@ fn account_and_server<'a>(
     url: &'a Url,
     settings: &'a Settings<AzureConfigKey>,
 ) -> (&'a str, String) {
+    // The builder too prefers the URL's account to that of the settings. We make the same choices
+    // as it does, or the identity would describe another server than the requests reach.
     if names_account(url) {
         let host = url.host_str().unwrap_or_default();
         let account = host.split('.').next().unwrap_or_default();
         return (account, host.to_ascii_lowercase().replace(".dfs.", ".blob."));
     }
 
+    // Without an account the builder fails later, unless it is for the emulator. Microsoft Fabric
+    // has the same protocol under another domain.
     let account = settings.get("azure_storage_account_name").unwrap_or_default();
     let is_fabric = settings.is_on("azure_use_fabric_endpoint");
     let domain = if is_fabric { "fabric.microsoft.com" } else { "core.windows.net" };
     (account, format!("{account}.blob.{domain}"))
 }
 
-/// The server that the builder uses for the emulator Azurite. The defaults here are its own.
+/// The server that the builder uses for the emulator Azurite. The defaults here, for the address
+/// and the account, are the builder's own. With others, we would refuse an endpoint that does name
+/// the emulator in use.
 ///
 /// # Errors
 /// The `endpoint` is another server. The builder would ignore it, and silently keep the locks in
@@ -120,7 +142,8 @@ fn emulator_server(url: &Url, endpoint: Option<&Url>, account: &str) -> Result<S
     let account = if account.is_empty() { "devstoreaccount1" } else { account };
     let server = format!("{}/{account}", server_of(&emulator));
 
-    // An endpoint may name the emulator with or without the account.
+    // An endpoint may name the emulator with or without the account. Without an endpoint, nothing
+    // can disagree.
     let agrees = endpoint
         .map(server_of)
         .is_none_or(|named| named == server || named == server_of(&emulator));

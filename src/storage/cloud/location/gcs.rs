@@ -16,6 +16,9 @@ const GOOGLE: &str = "storage.googleapis.com";
 
 /// Gives the builder its bucket and its endpoint. The builder already has the settings.
 ///
+/// The address that we return is hashed into the store's identity. Its `server` does not direct any
+/// request, but tells a quorum whether two of its members are the same store.
+///
 /// # Errors
 /// The URL and the endpoint could mean two places.
 pub(in crate::storage::cloud) fn locate(
@@ -30,24 +33,33 @@ pub(in crate::storage::cloud) fn locate(
         let endpoint = parse_endpoint(url, endpoint)?;
         address.server = server_of(&endpoint);
 
-        // The builder adds the bucket to each path. If the endpoint names it too, the records would
-        // end up in a folder of that name, where other processes do not look.
+        // The builder adds the bucket to each path. If the endpoint names it too, in its host or at
+        // the end of its path, the records would end up in a folder of that name, where other
+        // processes do not look.
         let host_is_bucket = address.server == format!("{}.{GOOGLE}", address.bucket);
         if host_is_bucket || ends_with_bucket(&endpoint, &address.bucket) {
             return Err(bucket_twice(url));
         }
+        // The builder adds a slash of its own. With two, this spelling of the endpoint would
+        // request other paths, and not find the records that other processes use.
         builder = builder.with_config(GoogleConfigKey::BaseUrl, without_last_slash(&endpoint));
     } else if let Some(key) = service_account_key(settings)
         && key.contains("gcs_base_url")
     {
-        // The key for an emulator names its server. We let the whole key stand for that server, or
-        // two emulators would both count as Google's, and so as one store.
+        // The key for an emulator names its server, which the builder uses unless the setting above
+        // names one. We let the whole key stand for that server. Otherwise two emulators with the
+        // same bucket would both count as Google's, and a quorum would refuse them as one store
+        // listed twice. The key is secret, but `server` is only hashed and never printed. A key
+        // without that field leads to Google, where two keys must not make two stores.
         address.server = key;
     }
     Ok((builder.with_bucket_name(&address.bucket), address))
 }
 
 /// The JSON of the service account's key, from its file or else from the setting that holds it.
+///
+/// A file that cannot be read is no error here: `Settings::load` has refused one that does not
+/// open, and the builder reports any other fault when it reads the file itself.
 fn service_account_key(settings: &Settings<GoogleConfigKey>) -> Option<String> {
     if let Some(file) = settings.get("google_service_account")
         && let Ok(key) = std::fs::read_to_string(file)

@@ -5,6 +5,10 @@
 //! object, as long as the request names the bucket exactly once. If it does so twice, the second
 //! becomes a part of the key, and if not at all, the first part of the key becomes the bucket.
 //! Either way, this process would use other records than the rest, and hold the lock beside them.
+//!
+//! The *server* in a `StoreAddress` directs no request. It is compared and hashed into the store's
+//! identity. If two spellings of a store had different servers, a quorum would not notice that the
+//! store is listed twice, and would give it two votes.
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use url::Url;
@@ -41,36 +45,49 @@ pub(in crate::storage::cloud) fn locate(
     let mut address = StoreAddress::new(url, AMAZON.to_owned(), named.bucket, named.path)?;
     let bucket = address.bucket.as_str();
     builder = builder.with_bucket_name(bucket);
+    // A region in the URL wins over the settings and the profile, because requests that are made
+    // for another region than the bucket's are refused.
     if let Some(region) = named.region {
         builder = builder.with_region(region);
     }
 
-    // We ask the builder and not the settings, because the endpoint may come from the profile.
+    // We ask the builder and not the settings, because the endpoint may come from the profile. Like
+    // the builder, we prefer the endpoint for S3 to the general one.
     let configured_endpoint = builder
         .get_config_value(&AmazonS3ConfigKey::S3Endpoint)
         .or(builder.get_config_value(&AmazonS3ConfigKey::Endpoint));
     let configured_style = configured_style(settings);
 
-    // The style of the URL only says something about the URL's own server.
+    // The style of the URL only says something about the URL's own server: a configured endpoint
+    // may have no host for each bucket. A name that cannot go into a host falls back to the path,
+    // which reaches the same objects.
     let prefers_host = configured_style == Some(Style::VirtualHosted)
         || (named.is_virtual_hosted && configured_endpoint.is_none());
     let mut style =
         if prefers_host && is_host_label(bucket) { Style::VirtualHosted } else { Style::Path };
 
+    // Without any endpoint, the builder derives Amazon's from the region, and puts the bucket where
+    // the style says. There is nothing to check then.
     if let Some(endpoint) = configured_endpoint.as_ref().or(named.endpoint.as_ref()) {
         let mut endpoint = parse_endpoint(url, endpoint)?;
         reject_google(&endpoint)?;
+        // The request would name the bucket once in the endpoint's path, and once more by its
+        // style.
         if ends_with_bucket(&endpoint, bucket) {
             return Err(bucket_twice(url));
         }
 
-        // An endpoint that we have derived from the URL never has the bucket in it.
+        // An endpoint that we have derived from the URL never has the bucket in it. We do not ask
+        // about it, because a host that happens to begin with the bucket's name would be refused as
+        // ambiguous.
         let has_bucket = configured_endpoint.is_some()
             && host_has_bucket(url, &endpoint, bucket, configured_style)?;
         address.server = server(&endpoint, has_bucket.then_some(bucket));
 
         // A variable or a profile must not lead away from the server that the URL names, because
-        // processes with the same URL but without that setting would use other records.
+        // processes with the same URL but without that setting would use other records. An option
+        // may, because it was written together with the URL. And s3://BUCKET names no server from
+        // which to lead away.
         let endpoint_is_option =
             settings.is_option("aws_endpoint") || settings.is_option("aws_endpoint_url_s3");
         if !endpoint_is_option && named.server.is_some_and(|server| server != address.server) {
@@ -84,6 +101,8 @@ pub(in crate::storage::cloud) fn locate(
         } else if style == Style::VirtualHosted {
             style = move_bucket_into_host(&mut endpoint, bucket);
         }
+        // This key wins over the general endpoint. A last slash would be doubled in the
+        // virtual-hosted style, and the second would become a part of each key.
         builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, without_last_slash(&endpoint));
     }
 
@@ -96,6 +115,9 @@ pub(in crate::storage::cloud) fn locate(
 }
 
 /// The style that the user has asked for, if any.
+///
+/// "Off" differs from "unset", because it settles that an endpoint's host is not the bucket, where
+/// `host_has_bucket` would otherwise refuse to guess.
 fn configured_style(settings: &Settings<AmazonS3ConfigKey>) -> Option<Style> {
     if settings.is_on(VIRTUAL_HOSTED) {
         Some(Style::VirtualHosted)
@@ -115,6 +137,7 @@ fn move_bucket_into_host(endpoint: &mut Url, bucket: &str) -> Style {
     let host = format!("{bucket}.{domain}");
     match endpoint.set_host(Some(&host)) {
         Ok(()) => Style::VirtualHosted,
+        // The endpoint is unchanged, so the bucket has to go into the path, or it would be missing.
         Err(_) => Style::Path,
     }
 }
@@ -138,16 +161,20 @@ impl<'a> S3Url<'a> {
     /// whether its host or its path has the bucket.
     fn parse(url: &'a Url) -> Result<Self> {
         let host = url.host_str().unwrap_or_default();
+        // s3://BUCKET/PREFIX
         if url.scheme() != "https" {
             return Ok(Self { bucket: host, path: url.path(), ..Self::default() });
         }
 
         if let Some(amazon) = AmazonHost::parse(host) {
+            // If the host has the bucket, the whole path is the prefix. Otherwise the path's first
+            // segment is the bucket.
             let (bucket, path) = match amazon.bucket {
                 Some(bucket) => (bucket, url.path()),
                 None => split_path(url),
             };
             // The builder derives the usual host from the region, but not the one that has IPv6.
+            // Without this endpoint, a host that has only IPv6 could not reach the store.
             let is_dual_stack = amazon.service.starts_with("s3.dualstack.");
             return Ok(Self {
                 bucket,
@@ -164,6 +191,7 @@ impl<'a> S3Url<'a> {
             return Err(refusal(url, "its host does not show where the bucket's name is", hint));
         }
 
+        // Cloudflare has no regions, and expects requests to be signed for the region `auto`.
         let (bucket, path) = split_path(url);
         Ok(Self {
             bucket,
@@ -201,6 +229,7 @@ impl<'a> AmazonHost<'a> {
     fn parse(host: &'a str) -> Option<Self> {
         let labels: Vec<_> = host.strip_suffix(".amazonaws.com")?.split('.').collect();
         let (bucket_labels, region) = match &labels[..] {
+            // The global host, which has no region.
             [bucket @ .., "s3"] => (bucket, None),
             // No region begins with `s3`. Such a label is another service, such as `s3-accelerate`,
             // and the `s3` before it belongs to the name of a bucket.
@@ -209,6 +238,8 @@ impl<'a> AmazonHost<'a> {
             {
                 (bucket, Some(*region))
             }
+            // Any other form, such as `s3-accelerate` or an access point. Callers treat it like the
+            // host of an unknown provider, and do not guess where its bucket is.
             _ => return None,
         };
 
@@ -231,7 +262,8 @@ fn host_has_bucket(
 ) -> Result<bool> {
     let host = endpoint.domain().unwrap_or_default();
 
-    // We know the form of Amazon's hosts, so there is nothing to guess.
+    // We know the form of Amazon's hosts, so there is nothing to guess. If the host names another
+    // bucket, the requests would go to that one, and not to the one in the URL.
     if let Some(amazon) = AmazonHost::parse(host) {
         if amazon.bucket.is_some_and(|named| named != bucket) {
             let hint = "remove the bucket from the endpoint";
@@ -243,7 +275,8 @@ fn host_has_bucket(
     if !host.starts_with(&format!("{bucket}.")) {
         return Ok(false);
     }
-    // `locks.example.com` may be the bucket `locks`, or a server that happens to have that name.
+    // `locks.example.com` may be the bucket `locks`, or a server that happens to have that name. A
+    // wrong guess would name the bucket twice or not at all, so the user has to say which.
     let Some(style) = configured_style else {
         let fault = "the host of its endpoint begins with the bucket's name, and may or may not \
                      mean the bucket";
@@ -256,6 +289,7 @@ fn host_has_bucket(
 
 /// The server behind an endpoint. It leaves out `bucket_in_host`, so that both styles agree.
 fn server(endpoint: &Url, bucket_in_host: Option<&str>) -> String {
+    // A bucket at Amazon is the same through every host, and also without an endpoint.
     if endpoint.domain().and_then(AmazonHost::parse).is_some() {
         return AMAZON.to_owned();
     }
@@ -272,7 +306,8 @@ fn is_host_label(bucket: &str) -> bool {
         .all(|letter| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '-')
 }
 
-/// Refuses Google's endpoint for S3, which accepts `If-Match` and ignores it.
+/// Refuses Google's endpoint for S3, which accepts `If-Match` and ignores it. We search the whole
+/// host, because it may have a bucket in front.
 fn reject_google(endpoint: &Url) -> Result<()> {
     if !endpoint.domain().is_some_and(|host| host.contains("storage.googleapis.com")) {
         return Ok(());
