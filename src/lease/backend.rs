@@ -27,11 +27,14 @@ pub(crate) trait LeaseBackend: fmt::Debug + Send + Sync {
     fn submit(self: Arc<Self>, command: GuardCommand, spawn: Spawn);
 
     /// Tells the backend that the lease was lost, so that it can remove an entry that a session
-    /// would otherwise keep alive (hazard H36). A lost guard submits nothing by itself.
+    /// would otherwise keep alive (hazard H36). A lost guard submits nothing by itself, unless it
+    /// was broken. The default does nothing, which suits a shard, which has no entry of its own,
+    /// and a quorum, whose task watches the lease itself.
     fn handle_loss(&self) {}
 
     /// Whether the lease belongs to this guard alone, so that another process can resume it. That
-    /// is not so if a session renews it, or if it may be handed off.
+    /// is not so if a session renews it, or if it may be handed off. The default is for quorums and
+    /// shards, which have no single entry of their own to resume.
     fn can_detach(&self) -> bool {
         false
     }
@@ -82,7 +85,9 @@ impl ReleaseKind {
         Self::Explained(Box::new(explanation))
     }
 
-    /// Whether this release stores the result of work that runs once.
+    /// Whether this release stores the result of work that runs once. A guard reports the outcome
+    /// of such a release even after a break. If it reported the loss, work whose result is stored
+    /// might be run again (hazard H55).
     pub(crate) fn records_result(&self) -> bool {
         matches!(self, Self::Finish(_))
     }

@@ -8,9 +8,12 @@
 //! normally also *held*. The exception is a lease that allows a pause: after its deadline it is
 //! *overdue*, which means live but not held, until a renewal succeeds.
 //!
-//! A holder that has lost its lease sends no release, and leaves its entry to expire. The one
-//! exception is a lease that an operator has *broken*. Its entry stays in the record to keep others
-//! out until the work has stopped, so the guard still releases it (hazard H47).
+//! A guard that has lost its lease sends no release, unless an operator has *broken* the lease. A
+//! broken entry stays in the record to keep others out until the work has stopped, so the guard
+//! still releases it (hazard H47). After any other loss, an entry that is still in the record is
+//! left to expire, or the backend removes it without being asked. It does so under a *session*,
+//! whose renewals would keep the entry alive forever (hazard H36), and for the remaining members of
+//! a quorum.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -100,6 +103,8 @@ impl LockGuard {
     /// # Errors
     /// As [`run`](Self::run).
     pub fn check(&self) -> Result<()> {
+        // The phase chooses the error. It is `ShutDown` if the lease was released, and `Lost` if it
+        // was lost or is overdue.
         if self.is_held() { Ok(()) } else { Err(not_held_error(self.state.status().phase)) }
     }
 
@@ -145,7 +150,7 @@ impl LockGuard {
     }
 
     /// Completes when another process waits for the lock, with the time of
-    /// [`wanted_since`](Self::wanted_since). Never completes after the end of the lease. Under a
+    /// [`wanted_since`](Self::wanted_since). The end of the lease does not complete it. Under a
     /// session, this costs a read at each renewal, until it completes.
     ///
     /// # Cancel safety
@@ -160,7 +165,9 @@ impl LockGuard {
             loop {
                 // Waiters show up in the lock's record, which the renewals of a session never read.
                 // So we have the record read after each renewal. We only need that side effect of
-                // the confirmation, and try again next time if it fails.
+                // the confirmation, and try again next time if it fails. A lease with its own
+                // renewals sees the record anyway, and once we know of a waiter, a read would be
+                // wasted too. If the backend is gone, so is the guard, and there is nobody to ask.
                 let needs_read = watch.wanted_since().is_none() && watch.is_under_session();
                 if needs_read && let Some(backend) = backend.upgrade() {
                     let (reply_to, reply) = oneshot::channel();
@@ -168,6 +175,7 @@ impl LockGuard {
                     let _ = reply.await;
                 }
 
+                // If nobody waits yet, we look again at the next change, such as a renewal.
                 if let Some(since) = watch.wanted_since() {
                     return since;
                 }
@@ -229,7 +237,7 @@ impl LockGuard {
         let mut watch = self.watch();
         while !self.is_held() {
             // Only an overdue lease can become held again. For one that has ended, we would wait
-            // forever.
+            // forever. `check` returns the error that says how it has ended.
             if !self.state.is_live() {
                 return self.check();
             }
@@ -287,7 +295,8 @@ impl LockGuard {
 
             match reply {
                 Ok(result) => result,
-                // The backend has dropped the command, because it no longer has the lease.
+                // The backend has dropped the command, because it no longer has the lease. It was
+                // not lost, so a shutdown or the closing of its session has normally released it.
                 Err(_) => Err(lost_or_ended(None)),
             }
         }
@@ -308,6 +317,10 @@ impl LockGuard {
             // This yields the work's output, or `None` as soon as the work has to pause. We do not
             // poll the work while the lease is overdue, because another process may hold the lock.
             // A lease that was lost a moment ago is no longer overdue, so we check for that too.
+            //
+            // A lease that allows no pause is never overdue, and `loss` does not read the clocks.
+            // So here we learn of its deadline only when the library's timer, or a call such as
+            // `is_held`, has noticed it.
             let work_until_pause = poll_fn(|context| {
                 if self.state.is_overdue() || self.state.loss().is_some() {
                     return Poll::Ready(None);
@@ -315,7 +328,9 @@ impl LockGuard {
                 work.as_mut().poll(context).map(Some)
             });
 
-            // The end of the lease comes first, so that the work gets no further step after it.
+            // The end of the lease comes first, so that the work gets no further step once it is
+            // known. That branch also wakes us at each change of the lease, which is how work that
+            // is waiting for something else comes to pause.
             let output = tokio::select! {
                 biased;
                 error = self.watch().ended() => return Err(error),
@@ -325,6 +340,7 @@ impl LockGuard {
             // After a pause, this waits until the lease is held again. We also need it if the work
             // is done, because work that never yields may have run past the deadline.
             self.recover().await?;
+            // Without an output the work has only paused, and continues in the next round.
             if let Some(output) = output {
                 return Ok(output);
             }
@@ -393,6 +409,8 @@ impl LockGuard {
             ReleaseOutcome::Released => Ok(()),
             ReleaseOutcome::AlreadyLost(reason) => Err(lost(&reason)),
             ReleaseOutcome::Unconfirmed => {
+                // If the store does not confirm a result, the backend replies with an error. So
+                // this outcome means that it dropped the command without a reply.
                 let message = "the task that records the result of the work has ended early";
                 Err(Error::new(ErrorKind::Unconfirmed, message))
             }
@@ -408,11 +426,16 @@ impl LockGuard {
         // The guard must be invalid before the write is sent, because the next holder may acquire
         // the lock before the store's response reaches us.
         let loss = match self.state.begin_release() {
+            // A shutdown or the closing of the session may have released the lease already. The
+            // backend writes no second release. It normally drops our command, and the outcome is
+            // then `Unconfirmed`.
             BeginRelease::Started | BeginRelease::AlreadyReleased => None,
             BeginRelease::Lost(reason) => Some(reason),
         };
 
-        // A lost lease is not released, unless it was broken: waiters then wait for this release.
+        // A lost lease is not released, because its entry is gone, will expire, or is removed by
+        // the backend. But after a break, waiters wait for this release. `acknowledge_break` is
+        // true only for a broken lease, and only once.
         let needs_release = match loss {
             None => true,
             Some(_) => self.state.acknowledge_break(),
@@ -429,10 +452,13 @@ impl LockGuard {
             let reply = reply.await.ok();
             match (loss, reply) {
                 (None, Some(outcome)) => outcome,
+                // The backend dropped the command, so we cannot tell whether the lock is free.
                 (None, None) => Ok(ReleaseOutcome::Unconfirmed),
                 // A broken run can still store its result, since its entry has kept other runs out.
                 // If we reported the loss instead, the work might be run again (hazard H55).
                 (Some(_), Some(outcome)) if records_result => outcome,
+                // Every other loss is reported, even if the release of a broken entry has
+                // succeeded. The caller must not conclude that it held the lock until now.
                 (Some(reason), _) => Ok(ReleaseOutcome::AlreadyLost(reason)),
             }
         }
@@ -447,7 +473,8 @@ impl Drop for LockGuard {
             self.state.is_live() && self.state.begin_release() == BeginRelease::Started;
 
         // Dropping a broken guard says that its work has stopped. Without a release, waiters would
-        // have to wait until its entry expires (hazard H47).
+        // have to wait until its entry expires (hazard H47). `acknowledge_break` is false after any
+        // other end, and if the broken entry has been released already.
         if has_started_release || self.state.acknowledge_break() {
             let command = GuardCommand::Release(ReleaseKind::Release, None);
             Arc::clone(&self.backend).submit(command, Spawn::Background);

@@ -24,9 +24,12 @@ use crate::storage::USUAL_REQUEST;
 use crate::types::error::Result;
 use crate::types::holder::{HolderId, Identity, Owner};
 
+/// A compromise. A shorter TTL frees the lock of a crashed holder sooner, but costs more renewals,
+/// and a shorter outage of the store ends the lease.
 pub(crate) const DEFAULT_TTL: Duration = Duration::from_secs(30);
 
-/// The timeout of a request on which no lease depends.
+/// The timeout of a request on which no lease depends. It trades patience with a slow store against
+/// the time for which a request that hangs keeps its caller waiting.
 pub(crate) const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Google Cloud Storage and R2 accept about one write per second and object. By default, renewals
@@ -119,6 +122,7 @@ impl LockOptions {
     #[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
     pub fn check(&self) -> Result<LeaseConfig> {
         let ttl = self.rounded_ttl().unwrap_or(DEFAULT_TTL);
+        // A record with a TTL outside these bounds counts as corrupt, so we could not write it.
         check_duration("the TTL", ttl, MIN_TTL..=MAX_TTL)?;
 
         let renew_every = self.renew_every.unwrap_or_else(|| default_renewal_interval(ttl));
@@ -131,11 +135,13 @@ impl LockOptions {
         Ok(LeaseConfig {
             ttl,
             renew_every: if self.manual_renewal { None } else { Some(renew_every) },
-            // With a long interval, half of the TTL passes before a renewal is even due. The lease
-            // must not be at risk in every interval.
+            // With a long interval, half of the TTL passes before a renewal is even due. The
+            // warning then waits for the latest time at which one is due, or a healthy lease would
+            // be at risk for much of every interval.
             at_risk_after: (ttl / 2).max(with_most_jitter(renew_every)),
             request_timeout: ttl / 6,
             max_hold: self.max_hold,
+            // A minimum of zero asks for nothing, so it is the same as none.
             min_hold: self.min_hold.filter(|min| !min.is_zero()),
             heartbeat_every: self.heartbeat_every,
             owner: Owner::of_this_process(label, self.note.clone()),
@@ -150,10 +156,12 @@ impl LockOptions {
 
     /// Checks the maximum hold, the minimum hold and the heartbeat interval.
     fn check_hold_limits(&self) -> Result<()> {
+        // With a maximum of zero, the lease would be lost as soon as it was acquired.
         if let Some(max) = self.max_hold {
             check_duration("the maximum hold", max, MILLISECOND..=Duration::MAX)?;
         }
 
+        // The lease would be lost at the maximum, so the minimum could not be promised.
         if let (Some(min), Some(max)) = (self.min_hold, self.max_hold)
             && min > max
         {
@@ -161,19 +169,21 @@ impl LockOptions {
             return Err(invalid_options(message));
         }
 
-        // After an early release, the rest of the minimum hold becomes the TTL of the entry. So it
-        // cannot be longer than a TTL.
+        // After an early release, the rest of the minimum hold becomes the TTL of the entry. If
+        // that were above the longest TTL that a record may have, the release could not be written.
         if let Some(min) = self.min_hold {
             check_duration("the minimum hold", min, Duration::ZERO..=MAX_TTL)?;
         }
 
+        // No work could meet an interval of zero, so the lease would be lost at once.
         if let Some(interval) = self.heartbeat_every {
             check_duration("the heartbeat interval", interval, MILLISECOND..=Duration::MAX)?;
         }
         Ok(())
     }
 
-    /// Checks the texts that go into the record, whose format limits their length.
+    /// Checks the texts that go into the record, whose format limits their length. A longer text
+    /// would make the record invalid, so that it could not be written.
     fn check_texts(&self) -> Result<()> {
         check_length("the owner's label", self.owner.as_deref(), Owner::MAX_LABEL)?;
         check_length("the note", self.note.as_deref(), Owner::MAX_NOTE)?;
@@ -190,7 +200,9 @@ impl LockOptions {
     /// Whether a lease with these options may be handed off.
     ///
     /// In a hand-off, the next holder inherits the entry and its renewals without any write. So
-    /// nothing about the lease may belong to one particular holder.
+    /// nothing about the lease may belong to one particular holder. A payload or an identity would
+    /// not be written, and a minimum hold would not keep the next holder out. The maximum hold and
+    /// the heartbeat interval also limit one particular hold, so we exclude them as a precaution.
     fn allows_local_handoff(&self) -> bool {
         let has_hold_limit =
             self.min_hold.is_some() || self.max_hold.is_some() || self.heartbeat_every.is_some();
@@ -201,7 +213,9 @@ impl LockOptions {
     ///
     /// A holder from the queue gets an entry that another process makes from its ticket, and a
     /// ticket has no room for a note. That entry is kept alive by a shared session, which would
-    /// ignore the user's renewal interval.
+    /// ignore the user's renewal interval. Nor does a ticket carry a payload or an identity, and
+    /// the session is renewed even if the user wants to renew by hand. With any of these options
+    /// the acquisition keeps polling instead, so that the option is not silently ignored.
     fn allows_queueing(&self) -> bool {
         !self.no_queue
             && !self.needs_own_entry()
@@ -292,6 +306,8 @@ fn identity_of_this_process(name: String) -> Identity {
 /// [`InvalidOptions`](crate::ErrorKind::InvalidOptions), with the bound in the message.
 pub(crate) fn check_retention(retention: Duration) -> Result<Duration> {
     let retention = round_to_milliseconds(retention);
+    // A record with a retention outside these bounds is invalid. Without this check, we would find
+    // that out only after the work had run, when its result could not be stored.
     check_duration("the retention", retention, MIN_RETENTION..=MAX_RETENTION)?;
     Ok(retention)
 }

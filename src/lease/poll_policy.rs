@@ -9,10 +9,15 @@ use std::time::Duration;
 use crate::lease::bounds::{MILLISECOND, check_duration, invalid_options};
 use crate::types::error::Result;
 
-/// The longest delay between two polls that a user may ask for.
+/// The longest delay between two polls that a user may ask for. The value is a matter of judgment:
+/// longer delays would save next to nothing, while a free lock would go unnoticed for hours.
 const MAX_DELAY: Duration = Duration::from_secs(3600);
 
 /// The fewest reads that a user may allow for the first minute of a wait.
+///
+/// Half of them form a burst, so the limiter cannot work with fewer than two. The other half set
+/// the rate for the rest of the wait. Five is a matter of judgment, and still allows a poll every
+/// 20 s.
 const MIN_READS_IN_FIRST_MINUTE: u32 = 5;
 
 /// How often a waiter polls a lock. Each poll is one conditional read.
@@ -95,9 +100,12 @@ impl PollPolicy {
     /// # Errors
     /// [`InvalidOptions`](crate::ErrorKind::InvalidOptions), with the bound in the message.
     pub(crate) fn check(self) -> Result<Self> {
+        // The pauses double from the shortest to the longest. A pause of zero would never grow, and
+        // a longest one below the shortest leaves none that satisfies both.
         check_duration("the shortest pause between polls", self.shortest, MILLISECOND..=MAX_DELAY)?;
         check_duration("the longest pause between polls", self.longest, self.shortest..=MAX_DELAY)?;
 
+        // `None` means no limit, which is always allowed.
         if self.first_minute.is_some_and(|reads| reads < MIN_READS_IN_FIRST_MINUTE) {
             return Err(invalid_options(format!(
                 "the first minute of a wait needs at least {MIN_READS_IN_FIRST_MINUTE} reads"

@@ -60,16 +60,22 @@ impl Breaks {
     }
 
     /// Chooses the entry whose break ends this whole session.
+    ///
+    /// That is the entry of a shard worker. The guards of its shards have no entries to look up, so
+    /// they would stay held after the break unless the session ended.
     pub(super) fn set_fatal_entry(&mut self, id: HolderId) {
         self.known.get_or_insert_default().fatal_entry = Some(id);
     }
 
-    /// Whether a break of the entry `id` ends this whole session.
+    /// Whether a break of the entry `id` ends this whole session. The break of any other entry must
+    /// not, because the session also keeps locks alive that nobody has broken.
     pub(super) fn is_fatal(&self, id: HolderId) -> bool {
         self.known.as_ref().is_some_and(|known| known.fatal_entry == Some(id))
     }
 
     /// Records that the holder of this broken lease has stopped. Only the first call returns true.
+    /// Its caller releases the entry, so a release and the drop of the guard after it send only
+    /// one.
     pub(super) fn acknowledge(&mut self) -> bool {
         let known = self.known.get_or_insert_default();
         let is_first = !known.is_acknowledged;
@@ -77,7 +83,7 @@ impl Breaks {
         is_first
     }
 
-    /// Whether the holder of this broken lease has stopped.
+    /// Whether the holder of this broken lease has stopped. Until then its entry has to stay.
     pub(super) fn is_acknowledged(&self) -> bool {
         self.known.as_ref().is_some_and(|known| known.is_acknowledged)
     }

@@ -20,13 +20,15 @@ pub(crate) fn not_held_error(phase: LeasePhase) -> Error {
             ErrorKind::ShutDown,
             "the lock was released by a shutdown, or with its session",
         ),
-        // A live lease that is not held is past its deadline, and waits for a late renewal.
+        // A live lease that is not held is past its deadline, and waits for a late renewal. Another
+        // process may have the lock by now, so the work gets the same error as after an expiry.
         LeasePhase::Held | LeasePhase::AtRisk => lost(&LossReason::Expired),
     }
 }
 
 /// The error of a request that needed a lease which is not held. `loss` is `None` if the lease was
-/// not lost, for example because it was released.
+/// not lost, for example because it was released. The kind is `Lost` either way, since the caller
+/// cannot rely on the lock, but only a real loss has a reason to attach.
 pub(crate) fn lost_or_ended(loss: Option<LossReason>) -> Error {
     match loss {
         Some(reason) => lost(&reason),

@@ -50,7 +50,8 @@ enum Timeliness {
 }
 
 impl LateRenewals {
-    /// Late renewals that never time out.
+    /// Late renewals that never time out. They are for a lease that has to last exactly as long as
+    /// its session, whose own timeout then ends both.
     pub(super) fn unlimited() -> Self {
         let allowance = Allowance { timeout: Duration::MAX, state: Timeliness::OnTime };
         Self { allowance: Some(Box::new(allowance)) }
@@ -75,7 +76,9 @@ impl LateRenewals {
     }
 
     /// Records that the validity which began at `valid_from` has run out, and returns whether that
-    /// is new.
+    /// is new. The caller then wakes the watchers, so that they suspend the work.
+    ///
+    /// Without an allowance there is nothing to record, because the lease is lost at its deadline.
     pub(super) fn on_deadline_missed(&mut self, valid_from: ClockReading, now: BootTime) -> bool {
         let Some(allowance) = &mut self.allowance else { return false };
 
@@ -93,6 +96,9 @@ impl LateRenewals {
     }
 
     /// Records that the lease is within its validity, and returns whether it was overdue before.
+    /// The caller then wakes the watchers, so that suspended work continues. This also stops the
+    /// timeout, which would otherwise end a lease that has been renewed. A lease without an
+    /// allowance is never overdue.
     pub(super) fn on_deadline_met(&mut self) -> bool {
         let Some(allowance) = &mut self.allowance else { return false };
 
@@ -101,7 +107,11 @@ impl LateRenewals {
         was_overdue
     }
 
-    /// Whether the lease has been overdue for so long that we stop waiting for a renewal.
+    /// Whether the lease has been overdue for so long that we stop waiting for a renewal. The lease
+    /// is then lost.
+    ///
+    /// The timeout does not run while the lease is on time. Without an allowance there is none, and
+    /// the caller has to check the deadline itself.
     pub(super) fn has_timed_out(&self, now: BootTime) -> bool {
         let Some(allowance) = &self.allowance else { return false };
 

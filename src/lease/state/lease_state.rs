@@ -5,8 +5,10 @@
 //! The backend reports what the store has said: a renewal was acknowledged, the entry is gone, an
 //! operator has broken it. Everything else follows from the clocks. [`LeaseState::refresh`]
 //! compares them with the lease's deadlines and updates the [phase](super::phase). We refresh
-//! before every answer to "is it held?", so that answer never depends on a timer having fired. The
-//! driver's timer refreshes too, but only in order to wake the watchers.
+//! before every answer to "is it held?", so that answer never depends on a timer having fired. A
+//! timer of the driver, or of a quorum's task, refreshes too. That wakes the watchers when nobody
+//! asks, and lets the backend learn of a loss, so that it stops renewing and removes an entry that
+//! a session would keep alive.
 //!
 //! A lease gets its validity in one of three ways, which we call its [`Basis`]: from renewals of
 //! its own entry in the lock's record, from the renewals of a session that keeps many entries
@@ -138,7 +140,9 @@ impl LeaseState {
     }
 
     /// Puts the lease under a session. With a `provisional_ttl`, its entry must also be renewed
-    /// once within that time. Call this before [`with_entry`](Self::with_entry).
+    /// once within that time. Call this before [`with_entry`](Self::with_entry). Otherwise that
+    /// would take the lease for one with its own renewals, and count the wait in the queue as part
+    /// of the hold.
     pub(crate) fn under_session(
         self,
         session: Arc<Self>,
@@ -164,8 +168,10 @@ impl LeaseState {
         inner.renewals.adopt_entry(valid_from, renewals);
 
         // If we wrote the entry in order to acquire the lock, the hold began with that write. But
-        // under a session the write may be that of our ticket, and after a hand-off it is an
-        // earlier holder's. Measuring from there would count our wait towards the maximum hold.
+        // under a session the write may be that of our ticket, so measuring from there would count
+        // our wait towards the maximum hold. After a hand-off the write is an earlier holder's.
+        // Such a lease has no maximum hold, but the metrics would show too long a hold. In both
+        // cases the hold begins when this state was made.
         let is_handed_off = entry != self.id;
         if self.session().is_none() && !is_handed_off {
             inner.work_limits.backdate_hold(valid_from);
@@ -196,7 +202,8 @@ impl LeaseState {
 
     /// Does the work of [`refresh`](Self::refresh), and returns whether anything has changed.
     fn advance(&self, inner: &mut LeaseInner, now: ClockReading) -> bool {
-        // The end of a lease is final, even if a clock has been set back since.
+        // The end of a lease is final, even if a clock has been set back since. The steps below
+        // would otherwise make the lease `Held` again, or report its loss twice.
         if !inner.phase.is_live() {
             return false;
         }
@@ -249,12 +256,16 @@ impl LeaseState {
         valid_from: ClockReading,
         now: ClockReading,
     ) -> bool {
+        // This runs at every refresh. If we reported a change each time, a watcher that refreshes
+        // when it is woken would wake itself forever.
         if inner.renewals.valid_from() == valid_from {
             return false;
         }
         inner.renewals.on_members_moved(valid_from, now);
 
         // Nobody calls `extend` on a composite lease, so this is its only way back from `AtRisk`.
+        // If the new start is too old as well, the warning stays. `update_risk` would otherwise log
+        // and count it again.
         if inner.renewals.age(now) < self.config.at_risk_after {
             inner.phase = LeasePhase::Held;
         }
@@ -262,7 +273,8 @@ impl LeaseState {
     }
 
     /// Starts or stops the timeout of late renewals. Returns whether the lease has just become
-    /// overdue or held again: watchers must learn that, although the phase may stay the same.
+    /// overdue or held again: watchers must learn that, although the phase may stay the same. A
+    /// lease that allows no late renewals is never overdue, so nothing changes for it.
     fn track_overdue(&self, inner: &mut LeaseInner, now: ClockReading) -> bool {
         if self.is_overdue_locked(inner) {
             let valid_from = self.valid_from(inner);
@@ -274,24 +286,31 @@ impl LeaseState {
 
     /// The reason why a live lease has to end now, if there is one.
     fn check_for_loss(&self, inner: &LeaseInner, now: ClockReading) -> Option<LossReason> {
+        // The session comes first. If it has ended, our validity has often run out too, but only
+        // the session knows why.
         if let Some(reason) = self.check_session() {
             return Some(reason);
         }
 
         // We check the validity even under a live session. Another guard may have allowed that
-        // session to be overdue, but our work was not suspended at the deadline (hazard H36).
+        // session to be overdue, but our work was not suspended at the deadline (hazard H36). If we
+        // allow late renewals ourselves, the deadline only makes the lease overdue, and it ends
+        // when it has been so for longer than we allowed.
         let has_run_out = if inner.late_renewals.is_allowed() {
             inner.late_renewals.has_timed_out(now.boot)
         } else {
             self.validity_deadline(inner).has_passed(now)
         };
         // Contenders take over a provisional lease at its own TTL, however healthy its session is.
+        // Late renewals do not apply to this deadline.
         let provisional_has_run_out =
             inner.renewals.provisional_deadline().is_some_and(|deadline| deadline.has_passed(now));
         if has_run_out || provisional_has_run_out {
             return Some(inner.renewals.reason_for_expiry());
         }
 
+        // The maximum hold or a missed heartbeat ends even a lease that is renewed in time. `None`
+        // if neither has passed, so that the lease goes on.
         inner.work_limits.exceeded(&self.config, now)
     }
 
@@ -307,7 +326,9 @@ impl LeaseState {
             return Some(broken.reason.clone());
         }
 
-        // Contenders may remove every entry whose session has ended.
+        // Contenders may remove every entry whose session has ended. A guard that outlived it could
+        // therefore overlap with the next holder. A session that is overdue is still `AtRisk`, and
+        // our caller decides whether this lease may wait with it.
         match &session_inner.phase {
             LeasePhase::Lost(reason) => Some(reason.clone()),
             LeasePhase::Released => Some(LossReason::SessionClosed),
@@ -318,6 +339,8 @@ impl LeaseState {
     /// Moves a live lease between `Held` and `AtRisk`, and returns whether its phase has changed.
     fn update_risk(&self, inner: &mut LeaseInner, now: ClockReading) -> bool {
         let is_at_risk = match self.session() {
+            // The session's renewals do not change the age of our own entry. By that age, the lease
+            // would soon be at risk forever.
             Some(session) => session.inner.lock().phase == LeasePhase::AtRisk,
             // Only a renewal withdraws the warning. A wall clock that is set back does not.
             None => {
@@ -326,6 +349,8 @@ impl LeaseState {
             }
         };
         let phase = if is_at_risk { LeasePhase::AtRisk } else { LeasePhase::Held };
+        // Most refreshes end here. Each of them would otherwise wake the watchers, and repeat the
+        // warning.
         if inner.phase == phase {
             return false;
         }
@@ -343,6 +368,10 @@ impl LeaseState {
     /// A lease under a session normally needs none, because its watchers also watch the session,
     /// which has a timer. But if the lease has a deadline of its own, nobody else would notice that
     /// it has passed, and the session would keep the entry in the record forever.
+    ///
+    /// A lease without a session always needs one, or its watchers would sleep through the warning
+    /// and the loss. A lease that has ended never does: once its deadline had passed, the timer
+    /// would fire without pause.
     pub(crate) fn changes_by_time(&self) -> bool {
         let inner = self.inner.lock();
         let has_work_limit =
@@ -362,6 +391,7 @@ impl LeaseState {
         let now = self.clock.now();
 
         // An overdue lease has no time left, so a timer for its deadline would fire without pause.
+        // We look again after a second instead, to notice when it has been overdue for too long.
         let mut delay = if self.is_overdue_locked(&inner) {
             CLOCK_CHECK_INTERVAL
         } else {
@@ -370,6 +400,8 @@ impl LeaseState {
 
         // The same would happen with the time of the warning, once the lease is at risk.
         if inner.phase == LeasePhase::Held {
+            // Under a session, the lease is at risk when the session is, so the session's setting
+            // says when.
             let renewed_lease = self.session().unwrap_or(self);
             let warning =
                 Deadline::new(self.valid_from(&inner), renewed_lease.config.at_risk_after);
@@ -382,7 +414,9 @@ impl LeaseState {
 
 // Deadlines.
 impl LeaseState {
-    /// The time from which the validity of this lease is measured.
+    /// The time from which the validity of this lease is measured. Under a session that is the
+    /// session's last renewal, because our own entry is not renewed regularly, and the lease would
+    /// expire by its age.
     fn valid_from(&self, inner: &LeaseInner) -> ClockReading {
         let Some(session) = self.session() else {
             return inner.renewals.valid_from();
@@ -422,7 +456,8 @@ impl LeaseState {
     pub(crate) fn remaining(&self) -> Duration {
         self.refresh();
         let inner = self.inner.lock();
-        // A lease that was released or taken over may still have a deadline in the future.
+        // A lease that was released or taken over may still have a deadline in the future. The
+        // caller must not take that for time in which it can work.
         if inner.phase.is_live() {
             self.time_left(&inner, self.clock.now())
         } else {
@@ -467,6 +502,8 @@ impl LeaseState {
 
     /// How the hold before this one ended, if the record showed it.
     pub(crate) fn previous(&self) -> Option<SharedHistoryEntry> {
+        // A composite lease has no record, and so never has this. It asks its members below. For
+        // any other lease, `members()?` returns `None`.
         if let Some(previous) = &self.previous {
             return Some(previous.clone());
         }
@@ -480,6 +517,11 @@ impl LeaseState {
 
     /// Since when another process has waited, by its wall clock. We look at the lease's own record
     /// first, and then at those of its members or its session.
+    ///
+    /// A composite lease has no record, so its waiters show only at the members, and the one that
+    /// has waited longest counts. The record of a session has no waiters. The workers of shards
+    /// write a time there to tell each other that their group has changed, and that time is
+    /// returned too.
     pub(crate) fn wanted_since(&self) -> Option<SystemTime> {
         let in_own_record = self.inner.lock().wanted_since;
         if let Some(since) = in_own_record {
@@ -506,6 +548,7 @@ impl LeaseState {
         let wall_deadline = self.deadlines(&inner).map(Deadline::wall).min().unwrap_or_default();
 
         let max_hold = inner.work_limits.max_hold_deadline(&self.config);
+        // This tells a supervisor that no renewal will move the deadline.
         let ends_at_max_hold = max_hold.is_some_and(|deadline| deadline.boot() == boot_deadline);
 
         // A late renewal can only make up for the end of the validity. If another deadline comes
@@ -514,7 +557,8 @@ impl LeaseState {
         let renews_late =
             inner.late_renewals.is_allowed() && inner.phase.is_live() && ends_with_validity;
 
-        // Under a session, it is the session's renewals that keep the lease alive.
+        // Under a session, it is the session's renewals that keep the lease alive. Our own count
+        // and last error would say nothing about how they are going.
         let session_inner = self.session().map(|session| session.inner.lock());
         let renewals = &session_inner.as_deref().unwrap_or(&inner).renewals;
 
@@ -618,7 +662,7 @@ impl LeaseState {
         let mut has_started = false;
         self.modify_if_live(|inner, now| {
             // No renewal has shown that an overdue lease is still ours. A successful release would
-            // tell the caller that the lock was held until now.
+            // tell the caller that the lock was held until now. So we report it as lost.
             if self.is_overdue_locked(inner) {
                 let reason = inner.renewals.reason_for_expiry();
                 self.lose(inner, reason, now);
@@ -630,6 +674,8 @@ impl LeaseState {
             metrics::histogram!("leaselock_hold_seconds").record(inner.work_limits.held_for(now));
         });
 
+        // The lease has ended by now: it was lost, earlier or just above, or else it was released,
+        // by this call or an earlier one.
         match self.loss() {
             Some(reason) => BeginRelease::Lost(reason),
             None if has_started => BeginRelease::Started,
@@ -651,7 +697,8 @@ impl LeaseState {
     }
 
     /// Runs `change` with the current time and wakes the watchers, unless the lease had ended at
-    /// the last [refresh](Self::refresh).
+    /// the last [refresh](Self::refresh). An ended lease is left alone, so that neither a second
+    /// loss nor a release replaces the end that its holder may have been told.
     fn modify_if_live(&self, change: impl FnOnce(&mut LeaseInner, ClockReading)) {
         let now = self.clock.now();
         self.inner.modify(|inner| {
@@ -679,7 +726,9 @@ impl LeaseState {
                     .breaks
                     .on_entry_broken(id, BrokenEntry { reason: reason.clone(), valid_from });
 
-                // See `end_if_broken`.
+                // Normally a break ends only the lease of that entry, and the session goes on for
+                // its other locks. But the entry of a shard worker ends the whole session, or the
+                // guards of its shards would stay held: see `end_if_broken`.
                 if inner.breaks.is_fatal(id) {
                     self.lose(inner, reason, now);
                 }
@@ -713,8 +762,9 @@ impl LeaseState {
     /// release a broken entry.
     ///
     /// A break is the only loss after which a guard still releases, since waiters would otherwise
-    /// have to wait for the entry to expire (hazard H47). Only the first call returns true, so that
-    /// a `release` and the drop that follows it send one release between them.
+    /// have to wait for the entry to expire (hazard H47). After another loss nobody waits for the
+    /// guard: the entry is gone, expires, or is removed by the backend. Only the first call returns
+    /// true, so that a `release` and the drop that follows it send one release between them.
     pub(crate) fn acknowledge_break(&self) -> bool {
         let mut inner = self.inner.lock();
         if !inner.phase.is_broken() {
@@ -744,7 +794,8 @@ impl LeaseState {
         self.modify_if_live(|inner, _| inner.late_renewals = LateRenewals::unlimited());
     }
 
-    /// Whether late renewals are allowed.
+    /// Whether late renewals are allowed, which includes
+    /// [`pause_with_session`](Self::pause_with_session).
     pub(crate) fn allows_pause(&self) -> bool {
         self.inner.lock().late_renewals.is_allowed()
     }
@@ -756,6 +807,10 @@ impl LeaseState {
 
     /// As [`is_overdue`](Self::is_overdue), for callers that hold the mutex. It reads the clocks
     /// itself, so the answer is right even if no refresh has noticed the deadline yet.
+    ///
+    /// A lease that allows no late renewals is not overdue after its deadline, but lost at the next
+    /// refresh. One that has ended is not overdue either. In both cases a caller would wait for a
+    /// renewal that cannot help.
     fn is_overdue_locked(&self, inner: &LeaseInner) -> bool {
         inner.late_renewals.is_allowed()
             && inner.phase.is_live()
@@ -785,11 +840,13 @@ impl LeaseState {
         }
     }
 
-    /// Adds a member to a composite lease. This does not revive a lease that has ended.
+    /// Adds a member to a composite lease. This does not revive a lease that has ended. Other
+    /// leases have no members, and are only refreshed.
     pub(crate) fn add_member(&self, member: Arc<Self>) {
         if let Some(members) = self.members() {
             // The other members may be overdue during a pause. Without the same allowance, the new
-            // one would be lost then.
+            // one would be lost then. There is no timeout if this lease allows no pause, and the
+            // member then allows none either.
             let timeout = self.inner.lock().late_renewals.timeout();
             if let Some(timeout) = timeout {
                 member.allow_late_renewals(timeout);
@@ -803,7 +860,8 @@ impl LeaseState {
     pub(super) fn collect_holder_ids(&self, ids: &mut Vec<HolderId>) {
         self.visit_with_dependencies(&mut |lease| {
             // Entries refer to a session by its name, and not by the id of the session's own entry.
-            // That name is an id, while the name of a lock normally is not.
+            // That name is an id, while the name of a lock normally is not. Without the name,
+            // `Lock::expire` could not end the session of a process that has crashed.
             if let Ok(session_id) = lease.name.parse() {
                 ids.push(session_id);
             }

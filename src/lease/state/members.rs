@@ -19,6 +19,7 @@ use crate::runtime::clock::ClockReading;
 /// The state of one member at a check.
 #[derive(Clone, Debug)]
 pub(super) enum MemberState {
+    /// The member has not ended. It may be overdue, which shows in an old `valid_from`.
     Live { valid_from: ClockReading },
     Ended(LeasePhase),
 }
@@ -69,7 +70,8 @@ impl<M> Members<M> {
 
     /// Asks `state_of` about every member, and removes those that have ended.
     ///
-    /// After [`Tally::TooFew`] the composite lease has ended, and this must not be called again.
+    /// After [`Tally::TooFew`] the composite lease has ended, and this must not be called again. If
+    /// no further member had ended, we would look for `needed` live ones among too few, and panic.
     pub(super) fn check(
         &mut self,
         now: ClockReading,
@@ -87,8 +89,10 @@ impl<M> Members<M> {
                 }
                 MemberState::Ended(phase) => {
                     self.live.remove(index);
-                    // The composite lease could afford the members that ended before this one, and
-                    // those after it make no difference any more.
+                    // A member may end without harm while `needed` are left. The first one that
+                    // leaves fewer ends the composite lease, and its phase tells the holder why,
+                    // such as a break or a takeover. Those after it make no difference any more,
+                    // and must not replace that reason.
                     if self.live.len() < self.needed && decisive_end.is_none() {
                         decisive_end = Some(phase);
                     }
@@ -105,7 +109,8 @@ impl<M> Members<M> {
     /// The time from which the `needed` most recently renewed members are all valid.
     fn common_valid_from(&mut self) -> ClockReading {
         // The age is measured by the clock that has moved further, which is also how each member
-        // decides about its own expiry.
+        // decides about its own expiry. We count the youngest: with older ones, a single slow store
+        // would end a lease that a majority still renews.
         self.validities.sort_unstable_by_key(|validity| validity.age);
         let counted = &self.validities[..self.needed];
 
@@ -114,6 +119,7 @@ impl<M> Members<M> {
         // outlast a member that the other clock has ended.
         let boot = counted.iter().map(|validity| validity.valid_from.boot).min();
         let wall = counted.iter().map(|validity| validity.valid_from.wall).min();
+        // `needed` is at least 1, so the defaults are never used.
         ClockReading { boot: boot.unwrap_or_default(), wall: wall.unwrap_or_default() }
     }
 }

@@ -49,7 +49,8 @@ pub enum LeasePhase {
 }
 
 impl LeasePhase {
-    /// Whether the lease has not ended.
+    /// Whether the lease has not ended. A warning does not end it, and an overdue lease is live
+    /// too, so this alone does not say that work may go on.
     pub(crate) fn is_live(&self) -> bool {
         matches!(self, Self::Held | Self::AtRisk)
     }
@@ -62,7 +63,8 @@ impl LeasePhase {
         }
     }
 
-    /// Whether the lease was lost because an operator broke it.
+    /// Whether the lease was lost because an operator broke it. Unlike after other losses, its
+    /// guard still has to release the entry, for which waiters are waiting (hazard H47).
     pub(super) fn is_broken(&self) -> bool {
         matches!(self, Self::Lost(LossReason::Broken { .. }))
     }

@@ -63,6 +63,10 @@ impl Renewals {
     }
 
     /// Remembers why a renewal failed, to explain the loss if no later one succeeds in time.
+    ///
+    /// The kind of error only chooses the reason that the holder is told. A denial points to
+    /// credentials or permissions, which the user has to repair. Everything else, such as a timeout
+    /// or an error of the server, counts as an unreachable store.
     pub(super) fn on_failed(&mut self, error: &Error) {
         let cause = with_causes(error);
         let failure = match error.kind() {
@@ -75,7 +79,9 @@ impl Renewals {
     /// Adopts the start of validity that the members of a quorum give its lease.
     ///
     /// Such a lease sends no writes of its own, so a move forward counts as a renewal. The start
-    /// moves backward when a recently renewed member is lost, which is no renewal.
+    /// moves backward when a recently renewed member is lost, which is no renewal. The count only
+    /// informs watchers. We adopt the start in both cases, or the quorum's lease could outlast its
+    /// majority.
     pub(super) fn on_members_moved(&mut self, valid_from: ClockReading, now: ClockReading) {
         if now.since(valid_from) < self.age(now) {
             self.count += 1;
@@ -97,8 +103,8 @@ impl Renewals {
         self.count
     }
 
-    /// When the holder stops trusting its provisional lease. `None` if the lease is not
-    /// provisional.
+    /// When the holder stops trusting its provisional lease, which is after 0.9 × its TTL, before a
+    /// contender may take over. `None` if the lease is not provisional.
     pub(super) fn provisional_deadline(&self) -> Option<Deadline> {
         self.provisional_ttl.map(|ttl| Deadline::for_holder(self.valid_from, ttl))
     }
@@ -110,7 +116,9 @@ impl Renewals {
         }
     }
 
-    /// The reason to report if the lease runs out now.
+    /// The reason to report if the lease runs out now. If the last renewal failed, its error
+    /// explains the loss. Otherwise none was sent or answered in time, as when the process was
+    /// frozen, and all we know is that the lease has expired.
     pub(super) fn reason_for_expiry(&self) -> LossReason {
         match self.last_failure.as_deref() {
             None => LossReason::Expired,

@@ -44,7 +44,9 @@ impl LeaseStatus {
     ///
     /// The result claims no more than either of them. It has the earlier deadline by each clock,
     /// and otherwise describes the lease that is worse off: the one with the worse phase, or with
-    /// equal phases the one that ends first.
+    /// equal phases the one that ends first. The work needs both leases, so with a later deadline
+    /// it would go on after one of them had ended. For the same reason, a waiter for either counts
+    /// as a waiter for both, and we report the one that has waited longest.
     pub(super) fn combine(self, other: Self) -> Self {
         let renewals = self.renewals.min(other.renewals);
         let boot_deadline = self.boot_deadline.min(other.boot_deadline);
@@ -57,7 +59,8 @@ impl LeaseStatus {
     }
 
     /// Ranks the phase, with the worst first. A loss ranks below a release so that the release of
-    /// one lease does not hide the loss of another.
+    /// one lease does not hide the loss of another. Both ends rank below the live phases, or a
+    /// watcher would not learn that one of its leases has ended.
     fn health(&self) -> u8 {
         match self.phase {
             LeasePhase::Lost(_) => 0,

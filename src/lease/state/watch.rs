@@ -54,8 +54,8 @@ impl LeaseWatch {
         self.last_status()
     }
 
-    /// Waits for the next renewal, warning or end, and returns the new status. After it has
-    /// returned the end of the lease, it never completes.
+    /// Waits for the next change, such as a renewal, a warning, a new waiter or the end, and
+    /// returns the new status. After it has returned the end of the lease, it never completes.
     ///
     /// # Cancel safety
     /// Cancel safe: no change is missed.
@@ -63,6 +63,8 @@ impl LeaseWatch {
         select_all(self.leases.iter_mut().map(|lease| Box::pin(lease.changed()))).await;
 
         let status = self.last_status();
+        // Of several leases, the status has ended as soon as one has. The others must not make us
+        // report that end again and again.
         if !status.phase.is_live() {
             self.on_end_reported();
         }
@@ -131,6 +133,9 @@ impl LeaseWatch {
     }
 
     /// Waits until the lease is lost. Never completes after a release.
+    ///
+    /// We look before we wait, because `changed` does not report a loss from before this watch was
+    /// made. After a release we go on waiting, since callers take completion for a failure.
     pub(crate) async fn lost(mut self) -> LossReason {
         loop {
             if let LeasePhase::Lost(reason) = self.status().phase {
@@ -141,7 +146,8 @@ impl LeaseWatch {
     }
 
     /// Waits until the lease is at risk or lost. A lease can be lost without a warning, for example
-    /// by a break, and whoever waits for the warning must not miss that.
+    /// by a break, and whoever waits for the warning must not miss that. A release is no cause for
+    /// a warning, so this never completes after one.
     pub(crate) async fn at_risk(mut self) {
         while !matches!(self.status().phase, LeasePhase::AtRisk | LeasePhase::Lost(_)) {
             self.changed().await;
@@ -152,6 +158,9 @@ impl LeaseWatch {
     pub(crate) async fn ended(mut self) -> Error {
         loop {
             let phase = self.status().phase;
+            // We look before we wait, because `changed` does not report an end from before this
+            // watch was made. An overdue lease is still live, so its work is kept for a late
+            // renewal.
             if !phase.is_live() {
                 return not_held_error(phase);
             }
@@ -198,7 +207,9 @@ impl WatchedLease {
     async fn changed(&mut self) {
         let state = &*self.state;
         let Some(session) = state.session() else {
-            // We need no timer here. Whoever renews the lease also refreshes it at its deadlines.
+            // Without a session, only the lease's own changes matter. We need no timer here,
+            // because the driver, or the task of a quorum, refreshes the lease at its deadlines and
+            // that counts as a change.
             state.changed_since(self.seen.own).await;
             self.seen = SeenChanges::current(state);
             return;
@@ -208,6 +219,7 @@ impl WatchedLease {
             biased;
             () = state.changed_since(self.seen.own) => {}
             // A session may outlive this lease, and its renewals are then of no interest any more.
+            // Each of them would make us report the end of the lease once more.
             () = session.changed_since(self.seen.session), if state.is_live() => {}
         }
 

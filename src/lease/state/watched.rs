@@ -38,6 +38,8 @@ impl<T> Watched<T> {
         // the value may already say that a lease is lost. We then wake the watchers anyway, or
         // their work would go on without a lease (hazard H31).
         let outcome = catch_unwind(AssertUnwindSafe(|| change(&mut value)));
+        // Only a clear "no change" wakes nobody. Watchers refresh a lease through this function, so
+        // they would otherwise wake each other forever.
         let may_have_changed = !matches!(outcome, Ok(false));
 
         if may_have_changed {
@@ -69,6 +71,8 @@ impl<T> Watched<T> {
             // it from its creation on. In the other order, a change between the two would be
             // missed.
             let changed = self.changed.notified();
+            // The counter decides, and not the wake-up. That comes after the count, so it may
+            // belong to a change that the caller has seen already, and we then wait again.
             if self.changes() != seen {
                 return;
             }

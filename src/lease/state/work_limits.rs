@@ -59,7 +59,9 @@ impl WorkLimits {
         config.heartbeat_every.map(|interval| Deadline::new(self.last_heartbeat, interval))
     }
 
-    /// The reason for the loss of the lease, if the work has exceeded one of its limits.
+    /// The reason for the loss of the lease, if the work has exceeded one of its limits. A limit
+    /// that is not set, or is suspended, has no deadline and is never exceeded. If both have
+    /// passed, the order only chooses which reason is reported.
     pub(super) fn exceeded(&self, config: &LeaseConfig, now: ClockReading) -> Option<LossReason> {
         if self.max_hold_deadline(config).is_some_and(|deadline| deadline.has_passed(now)) {
             return Some(LossReason::MaxHold);
