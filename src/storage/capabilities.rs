@@ -76,7 +76,9 @@ impl Capabilities {
         self.knowledge.lock().is_verified()
     }
 
-    /// Whether a fenced object may be written without a check.
+    /// Whether a fenced object may be written without a check. A store that drops metadata would
+    /// lose the fencing token, and one that ignores conditions would accept a former holder's
+    /// write.
     pub(super) fn is_verified_for_objects(&self) -> bool {
         let knowledge = self.knowledge.lock();
         knowledge.keeps_metadata && knowledge.is_verified()
@@ -135,6 +137,8 @@ impl Capabilities {
     /// As [`ensure_verified`](Self::ensure_verified), but also refuses a store that drops metadata.
     /// There, an object would forget its fencing token, and a former holder could overwrite it.
     pub(super) async fn ensure_verified_for_objects(&self, transport: &Transport) -> Result<()> {
+        // Any check, or a cached result, may have shown it already. A failure is not remembered, so
+        // the next call tries again.
         if !self.knowledge.lock().keeps_metadata {
             // This check has a single step.
             let finding = self.diagnose(transport, Depth::Metadata).await.findings.remove(0);
@@ -158,6 +162,8 @@ impl Capabilities {
         if self.is_verified() {
             return read.await;
         }
+        // A verified store, above, has no use for the cache. Of all other reads, only the first
+        // fetches it.
         let has_prefetched = self.has_prefetched_cache.swap(true, Ordering::SeqCst);
         if has_prefetched {
             return read.await;
@@ -182,6 +188,7 @@ impl Capabilities {
         written: &Version,
     ) -> Result<()> {
         let state = self.knowledge.lock().on_record_written(written.shows_versioning());
+        // In all other states, the write agrees with the cache or we never relied on it.
         if state == CheckState::Contradicted {
             self.ensure_verified(transport).await?;
         }
@@ -211,6 +218,8 @@ impl Capabilities {
         if let Some(error) = finding.error {
             return Err(error);
         }
+        // A step speaks against the store if it has failed, or if it was unclear. The second may be
+        // an outage, so it gets a kind that callers retry.
         let (kind, summary) = match finding.verdict {
             Verdict::Failed => (ErrorKind::UnfitStore, "the store cannot hold locks"),
             _ => (ErrorKind::Unavailable, "the store gave its check too few clear answers"),
@@ -220,6 +229,8 @@ impl Capabilities {
 
     /// Reads the cache and takes in what it says, unless we know better already.
     async fn consult_cache(&self, transport: &Transport, timeout: Duration) {
+        // In the states `Cached` and `Verified` the read would be wasted, and in `Contradicted` the
+        // cache is known to be wrong.
         if !self.uses_cache || self.knowledge.lock().state != CheckState::Unchecked {
             return;
         }
@@ -236,10 +247,15 @@ impl Capabilities {
         diagnosis: &Diagnosis,
         depth: Depth,
     ) {
+        // False may only mean that this check has not tried metadata, so it must not erase what we
+        // know.
         if diagnosis.dialect.keeps_metadata {
             self.knowledge.lock().keeps_metadata = true;
         }
-        // The metadata check tries no conditions, so it has not found the form of ETags.
+        // To know the dialect counts as having passed the short check. So it must not come from a
+        // check that did not pass, nor from the metadata check, which tries no conditions and has
+        // not found the form of ETags. Writes would otherwise go to a store that may ignore their
+        // conditions.
         if diagnosis.is_fit() && depth != Depth::Metadata {
             self.knowledge.lock().dialect = Some(diagnosis.dialect);
         }
@@ -249,6 +265,9 @@ impl Capabilities {
         // An unclear result, as during an outage, is neither a pass nor a failure.
         let has_failed = diagnosis.findings.iter().any(|step| step.verdict == Verdict::Failed);
 
+        // A failure removes the cached result, or other processes would go on trusting the store.
+        // It does not take back our own state. A pass without races, and an unclear result, change
+        // neither.
         if diagnosis.is_fit() && has_raced {
             // The cache comes first. A short program may exit as soon as it may use the store, and
             // the next one would have to check again.
@@ -269,6 +288,7 @@ impl Capabilities {
         update: CacheUpdate,
         found: Dialect,
     ) {
+        // A trusted store and the caller's own never read the cache, so nobody would use the line.
         if !self.uses_cache {
             return;
         }
@@ -278,6 +298,8 @@ impl Capabilities {
         let bare_e_tags = found.bare_e_tags || self.dialect().bare_e_tags;
         let dialect = Dialect { bare_e_tags, ..found };
 
+        // The first attempt may lose a race against the line of another origin, or meet a brief
+        // outage.
         if check_cache::update(transport, origin, update, dialect).await.is_ok() {
             return;
         }
@@ -298,6 +320,8 @@ fn metadata_error(finding: Finding) -> Error {
     match finding.error {
         // An outage or a denial says nothing about metadata, and must not be reported as if it did.
         Some(error) if error.kind() != ErrorKind::UnfitStore => error,
+        // The store has accepted the write and dropped the metadata, or has refused metadata as
+        // something that it does not support.
         _ => Error::new(
             ErrorKind::UnfitStore,
             "the store does not keep the metadata of objects, where fences write their tokens",
@@ -333,6 +357,8 @@ impl Knowledge {
         matches!(self.state, CheckState::Cached { .. } | CheckState::Verified)
     }
 
+    /// Whether a write that admits no holder may be sent. A known dialect means that some check of
+    /// conditions has passed, however long ago. A trusted store is verified without having one.
     fn has_passed_basic_check(&self) -> bool {
         self.is_verified() || self.dialect.is_some()
     }
@@ -344,6 +370,8 @@ impl Knowledge {
             return;
         }
         match hit {
+            // The server may have been replaced since, so a new holder has to wait for the full
+            // check. A renewal cannot wait that long, and makes do with the old result.
             CacheHit::Stale(dialect) => self.dialect = Some(dialect),
             CacheHit::Fresh(dialect) => {
                 self.dialect = Some(dialect);
@@ -355,6 +383,8 @@ impl Knowledge {
 
     /// Confirms or contradicts a cached result by a write, and returns the new state.
     fn on_record_written(&mut self, shows_versioning: bool) -> CheckState {
+        // Only a cached result is in doubt. If the bucket's versioning has changed since that
+        // check, the server may now treat conditions differently.
         if let CheckState::Cached { has_versions } = self.state {
             self.state = if has_versions == shows_versioning {
                 CheckState::Verified

@@ -31,11 +31,14 @@ use crate::storage::version::Version;
 /// The name of the object. Raise its number when the check gets stricter.
 const OBJECT_NAME: &str = "checked-1";
 /// How long a result counts. It has to expire, because a server can be replaced without any sign.
+/// The value trades the cost of checks against how long such a server goes unnoticed.
 const VALID_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
 /// How far in the future a result may be dated. One from a clock that was years ahead would
-/// otherwise count for years.
+/// otherwise count for years. A day allows for hosts whose clocks are merely wrong by a time zone.
 const MAX_AHEAD: Duration = Duration::from_secs(24 * 3600);
-/// The largest number of lines. The oldest ones make room.
+/// The largest number of lines. The oldest ones make room. Without a limit, changing endpoints
+/// would grow the object beyond `MAX_BYTES`. An origin that loses its line merely runs the check
+/// again.
 const MAX_LINES: usize = 32;
 /// A larger object is not downloaded, and counts as empty.
 const MAX_BYTES: usize = 64 << 10;
@@ -145,6 +148,7 @@ pub(super) async fn update(
     let (store_time, old) = match transport.get(&key, None, MAX_BYTES, CHECK_REQUEST_TIMEOUT).await
     {
         Ok(object) => (object.now, Some(object)),
+        // There is no cache yet. A pass creates it, and a failure has no line to remove.
         Err(RequestError::NotFound { now, .. }) => match update {
             CacheUpdate::Insert(_) => (now, None),
             CacheUpdate::Remove => return Ok(()),
@@ -170,9 +174,12 @@ pub(super) async fn update(
 /// `object` must lie in the scratch folder. All objects there have the same origin, so the one that
 /// a check finds for its own objects is the one that readers of the cache will find.
 pub(super) fn origin(transport: &Transport, object: &FetchedObject) -> String {
+    // A directory has no server to ask. Its path and its mount stand in, so that the same files are
+    // checked again when they are reached by another kind of mount.
     if let Backend::Directory(directory) = transport.backend() {
         return format!("{:?} {}", directory.share().unwrap_or_default(), transport.prefix());
     }
+    // Only a store in memory and the caller's own have no response, and they do not use the cache.
     let Some(response) = &object.response else { return String::new() };
 
     let uri = &response.uri;
@@ -183,7 +190,8 @@ pub(super) fn origin(transport: &Transport, object: &FetchedObject) -> String {
     // We cut the path at the scratch folder, `/.leaselock/`. Some clients encode its slashes and
     // its dot, so we search for the letters alone.
     let (folder, _) = uri.path().rsplit_once("leaselock").unwrap_or_default();
-    // A proxy that weakens ETags breaks conditional writes, even in front of a good server.
+    // A proxy that weakens ETags breaks conditional writes, even in front of a good server. So the
+    // way through it is another origin, which has to pass its own check.
     let weak = if Version::from_meta(&object.meta).is_weak() { " weak" } else { "" };
 
     format!("{scheme}://{host}{folder} {:?}{weak}", response.server)
@@ -207,12 +215,14 @@ struct Line<'a> {
     origin: &'a str,
 }
 
-/// The text of the cache, which is empty if the object is too large or not UTF-8.
+/// The text of the cache, which is empty if the object is too large or not UTF-8. Readers then
+/// miss, and the next update replaces the damage.
 fn text_of(object: &FetchedObject) -> &str {
     let body = object.body.as_deref().unwrap_or_default();
     std::str::from_utf8(body).unwrap_or_default()
 }
 
+/// The lines of `text`. One without a tab has no origin, so it is skipped, and an update drops it.
 fn lines(text: &str) -> impl Iterator<Item = Line<'_>> {
     let pairs = text.lines().filter_map(|line| line.split_once('\t'));
     pairs.map(|(check, origin)| Line { check, origin })

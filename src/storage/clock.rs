@@ -27,11 +27,14 @@ use crate::storage::transport::{Transport, uncached};
 use crate::storage::version::last_modified;
 use crate::types::error::{Error, ErrorKind, Result};
 
-/// How much the clocks of a store's front ends and of its storage may differ.
+/// How much the clocks of a store's front ends and of its storage may differ. This is an
+/// assumption. A larger value delays each takeover by the store's clock, and a smaller one risks an
+/// early takeover.
 const TOLERANCE: Duration = Duration::from_secs(2);
 /// The resolution of our own wall clock.
 const WALL_TICK: Duration = Duration::from_micros(1);
-/// The largest body in bytes that we download when we read a probe back.
+/// The largest body in bytes that we download when we read a probe back. Only its date matters, so
+/// any small limit would do.
 const MAX_PROBE_BYTES: usize = 1024;
 
 /// The clock of a store whose responses carry no dates.
@@ -55,6 +58,7 @@ impl StoreClock {
         timeout: Duration,
     ) -> Option<StoreTimeBounds> {
         match transport.backend() {
+            // A probe writes an object. A caller that only reads may have no right to do that.
             Backend::Custom => None,
             _ => self.fetch(transport, timeout).await,
         }
@@ -71,6 +75,7 @@ impl StoreClock {
     ) -> Option<StoreTimeBounds> {
         let asked = transport.clock().now();
         let (date, resolution) = match transport.backend() {
+            // The caller has the date from its own response, if there is a trustworthy one.
             Backend::Cloud { .. } => return None,
             Backend::Custom => return self.fetch_by_probe(transport, asked, timeout).await,
             Backend::Memory => (asked.wall, WALL_TICK),
@@ -92,6 +97,7 @@ impl StoreClock {
         asked: ClockReading,
         timeout: Duration,
     ) -> Option<StoreTimeBounds> {
+        // A cached probe answers without a request, until it is too old to extrapolate.
         let cached = *self.cached_probe.lock();
         if let Some(now) = cached.and_then(|cached| cached.extrapolate_to(asked.boot)) {
             return Some(now);
@@ -100,6 +106,8 @@ impl StoreClock {
         let probed = Box::pin(probe(transport, timeout)).await.ok()?;
         let now = self.monitor.observe(probed.at_least, RESOLUTION, asked.boot, probed.at);
 
+        // We cache only if our wall clock is beyond even the upper bound and the tolerance. An
+        // extrapolated time lags, so on a host with a good clock it would only delay takeovers.
         let our_clock_is_ahead = now.is_some_and(|now| now.at_most.plus(TOLERANCE) < asked.wall);
         *self.cached_probe.lock() = if our_clock_is_ahead { now } else { None };
         now
@@ -112,10 +120,14 @@ impl StoreClock {
 /// current time does. A contender waits this much longer, or it could end a lease early.
 pub(super) fn margin(backend: &Backend) -> Duration {
     match backend {
+        // Dates have whole seconds, and may come from several hosts. We assume the same of a store
+        // that we do not know.
         Backend::Cloud { .. } | Backend::Custom => RESOLUTION + TOLERANCE,
+        // There is one clock, but the file system keeps no fractions of a second, or has not shown
+        // any yet. A write may then look a whole tick older than it is.
         Backend::Directory(directory) if directory.tick() >= RESOLUTION => directory.tick(),
-        // There is one clock, and times with fractions of a second are all rounded down alike, by
-        // a negligible amount.
+        // There is one clock, and it is rounded down by 10 ms at most, which is negligible beside
+        // the 50 ms that a contender adds to every wait.
         Backend::Directory(_) | Backend::Memory => Duration::ZERO,
     }
 }
@@ -125,7 +137,8 @@ async fn directory_time(
     directory: &DirectoryStore,
     timeout: Duration,
 ) -> Option<WallTime> {
-    // A network file system may hang for good (hazard H32).
+    // A network file system may hang for good (hazard H32). Failures are not passed on, because
+    // callers can do without this time.
     match clock::timeout(&**transport.clock(), timeout, directory.store_time()).await {
         Ok(Ok(time)) => Some(WallTime::from_micros(time.timestamp_micros())),
         Ok(Err(error)) => {

@@ -26,7 +26,8 @@ use crate::types::token::FencingToken;
 pub(super) fn decode(prefix: &Path, key: &Path, body: &[u8]) -> Result<Record, RecordError> {
     let mut record = Record::decode_of(key::kind_of(key), body)?;
 
-    // We take the field out, so that it does not outlive the sessions for which it was written.
+    // A record without the field names no sessions, and means the same below any prefix. We take
+    // the field out, so that it does not outlive the sessions for which it was written.
     if let Some(writers_parts) = record.name_parts.take() {
         let our_parts = name_parts(prefix, key);
         if writers_parts != our_parts {
@@ -43,6 +44,8 @@ pub(super) fn decode(prefix: &Path, key: &Path, body: &[u8]) -> Result<Record, R
 /// would block the lock.
 pub(super) fn encode(prefix: &Path, key: &Path, record: &Record) -> Result<Bytes> {
     let mut record = Cow::Borrowed(record);
+    // Only sessions depend on the prefix. With the field in every record, processes with another
+    // prefix would be refused even where they can safely share the lock.
     if record.names_sessions() {
         record.to_mut().name_parts = Some(name_parts(prefix, key));
     }
@@ -84,7 +87,8 @@ pub(crate) fn check_counter(key: &Path, counter: FencingToken) -> Result<()> {
     Err(Error::new(ErrorKind::UnreadableRecord, message).with_hint(hint))
 }
 
-/// How many parts of `key`, between slashes, lie below `prefix`.
+/// How many parts of `key`, between slashes, lie below `prefix`. Our keys always lie below it, so
+/// the zero is only a fallback.
 fn name_parts(prefix: &Path, key: &Path) -> u64 {
     key.prefix_match(prefix).map_or(0, |below| below.count() as u64)
 }

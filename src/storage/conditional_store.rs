@@ -127,6 +127,7 @@ impl<S: ConditionalStore> ObjectStore for Adapter<S> {
             PutMode::Create => None,
             // Without an ETag we expect the empty version. `None` would turn this into a creation.
             PutMode::Update(version) => Some(version.e_tag.unwrap_or_default()),
+            // The trait cannot express this, and the library never asks for it.
             PutMode::Overwrite => return unsupported("an unconditional write"),
         };
 
@@ -140,6 +141,8 @@ impl<S: ConditionalStore> ObjectStore for Adapter<S> {
 
         let write =
             self.store.write(location.as_ref(), expected.as_deref(), payload.into(), metadata);
+        // `None` says that the condition did not hold. As a generic error, each lost race would
+        // count as an outage.
         let Some(e_tag) = write.await.map_err(failed)? else {
             let source = "the object has another version".into();
             return Err(Error::Precondition { path: location.to_string(), source });
@@ -148,6 +151,8 @@ impl<S: ConditionalStore> ObjectStore for Adapter<S> {
     }
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
+        // The library reads whole objects only. Any other caller would take the whole body for its
+        // range.
         if options.range.is_some() {
             return unsupported("a read of a range");
         }
@@ -199,6 +204,8 @@ impl<S: ConditionalStore> ObjectStore for Adapter<S> {
                 // The user's store matches letters, but an object store matches whole segments:
                 // `jobs-old/x` is not below `jobs`.
                 Ok(_) => None,
+                // The key is no valid path. The listing fails, instead of looking complete without
+                // it.
                 Err(error) => Some(Err(Error::from(error))),
             });
             Ok::<_, Error>(stream::iter(objects))

@@ -38,12 +38,15 @@ impl ConditionalWrite<'_> {
         let pacer = transport.pacer();
         let mut sent = transport.now();
 
+        // `None` for an object that the store has not throttled, which is the usual case.
         let earliest = pacer.earliest_write(self.key);
         if let Some(earliest) = earliest {
             // Pacing only saves requests. It gets a quarter of the remaining time at most, or a
             // renewal could wait here until its lease has expired.
             let latest = sent.plus(policy.until.since(sent) / 4);
             let resume = earliest.min(latest);
+            // Otherwise the gap has passed already, or the caller has no time to spare. After a
+            // pause we take the time again, because the pacer learns from the real gaps.
             if resume > sent {
                 transport.pause_until(resume).await;
                 sent = transport.now();
@@ -59,7 +62,9 @@ impl ConditionalWrite<'_> {
         match &result {
             // Most objects are not paced, and their writes need not take the pacer's lock again.
             Ok(_) if earliest.is_some() => pacer.on_accepted(self.key, sent),
+            // 429 or 503: begin to pace this object, or lengthen its interval.
             Err(error) if error.is_throttled() => pacer.on_throttled(self.key, sent),
+            // An unpaced success, or a failure that says nothing about the store's rate limit.
             _ => {}
         }
         result

@@ -122,15 +122,21 @@ impl Subject<Error> for CheckedStore<'_> {
 /// applied. It must also not blame the store for an outage, which a later attempt may get past.
 fn to_check_failure(error: RequestError, key: &Path) -> check::Failure<Error> {
     match error {
+        // The condition of a write, or of a read, did not hold. Many steps expect just that.
         RequestError::PreconditionFailed(_) | RequestError::NotModified { .. } => {
             check::Failure::Refused
         }
         RequestError::NotFound { .. } => check::Failure::Absent,
+        // Without ETags no conditional write is possible. If this repeats, the store fails, while
+        // as an unclear answer it would be checked again and again.
         RequestError::Indeterminate(cause) if cause.is::<MissingETag>() => {
             check::Failure::NoVersion
         }
+        // It may have been applied, so in a race it may be the winner.
         RequestError::Indeterminate(_) => check::Failure::Unclear(error.into_error(key)),
+        // It was not applied, for example for lack of a connection. The verdict is "unclear".
         _ if error.is_transient() => check::Failure::Unreachable(error.into_error(key)),
+        // A denial or another permanent error. The store fails the check.
         _ => check::Failure::Rejected(error.into_error(key)),
     }
 }

@@ -137,10 +137,12 @@ impl RecordStore {
 
         match result {
             Ok(object) => self.interpret_object(key, cached, &object, received),
+            // The usual answer to a poll: the record still has the version `cached`.
             Err(RequestError::NotModified { now }) if cached.is_some() => {
                 Ok(Read::unchanged(received, now))
             }
-            // We sent no condition, so there is no version that could be unchanged.
+            // We sent no condition, so there is no version that could be unchanged. The caller has
+            // no record to fall back on, and could only ask again forever.
             Err(RequestError::NotModified { .. }) => {
                 let message = "the store answered an unconditional read with 304 Not Modified";
                 Err(Error::new(ErrorKind::UnfitStore, message))
@@ -150,6 +152,9 @@ impl RecordStore {
             Err(RequestError::NotFound { is_suspect: true, .. }) if existed => {
                 Err(RequestError::not_from_the_store().into_error(key))
             }
+            // If no record is known, we believe even an odd 404, or a new lock could never be
+            // acquired at a store whose 404s look unusual. A write that follows is a creation,
+            // which fails if there is a record after all.
             Err(RequestError::NotFound { now, .. }) => Ok(Read::absent(received, now)),
             Err(error) => Err(error.into_error(key)),
         }
@@ -172,6 +177,8 @@ impl RecordStore {
             return Ok(Read::unchanged(received, object.now));
         }
 
+        // The transport leaves out a body that is too large for a record, and that counts as
+        // corrupt.
         let decoded = match &object.body {
             Some(body) => codec::decode(&self.prefix, key, body),
             None => Err(RecordError::oversized(object.meta.size, key::kind_of(key).max_bytes())),
@@ -186,7 +193,9 @@ impl RecordStore {
                 if let Some(response) = &object.response {
                     response.learn_as_authentic();
                 }
-                // The caller knew another version, so somebody else has written since.
+                // The caller knew another version, so most likely somebody else has written since.
+                // If we are spacing out our writes of this record, the next one goes without a
+                // pause, which would only delay the processes that take turns with us.
                 if cached.is_some() {
                     self.transport.pacer().on_foreign_write(key);
                 }
@@ -204,6 +213,8 @@ impl RecordStore {
                 Err(RequestError::not_from_the_store().into_error(key))
             }
             Err(error) => {
+                // The store really holds these bytes. We report their version and whatever fields
+                // still parse, so that an operator's break can replace them.
                 let salvaged =
                     object.body.as_deref().map(SalvagedFields::from_bytes).unwrap_or_default();
                 Ok(Read { corruption: Some(Box::new((error, salvaged))), ..read })
@@ -260,12 +271,15 @@ impl RecordStore {
         error: RequestError,
         policy: RetryPolicy,
     ) -> WriteOutcome {
+        // If the write replaces a record, then a proxy's 404 must not pass for its deletion.
         let existed = write.expected.is_some();
         let read = |timeout| self.read(write.key, None, existed, timeout).map_ok(Box::new);
 
         let mut retries = Retries::new(&self.transport, policy);
         let outcome = retries.resolve(&self.capabilities, write, error, read, |read| {
             let is_ours = read.record.as_ref().is_some_and(|record| record.nonce == nonce);
+            // We read without a cached version, so only an absent object has none. A corrupt one
+            // has a version but no record, and counts as somebody else's write.
             match &read.version {
                 None => Found::Nothing,
                 Some(version) if is_ours => Found::OurWrite(version),
@@ -399,6 +413,9 @@ impl RecordStore {
     }
 
     /// The time `from_response` if there is one, or else the store's time if it costs no request.
+    ///
+    /// A cloud store tells its time only in responses, and the caller's own store only by a probe.
+    /// For those, the result is `None` without `from_response`.
     pub(crate) async fn time_without_request(
         &self,
         from_response: Option<StoreTimeBounds>,

@@ -56,6 +56,8 @@ impl FencedObject {
             Error::new(ErrorKind::UnreadableRecord, message).with_hint(hint).caused_by(error)
         })?;
 
+        // Callers pass these attributes on to the user and into the next write, which brings fence
+        // metadata of its own.
         let attributes = fetched
             .attributes
             .iter()
@@ -65,6 +67,7 @@ impl FencedObject {
 
         // Objects are read without a limit on their size, so the body is always there.
         let body = fetched.body.unwrap_or_default();
+        // An object of another tool has no padding, and all of its body is content.
         let length = fence.as_ref().map_or(body.len(), |fence| content_length(&body, fence));
         Ok(Self {
             content: body.slice(..length),
@@ -114,6 +117,7 @@ pub(super) async fn read(
     policy: RetryPolicy,
 ) -> Result<Option<FencedObject>> {
     let read = |timeout| read_once(transport, path, timeout);
+    // Only an outage can end by itself. A denial or corrupt metadata would fail again.
     Retries::new(transport, policy).read(read, |kind| kind == ErrorKind::Unavailable).await
 }
 
@@ -124,6 +128,8 @@ async fn read_once(
 ) -> Result<Option<FencedObject>> {
     match transport.get(path, None, usize::MAX, timeout).await {
         Ok(fetched) => FencedObject::from_fetched(path, fetched).map(Some),
+        // Unlike the read of a record, this believes even a 404 that looks like a proxy's. A write
+        // that relies on it is a creation, which the store refuses if the object exists.
         Err(RequestError::NotFound { .. }) => Ok(None),
         Err(error) => Err(error.into_error(path)),
     }
@@ -135,7 +141,8 @@ pub(super) struct ObjectWrite<'a> {
     /// The version that the object must have, or `None` if there must be no object.
     pub(super) expected: Option<&'a Version>,
     pub(super) new: &'a NewObject,
-    /// False if the caller needs no padding, such as for an object that is written only once.
+    /// False if the caller needs no padding: the object is written only once, or the user vouches
+    /// that the store never repeats an ETag.
     pub(super) may_pad: bool,
 }
 
@@ -176,8 +183,10 @@ impl ObjectWrite<'_> {
             WriteOutcome::Unknown(error) => WriteOutcome::Unknown(error),
             WriteOutcome::Failed(error) => WriteOutcome::Failed(error),
             WriteOutcome::Conflict(current) => {
-                // Where requests can be duplicated, the rejection that we saw may be that of a
-                // duplicate, whose original was applied (hazard H1).
+                // An attempt that timed out may have been applied and overwritten since. And where
+                // requests can be duplicated, the rejection that we saw may be that of a duplicate,
+                // whose original was applied (hazard H1). If we claimed "never" in either case, the
+                // caller could make its change twice.
                 let never_applied =
                     retries.were_all_rejected() && transport.delivery() == Delivery::AtMostOnce;
                 WriteOutcome::Conflict(ConflictingObject { current, never_applied })
@@ -203,6 +212,8 @@ impl ObjectWrite<'_> {
         let needs_padding = self.may_pad && backend.may_repeat_versions();
         let write_id = match self.new.fence_metadata.last_write() {
             Some(write_id) if needs_padding => write_id,
+            // No padding is needed. The test for an id is only defensive, since every write has
+            // one.
             _ => return Ok(content.clone()),
         };
 

@@ -77,6 +77,8 @@ impl<'a> Retries<'a> {
             tracing::debug!(%key, attempt, failure = ?error, "a write was not acknowledged");
             if error.may_have_been_applied() {
                 may_be_applied = true;
+                // After a timeout or the like, this attempt itself may have been applied. The
+                // caller must then not conclude from a conflict that it never was.
                 if !error.is_precondition_failure() {
                     self.all_rejected = false;
                 }
@@ -91,6 +93,8 @@ impl<'a> Retries<'a> {
                     Err(read_error) => return unknown(read_error.caused_by(error.into_error(key))),
                 };
 
+                // Does the store still hold what the write expects: the expected version, or
+                // nothing if it is a creation?
                 let precondition_holds = match recognise(&current) {
                     Found::OurWrite(version) => {
                         count_ambiguous_write("won");
@@ -108,13 +112,17 @@ impl<'a> Retries<'a> {
                     if matches!(error, RequestError::Indeterminate(_)) {
                         count_ambiguous_write("lost");
                     }
+                    // Somebody else has written, so our next write of this object need not keep a
+                    // gap from our last.
                     self.transport.pacer().on_foreign_write(key);
                     return WriteOutcome::Conflict(current);
                 }
             }
 
-            // A permanent error ends the attempts, unless an earlier one may still be applied.
-            // Then only a change of the object can settle the matter, so we keep trying.
+            // Here either no attempt can have been applied, so that there was nothing to read back,
+            // or the precondition still holds. A permanent error ends the attempts, unless an
+            // earlier one may still be applied. Then only a change of the object can settle the
+            // matter, so we keep trying.
             if !may_be_applied && !error.is_transient() {
                 break;
             }
@@ -128,6 +136,8 @@ impl<'a> Retries<'a> {
         }
 
         let error = error.into_error(key);
+        // `Failed` promises that the write never takes effect. If an attempt may still be in
+        // flight, a caller who believed that would leave an entry behind that nobody removes.
         if may_be_applied { unknown(error) } else { WriteOutcome::Failed(error) }
     }
 
@@ -162,6 +172,9 @@ impl<'a> Retries<'a> {
     /// Sleeps before the next attempt, unless the policy allows none after `attempts_made`.
     async fn back_off(&mut self, attempts_made: u32) -> NextAttempt {
         let resume = self.transport.now().plus(self.backoff.next());
+        // If the sleep would end after `until`, no attempt could follow it, so we give up now. A
+        // store without timers allows one attempt only, and so never reaches the sleep, which would
+        // not end.
         if attempts_made >= self.policy.attempts || resume >= self.policy.until {
             return NextAttempt::Forbidden;
         }

@@ -21,7 +21,8 @@ use crate::storage::transport::Transport;
 use crate::storage::transport::error::RequestError;
 use crate::types::error::Result;
 
-/// The largest number of objects to list. It is the length of a page, and so needs one request.
+/// The largest number of objects to list. It is the length of a page, and so needs one request. Any
+/// further tickets have to wait for a later listing.
 const MAX_LISTED: usize = 1000;
 
 /// Creates the object of a `ticket` for the lock whose record is at `lock`.
@@ -38,6 +39,8 @@ pub(super) async fn create(
     timeout: Duration,
 ) -> Result<()> {
     let key = ticket_key(transport, lock, ticket);
+    // A timeout or a failed condition counts as `Ok`. If we reported an error for an object that
+    // then appears, the caller would not know that it has one to delete.
     match transport.put(&key, "".into(), PutMode::Create, Attributes::new(), timeout).await {
         Err(error) if !error.may_have_been_applied() => Err(error.into_error(&key)),
         _ => Ok(()),
@@ -69,6 +72,7 @@ pub(super) async fn list(
 ) -> Result<Vec<Ticket>> {
     let folder = key::ticket_folder(transport.prefix(), lock);
     let listing = transport.list(&folder).take(MAX_LISTED).try_collect::<Vec<_>>();
+    // The transport only limits the wait for each object, so we limit the whole here.
     let objects = match clock::timeout(&**transport.clock(), timeout, listing).await {
         Ok(listed) => listed?,
         Err(timed_out) => {

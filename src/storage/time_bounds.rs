@@ -16,11 +16,17 @@ use crate::types::time::micros;
 
 /// The resolution of the headers `Date` and `Last-Modified`, which have whole seconds.
 pub(super) const RESOLUTION: Duration = Duration::from_secs(1);
-/// How long we ignore the store's clock after its dates have contradicted each other.
+/// How long we ignore the store's clock after its dates have contradicted each other. The value is
+/// a judgment call. A shorter time may end before we meet the wrong front end again, and a longer
+/// one keeps takeovers slow after a clock was set once.
 const DISTRUST_FOR: Duration = Duration::from_secs(60 * 60);
 /// Our clock and the store's may drift apart by one part in this many without raising suspicion.
+/// That is well above the drift of ordinary clocks. More would hide real disagreements, and less
+/// only risks a false alarm, which makes takeovers slower.
 const DRIFT_DIVISOR: u32 = 1000;
-/// How long bounds may be extrapolated. They get wider with every second.
+/// How long bounds may be extrapolated before the caller has to ask the store again. They get wider
+/// with every second, so old ones would delay takeovers, and would miss that the store's clock was
+/// set. The value trades that against the requests for new bounds.
 const MAX_EXTRAPOLATION: Duration = Duration::from_secs(30);
 
 /// Bounds of the store's time at one timestamp of our monotonic clock.
@@ -101,6 +107,8 @@ impl DateMonitor {
         let mut offset = OffsetRange::from_bounds(bounds);
         if let Some(earlier) = state.offset {
             let common = offset.intersect(earlier);
+            // If the ranges overlap, we keep only the overlap. Each date thus narrows the range,
+            // and a smaller disagreement shows.
             if common.low <= common.high {
                 offset = common;
             } else {
@@ -116,6 +124,8 @@ impl DateMonitor {
         }
         state.offset = Some(offset);
 
+        // A date that agrees does not restore our trust at once. It may just have come from the
+        // same wrong front end as the last, and could make a live lease look expired.
         let is_trusted = state.last_disagreement.is_none_or(|at| received.since(at) > DISTRUST_FOR);
         is_trusted.then_some(bounds)
     }

@@ -43,7 +43,8 @@ impl Version {
 
     /// Whether the write went to a bucket that keeps old versions. Google's always seem to.
     pub(super) fn shows_versioning(&self) -> bool {
-        // S3 calls the version "null" if versioning is off.
+        // S3 calls the version "null" if versioning is off. If that counted, such a write would
+        // contradict a cached check of the unversioned bucket, and cause a needless new check.
         self.version.as_ref().is_some_and(|version| version != "null")
     }
 
@@ -58,8 +59,11 @@ impl Version {
     /// that both sides have. Otherwise a read of our own write could look like a foreign change.
     pub(crate) fn is(&self, other: &Self) -> bool {
         match (compare(&self.e_tag, &other.e_tag), compare(&self.version, &other.version)) {
+            // One difference is enough. On S3, two writes of equal bodies have equal ETags, and
+            // only their numbers tell them apart.
             (Part::Differs, _) | (_, Part::Differs) => false,
-            // Nothing shows that they are the same.
+            // Nothing shows that they are the same. A wrong "same" is the dangerous mistake: a
+            // reader would miss a renewal, and take a live holder for silent.
             (Part::Missing, Part::Missing) => false,
             (Part::Equal, _) | (_, Part::Equal) => true,
         }
@@ -93,6 +97,7 @@ impl From<Version> for UpdateVersion {
 /// `object_store` reports a missing header as the year 1970. If we believed that, every lease would
 /// seem to have expired half a century ago, and be taken over at once (hazard H23).
 pub(super) fn last_modified(meta: &ObjectMeta) -> Option<WallTime> {
+    // Any limit between 1970 and the first real write would do.
     const YEAR_2000: WallTime = WallTime::from_micros(946_684_800_000_000);
 
     let time = WallTime::from_micros(meta.last_modified.timestamp_micros());

@@ -89,7 +89,8 @@ impl RequestError {
         let (kind, message) = match error {
             E::NotModified { .. } => return Self::NotModified { now },
 
-            // A missing bucket is a 404 too, but must not make every lock in it look free.
+            // A missing bucket is a 404 too. Taken for a missing object, it would make every lock
+            // in the bucket look free, and hide the wrong URL from the user.
             E::NotFound { .. } if mentions(&error, hints::BUCKET_ABSENT) => {
                 (StoreAbsent, "the bucket or container does not exist")
             }
@@ -116,6 +117,8 @@ impl RequestError {
                 (explained_kind(&error, PermissionDenied), "the store's directory cannot be used")
             }
             E::PermissionDenied { .. } | E::Unauthenticated { .. } => {
+                // Our connector has counted its sends. For other backends, we go by whether
+                // anything between us and the store could repeat a request.
                 let may_be_duplicate = match exchange {
                     Some(exchange) => exchange.sends > 1,
                     None => delivery == Delivery::MayDuplicate,
@@ -123,6 +126,8 @@ impl RequestError {
                 return Self::Denied { may_be_duplicate, cause: error.into() };
             }
 
+            // In the next three arms, the client itself refuses the request, and would refuse a
+            // retry too.
             E::NotImplemented { .. } | E::NotSupported { .. } => {
                 (UnfitStore, "the store cannot write conditionally")
             }
@@ -136,6 +141,7 @@ impl RequestError {
             {
                 return Self::Indeterminate(MissingETag.into());
             }
+            // All other errors, such as a broken connection or an unexpected status.
             _ => return Self::classify_by_exchange(error.into(), exchange),
         };
         Self::NotApplied { kind, message, cause: error.into() }
@@ -152,10 +158,14 @@ impl RequestError {
         };
 
         let (kind, message) = match exchange.response.map(|response| response.status) {
+            // There was no connection, so no byte of the request has left.
             None if is_caused_by::<NoConnection>(&*cause) => {
                 (Unavailable, "no connection to the store")
             }
-            // The request never reached the connector. All that comes before it is signing.
+            // A read or a write has not reached the connector, and all that comes before that is
+            // signing. A deletion cannot carry its exchange, so it always shows zero sends, and
+            // ends here even if it was sent and applied. The message is then wrong, but
+            // `Transport::delete` takes every failure to mean that the object may or may not exist.
             None if exchange.sends == 0 => {
                 (Unavailable, "getting credentials for the store took too long")
             }
@@ -164,7 +174,11 @@ impl RequestError {
             Some(300..400) => {
                 (InvalidUrl, "the store redirects requests: region or endpoint are wrong")
             }
+            // This may be transient, as when S3 has waited too long for the body. Permanent causes
+            // that we know get their own kind from `explained_kind` below.
             Some(400) => (Unavailable, "the store rejected the request"),
+            // These concern the method, the size or the route of a request. An object store has no
+            // reason to object to ours, so a retry would not help.
             Some(402 | 405..=407 | 410 | 411 | 413..=417 | 421 | 426 | 431) => {
                 (InvalidUrl, "no object store responds like this: the endpoint is wrong")
             }
@@ -179,6 +193,8 @@ impl RequestError {
     /// Classifies the error of a listing. Listings carry no [`Exchange`], so the text of the error
     /// is all that can tell a permanent failure from an outage.
     pub(super) fn classify_listing(error: object_store::Error) -> Self {
+        // We recognise a permanent cause, such as a missing bucket. As a generic error, it would
+        // count as an outage and be retried in vain.
         let kind = explained_kind(&error, Unavailable);
         if kind != Unavailable {
             return Self::NotApplied {
@@ -187,7 +203,8 @@ impl RequestError {
                 cause: error.into(),
             };
         }
-        // For listings, `object_store` reports a denial as a generic error.
+        // For listings, `object_store` reports a denial as a generic error. It would look like an
+        // outage too, and callers that can do without listings would keep waiting for one.
         if mentions(&error, hints::FORBIDDEN) {
             return Self::Denied { may_be_duplicate: false, cause: error.into() };
         }
@@ -196,6 +213,9 @@ impl RequestError {
     }
 
     /// Whether a write that failed like this may have been applied, or may still be.
+    ///
+    /// A failed condition counts, because it may be the response to a duplicate. 304 and 404 are
+    /// answers to reads. They are not expected here, and get the answer that is safe.
     pub(in crate::storage) fn may_have_been_applied(&self) -> bool {
         match self {
             Self::NotApplied { .. } => false,
@@ -219,6 +239,7 @@ impl RequestError {
     /// Whether our own timeout has ended the request, before or after it was sent.
     pub(super) fn is_timeout(&self) -> bool {
         match self {
+            // A timeout is `NotApplied` if it struck while we were still getting credentials.
             Self::Indeterminate(cause) | Self::NotApplied { cause, .. } => cause.is::<TimedOut>(),
             _ => false,
         }
@@ -229,6 +250,9 @@ impl RequestError {
         match self {
             Self::NotApplied { kind, .. } => *kind == Unavailable,
             Self::Denied { .. } => false,
+            // An unclear response may be clear the next time. A failed condition counts too: two
+            // writes that race can both be refused with 409. 304 and 404 are no failures, and
+            // callers handle them before they ask.
             _ => true,
         }
     }
@@ -244,7 +268,8 @@ impl RequestError {
             Self::Indeterminate(cause) | Self::PreconditionFailed(cause) => {
                 (Unavailable, "no clear answer from the store", cause)
             }
-            // Callers that expect these two have handled them before.
+            // Callers that expect these two have handled them before. One that does not, such as
+            // the reader of a scratch object that it has just written, gets a transient error.
             Self::NotModified { .. } | Self::NotFound { .. } => {
                 return Error::new(Unavailable, format!("the store has nothing at {key}"));
             }
@@ -266,7 +291,8 @@ impl RequestError {
             .with_hint(explanation.hint().unwrap_or_default())
             .caused_by(cause);
 
-        // Callers look for this marker in the error itself, to stop retrying.
+        // `hints::is_full` looks for this marker in the error itself. Without it, a full store
+        // would look like an outage, and callers would keep retrying.
         match explanation.detail::<StoreFull>() {
             Some(StoreFull) => error.with_detail(StoreFull),
             None => error,

@@ -46,6 +46,8 @@ pub(in crate::storage) fn explain(error: &(dyn StdError + 'static)) -> Option<Er
 /// Such errors have the kind of an outage, but seldom end by themselves, so that callers should not
 /// wait for it.
 pub(crate) fn is_full(error: &Error) -> bool {
+    // A directory reports it as an I/O error among the causes. A server reports it in its response,
+    // which `explain_response` has turned into the marker `StoreFull`.
     let is_full_disk =
         chain(error).filter_map(|cause| cause.downcast_ref::<io::Error>()).any(|cause| {
             matches!(cause.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
@@ -65,11 +67,13 @@ fn explain_by_type(cause: &(dyn StdError + 'static)) -> Option<Error> {
         return explain_io_error(error);
     }
     // Our own errors can pass through `object_store`, such as the one for missing credentials. One
-    // that has a hint is its own explanation.
+    // that has a hint is its own explanation. One without would only end the search before a deeper
+    // cause that we can explain.
     cause.downcast_ref::<Error>().filter(|error| error.hint().is_some()).cloned()
 }
 
-/// Adds a kind and a hint to a refusal of the directory store, whose message is good as it is.
+/// Adds a kind and a hint to a refusal of the directory store, whose message is good as it is. None
+/// of these kinds is transient: a person has to act, so callers fail at once.
 fn explain_directory_error(error: &DirectoryError) -> Error {
     use ErrorKind::{OutsideRoot, StoreAbsent, UnfitStore, UnreadableRecord};
 
@@ -101,6 +105,9 @@ fn explain_directory_error(error: &DirectoryError) -> Error {
 }
 
 /// Explains those errors of a file system that an operator can repair.
+///
+/// A lack of permission fails the caller at once. The others count as outages, because they can end
+/// while a holder still has time to renew. `is_full` singles out a lack of space.
 fn explain_io_error(error: &io::Error) -> Option<Error> {
     use ErrorKind::{PermissionDenied, Unavailable};
 
@@ -137,6 +144,7 @@ fn explain_io_error(error: &io::Error) -> Option<Error> {
             (Unavailable, "too many files are open", "raise the limit: `ulimit -n` shows it")
         }
         (_, Some(EIO)) => (Unavailable, "the disk reports an error", "see `dmesg` for its cause"),
+        // We have no advice. The caller shows the error as it is, with the kind it had.
         _ => return None,
     };
     Some(Error::new(kind, message).with_hint(hint))
@@ -152,8 +160,9 @@ pub(in crate::storage) fn plain_http(endpoint: &str) -> Error {
 /// Explains a failed connection by the text of its cause, since the libraries for HTTP, TLS and DNS
 /// do not expose their errors as types.
 ///
-/// The order of the cases matters. `CaUsedAsEndEntity` is one special fault of a certificate. And
-/// with a proxy, a failed look-up or a refused connection is about the proxy, not about the store.
+/// The order of the cases matters. `CaUsedAsEndEntity` is one special fault of a certificate, and
+/// an unknown host is one special DNS error, so the general cases would swallow them. And with a
+/// proxy, a failed look-up or a refused connection is about the proxy, not about the store.
 fn explain_no_connection(error: &NoConnection) -> Error {
     let NoConnection { store, proxy, responded_before, source } = error;
     let text = with_causes(&**source);
@@ -165,6 +174,8 @@ fn explain_no_connection(error: &NoConnection) -> Error {
     let address_error =
         if *responded_before { ErrorKind::Unavailable } else { ErrorKind::InvalidUrl };
 
+    // The cases that use `Unavailable` directly are retried even before any response: a proxy, a
+    // resolver or the store itself may just be restarting.
     let (kind, message, hint) = if says(&["URL scheme is not allowed"]) {
         return plain_http(store);
     } else if says(&["CaUsedAsEndEntity"]) {
@@ -363,10 +374,12 @@ fn explain_response(text: &str) -> Option<Error> {
     };
     let mut explanation = Error::new(known.kind, message).with_hint(known.hint);
 
+    // The kind says "outage". This marker lets `is_full` tell callers not to wait for its end.
     if known.phrases == NO_SPACE {
         explanation = explanation.with_detail(StoreFull);
     }
-    // The store's own words, on one line and without their markup, become the source.
+    // The store's own words, on one line and without their markup, become the source. If the
+    // response has no such parts, there is no source, and the caller shows the whole error.
     if let Some(code) = between(text, "<Code>", "</Code>")
         && let Some(message) = between(text, "<Message>", "</Message>")
     {

@@ -45,11 +45,15 @@ use crate::storage::transport::rtt::{MIN_TIMEOUT, RttEstimator};
 use crate::storage::version::Version;
 use crate::types::error::{ErrorKind, Result};
 
-/// The timeout of each request with which we check a store, or cache the result.
+/// The timeout of each request with which we check a store, or cache the result. It is generous,
+/// because a check sends many requests at once, and one that ends unclear lets nobody acquire.
 pub(super) const CHECK_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Up to this timeout, the read after an unanswered write gets all of it at the first attempt.
+/// There is a limit because the raised estimate also applies to later requests. One very patient
+/// caller would otherwise make them all slow to notice a lost packet.
 const MAX_READ_BACK_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a listing waits for its next object.
+/// How long a listing waits for its next object. That may take a request for a whole page, and a
+/// timeout ends the listing, so it is several times the usual timeout of a request.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The way to one store, and what we have learned about its speed.
@@ -206,7 +210,8 @@ impl Transport {
 
         let (result, response) = match self.send(kind, timeout, request).await {
             Ok(acknowledged) => acknowledged,
-            // S3 answers 404 instead of 412 if the object to update was deleted (hazard H5).
+            // S3 answers 404 instead of 412 if the object to update was deleted (hazard H5). Both
+            // mean that the condition does not hold, so callers get one error for both.
             Err(RequestError::NotFound { .. }) => {
                 return Err(RequestError::PreconditionFailed("nothing to update".into()));
             }
@@ -226,6 +231,7 @@ impl Transport {
             return Err(RequestError::Indeterminate(MissingETag.into()));
         }
 
+        // Only cloud stores have a response to judge. Other backends are believed.
         if let Some(response) = response {
             // If we believed a login page, we would hold a lease that is not in the record (hazard
             // H30). But the store itself may have changed its headers, so we look before we fail.
@@ -233,6 +239,8 @@ impl Transport {
                 let found = Box::pin(self.find_written(key, body, &attributes, timeout)).await;
                 version = found.ok_or_else(RequestError::not_from_the_store)?;
             }
+            // Either it looked right, or the write is really there. From now on, a response with
+            // these headers costs no read.
             response.learn_as_authentic();
         }
         Ok(version)
@@ -259,7 +267,9 @@ impl Transport {
         let timeout = self.attempt_timeout(RequestKind::Update, timeout);
         let object = self.get(key, None, body.len(), timeout).await.ok()?;
 
-        // A fenced write may change nothing but metadata, so an equal body does not prove it.
+        // A fenced write may change nothing but metadata, so an equal body does not prove it. We
+        // compare no other attributes, since a store may rewrite or drop a content type, and our
+        // own write would then be reported as unconfirmed.
         let has_our_metadata = attributes
             .iter()
             .filter(|(attribute, _)| matches!(attribute, Attribute::Metadata(_)))
@@ -306,6 +316,8 @@ impl Transport {
                 Ok(fetched) => break fetched,
                 Err(error) => error,
             };
+            // `send` gave up before the caller's time was over, and has raised its timeout for the
+            // next attempt. All other errors are for the caller to retry, with a backoff.
             if error.is_timeout() && self.now() < deadline {
                 continue;
             }
@@ -321,6 +333,7 @@ impl Transport {
             }
             return Err(match error {
                 // A read has no condition that could fail like this, so we learn nothing from it.
+                // The check of a store would otherwise count it as a correct "not modified".
                 RequestError::PreconditionFailed(cause) => RequestError::Indeterminate(cause),
                 other => other,
             });
@@ -341,12 +354,15 @@ impl Transport {
         let mut offset = key.to_string();
         offset.pop();
         let listing = self.objects.list_with_offset(key.parent().as_ref(), &Path::from(offset));
+        // Other keys may sort between the offset and ours. After those, the first one decides,
+        // because MinIO lists in order.
         let mut from_key = listing.try_filter(|meta| future::ready(meta.location >= *key));
 
         match clock::timeout(&*self.clock, timeout, from_key.try_next()).await {
             Ok(Ok(first)) => first.is_some_and(|meta| meta.location == *key),
             // A user who is not allowed to list has to believe the 404. Otherwise such a user could
-            // never acquire a new lock.
+            // never acquire a new lock. Any other failure, and a timeout, may come from the very
+            // outage that hides the object, so the read must fail and be retried.
             Ok(Err(error)) => {
                 let error = RequestError::classify_listing(error).into_error(key);
                 error.kind() != ErrorKind::PermissionDenied
@@ -361,7 +377,8 @@ impl Transport {
     /// The object may still exist.
     pub(super) async fn delete(&self, key: &Path, timeout: Duration) -> Result<()> {
         // `object_store` takes no extensions for a deletion, so its exchange stays empty, and an
-        // error may claim that it was never sent. We treat all errors alike, so that does no harm.
+        // error may claim that it was never sent. That can make its message and its metric wrong,
+        // but callers do not rely on it: after any error, the object may or may not exist.
         match self.send(RequestKind::Delete, timeout, |_| self.objects.delete(key)).await {
             Ok(_) | Err(RequestError::NotFound { .. }) => Ok(()),
             Err(error) => Err(error.into_error(key)),
@@ -417,12 +434,13 @@ impl Transport {
 
         let sent = self.now();
         let answer = clock::timeout(&*self.clock, timeout, request(extensions)).await;
-        // More than the timeout can only have passed if this process was suspended. That says
-        // nothing about the store, and must not inflate the timeouts of later requests.
+        // If more than the timeout has passed, this process was suspended or its timer was late.
+        // That says nothing about the store, and must not inflate the timeouts of later requests.
         let latency = self.now().since(sent).min(timeout);
 
         let exchange: Option<Exchange> =
             shared_exchange.map(|shared| std::mem::take(&mut *shared.lock()));
+        // The inner error is the client's, and the outer one is our own timeout.
         let result = match answer {
             Ok(Ok(value)) => Ok((value, exchange.and_then(|exchange| exchange.response))),
             Ok(Err(error)) => Err(RequestError::classify(error, exchange, self.delivery)),
@@ -439,10 +457,12 @@ impl Transport {
 
         let rtt = if kind.is_read() { &self.read_rtt } else { &self.write_rtt };
         match &result {
+            // The store may have become slow. With the same timeout, the retry would fail too.
             Err(error) if error.is_timeout() => rtt.lock().on_timeout(timeout),
             // A refused connection or a proxy's error comes back quickly without the store having
             // done any work, and would make it seem faster than it is.
             Err(RequestError::Indeterminate(_) | RequestError::NotApplied { .. }) => {}
+            // A success, or a clear answer such as 304, 404, 412 or 403, took a real round trip.
             _ => rtt.lock().on_response(latency),
         }
         result
@@ -450,7 +470,9 @@ impl Transport {
 
     /// The timeout of one attempt, for a caller that can wait for `available` in all.
     fn attempt_timeout(&self, kind: RequestKind, available: Duration) -> Duration {
-        // A link that is slow for reads is also slow for writes, but not the other way round.
+        // A link that is slow for reads is also slow for writes, but not the other way round. So a
+        // write gets the larger of the two estimates. `MIN_TIMEOUT` changes nothing for a read,
+        // since no estimate is below it.
         let for_writes = if kind.is_read() { MIN_TIMEOUT } else { self.write_rtt.lock().timeout() };
         let estimate = self.read_rtt.lock().timeout().max(for_writes);
 

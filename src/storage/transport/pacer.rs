@@ -24,17 +24,20 @@ use object_store::path::Path;
 use crate::runtime::clock::BootTime;
 use crate::runtime::mutex::Mutex;
 
-/// The longest first interval. From there, each throttled write may double it.
+/// The longest first interval. From there, each throttled write may double it. It is enough for
+/// S3's limit at once, and costs little if the cause was only an outage.
 const MAX_FIRST_INTERVAL: Duration = Duration::from_millis(100);
-/// A store that throttles a write after such a gap has other reasons than our rate.
+/// The first ceiling: twice the gap that Google asks for. A store that throttles a write after such
+/// a gap has other reasons than our rate.
 const MAX_INTERVAL: Duration = Duration::from_secs(2);
 /// How many gaps show a sustained rate. Fewer would not, because stores allow short bursts.
 const GAPS_PER_AVERAGE: usize = 16;
 /// An interval shrinks to nothing in this many steps, each about twice as large as the one before.
 const DECAY_STEPS: u32 = 12;
-/// The shortest time between two of those steps.
+/// The shortest time between two of those steps. A shorter one gets rid of a needless interval
+/// sooner, but also runs into a real limit more often.
 const DECAY_STEP_TIME: Duration = Duration::from_millis(300);
-/// The largest number of objects that we pace.
+/// The largest number of objects that we pace. It only bounds the memory.
 const MAX_OBJECTS: usize = 1024;
 
 /// The paces of those objects whose writes the store has lately throttled.
@@ -64,9 +67,11 @@ impl Pacer {
     /// Takes in that the store has accepted the write that was `sent` then.
     pub(in crate::storage) fn on_accepted(&self, key: &Path, sent: BootTime) {
         let mut paces = self.paces.lock();
+        // Only a throttled write begins a pace, so other objects cost no memory.
         let Some(pace) = paces.get_mut(key) else { return };
 
         pace.on_accepted(sent);
+        // The interval has shrunk to nothing, and the object is like any other again.
         if pace.has_decayed() {
             paces.remove(key);
         }
@@ -115,6 +120,8 @@ impl Pace {
     fn earliest_write(&self) -> BootTime {
         match self.last_accepted {
             Some(last_accepted) => last_accepted.plus(self.interval),
+            // There is no write of ours to keep a gap from. This time is in the past, so the write
+            // goes at once.
             None => BootTime::default(),
         }
     }
@@ -126,9 +133,12 @@ impl Pace {
     /// Only remembers the gap. The interval changes when a write is accepted, so that the many
     /// failed attempts during an outage count as one.
     fn on_throttled(&mut self, sent: BootTime) {
+        // The pace is new, or another process has written last. Then there is no gap to measure.
         let Some(last_accepted) = self.last_accepted else { return };
 
-        // At or above the ceiling, our rate cannot be the reason, and the gap teaches us nothing.
+        // At or above the ceiling, our rate cannot be the reason. If such a gap counted, each
+        // outage would lengthen the interval. Each retry has a longer gap than the one before, so
+        // the last one that we keep is the longest.
         let gap = sent.since(last_accepted);
         if gap < self.ceiling {
             self.throttled_gap = Some(gap);
@@ -148,6 +158,9 @@ impl Pace {
         }
         self.last_accepted = Some(sent);
 
+        // A write that was throttled first sets the interval, and one that went straight through
+        // shrinks it. Without the time between steps, a quick writer would lose its interval after
+        // a dozen writes, and be throttled again.
         if let Some(throttled_gap) = self.throttled_gap.take() {
             self.set_interval_above(throttled_gap, sent);
         } else if sent.since(self.adjusted_at) >= DECAY_STEP_TIME {
@@ -155,18 +168,25 @@ impl Pace {
         }
     }
 
-    /// Takes in the `gap` between two accepted writes. A rate that the store has sustained is
-    /// within its limit, so we never need to be much slower than that.
+    /// Takes in the `gap` between two accepted writes. A rate that the store has sustained is about
+    /// within its limit, so we never need to be much slower than that. Without the ceiling, 503s
+    /// that have other causes would drive the interval up to `MAX_INTERVAL`.
     fn lower_ceiling(&mut self, gap: Duration) {
         self.recent_gaps.push_back(gap);
+        // Fewer gaps may be a burst, which would pin the ceiling below the real limit.
         if self.recent_gaps.len() == GAPS_PER_AVERAGE {
             let average = self.recent_gaps.iter().sum::<Duration>() / GAPS_PER_AVERAGE as u32;
+            // Even this average may be a little too quick for the store, and the ceiling never
+            // rises again. Without a margin, we could then never slow down enough to avoid being
+            // throttled. The 3 % (33/32) is a judgment call: it is also how much of the rate we may
+            // lose when the 503s have another cause.
             self.ceiling = self.ceiling.min(average / 32 * 33);
             self.recent_gaps.pop_front();
         }
     }
 
-    /// Aims for a sixteenth more than the gap that was too short.
+    /// Aims for a sixteenth more than the gap that was too short, since the same gap would be
+    /// throttled again. A larger step would find the limit sooner, but overshoot it by more.
     fn set_interval_above(&mut self, throttled_gap: Duration, now: BootTime) {
         // After an outage, the gap is as long as the outage was. We therefore go no further than
         // twice the interval so far, and a real limit has to show itself several times.

@@ -47,6 +47,9 @@ pub(in crate::storage) struct UsualShape {
 }
 
 impl UsualShape {
+    /// Whether a response of this `shape` may be the store's. If not, an acknowledged write is read
+    /// back before we believe it, and a 404 or an unparseable body may count as a failed read
+    /// instead of as a fact about the record.
     fn admits(&self, shape: &ResponseShape) -> bool {
         match &*self.learned.lock() {
             // We have nothing to compare with yet, but a body after a write is odd in itself.
@@ -54,6 +57,8 @@ impl UsualShape {
             Some(usual) => {
                 // Extra headers are harmless. It is missing ones that give an impostor away.
                 let has_usual_headers = usual.headers.is_subset(&shape.headers);
+                // An impostor answers a write with a page. A body is no sign of that, though, if
+                // this store has sent one before, and would then cost a read after every write.
                 let has_unusual_body = shape.write_has_body && !usual.write_has_body;
                 has_usual_headers && !has_unusual_body
             }
@@ -66,6 +71,7 @@ impl UsualShape {
         match &mut *learned {
             None => *learned = Some(shape.clone()),
             Some(usual) => {
+                // A header that an authentic response has lacked can no longer be required.
                 usual.headers.retain(|name| shape.headers.contains(name));
                 usual.write_has_body |= shape.write_has_body;
             }

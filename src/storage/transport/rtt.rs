@@ -7,8 +7,12 @@
 use std::time::Duration;
 
 /// The first and the shortest timeout. It applies while responses take less than a third of it.
+///
+/// The value is a judgment call. A shorter one gives up on requests that were only delayed, which
+/// for a write costs a read-back. A longer one notices a lost request later.
 pub(crate) const MIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// How many times longer than the last response the next one may take.
+/// How many times longer than the last response the next one may take. Latencies vary, so with
+/// less, ordinary responses of a slow store would time out.
 const MARGIN: u32 = 3;
 
 /// The latency of one kind of request, reads or writes.
@@ -37,6 +41,8 @@ impl RttEstimator {
         let decayed = self.timeout - self.timeout / 8;
         self.timeout = decayed.max(latency.saturating_mul(MARGIN));
 
+        // The first response counts in full. Starting from zero, the store would seem much faster
+        // than it is for many requests.
         self.average = Some(match self.average {
             Some(average) => average - average / 8 + latency / 8,
             None => latency,
