@@ -861,7 +861,7 @@ impl LeaseState {
         self.visit_with_dependencies(&mut |lease| {
             // Entries refer to a session by its name, and not by the id of the session's own entry.
             // That name is an id, while the name of a lock normally is not. Without the name,
-            // `Lock::expire` could not end the session of a process that has crashed.
+            // `Lock::expire` would not find the entry that a crashed process had under a session.
             if let Ok(session_id) = lease.name.parse() {
                 ids.push(session_id);
             }
