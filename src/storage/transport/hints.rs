@@ -153,6 +153,12 @@ fn explain_io_error(error: &io::Error) -> Option<Error> {
 /// The error for an endpoint that uses plain HTTP without permission.
 pub(in crate::storage) fn plain_http(endpoint: &str) -> Error {
     let hint = "use https://, or allow it with the option allow_http=true (AWS_ALLOW_HTTP=true)";
+
+    // An endpoint may have a password before an `@`, and this message may end up in a log.
+    let endpoint = match endpoint.rsplit_once('@') {
+        Some((_, address)) => format!("http://{address}"),
+        None => endpoint.to_owned(),
+    };
     let message = format!("plain HTTP to {endpoint} is not allowed");
     Error::new(ErrorKind::InvalidUrl, message).with_hint(hint)
 }
@@ -431,6 +437,12 @@ mod tests {
         };
         assert_eq!(explain(&failure(false)).unwrap().kind(), ErrorKind::InvalidUrl);
         assert_eq!(explain(&failure(true)).unwrap().kind(), ErrorKind::Unavailable);
+    }
+
+    #[test]
+    fn refusal_of_plain_http_names_the_address_but_no_password() {
+        let error = plain_http("http://me:secret@store.example:9000");
+        assert!(error.to_string().contains("to http://store.example:9000 is"), "{error}");
     }
 
     #[test]
