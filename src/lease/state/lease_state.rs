@@ -218,8 +218,12 @@ impl LeaseState {
                     has_changed = self.sync_with_members(inner, valid_from, now);
                 }
                 Tally::TooFew(phase) => {
-                    tracing::warn!(lock = %self.name, ?phase, "too few members are held");
+                    // We take over the phase of the member that decided it, and do not call `lose`:
+                    // that phase may be `Released`, and each lost member has counted its own loss.
+                    // The phase is set before we log, because the user's subscriber may panic. The
+                    // lease would then stay live without enough members (hazard H31).
                     inner.phase = phase;
+                    tracing::warn!(lock = %self.name, phase = ?inner.phase, "too few members are held");
                     return true;
                 }
             }
@@ -889,6 +893,10 @@ impl LeaseState {
 
 #[cfg(test)]
 mod tests {
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+
+    use tracing::span;
+
     use super::*;
     use crate::lease::state::testing::{ManualClock, at, clocks, id, seconds};
 
@@ -940,6 +948,41 @@ mod tests {
         assert!(!lease.extend(at(120)));
 
         assert!(!lease.is_held());
+    }
+
+    /// A user's subscriber that panics when it is told that a quorum has too few members.
+    struct PanicsAtTooFew;
+
+    impl tracing::Subscriber for PanicsAtTooFew {
+        fn enabled(&self, _: &tracing::Metadata<'_>) -> bool {
+            true
+        }
+        fn event(&self, event: &tracing::Event<'_>) {
+            assert!(event.metadata().fields().field("phase").is_none(), "on purpose, in a test");
+        }
+        fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
+            span::Id::from_u64(1)
+        }
+        fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
+        fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
+        fn enter(&self, _: &span::Id) {}
+        fn exit(&self, _: &span::Id) {}
+    }
+
+    #[test]
+    fn composite_lease_ends_with_its_members_even_if_the_subscriber_panics() {
+        let clock = ManualClock::new(at(100));
+        let member = Arc::new(clock.lease(id(1), at(100)));
+        let composite = clock.lease(id(2), at(100)).with_members(1, vec![Arc::clone(&member)]);
+        member.end(LossReason::RecordDeleted);
+
+        // With a single subscriber, `tracing` lets the first thread that reaches an event decide
+        // for all whether it is enabled, and that thread could belong to another test.
+        let _second = tracing::Dispatch::new(PanicsAtTooFew);
+        let refresh = || tracing::subscriber::with_default(PanicsAtTooFew, || composite.refresh());
+        assert!(catch_unwind(AssertUnwindSafe(refresh)).is_err());
+
+        assert!(!composite.is_held());
     }
 
     #[test]
