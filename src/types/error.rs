@@ -8,6 +8,7 @@
 use std::any::Any;
 use std::error::Error as StdError;
 use std::fmt;
+use std::str::FromStr;
 use std::sync::Arc;
 
 use crate::types::token::FencingToken;
@@ -234,6 +235,19 @@ pub(crate) fn ended_early() -> Error {
 /// refused.
 pub(crate) fn shut_down() -> Error {
     Error::new(ErrorKind::ShutDown, "the store handle was shut down")
+}
+
+// This is here and not beside the type, because errors contain tokens and so come after them.
+impl FromStr for FencingToken {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        text.parse().ok().and_then(Self::new).ok_or_else(|| {
+            let message =
+                format!("{text:?} is not a fencing token (a whole number from 0 to 2^53 - 1)");
+            Error::new(ErrorKind::InvalidOptions, message)
+        })
+    }
 }
 
 #[cfg(test)]

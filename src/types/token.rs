@@ -6,12 +6,9 @@
 //! the write is refused.
 
 use std::fmt;
-use std::str::FromStr;
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
-
-use crate::types::error::{Error, ErrorKind};
 
 /// A number that rises with every acquisition of a lock.
 ///
@@ -81,18 +78,6 @@ impl fmt::Display for FencingToken {
 impl From<FencingToken> for u64 {
     fn from(token: FencingToken) -> Self {
         token.0
-    }
-}
-
-impl FromStr for FencingToken {
-    type Err = Error;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        text.parse().ok().and_then(Self::new).ok_or_else(|| {
-            let message =
-                format!("{text:?} is not a fencing token (a whole number from 0 to 2^53 - 1)");
-            Error::new(ErrorKind::InvalidOptions, message)
-        })
     }
 }
 

@@ -98,7 +98,8 @@ fn sources(src: &Path) -> Sources {
 fn code_only(text: &str) -> String {
     let before_tests = text.split("\n#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let lines = before_tests.lines().filter(|line| !line.trim_start().starts_with("//"));
-    lines.collect::<Vec<_>>().join("\n")
+    // A visibility such as `pub(in crate::machine)` names a module, but does not import it.
+    lines.collect::<Vec<_>>().join("\n").replace("pub(in crate::", "pub(in ")
 }
 
 fn is_path_character(character: char) -> bool {
