@@ -86,13 +86,15 @@ fn main() -> ExitCode {
 fn usage_error(error: &clap::Error) -> ExitCode {
     // If printing fails, there is no way to report that.
     let _ = error.print();
+    // clap's own message would not lead the user to `break`.
     if tries_to_free_a_lock(error) {
         format::print_status(
             "hint: to free the lock of another process, run `leaselock break LOCK`",
         );
     }
 
-    // clap reports `--help` and `--version` as errors too, but prints them on stdout.
+    // clap reports `--help` and `--version` as errors too, but prints them on stdout. They must not
+    // exit with a failure.
     if error.use_stderr() { ExitCode::from(exit::USAGE) } else { ExitCode::SUCCESS }
 }
 
@@ -102,10 +104,14 @@ fn usage_error(error: &clap::Error) -> ExitCode {
 fn tries_to_free_a_lock(error: &clap::Error) -> bool {
     let text = error.to_string();
     match error.kind() {
+        // clap quotes the unknown word, so this also matches `force-unlock`.
         ErrorKind::InvalidSubcommand => text.contains("unlock'"),
+        // The message includes the usage of the subcommand, which shows that it was `release`. An
+        // unknown argument is, for example, `--force`.
         ErrorKind::MissingRequiredArgument | ErrorKind::UnknownArgument => {
             text.contains("leaselock release ")
         }
+        // Other mistakes, and `--help`, say nothing about what the user wanted.
         _ => false,
     }
 }

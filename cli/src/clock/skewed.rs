@@ -17,7 +17,8 @@ use leaselock::clock::{BootTime, Clock, ClockReading, SystemClock};
 const VARIABLE: &str = "LEASELOCK_TEST_CLOCK";
 
 /// The longest sleep before the clock is read again. Timers stand still while the host is
-/// suspended, and the boot clock does not.
+/// suspended, and the boot clock does not. One long sleep would therefore end late after a suspend,
+/// and this limits by how much.
 const MAX_SLEEP: Duration = Duration::from_secs(1);
 
 /// The error of this process's clocks. The default is none.
@@ -40,6 +41,8 @@ impl Skew {
         })
     }
 
+    /// Parses a value of [`VARIABLE`]. An empty one, as when it is not set, means no skew. Returns
+    /// `None` unless it begins with two numbers that make a usable clock.
     fn parse(text: &str) -> Option<Self> {
         let mut words = text.split_whitespace();
         let Some(ahead_ms) = words.next() else { return Some(Self::default()) };
@@ -70,6 +73,7 @@ impl Skew {
     pub(super) fn wall(self, wall: Duration, boot: Duration) -> Duration {
         let drifted = (wall + self.boot(boot)).saturating_sub(boot);
         let offset = Duration::from_millis(self.ahead_ms.unsigned_abs());
+        // A `Duration` has no sign, so a clock that is behind subtracts the offset.
         if self.ahead_ms < 0 { drifted.saturating_sub(offset) } else { drifted + offset }
     }
 

@@ -23,7 +23,9 @@ pub(super) struct ChildEnvironment {
 }
 
 impl ChildEnvironment {
-    /// Names the locks and their fencing tokens.
+    /// Names the locks and their fencing tokens. A single lock or shard gets `LEASELOCK_TOKEN`, and
+    /// several get lines of `NAME=TOKEN` in `LEASELOCK_TOKENS`. Each lock counts its own tokens, so
+    /// a child that used one token for all of them would fence with the wrong number.
     pub(super) fn set_locks(&mut self, locks: &[String], tokens: &Tokens) {
         let only_token = tokens.one().map(|token| token.to_string());
         let all_tokens = match only_token {
@@ -59,6 +61,7 @@ impl ChildEnvironment {
         self.set(nested::HELD, nested::held_with(tokens));
     }
 
+    /// Only a request to a semaphore has permits.
     pub(super) fn set_permits(&mut self, request: &AcquireRequest) {
         let permits = request.permits().map(|permits| permits.to_string());
         self.set_or_remove("LEASELOCK_PERMITS", permits);
@@ -71,7 +74,8 @@ impl ChildEnvironment {
     }
 
     /// Says how the previous hold ended, so that the child can tell whether it has to recover from
-    /// work that was cut short.
+    /// work that was cut short. It is `none` if the lock's history has no such hold, and always for
+    /// a shard worker.
     pub(super) fn set_previous_holder(&mut self, guard: &AnyGuard) {
         let previous = guard.previous();
         let previous = previous.as_ref();

@@ -72,7 +72,9 @@ impl Job<'_> {
     ) -> Result<Outcome, CliError> {
         // The library normally gives a lease up at its deadline. It may go on renewing if the work
         // is stopped meanwhile, which the watchdog's pause sees to. We allow that before we read
-        // the status, so that even the first deadlines permit a pause.
+        // the status, so that even the first deadlines permit a pause. Without pauses (`--max-pause
+        // 0` or `--on-lost warn`) we must not allow it, since the library would then not report a
+        // loss at the deadline.
         if !self.policy.max_pause().is_zero() {
             guard.watch().allow_late_renewals();
         }
@@ -82,7 +84,8 @@ impl Job<'_> {
         let deadlines = self.policy.deadlines(&status, now);
 
         // The lease may have been lost or run out since the acquisition. The watchdog would refuse
-        // to start the child only once KILL is due, and with `--on-lost warn` not at all.
+        // to start the child only once KILL is due, and with `--on-lost warn` not at all, so the
+        // child could start without the lock.
         if !guard.is_held() {
             return Err(watchdog::lost_before_start());
         }
@@ -111,12 +114,16 @@ impl Job<'_> {
         }
     }
 
-    /// Returns a future that completes when the child should make room for a waiter, or `None` if
-    /// it never has to.
+    /// Returns a future on whose completion the supervisor sends the child TERM, or `None` if the
+    /// child may keep the lock for as long as it likes. With `--yield-after`, it completes once
+    /// that time is over and another process waits. For a shard worker, it completes when a shard
+    /// is new or revoked or the worker has left its group, whether or not anyone waits.
     fn yield_trigger(&self, guard: &AnyGuard) -> Option<BoxFuture<'static, ()>> {
         let delay = match self.args.yield_after {
             Some(delay) => delay,
-            // A worker always yields, or workers that join later would never get any shards.
+            // A child learns its shards only at its start, so a worker restarts it at every change.
+            // Otherwise nobody would work on a new shard, and a revoked one would never reach the
+            // worker that should get it.
             None if self.args.shards.is_some() => Duration::ZERO,
             None => return None,
         };
@@ -159,7 +166,8 @@ impl Job<'_> {
         environment.set_status_file(status_file.map(StatusFile::path));
         environment.set_held_locks(tokens);
         environment.set_permits(request);
-        // A `run` inside the child of an election keeps the term of that election.
+        // Only an election sets `LEASELOCK_TERM`. A `run` inside the child of an election would
+        // otherwise replace the term of that election by the token of an unrelated lock.
         if self.kind == JobKind::Election {
             environment.set_election_term(tokens);
         }
@@ -171,10 +179,12 @@ impl Job<'_> {
     /// Removes `holders` from every lock of this job, in every store, as if their leases had
     /// expired. The next holder then need not wait for that.
     ///
-    /// Call it only after a crash, when all processes of the child have ended (hazard H42).
+    /// Call it only after a crash, and with no holders unless all processes of the child have
+    /// ended. They would otherwise work alongside the next holder (hazard H42).
     pub(crate) async fn free_after_crash(&self, stores: &[Store], holders: &[HolderId]) {
         let expire = async |store: &Store, name: &String| {
-            // Keys of `--once` and locks of the same name are separate records.
+            // Keys of `--once` and locks of the same name are separate records. In the wrong one we
+            // would not find our entry, and it would stay until it expires.
             if self.args.once {
                 store.once(name).expire(holders).await
             } else {
@@ -186,6 +196,7 @@ impl Job<'_> {
 
         // After one TTL the lease has expired by itself, so there is no point in trying for longer.
         let Some(results) = clock::timeout(self.args.ttl, join_all(expiries)).await else { return };
+        // A failure only delays the next holder, so one line about the first is enough.
         if let Some(error) = results.into_iter().find_map(Result::err) {
             let cause = redact::redact(&format!("{error:#}"));
             self.inform(&format!(

@@ -75,8 +75,9 @@ struct Supervisor<'a> {
     deadlines: SignalDeadlines,
     /// The holders that the watchdog would free if we died now.
     holders_at_watchdog: Vec<HolderId>,
-    /// Completes when the child should make room for another process. It is `None` if the child
-    /// never yields, or has been asked to already.
+    /// Completes when the child should *yield*, that is, end although the lease is healthy: another
+    /// process waits (`--yield-after`), or the shards of this worker have changed. It is `None` if
+    /// the child never yields, or has been asked to already.
     yield_trigger: Option<BoxFuture<'static, ()>>,
     status_file: Option<StatusFile>,
 
@@ -130,7 +131,8 @@ impl<'a> Supervisor<'a> {
         })?;
 
         // Without a terminal, TSTP, TTIN and TTOU can only be orders to a server such as gunicorn.
-        // Unhandled, they would stop this process, and with it the renewals.
+        // Unhandled, they would stop this process, and with it the renewals. At a terminal we leave
+        // them alone, because ^Z must stop the job for the shell to show its prompt.
         if !self.terminal.exists() {
             self.signals.listen_for_job_control();
         }
@@ -163,6 +165,7 @@ impl<'a> Supervisor<'a> {
                     Some(FromWatchdog::Ended(status)) => {
                         break Ok(Outcome::ChildEnded(self.on_child_ended(status).await));
                     }
+                    // The pipe has closed.
                     None => break self.on_watchdog_died().await,
                 },
                 event = self.signals.next() => self.on_signal(event),
@@ -224,11 +227,13 @@ impl<'a> Supervisor<'a> {
         self.watchdog.send(&ToWatchdog::Signal(signal));
     }
 
-    /// Asks the child to end because another process waits. The lease is renewed until it has.
+    /// Asks the child to end, because another process waits or the shards of this worker have
+    /// changed. The lease is renewed until it has.
     fn yield_to_waiter(&mut self) {
         // A future that has completed must not be polled again.
         self.yield_trigger = None;
-        // If the lease is stopping the child already, that remains the reason.
+        // If the lease is stopping the child already, that remains the reason. Otherwise a child
+        // that the lease has cut short would be reported as having finished its work.
         if self.stop_reason.is_none() {
             self.stop_reason = Some(StopReason::Yield);
         }
@@ -247,8 +252,8 @@ impl<'a> Supervisor<'a> {
     fn on_lease_changed(&mut self, status: &LeaseStatus) {
         let now = Timestamp::now();
 
-        // Once the watchdog is ending the child, it ignores new deadlines. If we still moved ours,
-        // the status file would promise the child time that it does not have.
+        // Once the watchdog is ending the child because of the lease, it ignores new deadlines. If
+        // we still moved ours, the status file would promise the child time that it does not have.
         if self.stop_reason != Some(StopReason::Lease) {
             self.deadlines = self.config.policy.deadlines(status, now);
             // Deadlines in the future end a pause. The child needs its terminal back before it
@@ -263,6 +268,7 @@ impl<'a> Supervisor<'a> {
         match &status.phase {
             LeasePhase::Held => self.lease_view = LeaseView::Held,
             LeasePhase::AtRisk => {
+                // Every failed renewal comes here, and would repeat the message.
                 if self.lease_view != LeaseView::AtRisk {
                     self.inform(&format!("the lease is at risk: {}", renewal_error(status)));
                 }
@@ -272,6 +278,8 @@ impl<'a> Supervisor<'a> {
                 self.lease_view = LeaseView::Ended;
                 self.report_lease_end(self.cause_of_loss(reason));
             }
+            // `Released`, which we do not expect because the release comes after this loop, or a
+            // phase that the library may add. The deadlines above treat both as an end.
             _ => self.lease_view = LeaseView::Ended,
         }
         self.update_status_file(status);
@@ -304,13 +312,18 @@ impl<'a> Supervisor<'a> {
         if self.lease_view != LeaseView::Ended {
             let cause = match (&status.phase, self.config.max_hold) {
                 (LeasePhase::Lost(reason), _) => self.cause_of_loss(reason),
+                // Renewals may be working, but none can move this deadline, so we must not blame
+                // the store.
                 (_, Some(max_hold)) if status.ends_at_max_hold => LeaseEndCause::MaxHold(max_hold),
+                // The lease is still live, but no renewal has come in time.
                 _ => LeaseEndCause::Other(format!("the lease ends ({})", renewal_error(&status))),
             };
             self.report_lease_end(cause);
         }
     }
 
+    /// Puts the library's reason for a loss into words. `--max-hold` is kept apart, because the
+    /// user has asked for that end, and the lock's history names it as the reason.
     fn cause_of_loss(&self, reason: &LossReason) -> LeaseEndCause {
         match (reason, self.config.max_hold) {
             (LossReason::MaxHold, Some(max_hold)) => LeaseEndCause::MaxHold(max_hold),
@@ -327,6 +340,7 @@ impl<'a> Supervisor<'a> {
     /// We can learn that twice, from the watchdog and from the library. The same cause is not
     /// repeated, and with `-q` only the first is printed, because a later one follows from it.
     fn report_lease_end(&mut self, cause: LeaseEndCause) {
+        // With `--on-lost warn` nothing stops the child, and we must not claim so.
         let action = if self.config.policy.stops_child() {
             "stopping the command"
         } else {
@@ -344,6 +358,7 @@ impl<'a> Supervisor<'a> {
         }
     }
 
+    /// There is no file if it could not be created. The child then runs without one.
     fn update_status_file(&mut self, status: &LeaseStatus) {
         if let Some(file) = &mut self.status_file {
             file.update(status, self.deadlines);
@@ -354,7 +369,10 @@ impl<'a> Supervisor<'a> {
     /// background. The user's shell watches only us, so we may have to stop as well.
     fn on_child_suspended(&mut self, signal: i32) {
         match self.terminal.on_child_stopped(signal) {
+            // There is no terminal, or the signal is not one of job control. No shell would
+            // continue us, so we keep running and renewing.
             AfterChildStop::Nothing => {}
+            // The child only wanted the terminal, and has now been given it.
             AfterChildStop::ContinueChild => self.forward(SIGCONT),
             AfterChildStop::StopSupervisor(signal) => {
                 // With `--on-lost warn` there is no deadline to tell of.
@@ -364,6 +382,7 @@ impl<'a> Supervisor<'a> {
                         "the lease is not renewed while stopped: it has {left} left"
                     ));
                 }
+                // This stops us, until the user types `fg` or `bg`.
                 terminal::signal_own_group(signal);
             }
         }
@@ -379,7 +398,9 @@ impl<'a> Supervisor<'a> {
 
         // The child may have ended just after the host woke from a sleep, before the watchdog could
         // pause it. The lease is then overdue, and only a renewal can show that nobody else had the
-        // lock in between. A child that we stopped counts as failed anyway, so we do not wait then.
+        // lock in between. We wait for it for up to `--max-pause`, or until a termination signal.
+        // Without that renewal, the run is reported as having finished without the lock. A child
+        // that was stopped because of the lease counts as failed anyway, so we do not wait then.
         let timeout = match self.stop_reason {
             Some(StopReason::Lease) => Duration::ZERO,
             Some(StopReason::Yield) | None => self.config.policy.max_pause(),
@@ -415,9 +436,13 @@ impl<'a> Supervisor<'a> {
         // for that, we could find the tree empty while it is running.
         self.watchdog.kill_and_reap();
 
+        // The child reports its pid before its exec, so without a pid the user's command has never
+        // run. There is nothing to end, and the caller releases the lock as usual.
         let Some(child) = self.child else {
             return Err(CliError::new(exit::INTERNAL, "cannot start CMD: the watchdog is dead"));
         };
+        // With `--on-lost warn` the user has asked us never to stop the child. We free nothing
+        // then, because the next holder would start at once, alongside it.
         if !self.config.policy.stops_child() {
             self.alert("the watchdog is dead: the command runs on, and the lease expires");
             return Ok(Outcome::WatchdogDied { holders_to_free: Vec::new() });
@@ -458,7 +483,9 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    /// The list changes with the members of a quorum, and at the end of `--min-hold`.
+    /// Tells the watchdog what to free if we die. The list changes with the members of a quorum,
+    /// and at the end of `--min-hold`. With an old list, entries would stay until they expire. The
+    /// comparison only saves a message at every tick.
     fn send_holders_if_changed(&mut self) {
         let holders = self.holders_to_free();
         if holders != self.holders_at_watchdog {
@@ -482,12 +509,15 @@ impl<'a> Supervisor<'a> {
 }
 
 /// Whether the lease is past its deadline, but could still be saved by a late renewal.
+/// `renews_late` is false once the lease has ended, so a wait for this to become false also ends at
+/// a loss.
 fn is_overdue(status: &LeaseStatus) -> bool {
     status.renews_late
         && Timestamp::at(status.boot_deadline, status.wall_deadline).reached(Timestamp::now())
 }
 
-/// Why the lease has not been renewed, in words for the user.
+/// Why the lease has not been renewed, in words for the user. There is no error if the store has
+/// simply not answered yet.
 fn renewal_error(status: &LeaseStatus) -> String {
     let no_answer = "the store has not confirmed a renewal in time";
     redact::redact(status.last_error.as_deref().unwrap_or(no_answer))

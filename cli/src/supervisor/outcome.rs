@@ -24,7 +24,9 @@ pub(crate) enum Outcome {
 #[derive(Debug)]
 pub(crate) struct ChildEnd {
     pub(crate) status: ChildStatus,
-    /// `None` if the child ended by itself, or because of a signal from outside.
+    /// `None` if the child ended by itself, or because of a signal from outside. The exception is a
+    /// request to end, such as INT, TERM or QUIT, during a pause for a late renewal. The watchdog
+    /// then gives up waiting for that renewal, so the reason is [`StopReason::Lease`].
     pub(crate) stop_reason: Option<StopReason>,
     /// Set if the user has been told that the lease ends. The child need not have been stopped for
     /// it: it may have finished first, or run with `--on-lost warn`.
@@ -40,15 +42,19 @@ impl ChildEnd {
         self.stop_reason == Some(StopReason::Lease)
     }
 
-    /// The child's exit code, as a shell would report it.
+    /// The child's exit code, as a shell would report it. After a signal, that is 128 plus its
+    /// number.
     pub(crate) fn exit_code(&self) -> u8 {
         match self.status {
+            // An exit code has eight bits, so the conversion cannot fail.
             ChildStatus::Exited(code) => u8::try_from(code & 0xff).unwrap_or(u8::MAX),
+            // `Stopped` does not occur, because the watchdog does not take a stop for an end.
             ChildStatus::Killed(signal) | ChildStatus::Stopped(signal) => exit::for_signal(signal),
         }
     }
 
-    /// The signal that the child died of.
+    /// The signal that the child died of, or `None` if it exited, even from a signal's handler. As
+    /// in `exit_code`, `Stopped` does not occur.
     pub(crate) fn fatal_signal(&self) -> Option<i32> {
         match self.status {
             ChildStatus::Exited(_) => None,
@@ -60,7 +66,8 @@ impl ChildEnd {
 /// Why we told the child to end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StopReason {
-    /// Another process waits for the lock (`--yield-after`), or for some of our shards.
+    /// Another process waits for the lock (`--yield-after`), or the shards of this worker have
+    /// changed.
     Yield,
     /// The lease was lost or was about to end. If both reasons apply, this one counts.
     Lease,

@@ -41,7 +41,8 @@ pub(crate) enum RunOutcome {
     Unrecorded,
 }
 
-/// In an election, the outcome and the tokens are the latest ones, and the times are sums.
+/// An election and a shard worker can run the child many times. The outcome and the tokens are the
+/// latest ones, and the times are sums.
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     outcome: RunOutcome,
@@ -87,6 +88,7 @@ impl Report {
             "waited_ms": millis(self.waited),
             "held_ms": millis(self.held),
         });
+        // Only a run with several locks or shards has this key. Its `token` is null.
         if let Some(tokens) = &self.tokens {
             object["tokens"] = tokens.clone();
         }

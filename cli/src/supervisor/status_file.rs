@@ -22,7 +22,8 @@ use crate::output::format;
 use crate::sys::owned_file;
 use crate::watchdog::deadlines::SignalDeadlines;
 
-/// How long the deletion of the file may delay the release of the lock.
+/// How long the deletion of the file may delay the release of the lock. A working file system needs
+/// far less. On one that hangs, we would rather leave the file behind than keep the lock.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A new, private directory for the file. In a shared `/tmp`, another user could otherwise put a
@@ -99,6 +100,8 @@ impl StatusFile {
         };
 
         let mut errors = Vec::new();
+        // A variable may name a directory that is missing or not ours, for example after `sudo`, so
+        // a failure only moves us on to the next.
         for candidate in &directory.candidates {
             match create_in(candidate) {
                 Ok(file) => return Ok(file),
@@ -116,6 +119,8 @@ impl StatusFile {
     /// block the supervisor's event loop, and with it new deadlines, signals and the release.
     pub(super) fn update(&mut self, status: &LeaseStatus, deadlines: SignalDeadlines) {
         let contents = self.contents(status, deadlines);
+        // There must be only one writer, since two would race for the temporary file, and the older
+        // contents could win. If no thread can be started, the next update tries again.
         if self.writer.is_none() {
             self.writer = WriterThread::start(&self.directory, &self.path).ok();
         }
@@ -125,6 +130,7 @@ impl StatusFile {
             // We got no thread, perhaps because the child has used up the user's limit of
             // processes. A write that may block is better than a stale file.
             None => {
+                // The old contents could go on saying `held` after a loss.
                 if write(&self.path, &contents).is_err() {
                     self.directory.remove();
                 }
@@ -145,6 +151,7 @@ impl StatusFile {
             "boot_term_at": boot_seconds(deadlines.term),
             "boot_kill_at": boot_seconds(deadlines.kill),
         });
+        // Only several locks or shards have this key. Their `token` is null.
         if let Some(tokens) = self.tokens.to_json() {
             contents["tokens"] = tokens;
         }
@@ -155,7 +162,8 @@ impl StatusFile {
 impl Drop for StatusFile {
     fn drop(&mut self) {
         match self.writer.take() {
-            // The thread may be in the middle of a write, so the deletion is left to it.
+            // The thread may be in the middle of a write, which could put the file back after we
+            // have removed it. So the deletion is left to the thread.
             Some(writer) => writer.finish(),
             None => self.directory.remove(),
         }
@@ -178,6 +186,8 @@ impl WriterThread {
         let path = path.to_owned();
 
         thread::Builder::new().spawn(move || {
+            // This ends at the first failure, or when `finish` closes the channel. Either way the
+            // file would be stale from then on, so it is deleted.
             let written = queued_updates.into_iter().try_for_each(|update| write(&path, &update));
             if let Err(error) = written {
                 format::print_status(&format!("cannot update the status file: {error}"));
@@ -213,7 +223,8 @@ fn write(path: &Path, contents: &Value) -> io::Result<()> {
     owned_file::replace(path, &temporary_path(path), contents)
 }
 
-/// A signal that is never sent appears as `null`.
+/// A signal that `--on-lost` excludes has the time `NEVER`. It appears as `null`, and not as a huge
+/// number that the child would take for a real time.
 fn boot_seconds(time: Timestamp) -> Option<f64> {
     (time != Timestamp::NEVER).then_some(time.boot.as_secs_f64())
 }
@@ -222,6 +233,8 @@ fn state_name(phase: &LeasePhase) -> &'static str {
     match phase {
         LeasePhase::Held => "held",
         LeasePhase::AtRisk => "at_risk",
+        // `Lost`, `Released`, and any phase that the library may add. The child must not rely on
+        // the lock in any of them.
         _ => "lost",
     }
 }

@@ -64,19 +64,26 @@ impl TerminalState {
         self.child_group = Some(group);
     }
 
+    /// Notes that the child may now stop itself, so that it gets our next CONT. The check is only
+    /// defensive: these signals are forwarded only without a terminal, where `ByTerminal` does not
+    /// occur.
     pub(super) fn on_job_control_forwarded(&mut self) {
         if self.suspension == Suspension::None {
             self.suspension = Suspension::Possible;
         }
     }
 
+    /// Decides what follows from a stop of the child by `signal`, and moves the terminal to match.
     pub(super) fn on_child_stopped(&mut self, signal: i32) -> AfterChildStop {
+        // Only defensive: every signal that can stop a process has a name.
         let Ok(signal) = Signal::try_from(signal) else { return AfterChildStop::Nothing };
         // The kernel sends these to a process that uses the terminal from the background.
         let wants_terminal = matches!(signal, Signal::SIGTTIN | Signal::SIGTTOU);
         let is_job_control = wants_terminal || signal == Signal::SIGTSTP;
 
-        // Without a terminal, no shell would continue us, and nothing would renew the lease.
+        // Without a terminal, no shell would continue us, and nothing would renew the lease. The
+        // same goes for a stop that is not job control, such as `kill -STOP`: its sender would
+        // continue only the child.
         if !self.terminal.exists() || !is_job_control {
             return AfterChildStop::Nothing;
         }
@@ -89,12 +96,16 @@ impl TerminalState {
             return AfterChildStop::ContinueChild;
         }
 
+        // The user has typed ^Z, or the whole job is in the background. If we ran on, the shell
+        // would not notice, and the stopped child would keep the lock while we renew it.
         self.suspension = Suspension::ByTerminal;
         self.take_from_child();
         AfterChildStop::StopSupervisor(signal)
     }
 
-    /// Call it when the supervisor has got CONT. Returns whether the child needs CONT too.
+    /// Call it when the supervisor has got CONT. Returns whether the child needs CONT too. It does
+    /// not unless job control has stopped it, since a CONT would also continue processes that the
+    /// user's command has stopped on purpose.
     #[must_use]
     pub(super) fn end_any_suspension(&mut self) -> bool {
         if self.suspension == Suspension::None {
@@ -105,8 +116,10 @@ impl TerminalState {
         true
     }
 
-    /// Call it when the supervisor finds itself running without a CONT. Returns whether the child
-    /// needs CONT. A child that may have stopped itself goes on waiting for a real one.
+    /// Call it from time to time while the supervisor runs. Returns whether the child needs CONT.
+    /// If we should have stopped along with the child and are still running, the kernel has ignored
+    /// our stop, and no CONT will ever come. A child that may have stopped itself goes on waiting
+    /// for a real one, or we would undo the user's TSTP at once.
     #[must_use]
     pub(super) fn end_suspension_by_terminal(&mut self) -> bool {
         if self.suspension != Suspension::ByTerminal {
@@ -116,7 +129,9 @@ impl TerminalState {
     }
 
     /// Takes the terminal while the watchdog has paused the child. A stopped child does not react
-    /// to ^C, so the user could not end the job otherwise.
+    /// to ^C, so the user could not end the job otherwise. If the child did not have the terminal,
+    /// we note nothing, or the end of the pause would take it from a program such as `less` in our
+    /// pipeline.
     pub(super) fn borrow_during_pause(&mut self) {
         if self.take_from_child() {
             self.is_borrowed = true;
@@ -131,7 +146,8 @@ impl TerminalState {
         }
     }
 
-    /// Takes the terminal if the child has it, and returns whether it had.
+    /// Takes the terminal if the child has it, and returns whether it had. A child that has not
+    /// been forked cannot have it.
     pub(super) fn take_from_child(&self) -> bool {
         match self.child_group {
             Some(group) => self.terminal.take_back(group),

@@ -35,7 +35,7 @@ pub(crate) fn open(path: &Path, owners: &[Uid]) -> Result<File, OpenError> {
         Err(error) => return Err(OpenError::Unreadable(error)),
     };
     // Whoever owns a link chooses which file we read, and could choose another one of ours. The
-    // mode of a link means nothing.
+    // mode of a link means nothing. A file that is no link has its owner checked below.
     if entry.is_symlink() {
         check_owner(&entry, owners)?;
     }
@@ -50,9 +50,11 @@ pub(crate) fn open(path: &Path, owners: &[Uid]) -> Result<File, OpenError> {
     // We check the open file and not the path, which someone could redirect after the check.
     let metadata = file.metadata().map_err(OpenError::Unreadable)?;
     check_owner(&metadata, owners)?;
+    // The right owner proves nothing if anyone can change the contents.
     if metadata.mode() & WRITABLE_BY_OTHERS != 0 {
         return Err(OpenError::Untrusted("every user can write to it".to_owned()));
     }
+    // A pipe or a device could look empty, or never end, and a directory cannot be read.
     if !metadata.is_file() {
         return Err(OpenError::Unreadable(io::Error::other("it is not a file")));
     }
@@ -60,11 +62,14 @@ pub(crate) fn open(path: &Path, owners: &[Uid]) -> Result<File, OpenError> {
 }
 
 /// Whether the error proves that there is no file. `ENOTDIR` does, and it is common, because
-/// services often have `HOME=/dev/null`.
+/// services often have `HOME=/dev/null`. Other errors, such as a denied permission, do not. If we
+/// took those for absence, we would ignore a configuration that exists, and might lock in another
+/// store.
 fn proves_absence(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }
 
+/// Refuses a file or link of anyone but `owners`, since its owner decides what we would read.
 fn check_owner(metadata: &Metadata, owners: &[Uid]) -> Result<(), OpenError> {
     let uid = metadata.uid();
     if owners.contains(&Uid::from_raw(uid)) {

@@ -49,13 +49,16 @@ pub(crate) fn rename(name: &CStr) {
     let _ = nix::sys::prctl::set_name(name);
 
     // The kernel reads the command line from our memory, so we change it by overwriting it there.
+    // If `/proc` does not say where it is, we keep the old one, and `pkill -f leaselock` then
+    // matches the watchdog too.
     let Some(addresses) = procfs::own_arguments() else { return };
     let start = std::ptr::with_exposed_provenance_mut::<u8>(addresses.start);
     // SAFETY: the kernel has put the arguments there, in writable memory that lasts as long as the
     // process. The program has copies of them, and no reference.
     let arguments = unsafe { std::slice::from_raw_parts_mut(start, addresses.len()) };
 
-    // The last byte stays zero, so that the text is terminated.
+    // We cut the name to the room that there is. The last byte stays zero, so that the text is
+    // terminated.
     let length = name.count_bytes().min(arguments.len() - 1);
     arguments.fill(0);
     arguments[..length].copy_from_slice(&name.to_bytes()[..length]);
@@ -130,6 +133,7 @@ pub(crate) fn reap_next(awaited: Pid) -> Option<(Pid, ChildStatus)> {
     } else if libc::WIFSTOPPED(status) {
         ChildStatus::Stopped(libc::WSTOPSIG(status))
     } else {
+        // We do not ask about continued children, so only death by a signal remains.
         ChildStatus::Killed(libc::WTERMSIG(status))
     };
     Some((Pid::from_raw(child), status))
@@ -147,6 +151,8 @@ pub(crate) fn has_children() -> bool {
 /// It does not reap the child, so its exit status is still there for [`reap_next`].
 pub(crate) fn is_child_alive(child: Pid) -> bool {
     let change = waitid(Some(child), libc::WEXITED | libc::WNOWAIT);
+    // `None` means that it has no end to report. We do not ask for stops, so that case is only
+    // defensive. An error means that it has been reaped, or never was our child.
     matches!(change, Ok(None | Some((_, ChildStatus::Stopped(_)))))
 }
 
@@ -168,6 +174,7 @@ fn waitid(child: Option<Pid>, options: libc::c_int) -> nix::Result<Option<(Pid, 
     let status = match info.si_code {
         libc::CLD_EXITED => ChildStatus::Exited(status),
         libc::CLD_STOPPED | libc::CLD_TRAPPED => ChildStatus::Stopped(status),
+        // `CLD_KILLED` or `CLD_DUMPED`. If no child has changed, the value is discarded below.
         _ => ChildStatus::Killed(status),
     };
     // If no child has changed, the call succeeds and leaves the pid at zero.
@@ -190,6 +197,7 @@ pub(crate) fn is_ignored(signal: i32) -> bool {
     let mut action: libc::sigaction = unsafe { std::mem::zeroed() };
     // SAFETY: without a new action the call only writes the current one to `action`.
     let result = unsafe { libc::sigaction(signal, std::ptr::null(), &raw mut action) };
+    // The call fails for a number that is no valid signal, which counts as not ignored.
     result == 0 && action.sa_sigaction == libc::SIG_IGN
 }
 

@@ -74,6 +74,7 @@ impl ProcessInfo {
         }
     }
 
+    /// Returns `None` if a field is missing or malformed, so the process counts as unreadable.
     fn parse(line: &str) -> Option<Self> {
         let line = StatLine::split(line)?;
         let state = line.field(field::STATE)?;
@@ -84,7 +85,11 @@ impl ProcessInfo {
             parent: line.field(field::PARENT)?.parse().ok()?,
             start_time: line.field(field::START_TIME)?.parse().ok()?,
             // The state is that of the first thread. It can be a zombie while the others work on.
+            // Such a process would be left out of a pause or a kill if we took it for ended. Z is a
+            // zombie, and X is being removed.
             is_alive: !matches!(state, "Z" | "X") || threads > 1,
+            // A stop by a debugger is `t`. That does not count, as the debugger can end it at any
+            // time.
             is_stopped: state == "T",
         })
     }
@@ -93,10 +98,12 @@ impl ProcessInfo {
         ProcessIdentity { pid: self.pid, start_time: self.start_time }
     }
 
+    /// Whether it is the watchdog of some `leaselock run`, going by its name alone.
     pub(crate) fn is_watchdog(&self) -> bool {
         self.name.as_bytes() == WATCHDOG_NAME.to_bytes()
     }
 
+    /// Whether this is a stand-in from [`hidden`](Self::hidden), whose children we cannot list.
     pub(crate) fn is_hidden(&self) -> bool {
         self.start_time == UNKNOWN_START
     }
@@ -106,7 +113,9 @@ impl ProcessInfo {
         kill(Pid::from_raw(self.pid), None) == Err(Errno::EPERM)
     }
 
-    /// Signals this process, unless its pid has gone to another one since the snapshot.
+    /// Signals this process, unless its pid has gone to another one since the snapshot. We would
+    /// then stop or kill a stranger. Our process has ended in that case, so sending nothing counts
+    /// as success.
     pub(crate) fn signal(&self, signal: Signal) -> nix::Result<()> {
         #[cfg(target_os = "linux")]
         if let Some(result) = self.signal_by_pidfd(signal) {
@@ -118,7 +127,7 @@ impl ProcessInfo {
         if self.still_has_its_pid() { kill(Pid::from_raw(self.pid), signal) } else { Ok(()) }
     }
 
-    /// Returns `None` if no pidfd can be used.
+    /// Returns `None` if no pidfd can be used. The caller then falls back on `kill`.
     #[cfg(target_os = "linux")]
     fn signal_by_pidfd(&self, signal: Signal) -> Option<nix::Result<()>> {
         use rustix::process::{self as system, PidfdFlags};
@@ -136,7 +145,9 @@ impl ProcessInfo {
         Some(sent.map_err(|error| Errno::from_raw(error.raw_os_error())))
     }
 
-    /// A hidden process passes this check for as long as its pid cannot be read.
+    /// Whether the pid still belongs to this process: a later one would have another start time,
+    /// and a reaped one has none. A hidden process passes this check for as long as its pid cannot
+    /// be read.
     fn still_has_its_pid(&self) -> bool {
         let start_time = Self::read(self.pid).map_or(UNKNOWN_START, |current| current.start_time);
         start_time == self.start_time
@@ -167,7 +178,7 @@ impl<'a> StatLine<'a> {
 /// Whether `/proc` shows the pids of our own namespace.
 ///
 /// A new pid namespace keeps the outer `/proc` until someone mounts another. The pids in it mean
-/// other processes to us, so we must not signal them.
+/// other processes to us, so we must not signal them. If `/proc` cannot be read, the answer is no.
 pub(crate) fn is_proc_of_this_namespace() -> bool {
     let own_pid = getpid().to_string();
     let Some(status) = read("/proc/self/status") else { return false };
@@ -188,6 +199,7 @@ pub(crate) fn has_our_credentials(pid: i32) -> bool {
         let has_ids = |line: &&str| line.starts_with("Uid:") || line.starts_with("Gid:");
         Some(status.lines().filter(has_ids).collect::<String>())
     };
+    // Without this, two files that cannot be read would compare as equal.
     let Some(theirs) = credentials(pid) else { return false };
     credentials(getpid().as_raw()) == Some(theirs)
 }

@@ -37,7 +37,9 @@ pub(crate) const JOB_CONTROL: [i32; 3] = [SIGTSTP, SIGTTIN, SIGTTOU];
 
 /// Signals within this time count as one request. One request often arrives several times:
 /// `timeout` signals its command and then its whole group, a service manager signals every process,
-/// and a program that is told to end often tells its children too.
+/// and a program that is told to end often tells its children too. The value is a judgment: a
+/// shorter time lets more duplicates through, and a longer one ignores a user who really asks
+/// twice.
 pub(crate) const SIGNAL_DEBOUNCE: Duration = Duration::from_secs(1);
 
 /// The termination signals that only Linux has.
@@ -50,8 +52,10 @@ fn linux_termination_signals() -> impl Iterator<Item = i32> {
 
 /// Whether the sender of this signal certainly wants the whole job to end.
 ///
-/// Other termination signals may be routine for the child. HUP, for example, often asks a server to
-/// reload its configuration, and must not keep it from campaigning again after a later loss.
+/// After such a signal, `elect` and a shard worker start no further child, and a paused child is
+/// ended without waiting for a renewal. Other termination signals may be routine for the child.
+/// HUP, for example, often asks a server to reload its configuration, and must not keep it from
+/// campaigning again after a later loss.
 pub(crate) fn asks_to_end(signal: i32) -> bool {
     // Container managers stop an init process with these.
     #[cfg(target_os = "linux")]
@@ -203,6 +207,7 @@ impl Signals {
 
     /// Every wait for a signal goes through here, which is why the reaping is here too.
     fn poll_termination(&mut self, cx: &mut Context<'_>) -> Poll<i32> {
+        // Only the supervisor adopts orphans. Other commands have none to reap.
         if let Some(watchdog) = self.watchdog {
             // We poll until the stream is pending, because only then will it wake us again.
             while self.sigchld.poll_recv(cx).is_ready() {
@@ -220,7 +225,9 @@ impl Signals {
 /// Reaps the orphans that the supervisor has adopted, which would otherwise pile up as zombies.
 fn reap_ended_children(watchdog: Pid) {
     while let Some((pid, status)) = process::reap_next(watchdog) {
-        // A stopped watchdog would neither enforce the lease nor report the end of the child.
+        // A stopped watchdog would neither enforce the lease nor report the end of the child. Other
+        // stopped processes are left alone, since the user's command may have stopped them on
+        // purpose. The watchdog's death needs nothing here, because its closed pipe reports it.
         if pid == watchdog && matches!(status, ChildStatus::Stopped(_)) {
             let _ = kill(watchdog, Signal::SIGCONT);
         }
@@ -255,7 +262,8 @@ impl SignalSet {
         }
     }
 
-    /// Returns the first signal of the set that has arrived.
+    /// Returns a signal that has arrived. If several have, the order of the set decides, and the
+    /// others remain for the next calls.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<i32> {
         for (number, stream) in &mut self.streams {
             if stream.poll_recv(cx).is_ready() {

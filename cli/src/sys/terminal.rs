@@ -70,7 +70,8 @@ impl Terminal {
     }
 }
 
-/// Whether stdout leads to another program. Some shells build their pipelines from sockets.
+/// Whether stdout leads to another program. Some shells build their pipelines from sockets. A
+/// stdout that cannot be examined, such as a closed one, leads to no program.
 fn stdout_is_piped() -> bool {
     let stdout = std::io::stdout().as_fd().try_clone_to_owned().map(File::from);
     let Ok(metadata) = stdout.and_then(|file| file.metadata()) else { return false };

@@ -39,6 +39,7 @@ pub(super) fn start(
     setup: ChildSetup,
     report_pid: impl Fn(Pid) + Send + Sync + 'static,
 ) -> Result<Pid, CliError> {
+    // Only defensive: the parser of the command line requires CMD.
     let Some((program, arguments)) = command.split_first() else {
         return Err(CliError::new(exit::USAGE, "CMD is missing"));
     };
@@ -51,12 +52,16 @@ pub(super) fn start(
         // A group of its own can be signalled, and given the terminal, without the watchdog.
         let child = getpid();
         setpgid(child, child)?;
+        // This is off with `--on-lost warn`, under which we never stop the child.
         if setup.dies_with_parent {
             request_term_at_death_of(watchdog)?;
         }
 
         // The supervisor needs the pid to take the terminal back, so it is told first.
         report_pid(child);
+        // The new group is in the background, where the command's first read from the terminal
+        // would stop it. We leave it there if the job is in the background or in a pipeline, since
+        // we would take the terminal from the shell or from a pager.
         if setup.gets_terminal {
             Terminal::find().give(child);
         }
@@ -90,7 +95,8 @@ fn point_at_child(pid_variables: &[&str], child: Pid) -> Environment {
     }
 
     // This optional variable identifies the same process in a second way. It would still identify
-    // the supervisor, and so contradict `LISTEN_PID`.
+    // the supervisor, and so contradict `LISTEN_PID`, and a program that checks it would ignore its
+    // sockets.
     if pid_variables.contains(&"LISTEN_PID") {
         changes.push(("LISTEN_PIDFDID".to_owned(), None));
     }
@@ -113,6 +119,8 @@ fn start_error(program: &OsStr, error: &io::Error) -> CliError {
         io::ErrorKind::NotFound => exit::NOT_FOUND,
         // The host is out of processes or memory, which says nothing about the program.
         io::ErrorKind::WouldBlock | io::ErrorKind::OutOfMemory => exit::INTERNAL,
+        // Usually the file lacks the permission or is no program. A failure of our own setup before
+        // the exec also ends up here.
         _ => exit::NOT_EXECUTABLE,
     };
     CliError::new(code, format!("cannot start {}: {error}", Path::new(program).display()))

@@ -18,9 +18,11 @@ use serde::{Deserialize, Serialize};
 use crate::args::OnLost;
 use crate::clock::Timestamp;
 
-/// The default of `--kill-grace`, unless the lease is short.
+/// The default of `--kill-grace`, unless the lease is short. A longer grace gives the child more
+/// time to clean up, but brings TERM forward, so that a shorter outage of the store interrupts it.
 const DEFAULT_GRACE: Duration = Duration::from_secs(5);
-/// The time between KILL and the deadline of the lease, unless the lease is short.
+/// The time between KILL and the deadline of the lease, unless the lease is short. It trades
+/// tolerance of a busy host against the time that is left for a renewal.
 const MAX_MARGIN: Duration = Duration::from_millis(500);
 
 /// When the child gets each signal unless the lease is renewed first. A signal that `--on-lost`
@@ -69,6 +71,7 @@ impl StopPolicy {
         shortest_lease: Duration,
         grace: Option<Duration>,
     ) -> Result<Self, String> {
+        // A sixth is half of what is allowed, which leaves time to retry a failed renewal.
         let grace = grace.unwrap_or_else(|| DEFAULT_GRACE.min(shortest_lease / 6));
         if grace > shortest_lease / 3 {
             return Err(format!(
@@ -79,6 +82,8 @@ impl StopPolicy {
             ));
         }
 
+        // A fixed margin would use up most of a short lease. With a twentieth, TERM comes no
+        // earlier than 0.9 - 1/20 - 1/3 of the TTL, which is still more than half.
         let margin = MAX_MARGIN.min(shortest_lease / 20);
         Ok(Self { on_lost, grace, margin, max_pause: Duration::ZERO })
     }
@@ -109,10 +114,14 @@ impl StopPolicy {
     pub(crate) fn deadlines(&self, lease: &LeaseStatus, now: Timestamp) -> SignalDeadlines {
         let scheduled = self.before(Timestamp::at(lease.boot_deadline, lease.wall_deadline));
         match lease.phase {
+            // A lease at risk is as valid as a healthy one until its deadline, so a failed renewal
+            // alone does not stop the child.
             LeasePhase::Held | LeasePhase::AtRisk => {
                 SignalDeadlines { may_pause: lease.renews_late, ..scheduled }
             }
-            // The lease has ended, perhaps long before its deadline, for example by a break.
+            // The lease has ended, perhaps long before its deadline, for example by a break. With
+            // the scheduled times, the child would work on until then, perhaps beside the next
+            // holder. No renewal can follow, so there is no pause either.
             _ => self.stop_now(scheduled, now),
         }
     }
@@ -132,6 +141,8 @@ impl StopPolicy {
         self.without_excluded_signals(kill.minus(self.grace), kill)
     }
 
+    /// Applies `--on-lost`: `term` sends both signals, `kill` only KILL, and `warn` neither. The
+    /// result allows no pause, which only `deadlines` permits, and only for a live lease.
     fn without_excluded_signals(&self, term: Timestamp, kill: Timestamp) -> SignalDeadlines {
         let (term, kill) = match self.on_lost {
             OnLost::Term => (term, kill),

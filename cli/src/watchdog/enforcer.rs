@@ -2,8 +2,8 @@
 //!
 //! The watchdog owns an [`Enforcer`] while a child runs, and calls [`Enforcer::step`] after every
 //! message, signal and timer. If the watchdog dies, the supervisor makes one to end the tree. All
-//! our signals to the tree come from here, which is how we avoid sending a process a second TERM:
-//! many programs take that as an order to exit without cleaning up.
+//! our signals to the tree come from here, which is how we avoid sending a process a second TERM of
+//! our own accord: many programs take that as an order to exit without cleaning up.
 //!
 //! ```text
 //!            first deadline, and a late renewal is possible
@@ -19,11 +19,14 @@
 //! ```
 //!
 //! TERM goes from the top down. The child gets it first, because a parent may want to end its
-//! children in its own way. Every other process gets it when its parent has ended, or else after
-//! three quarters of the grace period.
+//! children in its own way. Once the child has ended, every other process gets it as soon as its
+//! own parent has ended too, which makes it an *orphan* that we adopt. After three quarters of the
+//! grace period, all that were there at the start get it, whether or not their parents have ended.
 //!
 //! **Invariant.** From the deadline of KILL on, every process is stopped or killed. Only later
-//! deadlines, which come from an acknowledged renewal, let it continue (hazard H41).
+//! deadlines, which come from an acknowledged renewal, let it continue (hazard H41). The exception
+//! is the watchdog of a `leaselock run` inside the tree, which is continued so that it can free its
+//! own lock.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -45,7 +48,8 @@ use crate::watchdog::protocol::FromWatchdog;
 use crate::watchdog::unstoppable::{self, UnstoppableProcesses};
 
 /// The longest sleep before we read the clocks again. Timers stand still while the host is
-/// suspended, so after one long sleep the child could run far beyond its lease.
+/// suspended, so after one long sleep the child could run far beyond its lease. The value trades
+/// how long the child may run after the host wakes against how often an idle process wakes.
 pub(crate) const MAX_SLEEP: Duration = Duration::from_millis(250);
 /// The interval between two looks at a tree that is paused or was told to end. The kernel notifies
 /// us only about our own children, not about the processes below them.
@@ -54,7 +58,8 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// stop waiting for it then, or we might never exit.
 const STUCK_AFTER: Duration = Duration::from_secs(1);
 /// A process that stops within this time after we have continued it is taken to be reacting to the
-/// pause, as `su` does, and is continued again.
+/// pause, as `su` does, and is continued again. A longer time allows for a slower reaction, but
+/// undoes more stops that were intended.
 const RESUME_SETTLE_TIME: Duration = Duration::from_secs(5);
 /// How many names of processes a warning lists.
 const MAX_NAMES: usize = 3;
@@ -184,12 +189,14 @@ impl Enforcer {
 
         if !self.may_run(now) {
             // A paused child could handle the signal only after a renewal, which may take as long
-            // as `--max-pause`. The user wants it to end now, so we give the lease up.
+            // as `--max-pause`. The user wants it to end now, so we give the lease up. If the tree
+            // is being ended already, the request adds nothing, and is dropped.
             if signals::asks_to_end(signal) {
                 self.end_because_of_lease(now);
                 return;
             }
-            // CONT would let the tree run without a lease. We hold it back until the renewal.
+            // CONT would let the tree run without a lease. We hold it back until the renewal. Any
+            // other signal goes through below, and a stopped child finds it when it is continued.
             if signal == SIGCONT {
                 self.tree.mark_all_for_resume();
                 return;
@@ -198,7 +205,8 @@ impl Enforcer {
 
         match signal {
             SIGTERM => self.forward_term(now),
-            // A terminal or a shell would send these to the whole job.
+            // A terminal or a shell would send these to the whole job. A script that alone got INT,
+            // for example, would go on waiting for its foreground command.
             SIGINT | SIGQUIT | SIGCONT => self.signal_child_group(signal),
             // Likewise at a terminal. Without one they are orders to a server, for example to
             // reload its configuration, and HUP would kill its workers.
@@ -210,6 +218,8 @@ impl Enforcer {
                     self.signal_child(signal);
                 }
             }
+            // The rest, such as USR1, or HUP without a terminal, is for the child alone. Most of
+            // these would kill a descendant that has no handler.
             _ => self.signal_child(signal),
         }
     }
@@ -235,7 +245,7 @@ impl Enforcer {
         self.step();
 
         // We did not stop these processes ourselves, so `resume` would skip them, now or after a
-        // renewal.
+        // renewal. If our lease no longer covers them, they stay stopped until that renewal.
         self.tree.mark_all_for_resume();
         let now = Timestamp::now();
         if self.may_run(now) {
@@ -256,6 +266,7 @@ impl Enforcer {
         match self.phase {
             Phase::Running => self.step_running(now),
             Phase::Paused { waited, last_step } => self.step_paused(waited, last_step, now),
+            // There is no way back from these phases. Their signals are sent below.
             Phase::Ending | Phase::Killed { .. } => {}
         }
 
@@ -267,6 +278,8 @@ impl Enforcer {
                 self.phase = Phase::Killed { since: now };
             }
         } else if self.may_run(now) {
+            // A paused tree gets neither: it could not handle a TERM, and a CONT would let it work
+            // without the lease.
             self.send_due_terms(now);
             self.keep_resumed(now);
         }
@@ -278,6 +291,8 @@ impl Enforcer {
             // result must not be reported as cut short by the lease.
             self.end_leftovers(exit.at, now);
         } else if self.deadlines.first().reached(now) {
+            // No renewal has come in time, or the lease is lost. A pause keeps the child's work for
+            // a late renewal. Without one, the tree has to end before the lease does.
             if self.try_pause() {
                 self.phase = Phase::Paused { waited: Duration::ZERO, last_step: now };
                 self.events.push(FromWatchdog::Paused);
@@ -306,7 +321,9 @@ impl Enforcer {
         self.phase = Phase::Paused { waited, last_step: now };
 
         // We pause again at every step, because any other process may have sent the tree CONT. This
-        // is also where we notice that the lease was lost, since `may_pause` is false then.
+        // is also where we notice that the lease was lost, since `may_pause` is false then. Without
+        // the limit of `--max-pause`, an outage of the store would leave the job stopped for as
+        // long as it lasts.
         if waited >= self.policy.max_pause() || !self.try_pause() {
             self.end_because_of_lease(now);
         }
@@ -316,8 +333,10 @@ impl Enforcer {
     pub(super) fn next_wakeup(&self) -> Duration {
         let now = Timestamp::now();
         match self.phase {
+            // We wake at the next deadline, or its signal would be late.
             Phase::Running => self.deadlines.first().left(now).min(MAX_SLEEP),
             Phase::Ending => self.deadlines.kill.left(now).min(RECHECK_INTERVAL),
+            // The deadline has passed, so waiting for it would be a busy loop.
             Phase::Paused { .. } | Phase::Killed { .. } => RECHECK_INTERVAL,
         }
     }
@@ -325,16 +344,22 @@ impl Enforcer {
     /// Returns how the child ended, once there is no process left to wait for.
     ///
     /// The supervisor releases the lock when it learns this. If we answered as soon as the child
-    /// has ended, its background processes would work alongside the next holder.
+    /// has ended, its background processes would work alongside the next holder. With `--on-lost
+    /// warn` we do answer then, because nothing would ever end them, and a daemon would keep the
+    /// lock forever.
     pub(super) fn poll_exit(&mut self) -> Option<ChildStatus> {
+        // There is no answer while the child itself is alive.
         let exit = self.child_exit?;
         if self.tree.poll_empty() {
             return Some(exit.status);
         }
 
         if self.is_stuck() {
+            // KILL has not worked, and waiting could take forever. We report the end, and so let
+            // the lock be released although these processes remain.
             self.warn_with_names("cannot stop processes in the background");
         } else if self.policy.stops_child() {
+            // The remaining processes are being ended, or soon will be.
             return None;
         } else {
             self.warn_with_names(
@@ -363,6 +388,8 @@ impl Enforcer {
         let mut delay = Duration::from_millis(1);
         loop {
             self.step();
+            // We give up on a stuck tree, or this process would never exit. Its work may go on, as
+            // may that of a service, so the lease has to expire in both cases.
             if self.tree.poll_empty() || self.is_stuck() {
                 return self.tree.poll_empty() && !uses_a_service;
             }
@@ -375,12 +402,16 @@ impl Enforcer {
         matches!(self.phase, Phase::Ending | Phase::Killed { .. })
     }
 
+    /// Whether the first KILL is so long ago that whatever has survived it is not worth waiting
+    /// for.
     fn is_stuck(&self) -> bool {
         let Phase::Killed { since } = self.phase else { return false };
         since.plus(STUCK_AFTER).reached(Timestamp::now())
     }
 
-    /// Whether the lease still covers the tree. Every CONT depends on this.
+    /// Whether the tree may run: it is not paused, and KILL is not due. We continue the user's
+    /// processes only if this is true, since they could otherwise work alongside the next holder.
+    /// Only `ProcessTree::kill` sends CONT regardless, to nested watchdogs, which do no such work.
     ///
     /// The phase alone does not tell us. If this process was frozen, it can be `Running` long after
     /// the deadline.
@@ -391,7 +422,8 @@ impl Enforcer {
     /// Reaps the child and the orphans that have ended, and notes what has happened to the child.
     fn reap_children(&mut self, now: Timestamp) {
         while let Some((pid, status)) = process::reap_next(self.child) {
-            // Orphans only need to be reaped. After the child's end, one of them may have its pid.
+            // Orphans only need to be reaped. After the child's end, one of them may have its pid,
+            // and its status would replace the child's.
             if pid != self.child || self.child_exit.is_some() {
                 continue;
             }
@@ -415,9 +447,13 @@ impl Enforcer {
     ///
     /// If it has not, part of the tree would work without a lease, so the caller must end it.
     fn try_pause(&mut self) -> bool {
+        // No renewal can come: the lease is lost, its deadline is final as with `--max-hold`, or
+        // pauses are turned off. A pause would only use up the time for cleaning up.
         if !self.deadlines.may_pause {
             return false;
         }
+        // The container of a paused `docker run` would work on, and `script` can hang after a
+        // pause.
         if !self.tree.all().iter().all(unstoppable::may_be_paused) {
             return false;
         }
@@ -440,6 +476,7 @@ impl Enforcer {
     /// For a while after a resume, continues the processes that stop again in reaction to the
     /// pause. After that time we take a stop to be intended, and leave it alone.
     fn keep_resumed(&mut self, now: Timestamp) {
+        // There was no recent resume, so any stop is someone else's wish.
         let Some(resumed_at) = self.resumed_at else { return };
         if resumed_at.plus(RESUME_SETTLE_TIME).reached(now) {
             self.resumed_at = None;
@@ -449,7 +486,9 @@ impl Enforcer {
         }
     }
 
-    /// Begins to end the tree, and tells the supervisor that the lease is the reason.
+    /// Begins to end the tree, and tells the supervisor that the lease is the reason. A tree that
+    /// is ending already keeps its reason. If only leftovers are being ended, for example, the
+    /// child has finished and must not be reported as cut short.
     fn end_because_of_lease(&mut self, now: Timestamp) {
         if !self.is_ending() {
             self.events.push(FromWatchdog::Stopping);
@@ -486,7 +525,8 @@ impl Enforcer {
     }
 
     /// Enters [`Phase::Ending`]: TERM now, and KILL at `kill_at` or at the current deadline,
-    /// whichever is earlier.
+    /// whichever is earlier. A second call does nothing, since it would take a killed tree back to
+    /// `Ending`, or schedule TERM for the processes of the clean-up.
     fn begin_ending(&mut self, now: Timestamp, kill_at: Timestamp) {
         if self.is_ending() {
             return;
@@ -530,6 +570,7 @@ impl Enforcer {
     fn on_term_sent_to_child(&mut self, now: Timestamp) {
         self.child_term_at = Some(now);
         // The child is among the processes of `pending_term`, and must be skipped there.
+        // If it cannot be read, it has been reaped or is not visible in `/proc`.
         if let Some(child) = ProcessInfo::read(self.child.as_raw()) {
             self.term_sent_to.insert(child.identity());
         }
@@ -550,18 +591,22 @@ impl Enforcer {
         let mut due = Vec::new();
         let pending = self.pending_term.take_if(|pending| all_are_due || pending.at.reached(now));
         if let Some(pending) = pending {
-            // The list is empty if we cannot see the tree, so the group is all that we can reach.
+            // The list is empty if we cannot see the tree, so the group is all that we can reach. A
+            // child that is still alive then gets a second TERM, which we cannot avoid.
             if !self.tree.is_visible() {
                 self.tree.signal_group(Signal::SIGTERM);
             }
             due = pending.processes;
         }
         if orphans_are_due {
+            // These are our own children, so no parent is left to end them.
             due.extend(self.tree.top_level());
         }
 
         for process in due {
             let is_first_term = self.term_sent_to.insert(process.identity());
+            // An orphan is listed at every step, and may be in the pending list too. A second TERM
+            // could cut its clean-up short.
             if is_first_term {
                 let _ = process.signal(Signal::SIGTERM);
             }
@@ -580,6 +625,8 @@ impl Enforcer {
     /// pid now, because the kernel does not reuse it before we have reaped the child.
     fn signal_or_warn(&mut self, target: i32, signal: i32) {
         debug_assert!(self.child_exit.is_none(), "the child's pid may have been reused");
+        // The user should learn why the signal has no effect. Any other error means that the target
+        // is gone, which needs no warning.
         if process::send_signal(target, signal) == Err(Errno::EPERM) {
             let signal = signals::name(signal);
             let text = format!("cannot send {signal}: the command runs as another user");
@@ -594,6 +641,8 @@ impl Enforcer {
     }
 }
 
+/// Appends the first few `names` to `text`, so that a large tree still makes one short line. There
+/// are none if the tree is not visible, and `text` would then end in a bare colon.
 fn with_names(text: &str, names: &BTreeSet<String>) -> String {
     if names.is_empty() {
         return text.to_owned();

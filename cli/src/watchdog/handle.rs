@@ -52,6 +52,8 @@ impl WatchdogHandle {
             // It blocks every other signal that could end it.
             let _ = kill(self.pid, Signal::SIGKILL);
         }
+        // A signal may interrupt the wait before the watchdog has ended. Any other error means that
+        // it has been reaped already.
         while waitpid(self.pid, None) == Err(Errno::EINTR) {}
     }
 }

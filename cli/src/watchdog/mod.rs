@@ -146,15 +146,19 @@ impl Watchdog {
                     (Some(ToWatchdog::Deadlines(_) | ToWatchdog::Signal(_)), None) => {}
                 },
                 _ = sigcont.recv() => {
+                    // We may have been stopped together with the tree, which then relies on us to
+                    // continue it.
                     if let Some(enforcer) = &mut running {
                         enforcer.on_continued();
                     }
                 }
-                // These two only wake us for the step below.
+                // These two only wake us for the step below. Without a child there is no deadline,
+                // and a sleep of zero would make this a busy loop.
                 _ = sigchld.recv() => {}
                 () = clock::sleep(wakeup.unwrap_or_default()), if wakeup.is_some() => {}
             }
 
+            // No child runs while the supervisor waits for the lock or releases it.
             let Some(enforcer) = &mut running else { continue };
             enforcer.step();
             let exit_status = enforcer.poll_exit();
@@ -215,11 +219,13 @@ async fn end_after_supervisor_died(
     policy: StopPolicy,
 ) -> bool {
     let Some(mut enforcer) = running else {
-        // The last child may have left processes that we could not stop, or were told not to.
+        // The last child may have left processes that we could not stop, or were told not to. We
+        // adopt all its orphans, so any child of ours is such a process.
         return !process::has_children();
     };
 
-    // With `--on-lost warn`, the user has asked us never to stop the child.
+    // With `--on-lost warn`, the user has asked us never to stop the child. Its work then goes on,
+    // so the lock must not be freed early.
     let (work_is_over, fate) = if policy.stops_child() {
         (enforcer.end_after_crash().await, "was stopped")
     } else {

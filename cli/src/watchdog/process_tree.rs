@@ -29,7 +29,8 @@ const MAX_STOP_PASSES: usize = 20;
 /// How long a pause waits, in total, for parents to stop before it stops their children. It must
 /// fit into the margin between KILL and the end of the lease, which is this long for a TTL of 1 s.
 const MAX_WAIT_FOR_PARENTS: Duration = Duration::from_millis(50);
-/// The interval at which we look whether a parent has stopped.
+/// The interval at which we look whether a parent has stopped. It is short because all parents of
+/// the tree share [`MAX_WAIT_FOR_PARENTS`].
 const STOP_POLL_INTERVAL: Duration = Duration::from_micros(100);
 
 /// The descendants of this process that belong to the user's command.
@@ -85,6 +86,8 @@ impl ProcessTree {
             // The kernel's answer would include the unrelated children, which may never end.
             self.roots().is_empty()
         } else {
+            // Every descendant is our child or below one. If there are unrelated children that we
+            // cannot tell apart without `/proc`, this errs towards "not empty", which is safe.
             !process::has_children()
         }
     }
@@ -131,8 +134,9 @@ impl ProcessTree {
         self.stop_all(Timestamp::now().plus(MAX_WAIT_FOR_PARENTS))
     }
 
-    /// Continues the paused processes. Children go first, so that no parent finds its child
-    /// stopped.
+    /// Continues the processes in `to_resume`, and leaves stopped those that the user's command has
+    /// stopped itself. Children go first, so that no parent finds its child stopped. If the tree is
+    /// not visible we have no such list, and continue the whole group, which is what we stopped.
     pub(super) fn resume(&self) {
         if !self.is_visible {
             self.signal_group(Signal::SIGCONT);
@@ -146,7 +150,9 @@ impl ProcessTree {
     }
 
     /// Continues the resumed processes that have stopped again. `su` stops itself when it learns
-    /// that its child was stopped, even if that is over, and nobody else would continue it.
+    /// that its child was stopped, even if that is over, and nobody else would continue it. A
+    /// process that is running gets no further CONT, and one that we did not resume is not ours to
+    /// continue.
     pub(super) fn resume_again(&self) {
         for process in self.without_nested_runs() {
             if process.is_stopped && self.to_resume.contains(&process.identity()) {
@@ -166,7 +172,8 @@ impl ProcessTree {
         self.to_resume.clear();
     }
 
-    /// Kills all processes that we can find. Call it again until the tree is empty.
+    /// Kills all processes that we can find. Call it again until the tree is empty. If the tree is
+    /// not visible, we can reach only the child's group.
     pub(super) fn kill(&mut self) {
         if !self.is_visible {
             self.signal_group(Signal::SIGKILL);
@@ -194,9 +201,12 @@ impl ProcessTree {
     }
 
     /// Sends SIGSTOP to every running process. Until `wait_for_parents_until`, each parent may stop
-    /// before we go on to its children. Returns whether we have certainly reached all processes.
+    /// before we go on to its children. Returns false if some process may still be running, so that
+    /// the caller ends the tree instead of trusting the pause.
     fn stop_all(&mut self, wait_for_parents_until: Timestamp) -> bool {
         if !self.is_visible {
+            // The group is all that we can reach, and we have to take it for the whole tree. If it
+            // is empty, whatever remains has left it and cannot be stopped.
             let Some(group) = self.group else { return false };
             return killpg(group, Signal::SIGSTOP).is_ok();
         }
@@ -213,7 +223,8 @@ impl ProcessTree {
             self.walk(|process| {
                 let is_new = seen.insert(process.pid);
                 // A process that is stopped already was stopped by an earlier call, or by someone
-                // else. In the second case it is not ours to continue.
+                // else. In the second case it is not ours to continue. A zombie does no work, and a
+                // process of an earlier pass has had its signal.
                 if is_new && process.is_alive && !process.is_stopped {
                     stopped.push(process.identity());
                     let is_denied = process.signal(Signal::SIGSTOP) == Err(Errno::EPERM);
@@ -245,13 +256,18 @@ impl ProcessTree {
     /// We list the children of a process after `visit` has returned. So if `visit` stops the
     /// process, the list includes whatever it has forked until then.
     fn walk(&self, mut visit: impl FnMut(&ProcessInfo) -> Descend) -> Vec<ProcessInfo> {
+        // Without a visible tree, the pids could be incomplete or mean other processes.
         let mut unvisited = if self.is_visible { self.roots() } else { Vec::new() };
         let mut alive = Vec::new();
         while let Some(pid) = unvisited.pop() {
+            // It has been reaped since we listed it. Its children have come to us, and the next
+            // walk finds them.
             let Some(process) = look_up(pid) else { continue };
             if visit(&process) == Descend::Yes {
                 unvisited.extend(procfs::children(pid));
             }
+            // A zombie does no work and takes no signal, so it should not appear in a warning
+            // either.
             if process.is_alive {
                 alive.push(process);
             }
@@ -280,7 +296,9 @@ fn look_up(pid: i32) -> Option<ProcessInfo> {
 }
 
 /// Blocks until the process has stopped or is gone, but not beyond `deadline`. A process without
-/// children has no stop of a child to react to, so we do not wait for it.
+/// children has no stop of a child to react to, so we do not wait for it. The deadline is needed
+/// because some processes do not stop, such as one that is stuck in the kernel, and its children
+/// would meanwhile run on beyond the lease.
 fn wait_until_parent_stops(pid: i32, deadline: Timestamp) {
     while !deadline.reached(Timestamp::now())
         && !procfs::children(pid).is_empty()

@@ -57,6 +57,7 @@ pub(crate) enum FromWatchdog {
 
 /// Writes one message. It blocks while the pipe is full.
 pub(super) fn send(mut pipe: &PipeWriter, message: &impl Serialize) {
+    // Only defensive: our messages are plain data, which always serializes.
     if let Ok(line) = serde_json::to_string(message) {
         // An error means that the other process is dead. We learn that from our own `Receiver`, so
         // that there is one place to handle it.

@@ -17,6 +17,7 @@ use crate::watchdog::process_tree::ProcessTree;
 /// The time until the first check. Each interval is twice as long as the one before, because a
 /// check reads the state of every process of the tree, which a long job should not pay for often.
 const FIRST_INTERVAL: Duration = Duration::from_millis(250);
+/// The limit of that doubling, so that a process which a long job starts late is still noticed.
 const MAX_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Looks for unstoppable processes from time to time.
@@ -56,6 +57,7 @@ impl UnstoppableProcesses {
     }
 }
 
+/// What to tell the user about this process, or `None` if our signals can stop its work.
 fn warning_about(process: &ProcessInfo) -> Option<String> {
     let name = format::printable(&process.name);
     if process.belongs_to_another_user() {
@@ -81,13 +83,19 @@ pub(super) fn uses_a_service(process: &ProcessInfo) -> bool {
     // We look at the name first, and read the arguments only of these few programs. That read
     // touches the memory of the process and can hang if its disk does, and the watchdog with it.
     match process.name.as_str() {
+        // These subcommands, with `compose up`, start work in a container. Others, such as `docker
+        // ps`, should neither cause a warning nor prevent a pause.
         "docker" | "nerdctl" => has_any_argument(process, &["run", "exec", "start", "up"]),
         // With `--scope`, it runs the command itself, so the command stays in our tree.
         "systemd-run" => !has_any_argument(process, &["--scope"]),
+        // Any other program is taken to do its own work. A client that we do not know is therefore
+        // paused, and causes no warning.
         _ => false,
     }
 }
 
+/// Whether a whole argument, in any position, equals one of `words`. False if the command line
+/// cannot be read, for example because the process has ended.
 fn has_any_argument(process: &ProcessInfo, words: &[&str]) -> bool {
     let command_line = fs::read(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();
     let mut arguments = command_line.split(|byte| *byte == 0);

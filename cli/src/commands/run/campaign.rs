@@ -4,10 +4,13 @@
 //! single term. `elect` begins another whenever it has lost its lease, and `run --shards` whenever
 //! the shards of this worker have changed.
 //!
-//! While the child runs, signals are forwarded to it. At all other times a *termination signal*,
-//! such as INT or TERM, ends what we are waiting for. The release is an exception and gives way
-//! only to a *repeated* signal, because the one that ended the child often reaches us twice, and
-//! the lock would then stay taken until its lease expires.
+//! While the child runs, signals are forwarded to it. Before that, a *termination signal*, such as
+//! INT or TERM, ends the opening of the stores or the wait for the lock. Only the renewal of a
+//! provisional lease listens for none, so a signal that arrives during it goes to the child.
+//! Whatever gives the lock up yields only to a *repeated* signal, which is one that comes at least
+//! a second after the previous, if there was any. That holds for the release, the recording of
+//! `--once`, the freeing after a crash and `shut_down`. The signal that ended the child often
+//! reaches us twice, and the lock would otherwise stay taken until its lease expires.
 
 use std::time::Duration;
 
@@ -44,6 +47,8 @@ impl Summary {
     /// Notes that a signal has ended the wait for the lock, and returns the exit code.
     fn on_wait_interrupted(&mut self, signal: i32) -> u8 {
         // In the background or without a terminal, an INT came from `kill` and not from a key.
+        // `ctrl_c` makes this process die of INT instead of exiting, which ends a shell's loop, and
+        // that is meant only for a typed ^C.
         if signal == SIGINT && Terminal::find().is_ours() {
             self.ctrl_c = Some(CtrlC::ToJob);
         }
@@ -70,6 +75,8 @@ impl TermEnd {
     fn exit_code(self) -> u8 {
         match self {
             Self::Finished { exit_code } | Self::ShardsChanged { exit_code } => exit_code,
+            // The child's own code would hide that it was cut short, since it may answer TERM with
+            // 0.
             Self::LeaseLost | Self::WatchdogDied => exit::LOST,
         }
     }
@@ -117,6 +124,8 @@ impl Campaign<'_> {
                 break term;
             }
 
+            // An election gets here after a loss. A worker gets here when its shards have changed,
+            // which is routine and needs no message.
             if self.job.kind == JobKind::Election {
                 // Only the watchdog can start the child, and we cannot fork a new one now that we
                 // have threads. We would win the lock only to give it up again.
@@ -137,9 +146,11 @@ impl Campaign<'_> {
             // expire. For the same reason we do not shut down, which would end our session.
             std::mem::forget(self.request);
         } else if self.request.needs_cleanup() {
-            // A quorum does not wait for the checks of its slower stores. We let them finish, so
-            // that the next run finds their results cached, unless the user is waiting for an
-            // error or has typed ^C.
+            // Plain locks and `--once` skip this branch, since their release is all they need.
+            // Before its first use, each store is checked for working conditional writes, and a
+            // quorum does not wait for the checks of its slower stores. We let them finish, so that
+            // the next run finds their results cached, unless the user is waiting for an error or
+            // has typed ^C.
             if last_term.is_ok() && self.summary.ctrl_c.is_none() {
                 wait::finish_checks(&self.stores, &mut self.signals, self.job.global.quiet).await;
             }
@@ -159,8 +170,13 @@ impl Campaign<'_> {
 
         let is_election = self.job.kind == JobKind::Election;
         match term {
+            // The child has ended by itself, or we did not get the lock. That ends an election too.
             Ok(TermEnd::Finished { .. }) => false,
+            // The child was ended only so that it can start again with the new shards.
             Ok(TermEnd::ShardsChanged { .. }) => true,
+            // A `run`, even of shards, exits and leaves it to its caller whether work that was cut
+            // short is repeated. After a watchdog's death, our caller tells the user why the
+            // election cannot go on.
             Ok(TermEnd::LeaseLost | TermEnd::WatchdogDied) => is_election,
             // The lease can also be lost before the child has started. Other errors, such as a
             // missing program, would only repeat themselves.
@@ -180,6 +196,8 @@ impl Campaign<'_> {
             AcquireOutcome::Acquired(guard) => {
                 let _holding = Stopwatch::start(metrics::HOLD_SECONDS);
                 let term = self.hold(guard).await;
+                // `hold` has set the outcome. Both of these mean that we lost the lock while the
+                // child ran, whether or not we stopped it.
                 if matches!(self.summary.report.outcome(), RunOutcome::Lost | RunOutcome::Overrun) {
                     metrics::count(metrics::LOST);
                 }
@@ -187,6 +205,8 @@ impl Campaign<'_> {
                 return term;
             }
             AcquireOutcome::Busy(_) => self.on_busy(),
+            // With `--once`, an earlier run has succeeded. The work is done, so a caller that
+            // retries must see a success.
             AcquireOutcome::Done(done) => {
                 self.summary.report.set_outcome(RunOutcome::AlreadyDone);
                 let at = humantime::format_rfc3339_seconds(done.at);
@@ -220,6 +240,9 @@ impl Campaign<'_> {
                 // not wait is made with it.
                 biased;
                 Some(()) = identity_locked => {
+                    // We keep the local lock from now on, and asking for it again would wait
+                    // forever. The wait at the store starts over with the identity, and gets only
+                    // the rest of the timeout.
                     self.identity_lock = None;
                     self.request.set_identity(args.identity.as_deref().unwrap_or_default());
                     timeout = timeout.map(|timeout| timeout.saturating_sub(started.elapsed()));
@@ -236,12 +259,15 @@ impl Campaign<'_> {
                 AcquireOutcome::Acquired(guard) if !guard.is_held() => {
                     self.release(guard, None).await;
                 }
+                // We hold the lock, or the wait has ended without it.
                 outcome => return Ok(outcome),
             }
         }
     }
 
-    /// Notes that someone else has the lock, and returns the exit code.
+    /// Notes that someone else has the lock, and returns the exit code. `--skip-if-busy` makes that
+    /// a success. Otherwise the code is the same with and without `--wait`, and only the report
+    /// tells a wait that ran out from an attempt that did not wait.
     fn on_busy(&mut self) -> u8 {
         let args = self.job.args;
         let (outcome, exit_code) = if args.skip_if_busy {
@@ -258,7 +284,8 @@ impl Campaign<'_> {
     /// Runs the child under `guard`, and gives the lock up afterwards.
     async fn hold(&mut self, guard: AnyGuard) -> Result<TermEnd, CliError> {
         // A waiter that was admitted from a queue may have a provisional lease of a few seconds.
-        // The deadlines for the child are counted back from its end, and could be due at once.
+        // The deadlines for the child are counted back from its end, and could be due at once. This
+        // renews only if less than half of the TTL is left.
         guard.renew_provisional_lease(self.job.args.ttl).await;
         self.summary.report.set_tokens(&guard.tokens(&self.job.name));
 
@@ -272,7 +299,8 @@ impl Campaign<'_> {
             }
             Err(error) => {
                 self.summary.report.set_outcome(RunOutcome::NotStarted);
-                // The history of a key of `--once` says how each of its runs failed.
+                // The child never ran, so it is safe to release. The history of a key of `--once`
+                // says how each of its runs failed, whereas an ordinary release has no reason.
                 let reason =
                     self.job.args.once.then(|| format!("not started: exit {}", error.code));
                 self.release(guard, reason).await;
@@ -281,6 +309,8 @@ impl Campaign<'_> {
         }
     }
 
+    /// Gives the lock up without a release. `holders_to_free` is empty if some work may have
+    /// survived or `--min-hold` is not over, and the lease then expires by itself.
     async fn on_watchdog_died(&mut self, guard: AnyGuard, holders_to_free: &[HolderId]) {
         // Dropping the guard would release the lock, although some work may have survived. And if
         // none has, we remove the entry below, so a release could hand another process of this host
@@ -290,6 +320,7 @@ impl Campaign<'_> {
 
         tokio::select! {
             () = self.job.free_after_crash(&self.stores, holders_to_free) => {}
+            // The user need not wait for a slow store, since the lease expires anyway.
             _ = self.signals.repeated_termination_signal() => {}
         }
     }
@@ -316,6 +347,8 @@ impl Campaign<'_> {
                     return Err(error);
                 }
             },
+            // Every other lock, and a run of `--once` that has failed. The release of such a run
+            // lets the next caller do the work again.
             guard => self.release(guard, self.reason_for_history(child)).await,
         };
         if let Some(loss) = &loss {
@@ -323,6 +356,8 @@ impl Campaign<'_> {
         }
         self.summary.ctrl_c = self.ctrl_c_that_killed(child);
 
+        // Its work is unfinished whatever its exit code, even if the release still found the lease
+        // held.
         if child.was_stopped_for_lease() {
             self.summary.report.set_outcome(RunOutcome::Lost);
             return Ok(TermEnd::LeaseLost);
@@ -345,6 +380,7 @@ impl Campaign<'_> {
     }
 
     /// Tells the user that the release has found the lease lost, unless they know that already.
+    /// They do if we have stopped the child for it, and nothing is printed then.
     fn report_loss_found_at_release(&self, loss: &str, child: &ChildEnd) {
         let text = format::printable(&format!("the command finished without the lock: {loss}"));
         if child.lease_end_cause.is_none() {
@@ -356,7 +392,9 @@ impl Campaign<'_> {
         }
     }
 
-    /// Returns who got the INT, if the child died of a ^C that was typed at the terminal.
+    /// Returns who got the INT, if the child died of a ^C that was typed at the terminal. We then
+    /// die of INT too, so that a shell's loop around us ends. If neither the child nor we were in
+    /// the foreground, or we got no INT, it came from `kill`, and we only pass on the exit code.
     fn ctrl_c_that_killed(&self, child: &ChildEnd) -> Option<CtrlC> {
         // A child that handles ^C and exits has dealt with it, and a shell would carry on too.
         if child.fatal_signal() != Some(SIGINT) {
@@ -364,6 +402,8 @@ impl Campaign<'_> {
         }
 
         if child.had_terminal {
+            // The terminal sent the INT to the child's group alone, so a script that has called us
+            // still needs one.
             Some(CtrlC::ToChild)
         } else if self.signals.was_interrupted() && Terminal::find().is_ours() {
             // We were in the foreground, got the INT and forwarded it.
@@ -374,7 +414,8 @@ impl Campaign<'_> {
     }
 
     /// What the lock's history says about a child that `--max-hold` has cut short, or about a run
-    /// of `--once` that has failed. An ordinary release has no reason.
+    /// of `--once` that has failed. An ordinary release has no reason. A child that finished by
+    /// itself just as `--max-hold` ran out was not cut short, and the history must not say so.
     fn reason_for_history(&self, child: &ChildEnd) -> Option<String> {
         if let Some(LeaseEndCause::MaxHold(max_hold)) = &child.lease_end_cause
             && child.was_stopped_for_lease()
@@ -414,6 +455,8 @@ impl Campaign<'_> {
         // After a loss, the library still records the success unless another run came first.
         let fate = match outcome {
             Ok(()) => "its success is recorded all the same",
+            // We know what happened, so this is reported as a loss. After any other error we do
+            // not.
             Err(error) if error.kind() == ErrorKind::Lost => "its success is not recorded",
             Err(error) => return Err(error.into()),
         };
@@ -424,7 +467,8 @@ impl Campaign<'_> {
     /// description of that.
     ///
     /// A release that fails is only a warning. The work was done under the lock, and the lease
-    /// expires by itself, so the caller should still get the child's exit code.
+    /// expires by itself, so the caller should still get the child's exit code. For a shard worker
+    /// this only looks whether the lease is lost, since the next child may get the same shards.
     async fn release(&mut self, guard: AnyGuard, reason: Option<String>) -> Option<String> {
         let unconfirmed = "the store did not confirm the release: the lock expires by itself";
         tokio::select! {

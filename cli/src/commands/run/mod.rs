@@ -36,6 +36,8 @@ pub(crate) fn run(global: &GlobalArgs, args: &RunArgs) -> Result<u8, CliError> {
 
 /// Like [`run`], but runs the child again after each loss of the lease.
 pub(crate) fn elect(global: &GlobalArgs, args: ElectArgs) -> Result<u8, CliError> {
+    // With several stores, the options below would ask for a quorum lock, which we do not offer as
+    // an election.
     if global.stores().len() > 1 {
         return Err(CliError::new(exit::USAGE, "an election needs a single --store"));
     }
@@ -128,7 +130,8 @@ fn run_supervisor(
         summary.report.print(exit_code);
     }
 
-    // A shell ends its loop or script after ^C only if the command has died of the signal.
+    // A shell ends its loop or script after ^C only if the command has died of the signal. This is
+    // set only if a typed ^C has ended the wait or killed the child.
     if let Some(ctrl_c) = summary.ctrl_c {
         terminal::die_of(ctrl_c);
     }
