@@ -39,7 +39,8 @@ kill -s KILL 0
 /// We read at most this many bytes, so that a check that prints forever cannot fill our memory.
 const MAX_OUTPUT: u64 = 4096;
 
-/// The callback for the library, which decides when to ask and how long to wait.
+/// The callback for the library, which decides when to ask and how long to wait. It drops the
+/// future of a check that takes too long, so we need no timeout here.
 pub(crate) fn callback(command: &str) -> impl Fn(HolderInfo) -> BoxFuture<'static, bool> + use<> {
     let command = command.to_owned();
     move |holder| is_gone(command.clone(), holder).boxed()
@@ -47,7 +48,9 @@ pub(crate) fn callback(command: &str) -> impl Fn(HolderInfo) -> BoxFuture<'stati
 
 /// Whether the check has printed exactly `gone`, with or without a newline, and exited with 0.
 ///
-/// The exit code alone would not do: a mistake such as `! missing-program` also exits with 0.
+/// The exit code alone would not do: a mistake such as `! missing-program` also exits with 0. Nor
+/// would the word alone, from a check that fails after printing it. The two patterns are the
+/// check's output without and with its own newline, followed by the wrapper's newline and the code.
 async fn is_gone(command: String, holder: HolderInfo) -> bool {
     match output_and_code(&command, &holder).await {
         Ok(answer) => matches!(&answer[..], b"gone\n0" | b"gone\n\n0"),

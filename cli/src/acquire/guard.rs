@@ -39,14 +39,19 @@ pub(crate) struct Tokens {
 }
 
 impl AnyGuard {
-    /// Whether the lease is still valid by our own clocks. It sends no request.
+    /// Whether the lease has not ended. It sends no request. For locks, this also means that the
+    /// deadline has not passed by our own clocks.
     pub(crate) fn is_held(&self) -> bool {
         match self {
             Self::Lock(guard) => guard.is_held(),
             Self::Locks(guard) => guard.is_held(),
             Self::Run(run) => run.guard().is_held(),
             Self::Shards(set) => {
-                // A lease at risk has failed to renew, but its deadline has not passed yet.
+                // A lease at risk is late with a renewal, but the work may go on under it. If `run`
+                // has allowed late renewals, the worker's session stays `AtRisk` beyond its
+                // deadline, so we return true although it is overdue. `ShardGroup::next_set` hands
+                // out no shards of an overdue session, and the watchdog looks at the clocks again
+                // before it starts the child.
                 matches!(set.watch().status().phase, LeasePhase::Held | LeasePhase::AtRisk)
             }
         }
@@ -61,8 +66,12 @@ impl AnyGuard {
         let guard = match self {
             Self::Lock(guard) => guard,
             Self::Run(run) => run.guard(),
+            // Neither has a provisional lease. Each of several locks has an ordinary lease of its
+            // own by the time it is granted, and a worker's lease is its session.
             Self::Locks(_) | Self::Shards(_) => return,
         };
+        // An ordinary lease is renewed after a third of its TTL, so it normally has more than half
+        // left, and costs no additional write here.
         if guard.remaining() < ttl / 2 {
             // After an error we still have the rest of the lease, and the library keeps trying.
             let _ = guard.renew().await;
@@ -98,7 +107,8 @@ impl AnyGuard {
         Tokens { by_name, holder: Some(guard.id().to_string()) }
     }
 
-    /// The history entry of the previous holder, which tells whether it released or crashed.
+    /// The history entry of the previous holder, which tells whether it released or crashed. Of
+    /// several locks, one that was not released wins. Shards have no such entry of their own.
     pub(crate) fn previous(&self) -> Option<PastHolder> {
         match self {
             Self::Lock(guard) => guard.previous(),
@@ -108,7 +118,9 @@ impl AnyGuard {
         }
     }
 
-    /// Completes when another process waits for the lock, or for some of the shards.
+    /// Completes when the work should make way. For locks, that is when another process waits for
+    /// one of them. For a worker, nobody need be waiting: it completes when a shard is new or
+    /// revoked, or when the worker has left its group, since the child then has the wrong shards.
     pub(crate) fn wanted(&self) -> BoxFuture<'static, ()> {
         match self {
             Self::Lock(guard) => Box::pin(guard.wanted().map(drop)),
@@ -138,7 +150,8 @@ impl AnyGuard {
         let mut watch = self.watch();
 
         // An ordinary renewal writes the lock's record, and so notices by itself. The watch of
-        // shards follows the session itself, so it does not count as being under one.
+        // shards follows the session itself, so it does not count as being under one. Shards need
+        // the reads all the same, because those renewals do not touch the group's record.
         if !watch.is_under_session() && !matches!(self, Self::Shards(_)) {
             return std::future::pending().await;
         }
@@ -146,6 +159,7 @@ impl AnyGuard {
         let mut confirmed = watch.status().renewals;
         loop {
             let renewals = watch.changed().await.renewals;
+            // The watch also wakes up for a warning or a loss. Those would only cost further reads.
             if renewals != confirmed {
                 confirmed = renewals;
                 // A store that does not answer proves nothing. We ask again after the next renewal.
@@ -154,7 +168,8 @@ impl AnyGuard {
         }
     }
 
-    /// The numbers of the shards, one a line. `None` for other kinds of guard.
+    /// The numbers of the shards, one a line, for the child's `LEASELOCK_SHARDS`. `None` for other
+    /// kinds of guard.
     pub(crate) fn shards(&self) -> Option<String> {
         let Self::Shards(set) = self else { return None };
         let numbers: Vec<_> = set.tokens().iter().map(|(number, _)| number.to_string()).collect();
@@ -173,7 +188,8 @@ impl AnyGuard {
                 run.fail(reason.unwrap_or_else(|| "no reason was given".to_owned())).await
             }
             // We release nothing, because the next child may get the same shards. The worker leaves
-            // its group when this program ends.
+            // its group when this program ends. The caller still needs to know of a loss, because
+            // another worker may then have had these shards while the child ran.
             (Self::Shards(set), _) => Ok(match set.watch().status().phase {
                 LeasePhase::Lost(reason) => ReleaseOutcome::AlreadyLost(reason),
                 _ => ReleaseOutcome::Released,
@@ -183,7 +199,8 @@ impl AnyGuard {
 }
 
 impl Tokens {
-    /// The token, unless there are several locks.
+    /// The token, unless there are several locks or shards. Each has a token of its own, so work
+    /// that took one of them for all would fence with the wrong number.
     pub(crate) fn one(&self) -> Option<FencingToken> {
         match self.by_name.as_slice() {
             [(_, token)] => Some(*token),
@@ -196,7 +213,8 @@ impl Tokens {
         self.by_name.iter().map(|(name, token)| format!("{name}={token}")).collect()
     }
 
-    /// An object of the tokens by name. `None` unless there are several locks.
+    /// An object of the tokens by name. `None` unless there are several locks or shards, because a
+    /// single token is reported by [`one`](Self::one) instead.
     pub(crate) fn to_json(&self) -> Option<serde_json::Value> {
         let pair = |(name, token): &(String, FencingToken)| (name.clone(), token.get().into());
         let all = || self.by_name.iter().map(pair).collect::<serde_json::Map<_, _>>();

@@ -19,12 +19,14 @@ use rustix::fs::{FlockOperation, Mode, OFlags, flock, open};
 
 use crate::clock;
 
-/// The pause between two attempts. We poll, because a blocking call could not be cancelled.
+/// The pause between two attempts. We poll, because a blocking call could not be cancelled. An
+/// attempt is one cheap system call, so the pause can be too short for a restarted run to notice.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
 pub(crate) struct IdentityLock {
-    /// `None` if it cannot be opened, as in a container without `/tmp`.
+    /// `None` if it cannot be opened, as in a container without `/tmp`. We then do without the file
+    /// instead of failing the run, and only the socket, if there is one, keeps runs apart.
     file: Option<OwnedFd>,
     /// A socket, and the address to which only one socket can be bound at a time.
     #[cfg(target_os = "linux")]
@@ -64,7 +66,9 @@ impl IdentityLock {
     /// Waits until this run has the lock. Do not call it again afterwards: a socket can be bound
     /// only once, so it would wait forever.
     ///
-    /// All runs take the file first, so two of them cannot each hold one half.
+    /// All runs take the file first, so two of them cannot each hold one half. Any error counts as
+    /// "taken". That can only keep us waiting like a run without an identity, while going on could
+    /// replace a holder that still works.
     ///
     /// # Cancel safety
     /// Cancel safe. The file may stay locked, and locking it again succeeds.

@@ -50,7 +50,8 @@ impl SelfDeadlock {
     pub(crate) async fn find(request: &AcquireRequest) -> Option<Self> {
         let lines = [env::var(HELD).unwrap_or_default(), held_by_ancestors()].join("\n");
         let held: Vec<_> = lines.lines().filter_map(parse_line).collect();
-        // Nearly all commands return here, and so do not pay for a read.
+        // Nearly all commands return here, and so do not pay for a read. No outer command holds any
+        // of our names, so none can be in our way.
         if !request.names().iter().any(|name| held.iter().any(|(other, _)| other == name)) {
             return None;
         }
@@ -97,7 +98,9 @@ impl SelfDeadlock {
 fn held_by_ancestors() -> String {
     let mut lines = String::new();
 
-    // In the `/proc` of another pid namespace, our parent's pid means an unrelated process.
+    // In the `/proc` of another pid namespace, our parent's pid means an unrelated process. We
+    // would take the locks of its ancestors for those of ours, and might refuse a wait that can
+    // succeed.
     if !procfs::is_proc_of_this_namespace() {
         return lines;
     }
@@ -107,7 +110,10 @@ fn held_by_ancestors() -> String {
     while let Some(process) = next {
         next = ProcessInfo::read(process.parent);
 
-        // Only the direct child of a watchdog has its variable straight from a running command.
+        // A watchdog is the process of `leaselock run` that starts the user's command. Only its
+        // direct child has the variable straight from a command that is still above us. Another
+        // ancestor may have inherited it from a command that does not wait for us, and waiting for
+        // that one is no deadlock. An environment that we may not read counts as empty.
         if !next.as_ref().is_some_and(ProcessInfo::is_watchdog) {
             continue;
         }
@@ -132,8 +138,10 @@ fn find_blocker(
     info: &LockInfo,
     held: &[(&str, FencingToken)],
 ) -> Option<Blocker> {
-    // An entry that was broken, that only `--min-hold` keeps, or that has expired goes away even
-    // if the outer command runs on. Waiting for such an entry is no deadlock.
+    // An entry that was broken, that only `--min-hold` keeps, or that has expired goes away even if
+    // the outer command runs on. Waiting for such an entry is no deadlock. The state is not `Held`
+    // if all entries have expired. The token tells the outer command's entry from that of a later
+    // holder, or of the same name in another store.
     let is_outer = |holder: &&HolderInfo| {
         !holder.broken
             && holder.released_at.is_none()
@@ -146,6 +154,8 @@ fn find_blocker(
 
     match request {
         AcquireRequest::Shared(_) => {
+            // Readers can share the lock with an outer reader. But they queue behind a waiting
+            // writer, which in turn waits for the outer command.
             if outer.iter().any(|holder| holder.mode == Mode::Exclusive) {
                 Some(Blocker::Holder)
             } else if info.waiters.iter().any(|waiter| waiter.mode == Mode::Exclusive) {
@@ -155,7 +165,9 @@ fn find_blocker(
             }
         }
         AcquireRequest::Permits(_, wanted) => {
-            // We count only the outer permits, because other holders will return theirs.
+            // We count only the outer permits, because other holders will return theirs. The queue
+            // is served in order, so a waiter that never fits blocks us even if our own permits
+            // would fit.
             let taken: u32 = outer.iter().map(|holder| holder.permits).sum();
             let never_fits = |permits: u32| {
                 info.limit.is_some_and(|limit| taken.saturating_add(permits) > limit)

@@ -86,13 +86,18 @@ pub(crate) fn check(args: &RunArgs, locks: usize, stores: usize) -> Result<(), C
         ))
         .hint("check that every variable in the key is set"));
     }
+    // Four stores need three for a majority, so they survive one failure just as three do, and have
+    // one more store that can fail. No store at all means the single default store.
     if stores > 1 && stores.is_multiple_of(2) {
         let message = format!("{stores} --store: a majority needs an odd number of stores");
         let hint = "add or remove one: an even number tolerates no more failures";
         return Err(usage(message).hint(hint));
     }
 
-    // Several locks, and a lock on several stores, exist only as plain exclusive locks.
+    // Several locks, and a lock on several stores, exist only as plain exclusive locks. With one of
+    // each, every option is available. Otherwise `single` names what the user would have to reduce,
+    // and the loop refuses the options that would be ignored, such as a `--once` that records
+    // nothing.
     let single = match (locks, stores) {
         (..=1, ..=1) => return Ok(()),
         (..=1, _) => "one --store",
@@ -108,6 +113,7 @@ pub(crate) fn check(args: &RunArgs, locks: usize, stores: usize) -> Result<(), C
         (args.once, "--once"),
         (args.min_hold.is_some(), "--min-hold"),
         (args.identity.is_some(), "--identity"),
+        // Several locks on one store support this option. Only a quorum does not.
         (args.owner.dead_if.is_some() && stores > 1, "--dead-if"),
     ] {
         if given {
@@ -165,7 +171,7 @@ impl AcquireRequest {
         }
 
         // Several locks or several stores decide the primitive by themselves. With several stores,
-        // `check` has made sure that there is only one name.
+        // `check` has made sure that there is only one name. `concat` is therefore that name.
         let (store, name) = match (stores, locks) {
             ([store], [name]) => (store, name),
             ([store], names) => {
@@ -191,6 +197,8 @@ impl AcquireRequest {
         }
         if let Some(count) = args.shards {
             let shards = store.shards(name, count).ttl(args.ttl).owner(owner);
+            // A group's record is a semaphore. We only read it through this one, so the limit does
+            // not matter.
             let members = store.semaphore(name, 1);
             return Ok(Self::Shards(Box::new(ShardGroup::new(shards, members))));
         }
@@ -251,6 +259,8 @@ impl AcquireRequest {
             Self::Quorum(lock) => {
                 let members = lock.inspect().await?.members;
                 let majority = members.len() / 2 + 1;
+                // The majority is one of all stores. One that has not answered is left out of the
+                // records, so it never counts as blocking us.
                 let answers = members.into_iter().filter_map(|member| member.answer.ok());
                 return Ok(Records { records: answers.collect(), needed_to_block: majority });
             }
@@ -267,7 +277,11 @@ impl AcquireRequest {
     }
 
     /// Whether the stores should be shut down after the release, to end a session or to undo an
-    /// acquisition at a slow store of a quorum. A plain lock and a run of `--once` have neither.
+    /// acquisition at a slow store of a quorum. Without that, these would stay until they expire.
+    ///
+    /// A plain lock and a run of `--once` normally leave nothing behind, so they exit without it.
+    /// The exception is a plain waiter that has had to join a queue of others, whose session may be
+    /// left to expire.
     pub(crate) fn needs_cleanup(&self) -> bool {
         !matches!(self, Self::Lock(_) | Self::Once(_))
     }
@@ -275,7 +289,7 @@ impl AcquireRequest {
     /// Acquires the lock. A `timeout` of zero does not wait, and `None` waits forever.
     ///
     /// The library reports a busy lock as an error that carries the record. For a command that is
-    /// an ordinary outcome.
+    /// an ordinary outcome. Only that error has a `lock_info`, so all others are passed on.
     pub(crate) async fn acquire(
         &self,
         timeout: Option<Duration>,
@@ -313,6 +327,8 @@ impl AcquireRequest {
             },
             Self::Shards(group) => match group.next_set(timeout).await? {
                 Some(set) => AnyGuard::Shards(set),
+                // No shard came in time. That is no error of the library, so we have to read the
+                // record for the message ourselves.
                 None => return Ok(AcquireOutcome::Busy(Box::new(group.inspect().await?))),
             },
         };
@@ -324,6 +340,8 @@ impl AcquireRequest {
         match self {
             Self::Quorum(lock) => Ok(format::quorum_summary(&lock.inspect().await?)),
             Self::Locks(_, each) => {
+                // The locks are acquired in this order, so the first that another process has is
+                // normally the one that we are waiting for.
                 for lock in each {
                     let info = lock.inspect().await?;
                     if is_held_by_another_process(&info) {
@@ -333,6 +351,7 @@ impl AcquireRequest {
                 Ok(format!("{} were free a moment ago", self.names().join(", ")))
             }
             _ => {
+                // All other requests have exactly one record.
                 let records = self.records().await?.records;
                 Ok(records.first().map(format::lock_summary).unwrap_or_default())
             }
@@ -343,14 +362,17 @@ impl AcquireRequest {
 /// The file name of the child's program. As the default note, it tells an operator what hangs. The
 /// arguments stay out of the store, because they may contain secrets.
 fn program_name(args: &RunArgs) -> Option<String> {
-    /// In characters. The name then fits into a note even if each takes four bytes.
+    /// In characters. The name then fits into the 1024 bytes of a note even if each takes four, so
+    /// a long name cannot make the acquisition fail.
     const MAX_LENGTH: usize = 100;
 
     let name = Path::new(args.command.first()?).file_name()?.to_string_lossy();
     Some(name.chars().take(MAX_LENGTH).collect())
 }
 
-/// While we acquire several locks we may hold some of them, and those are not what blocks us.
+/// While we acquire several locks we may hold some of them, and those are not what blocks us. The
+/// message would name this very process as the one that it waits for. An expired entry counts,
+/// because it is in our way until we have taken it over.
 fn is_held_by_another_process(info: &LockInfo) -> bool {
     matches!(info.state, LockState::Held | LockState::Expired)
         && !info.holders.iter().any(|holder| format::is_this_process(&holder.owner))

@@ -95,21 +95,27 @@ impl ShardGroup {
         let mut membership = self.membership.lock().await;
         let deadline = timeout.map(|timeout| Timestamp::now().plus(timeout));
         loop {
-            // A worker that has lost its lease never gets a shard again, so we join anew.
+            // We join on the first call, and anew if the worker's lease is no longer valid by our
+            // clocks. After a loss it would never get a shard again. If it is only overdue, other
+            // workers may have its shards by now, so no child must start on them.
             if membership.as_ref().is_none_or(|current| !current.worker.is_member()) {
                 let worker = self.shards.join().await?;
                 *membership = Some(Membership { worker, held: Vec::new() });
             }
+            // It is always `Some` by now, so the `else` is never taken.
             let Some(Membership { worker, held }) = &mut *membership else { return Ok(None) };
 
             // We subscribe before we look at the shards. A change in between would otherwise be
             // missed, and the child would keep a revoked shard.
             let changed = worker.changed();
+            // Dropping a revoked shard releases it, which its next worker is waiting for. One that
+            // is no longer held may be another worker's already.
             held.retain(|shard| shard.is_held() && !shard.is_revoked());
             while let Some(shard) = worker.try_next() {
                 held.push(Arc::new(shard));
             }
 
+            // A child without shards would have nothing to do, so we wait for one below.
             if !held.is_empty() {
                 held.sort_by_key(|shard| shard.number());
                 return Ok(Some(ShardSet {
@@ -126,6 +132,7 @@ impl ShardGroup {
                 Some(Some(shard)) => held.push(Arc::new(shard)),
                 // The worker is no longer a member. The next round joins again.
                 Some(None) => {}
+                // The timeout has passed.
                 None => return Ok(None),
             }
         }

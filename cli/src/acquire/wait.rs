@@ -29,11 +29,14 @@ const SPINNER_REFRESH: Duration = Duration::from_secs(5);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The longest sleep between two looks at the clocks, because timers pause during suspend.
 const MAX_SLEEP: Duration = Duration::from_secs(1);
-/// The timeout for reading the record to show its holder.
+/// The timeout for reading the record to show its holder. Without it, a store that hangs would
+/// leave the user without any message.
 const SUMMARY_TIMEOUT: Duration = Duration::from_secs(10);
-/// The timeout for the rest of a store's check, whose races end after 30 s.
+/// The timeout for the rest of a store's check, whose races end after 30 s. Without it, a store
+/// that hangs would keep a finished command from exiting.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(45);
-/// The timeout of [`shut_down`] after a wait was interrupted.
+/// The timeout of [`shut_down`] after a wait was interrupted. It trades a prompt exit against the
+/// risk that a write in flight takes the lock for nobody, for a whole TTL.
 pub(crate) const WITHDRAWAL: Duration = Duration::from_secs(5);
 /// The timeout of [`shut_down`] after a release. What is not done by then expires by itself.
 pub(crate) const CLEANUP: Duration = Duration::from_secs(2);
@@ -73,6 +76,7 @@ pub(crate) async fn acquire(
         // We have dropped the acquisition, but its write may still be in flight. If we exited now,
         // that write could take the lock for nobody, until the lease expires (hazard H2).
         AcquireOutcome::Interrupted(_) => shut_down(stores, signals, WITHDRAWAL).await,
+        // The work has succeeded before, so we neither got a lock nor found it busy.
         AcquireOutcome::Done(_) => {}
     }
     Ok(outcome)
@@ -82,7 +86,8 @@ pub(crate) async fn acquire(
 fn print_busy(info: &LockInfo, started: Timestamp, timeout: Option<Duration>) {
     let summary = format::lock_summary(info);
     match timeout {
-        // A nested command gives up before its timeout, and must not claim to have waited.
+        // A nested command gives up before its timeout, and must not claim to have waited. Nor must
+        // one with a timeout of zero, which has only tried once.
         Some(timeout) if !timeout.is_zero() && started.plus(timeout).reached(Timestamp::now()) => {
             let waited = format::exact_duration(timeout);
             format::print_status(&format!("gave up after {waited}: {summary}"));
@@ -108,8 +113,10 @@ async fn acquire_unless_deadlocked(
                 let hint = "remove one of the two, or give the inner one another name";
                 return Err(CliError::new(exit::USAGE, message).hint(hint));
             }
-            // Either the wait would certainly time out, or it might never end. The latter depends
-            // on who is in the queue right now, so it is no error of usage.
+            // We report "busy" at once in the remaining cases. With a holder and a timeout, or with
+            // a waiter and a timeout of zero, that is what the attempt would end with anyway. With
+            // a waiter and no timeout, the wait might never end, but that depends on who is in the
+            // queue right now, so it is no error of usage.
             _ => {
                 if !quiet {
                     format::print_status(&message);
@@ -166,7 +173,8 @@ async fn show_holder(stores: &[Store], request: &AcquireRequest) -> Infallible {
     pause(DELAY).await;
 
     // During a check we wait for the store and not for a holder. Afterwards the acquisition gets
-    // the same time to succeed silently.
+    // the same time to succeed silently. Otherwise we would print "waiting" for a lock that is
+    // free.
     if stores.iter().any(Store::is_being_checked) {
         format::print_status(
             "checking that the store can hold locks: some seconds, once in 30 days",
@@ -175,7 +183,9 @@ async fn show_holder(stores: &[Store], request: &AcquireRequest) -> Infallible {
         pause(DELAY).await;
     }
 
-    // The user can move us between foreground and background, so we decide again each time.
+    // The user can move us between foreground and background, so we decide again each time. A
+    // spinner needs a terminal in whose foreground we are. Anywhere else its frames would fill a
+    // log or overwrite the shell's prompt.
     loop {
         if Spinner::is_possible() {
             spin(request, started).await;
@@ -186,7 +196,8 @@ async fn show_holder(stores: &[Store], request: &AcquireRequest) -> Infallible {
     }
 }
 
-/// Shows the holder in a spinner. Returns when this process leaves the foreground.
+/// Shows the holder in a spinner. Returns when `draw` refuses, because this process has left the
+/// foreground.
 async fn spin(request: &AcquireRequest, started: Timestamp) {
     let mut spinner = Spinner::default();
     let mut message = names(request);

@@ -212,7 +212,8 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    /// Whether variables and the configuration file apply to it.
+    /// Whether variables and the configuration file apply to it. These three use no setting, and
+    /// must work even if the configuration is faulty.
     pub(crate) fn is_configured(&self) -> bool {
         !matches!(self, Self::Completions(_) | Self::Man(_) | Self::Escape(_))
     }

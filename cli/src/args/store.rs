@@ -56,6 +56,7 @@ impl StoreSettings {
     /// Without an option such as the endpoint, a nested command would look for the lock on another
     /// server. It has to find credentials by itself, because the URL may end up in logs.
     pub(crate) fn address(&self, url: &str, opened: &str) -> String {
+        // This is only defensive. Options cannot be added to something that is no URL.
         let Ok(mut address) = Url::parse(opened) else { return opened.to_owned() };
         let mut options: BTreeMap<_, _> =
             self.options(url).map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
@@ -67,14 +68,17 @@ impl StoreSettings {
         options.extend(own.map(|(name, value)| (name.to_ascii_lowercase(), value.into_owned())));
 
         // If we remove a secret, we also remove the ids. The library would take a key's id without
-        // its secret for half of a pair.
+        // its secret for half of a pair. Without any secret, an id stands for itself, as that of a
+        // managed identity does, and the child needs it.
         let has_secrets = options.keys().any(|name| redact::is_secret(name));
         options.retain(|name, _| {
             let is_id_of_secret = has_secrets && name.ends_with("_id");
             !redact::is_secret(name) && !is_id_of_secret
         });
 
-        // A value such as an endpoint may itself be a URL with a password.
+        // A value such as an endpoint may itself be a URL with a password. Without options we set
+        // no query, which would leave a bare `?`. The serializer writes a space as `+`, which a
+        // store's URL would read as a plus sign.
         if !options.is_empty() {
             let shown = options.iter().map(|(name, value)| (name, redact::redact(value)));
             let query =
@@ -100,7 +104,8 @@ fn foreign_prefixes(url: &str) -> &'static [&'static str] {
         "gs" => &["aws", "azure"],
         "az" | "adl" | "azure" | "abfs" | "abfss" => &["aws", "google"],
         "file" | "memory" => &["aws", "google", "azure"],
-        // A scheme such as `https` does not tell the provider.
+        // A scheme such as `https` does not tell the provider. We pass all options on, since the
+        // store may need any of them.
         _ => &[],
     }
 }

@@ -26,6 +26,7 @@ pub(crate) async fn break_lock(global: &GlobalArgs, args: &BreakArgs) -> Result<
         None if args.force => Break::force(),
         None => match confirm(&store, args).await? {
             Some(token) => Break::expecting(token),
+            // The user has answered no.
             None => return Ok(exit::REFUSED),
         },
     };
@@ -68,10 +69,13 @@ async fn explain_failure(error: leaselock::Error, store: &Store, args: &BreakArg
     let has_own_hint = error.hint().is_some();
     let failure = CliError::from(error);
     match kind {
-        // The usual hint suggests `break --force`, which is what has just failed.
+        // The usual hint suggests `break --force`, which is what has just failed. A hint that the
+        // library has given this very error is more specific, and stays.
         ErrorKind::UnreadableRecord if args.force && !has_own_hint => {
             failure.hint("nothing was changed")
         }
+        // The break has not found its holder. Locks and keys are stored apart, so the user may have
+        // looked in the wrong place.
         ErrorKind::NotHeld | ErrorKind::TokenMismatch { .. } => {
             add_hint_if_key(failure, store, args).await
         }
@@ -83,11 +87,13 @@ async fn explain_failure(error: leaselock::Error, store: &Store, args: &BreakArg
 async fn add_hint_if_key(refusal: CliError, store: &Store, args: &BreakArgs) -> CliError {
     // This read only chooses the hint, so its failure must not hide the refusal.
     let key = store.once(&args.lock).inspect().await.unwrap_or_default();
+    // A break never touches a success, so adding `--once` would not help here.
     if key.state == LockState::Done {
         return refusal.hint(
             "the run of this key has finished, and its success stays; `leaselock forget KEY` erases it",
         );
     }
+    // We have tried the lock of this name, while it is the key that has a run.
     if !args.once && !key.holders.is_empty() {
         return refusal.hint("this is a key of `run --once`: add --once to stop its run");
     }
@@ -101,6 +107,8 @@ async fn confirm(store: &Store, args: &BreakArgs) -> Result<Option<FencingToken>
     let info = lookup::inspect(store, &args.lock, namespace).await?;
     let holder = match info.holders.as_slice() {
         [holder] => holder,
+        // We see no holder in an unreadable record, but it counts as held, so "not held" would be
+        // wrong. There is no token to confirm either.
         [] if info.state == LockState::Unreadable => {
             return Err(CliError::new(exit::CONFIGURATION, "the record is unreadable")
                 .hint("--force replaces it"));
@@ -110,6 +118,7 @@ async fn confirm(store: &Store, args: &BreakArgs) -> Result<Option<FencingToken>
             return Err(add_hint_if_key(CliError::new(exit::REFUSED, message), store, args).await);
         }
         _ => {
+            // A yes stands for one token, and we must not guess whose.
             return Err(CliError::new(exit::USAGE, "the lock has several holders")
                 .hint("choose one with --expect-token, or all with --force"));
         }
@@ -121,7 +130,9 @@ async fn confirm(store: &Store, args: &BreakArgs) -> Result<Option<FencingToken>
     Ok(is_confirmed.then_some(holder.token))
 }
 
-/// What the break will mean for the work of `holder`.
+/// What the break will mean for the work of `holder`. The user decides by this text. An entry that
+/// is released or that nobody renews is removed at once even without `--now`, so that case comes
+/// first.
 fn consequence(holder: &HolderInfo, args: &BreakArgs) -> &'static str {
     if holder.released_at.is_some() || !holder.renewing {
         consequence_without_renewals(holder)
@@ -133,7 +144,9 @@ fn consequence(holder: &HolderInfo, args: &BreakArgs) -> &'static str {
     }
 }
 
-/// What a break means for a holder that does not renew, and so never learns of it.
+/// What a break means for a holder that does not renew, and so never learns of it. Either it has
+/// released, and no work is at stake, or its lease is one like that of `leaselock acquire`, whose
+/// work may go on beside the next holder.
 fn consequence_without_renewals(holder: &HolderInfo) -> &'static str {
     if holder.released_at.is_some() {
         "The holder has finished. Only --min-hold keeps the lock busy."
@@ -146,10 +159,13 @@ fn consequence_without_renewals(holder: &HolderInfo) -> &'static str {
 /// there may be other holders, or a waiter that was next in the queue.
 async fn describe_current_state(store: &Store, args: &BreakArgs) -> String {
     if args.once {
+        // A key has neither a second holder nor a queue, so we need no read. `describe_outcome`
+        // leaves this text out while the run has yet to stop.
         return "it may be run again".to_owned();
     }
     match store.lock(&args.lock).inspect().await {
         Ok(info) if info.state == LockState::Held => format::lock_summary(&info),
+        // That includes holders that have expired, since anyone may take over from them.
         Ok(_) => "the lock is free".to_owned(),
         Err(_) => "the store does not say who holds it now".to_owned(),
     }
@@ -163,6 +179,8 @@ fn describe_outcome(
     holders_before: usize,
     state: &str,
 ) -> String {
+    // Without a holder, `--force` has replaced a record that was unreadable. The other branch is
+    // only defensive: our breaks fail if a readable record has no holder.
     let Some(holder) = &outcome.holder else {
         return if outcome.repaired {
             format!("{name}: the unreadable record was replaced; {state}")
@@ -180,6 +198,10 @@ fn describe_outcome(
     let repaired =
         if outcome.repaired { ", and the unreadable record of a session was replaced" } else { "" };
 
+    // If the break is pending, the entry is still in the record, so `state` would only name this
+    // holder again. Otherwise it was removed at once. For a holder that renews, the user has asked
+    // for that with `--now`, or its lease was over. Any other holder is removed even without
+    // `--now`, so the user needs to hear what that means for its work.
     match outcome.pending.map(format::duration) {
         Some(ttl) => format!(
             "{who}{others} must stop{repaired}; the lock stays busy until then, for about {ttl} \

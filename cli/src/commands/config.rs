@@ -19,6 +19,7 @@ pub(crate) fn show_config(global: &GlobalArgs, settings: &Settings) -> Result<u8
     let mut rows = vec![row(["KEY", "VALUE", "FROM"])];
     for key in &KEYS {
         let mut found = settings.iter().filter(|(_, setting)| setting.key == key.name).peekable();
+        // An unset key gets a row too, so that the table shows everything that can be set.
         if found.peek().is_none() {
             let (value, origin) = describe_default(global, key);
             rows.push(row([key.name, &value, origin]));
@@ -40,7 +41,9 @@ pub(crate) fn show_config(global: &GlobalArgs, settings: &Settings) -> Result<u8
     Ok(0)
 }
 
-/// The value of an unset key, and its source.
+/// The value of an unset key, and its source. The store's default is no fixed text: it is a
+/// directory below the user's home, unless that is forbidden or cannot be found. We show such a
+/// failure in the table, because the user needs the other rows all the same.
 fn describe_default(global: &GlobalArgs, key: &Key) -> (String, &'static str) {
     match key.name {
         STORE if global.require_store => ("none, but require-store demands one".into(), "default"),

@@ -31,10 +31,12 @@ pub(crate) async fn doctor(global: &GlobalArgs, args: &DoctorArgs) -> Result<u8,
         None => Ok(0),
         // An error has its own exit code: missing credentials do not make the store unfit.
         Some(Finding { error: Some(error), .. }) => Err(error.into()),
+        // Nothing speaks against the store yet, so a script should try again and not give it up.
         Some(Finding { verdict: Verdict::Unclear, .. }) => {
             let message = "the store gave too few clear answers";
             Err(CliError::new(exit::UNAVAILABLE, message).hint("try again"))
         }
+        // The store has answered, and has failed a check.
         Some(Finding { check, seen, consequence, .. }) => {
             let message = format!("this store cannot hold locks ({check}: {seen})");
             let consequence = consequence.unwrap_or("locks that do not work");
@@ -52,6 +54,7 @@ fn worst_finding(diagnosis: Diagnosis) -> Option<Finding> {
         match finding.verdict {
             Verdict::Failed => return Some(finding),
             Verdict::Unclear if first_unclear.is_none() => first_unclear = Some(finding),
+            // A pass, a warning, a step that was not tried, or a further unclear finding.
             _ => {}
         }
     }
@@ -61,6 +64,8 @@ fn worst_finding(diagnosis: Diagnosis) -> Option<Finding> {
 /// The findings for people, between the store's URL and the overall verdict.
 fn report(url: &str, diagnosis: &Diagnosis) -> String {
     let mut lines = vec![url.to_owned()];
+    // After a failed step, the later ones are not tried. We only count those, since a line for each
+    // would bury the failure.
     let (skipped, tried): (Vec<_>, Vec<_>) =
         diagnosis.findings.iter().partition(|finding| finding.verdict == Verdict::NotTried);
     lines.extend(tried.into_iter().map(finding_line));
@@ -90,6 +95,7 @@ fn finding_line(finding: &Finding) -> String {
         // An unclear finding, or a verdict of a later version of the library.
         _ => ('?', YELLOW),
     };
+    // In a file or a pipe, the escape sequences would be noise. `wants_colour` obeys `NO_COLOR`.
     let mark = if io::stdout().is_terminal() && format::wants_colour() {
         format!("\u{1b}[{colour}m{mark}\u{1b}[0m")
     } else {
@@ -99,6 +105,7 @@ fn finding_line(finding: &Finding) -> String {
     let took = format!("{:.1} ms", finding.took.as_secs_f64() * 1000.0);
     let mut line = format!("{mark} {:<38} {took:>10}  {}", finding.check, finding.seen);
     if let Some(consequence) = finding.consequence {
+        // Only a failure has shown that the consequence is real.
         let follows = if finding.verdict == Verdict::Failed { "would" } else { "may" };
         line.push_str(&format!("\n    what {follows} follow: {consequence}"));
     }

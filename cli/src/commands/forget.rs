@@ -22,6 +22,7 @@ pub(crate) async fn forget(global: &GlobalArgs, args: &ForgetArgs) -> Result<u8,
         None if args.force => Forget::force(),
         None => match confirm(&once).await? {
             Some(token) => Forget::expecting(token),
+            // The user has answered no.
             None => return Ok(exit::REFUSED),
         },
     };
@@ -32,6 +33,7 @@ pub(crate) async fn forget(global: &GlobalArgs, args: &ForgetArgs) -> Result<u8,
 
     let erased = match once.forget(request).await {
         Ok(erased) => erased,
+        // Here this kind means that there is no success to forget. Its usual hint is about holders.
         Err(error) if error.kind() == ErrorKind::NotHeld => {
             // This read only chooses the hint, so its failure must not hide the refusal.
             let info = once.inspect().await.unwrap_or_default();
@@ -55,6 +57,8 @@ async fn confirm(once: &Once) -> Result<Option<FencingToken>, CliError> {
     question::require_terminal()?;
     let info = once.inspect().await?;
     let Some(done) = &info.done else {
+        // An unreadable record may well have a success. It needs an operator, so a script must not
+        // take it for "nothing to forget".
         let code = match info.state {
             LockState::Unreadable => exit::CONFIGURATION,
             _ => exit::REFUSED,
@@ -75,6 +79,7 @@ fn hint_without_success(info: &LockInfo) -> &'static str {
             "nothing was changed; `leaselock break --once KEY` stops a run that hangs"
         }
         LockState::Unreadable => "`leaselock break --once KEY --force` replaces the record",
+        // The key is absent, free or expired, so its name may be mistyped.
         _ => "`leaselock ls --once` lists the keys",
     }
 }

@@ -27,6 +27,8 @@ pub(crate) async fn history(global: &GlobalArgs, args: &HistoryArgs) -> Result<u
         return Err(CliError::new(exit::CONFIGURATION, message));
     }
 
+    // The table also lists the current holders, so it would be a bare heading only if there are
+    // neither. A program gets its object even then.
     let text = if args.json {
         json(&info)?.to_string()
     } else if info.history.is_empty() && info.holders.is_empty() {

@@ -18,6 +18,7 @@ pub(crate) async fn init(global: &GlobalArgs) -> Result<u8, CliError> {
         open::open(global).await?;
     }
     for url in urls {
+        // Only the store of a directory can create itself, by the option below.
         if !url.starts_with("file:") {
             return Err(CliError::new(exit::USAGE, "`init` creates only directories")
                 .hint("create a bucket or container with its provider's tools"));

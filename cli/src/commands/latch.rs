@@ -63,7 +63,8 @@ async fn wait_for(
             Ok(0)
         }
         Err(error) => {
-            // A timeout is the only error that carries the latch.
+            // A timeout is the only error that carries the latch. It is an ordinary outcome, with
+            // the exit code of a busy lock and the number that has arrived.
             let Some(closed) = error.latch_info() else { return Err(error.into()) };
             print_progress(global, closed, json)?;
             Ok(exit::BUSY)

@@ -44,12 +44,15 @@ pub(super) async fn find(
     namespace: Namespace,
 ) -> Result<LockInfo, CliError> {
     let info = inspect(store, name, namespace).await?;
+    // With `--once` the user has said what they mean. And a lock that is held, expired or
+    // unreadable may be the job that hangs, so a key must not take its place.
     if namespace == Namespace::Keys || !matches!(info.state, LockState::Absent | LockState::Free) {
         return Ok(info);
     }
 
     // We ignore an error, so that a user who may read only locks still gets the lock.
     let Ok(key) = store.once(name).inspect().await else { return Ok(info) };
+    // If neither exists, we answer for the lock, which is what the user has asked about.
     if info.state == LockState::Absent && key.state != LockState::Absent {
         return Ok(key);
     }

@@ -36,7 +36,8 @@ pub(crate) async fn ls(global: &GlobalArgs, args: &LsArgs) -> Result<u8, CliErro
     let mut needs_heading = true;
     let mut last_error = None;
     while let Some(info) = listing.next().await {
-        // Our next output would otherwise continue the spinner's line.
+        // Our next output would otherwise continue the spinner's line. The spinner is on stderr,
+        // like the errors. If the rows go to a file or a pipe, it can stay.
         if shares_terminal || info.is_err() {
             listing.hide_spinner();
         }
@@ -49,7 +50,8 @@ pub(crate) async fn ls(global: &GlobalArgs, args: &LsArgs) -> Result<u8, CliErro
                 format!("{}\n{}", heading(), row(&info))
             }
             Ok(info) => row(&info),
-            // We hold the last error back, because `main` prints it and exits with its code.
+            // We hold the last error back, because `main` prints it and exits with its code. If we
+            // printed it here too, it would appear twice.
             Err(error) => {
                 if let Some(earlier) = last_error.replace(CliError::from(error)) {
                     earlier.print();
@@ -57,6 +59,7 @@ pub(crate) async fn ls(global: &GlobalArgs, args: &LsArgs) -> Result<u8, CliErro
                 continue;
             }
         };
+        // The reader has gone, as with `| head`, so further records would cost reads for nobody.
         if stdout::print(&line)? == Delivery::NoReader {
             break;
         }
@@ -90,6 +93,7 @@ async fn watch(global: &GlobalArgs, args: &LsArgs, store: &Store) -> Result<u8, 
         // We sort by name, so that a lock stays in the same row from one round to the next.
         rows.sort();
         let lines = [heading()].into_iter().chain(rows.into_iter().map(|(_, row)| row));
+        // Without a reader, we would otherwise go on listing the store forever.
         if stdout::print(&screen(lines.collect()))? == Delivery::NoReader {
             return Ok(0);
         }
@@ -104,6 +108,8 @@ async fn watch(global: &GlobalArgs, args: &LsArgs, store: &Store) -> Result<u8, 
 /// One round of `--watch`. In a terminal, as many lines as fit replace the previous round.
 /// Elsewhere, or in a terminal too small for that, all lines follow it.
 fn screen(mut lines: Vec<String>) -> String {
+    // The heading, the notice below and the cursor take three rows, so with fewer there is nothing
+    // to show. That includes a terminal of unknown size, which reports 0.
     let Some(size) = tcgetwinsize(io::stdout()).ok().filter(|size| size.ws_row > 2) else {
         return lines.join("\n") + "\n";
     };
@@ -179,10 +185,13 @@ impl<'a> Listing<'a> {
                     self.has_failed = true;
                     return Some(Err(error));
                 }
+                // The keys come last, and with `--once` they are all that we list.
                 None if self.namespace == Namespace::Keys => return None,
                 // A store that has answered nothing would only repeat its error for the keys.
                 None if self.has_failed && self.records_read == 0 => return None,
                 None => {
+                    // The locks are done. A running key is work in progress too, so the keys
+                    // follow.
                     self.records = self.store.list_once(&self.args.prefix).boxed();
                     self.namespace = Namespace::Keys;
                 }
@@ -190,6 +199,8 @@ impl<'a> Listing<'a> {
         }
     }
 
+    /// Without `--once`, idle keys would bury the locks. A key that is running, expired or
+    /// unreadable may need the operator, and a free lock is always shown.
     fn is_hidden_idle_key(&self, info: &LockInfo) -> bool {
         let is_idle = matches!(info.state, LockState::Done | LockState::Free);
         self.namespace == Namespace::Keys && is_idle && !self.args.once
@@ -240,6 +251,7 @@ fn row(info: &LockInfo) -> String {
     if let Some(holder) = info.holders.first() {
         let age = format::duration(clock::age(holder.acquired_at));
         let left = match info.state {
+            // No time is left by the store's clock, whatever the holder's own times say.
             LockState::Expired => "-".to_owned(),
             // This lease ends with its session, whose record we have not read.
             _ if holder.session.is_some() => "-".to_owned(),
@@ -248,6 +260,8 @@ fn row(info: &LockInfo) -> String {
         let holder = format::owner(&holder.owner) + &details;
         return columns(&state, &token, &age, &left, &name, &holder);
     }
+    // A success stays in the record after its retention, but the key is then free, and the row must
+    // not suggest that its work is done.
     if let Some(done) = info.done.as_ref().filter(|_| info.state == LockState::Done) {
         let age = format::duration(clock::age(done.at));
         return columns(&state, &token, &age, "-", &name, &(format::owner(&done.owner) + &details));
@@ -258,6 +272,7 @@ fn row(info: &LockInfo) -> String {
 
 /// The kind, and the numbers of holders and waiters. Empty for a plain lock with nothing special.
 fn details(info: &LockInfo) -> String {
+    // An unreadable record has no kind, and shows neither holders nor waiters.
     let Some(kind) = info.kind else { return String::new() };
     let holders = info.holders.len();
     let waiters = info.waiters.len();
@@ -267,6 +282,7 @@ fn details(info: &LockInfo) -> String {
     if info.holders.iter().any(|holder| holder.broken) {
         parts.push("broken".to_owned());
     }
+    // The row names only the first holder, and would look as if that were the only one.
     if holders > 1 {
         parts.push(format!("{holders} hold it"));
     }
@@ -274,6 +290,7 @@ fn details(info: &LockInfo) -> String {
         parts.push(format!("{waiters} in the queue"));
     }
 
+    // The only part is the kind. Most rows are plain locks, and `[lock]` on each would be noise.
     if kind == Kind::Lock && parts.len() == 1 {
         return String::new();
     }

@@ -88,6 +88,8 @@ fn holder_lines(holder: &HolderInfo, kind: Kind) -> Vec<String> {
     lines.push(field("  id", &holder.id.to_string()));
     lines.push(field("  token", &holder.token.to_string()));
     match kind {
+        // Only these kinds let a holder choose its mode or its permits. For the others, the lines
+        // would say nothing.
         Kind::RwLock => lines.push(field("  mode", holder.mode.as_str())),
         Kind::Semaphore => lines.push(field("  permits", &holder.permits.to_string())),
         _ => {}
@@ -103,7 +105,8 @@ fn holder_lines(holder: &HolderInfo, kind: Kind) -> Vec<String> {
 
     let ttl = field("  ttl", &humantime::format_duration(holder.ttl).to_string());
     if let Some(session) = holder.session {
-        // It is the session that is renewed, so the times in this entry would look overdue.
+        // It is the session that is renewed, in a record that we have not read. The times in this
+        // entry are those of the acquisition, so a healthy holder would seem to have no time left.
         lines.extend([field("  session", &session.to_string()), ttl]);
         return lines;
     }
@@ -131,6 +134,7 @@ fn waiter_line(position: usize, waiter: &WaiterInfo, kind: Kind) -> String {
 /// The success of a key of `--once`.
 fn done_lines(done: &Completed) -> Vec<String> {
     let kept = done.retention.map_or_else(|| "forever".to_owned(), format::exact_duration);
+    // A success is recorded even if its result could not be stored, and then says why.
     let result = match &done.result {
         Some(result) => result.to_json(),
         None => format!("missing: {}", done.result_missing.as_deref().unwrap_or_default()),
@@ -150,6 +154,8 @@ fn past_holder_line(past: &PastHolder) -> String {
         humantime::format_rfc3339_seconds(past.from),
         past.token,
         format::owner(&past.owner),
+        // The two times may come from the clocks of different hosts. If the end precedes the start,
+        // we show zero.
         format::duration(past.to.duration_since(past.from).unwrap_or_default()),
         format::printable(past.ended.as_str()),
     );

@@ -101,12 +101,15 @@ impl ConfigFile {
         let opened = match global.config {
             // The user trusts a file by naming it.
             Some(_) => File::open(&path).map_err(OpenError::Unreadable),
-            // We do not trust the user who called `sudo`. Their settings could make root read and
-            // send files that they may not read themselves.
+            // Nobody has named this file, and `sudo` may have left `HOME` pointing at its caller's.
+            // So `owned_file::open` refuses it unless it belongs to root or to us, and also if
+            // every user may write to it. Another user's settings could choose our store, or make
+            // root read and send files that they may not read themselves.
             None => owned_file::open(&path, &[Uid::from_raw(0), geteuid()]),
         };
         let file = match opened {
             Ok(file) => file,
+            // Only the user's own file gets here. A missing `--config` is `Unreadable`.
             Err(OpenError::Absent) => return Ok(None),
             Err(OpenError::Unreadable(error)) => return Err(unreadable(error)),
             Err(OpenError::Untrusted(fault)) => {
@@ -125,18 +128,22 @@ impl ConfigFile {
             return Err(unreadable(io::Error::other("it is larger than 64 KiB")));
         }
 
-        // The mode of a pipe, as in `--config <(…)`, says nothing about who sees its content.
+        // The mode of a pipe, as in `--config <(…)`, says nothing about who sees its content. The
+        // two bits let the group and all other users read.
         let is_readable_by_others = metadata.is_file() && metadata.mode() & 0o044 != 0;
         Ok(Some(Self { name, text, is_readable_by_others }))
     }
 
-    /// Validates the whole file, including the profiles that are not chosen.
+    /// Validates the whole file, including the profiles that are not chosen. A mistake then shows
+    /// at once, and not on the day when someone first needs that profile.
     fn parse(&self) -> Result<Contents, CliError> {
         let mut top = DeTable::parse(&self.text).map(Spanned::into_inner).map_err(|error| {
             let message = format!("this is not TOML: {}", error.message());
             self.error_at(error.span().unwrap_or_default(), &message).hint("see https://toml.io")
         })?;
         let mut profiles = BTreeMap::new();
+        // We take the profiles out, or `settings` would refuse `profile` as an unknown key. For the
+        // same reason a profile cannot have profiles of its own.
         if let Some(all) = top.remove("profile") {
             for (name, profile) in self.table(&all, "[profile.ci]")? {
                 let settings = self.settings(self.table(profile, "[profile.ci]")?)?;
@@ -157,13 +164,17 @@ impl ConfigFile {
                     .hint(format!("keys are {keys}, and tables [profile.NAME]"))
             })?;
             match (key.name, value.get_ref()) {
+                // Each option is a setting of its own, so that a later source can replace one and
+                // keep the others.
                 (STORE_OPTIONS, _) => {
                     for (option, value) in self.table(value, "[store-options]")? {
                         let text = format!("{}={}", option.get_ref(), self.text(value)?);
                         settings.push(self.setting(key, &text, value)?);
                     }
                 }
-                // An empty list goes on to the next arm, which refuses it.
+                // A list is a quorum. It is one setting with a URL on each line, so that it is
+                // never a mix of sources. An empty list would silently mean the default store, so
+                // it goes on to the next arm, which refuses it.
                 (STORE, DeValue::Array(urls)) if !urls.is_empty() => {
                     let urls: Result<Vec<_>, _> = urls.iter().map(|url| self.url(url)).collect();
                     settings.push(self.setting(key, &urls?.join("\n"), value)?);
@@ -180,7 +191,8 @@ impl ConfigFile {
             .map_err(|expected| self.error_at(at.span(), &format!("{} = {expected}", key.name)))
     }
 
-    /// A value as the text that a variable or an option would have.
+    /// A value as the text that a variable or an option would have. Other types, such as a float or
+    /// a list, have no such text.
     fn text(&self, value: &Value<'_>) -> Result<String, CliError> {
         match value.get_ref() {
             DeValue::String(text) => Ok(text.to_string()),

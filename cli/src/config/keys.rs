@@ -58,6 +58,7 @@ impl Key {
     /// for the keys that may hold secrets: the store and its options.
     pub(super) fn setting(&self, text: &str, origin: Origin) -> Result<Setting, String> {
         (self.check)(text).map_err(|expected| format!("{text:?}: {expected}"))?;
+        // Only a store option has a name of its own within its text.
         if self.name != STORE_OPTIONS {
             return Ok(Setting { key: self.name, option: None, text: text.to_owned(), origin });
         }
@@ -94,7 +95,8 @@ impl Setting {
         }
     }
 
-    /// The value without its secrets.
+    /// The value without its secrets. Only the URLs of stores and the values of store options can
+    /// have any. A quorum has several URLs, each with its own.
     pub(crate) fn shown(&self) -> String {
         match (self.key, &self.option) {
             (STORE, _) => self.text.lines().map(redact::shown_url).collect::<Vec<_>>().join("\n"),

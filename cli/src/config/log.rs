@@ -17,6 +17,7 @@ use crate::output::stderr;
 /// `leaselock=debug,object_store=info`.
 pub(crate) fn start(global: &GlobalArgs) {
     let filter = match (std::env::var("LEASELOCK_LOG"), global.verbose) {
+        // An empty variable counts as unset. As a filter, it would override `-v`.
         (Ok(filter), _) if !filter.is_empty() => filter,
         (_, 0) => return,
         (_, 1) => "leaselock=info".to_owned(),
@@ -25,6 +26,7 @@ pub(crate) fn start(global: &GlobalArgs) {
     };
     let filter: Targets = match filter.parse() {
         Ok(filter) => filter,
+        // A mistake in the log's filter is no reason to refuse the user's work.
         Err(error) => return format::print_status(&format!("ignoring LEASELOCK_LOG: {error}")),
     };
     let layer = tracing_subscriber::fmt::layer()

@@ -40,12 +40,14 @@ pub(crate) struct Settings {
 /// Any source has an invalid value, even one that a later source replaces.
 pub(crate) fn configure(cli: &mut Cli, matches: &ArgMatches) -> Result<Settings, CliError> {
     let mut settings = Settings::default();
+    // This is only defensive: clap refuses a command line without a subcommand.
     let Some((_, given)) = matches.subcommand() else { return Ok(settings) };
     // A faulty configuration must not break `man` and other commands that need none.
     if !cli.command.is_configured() {
         return Ok(settings);
     }
 
+    // A later setting replaces an earlier one of the same name, so this order is the precedence.
     let sources = [file::settings(&cli.global)?, from_variables()?, from_options(given)?];
     for setting in sources.into_iter().flatten() {
         settings.by_name.insert(setting.name(), setting);
@@ -131,13 +133,16 @@ impl Settings {
 
     fn apply_to_global(&self, global: &mut GlobalArgs) {
         global.store = lines(self.text(STORE).unwrap_or_default()).map(str::to_owned).collect();
-        // Errors name the source of the URL, unless the user has just typed it.
+        // Errors name the source of the URL, unless the user has just typed it. They may not know
+        // that a variable or a file has chosen the store.
         if let Some(store) = self.by_name.get(STORE)
             && !store.origin.is_option()
         {
             global.store_settings.set_url_origin(store.origin.to_string());
         }
         for setting in self.by_name.values() {
+            // Only store options have an `option`. One from the command line goes to every store,
+            // and any other is kept from the stores of other providers.
             if let Some(name) = &setting.option {
                 global.store_settings.add_option(StoreOption {
                     name: name.clone(),
@@ -149,9 +154,12 @@ impl Settings {
 
         global.no_check = self.is_on("no-check");
         global.require_store = self.is_on("require-store");
+        // An empty path is no file, so `--metrics ''` turns configured metrics off.
         global.metrics = self.text("metrics").filter(|path| !path.is_empty()).map(str::to_owned);
     }
 
+    /// Gives each subcommand the settings that it has options for. Without a setting, the TTL keeps
+    /// clap's default.
     fn apply_to_command(&self, command: &mut Command) {
         let owner = self.text("owner").map(str::to_owned);
         match command {
@@ -180,7 +188,9 @@ impl Settings {
                 self.apply_wait(&mut args.busy);
             }
             Command::Renew(args) => args.owner = owner,
-            // `latch` and `barrier` wait for work, not for a lock.
+            // The other commands have none of these settings. `latch` and `barrier` do have a
+            // `--wait`, but they wait for work, and a timeout that was meant for locks would cut
+            // that short.
             _ => {}
         }
     }

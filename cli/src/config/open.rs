@@ -22,6 +22,8 @@ use crate::output::stderr;
 pub(crate) async fn open(global: &GlobalArgs) -> Result<Store, CliError> {
     match global.stores().as_slice() {
         [url] => open_at(global, url).await,
+        // The user has asked for this error, because a host that lacks the setting would otherwise
+        // lock locally, and exclude nobody on other hosts.
         [] if global.require_store => Err(CliError::new(exit::CONFIGURATION, "no store is set")
             .hint("set --store or LEASELOCK_STORE: --require-store demands it")),
         [] => {
@@ -40,6 +42,8 @@ pub(crate) async fn open(global: &GlobalArgs) -> Result<Store, CliError> {
             })?;
             open_at(global, &url).await
         }
+        // Several stores are a quorum. If we picked one, the command would see or change only a
+        // part of the lock.
         _ => Err(CliError::new(exit::USAGE, "only `run` and `hold` accept several --store")
             .hint("choose one of them with --store")),
     }
@@ -48,6 +52,7 @@ pub(crate) async fn open(global: &GlobalArgs) -> Result<Store, CliError> {
 /// Like [`open`], but accepts several stores, and returns them in the order given.
 pub(crate) async fn open_all(global: &GlobalArgs) -> Result<Vec<Store>, CliError> {
     let urls = global.stores();
+    // `open` also covers the case of no store, with the default and `--require-store`.
     if urls.len() < 2 {
         return Ok(vec![open(global).await?]);
     }
@@ -61,7 +66,8 @@ pub(crate) async fn open_all(global: &GlobalArgs) -> Result<Vec<Store>, CliError
 /// Opens the store at `url`, with the configured store options.
 pub(crate) async fn open_at(global: &GlobalArgs, url: &str) -> Result<Store, CliError> {
     // From now on we may hold a lease, so a blocked stderr must not block us. If there is a
-    // watchdog, it has been forked by now.
+    // watchdog, it has been forked by now. That matters because the thread which then writes our
+    // messages must not exist at the fork.
     stderr::allow_thread();
     let store = Store::builder(url)
         .options(global.store_settings.options(url))
@@ -84,6 +90,8 @@ pub(crate) fn default_store() -> Result<(String, PathBuf), CliError> {
     let home = User::from_uid(uid).ok().flatten().map(|user| user.dir);
     #[cfg(feature = "test-clock")]
     let home = std::env::var_os("LEASELOCK_TEST_HOME").map(PathBuf::from).or(home);
+    // A relative home would give each working directory its own store. A missing one may be a mount
+    // that is absent, and creating it would also make a second store.
     let home = home.filter(|home| home.is_absolute() && home.is_dir()).ok_or_else(|| {
         no_default_error(&format!(
             "the user database names no existing home directory for uid {uid}"

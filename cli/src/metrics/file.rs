@@ -33,8 +33,10 @@ pub(super) fn add_increase(path: &Path, before: &Samples, now: &Samples) -> io::
     // A wrong path must not make us replace something else, such as `/dev/null`, a link, or the
     // metrics of another program.
     let mut samples = match fs::symlink_metadata(&path) {
+        // The first process starts the file.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Samples::new(),
         Ok(found) if !found.is_file() => return Err(io::Error::other("it is no regular file")),
+        // It is a regular file, or else the read fails too and reports why.
         _ => parse(&fs::read_to_string(&path)?)
             .ok_or_else(|| io::Error::other("it has other content"))?,
     };
@@ -51,7 +53,9 @@ pub(super) fn add_increase(path: &Path, before: &Samples, now: &Samples) -> io::
     Ok(())
 }
 
-/// Returns `None` if any line is neither a header nor a sample of one of our metrics.
+/// Returns `None` if any line is neither a header nor a sample of one of our metrics. The file is
+/// then somebody else's, and we must not rewrite it. Headers are dropped, because `format` writes
+/// them anew.
 fn parse(text: &str) -> Option<Samples> {
     let sample = |line: &str| {
         if !line.starts_with("leaselock_") {

@@ -34,9 +34,11 @@ const ERRORS: &str = "leaselock_command_errors_total";
 /// need several.
 const REQUESTS: &str = "leaselock_store_requests_total";
 
-/// The time between two updates of the file. Prometheus usually reads it every 15 s to 60 s.
+/// The time between two updates of the file. Prometheus usually reads it every 15 s to 60 s. More
+/// updates would show it nothing new.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(10);
-/// How long the last update may delay the exit.
+/// How long the last update may delay the exit. After that we would rather lose the last counts
+/// than hang on a locked directory.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// `None` before [`start`], after [`finish`], and without `--metrics`.
@@ -65,6 +67,7 @@ type FinishRequest = Sender<()>;
 /// the fork of the watchdog.
 pub(crate) fn start(global: &GlobalArgs, lock: &str) {
     let Some(path) = global.metrics.as_ref().map(PathBuf::from) else { return };
+    // These three must be escaped in a label, or the exporter could not parse the file.
     let lock = lock.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
     let (finish, finish_requests) = mpsc::channel();
     let mut counters = Counters { lock, totals: Samples::new(), stopwatch: None, finish };
@@ -88,7 +91,8 @@ pub(crate) fn count(name: &str) {
     with_counters(|counters| counters.add(name, "", 1.0));
 }
 
-/// Counts the error that ends the command, as a loss if its exit code says so.
+/// Counts the error that ends the command. The two codes that mean a lost lease count as a loss and
+/// not as an error, so that an alert on losses sees them.
 pub(crate) fn count_failure(failure: &CliError) {
     count(if matches!(failure.code, exit::LOST | exit::OVERRUN) { LOST } else { ERRORS });
 }
@@ -158,6 +162,7 @@ fn run_writer(path: &Path, finish_requests: &Receiver<FinishRequest>) {
     let mut has_warned = false;
     let mut finish_request = None;
 
+    // The counters are gone only if `finish` has given up waiting for us.
     while let Some(totals) = with_counters(Counters::collect) {
         // After an error `written` stays as it is, so the next update makes up for this one.
         match file::add_increase(path, &written, &totals) {

@@ -34,7 +34,8 @@ pub(crate) const NOT_EXECUTABLE: u8 = 126;
 /// The child's program does not exist. Shells use the same code.
 pub(crate) const NOT_FOUND: u8 = 127;
 
-/// The exit code that a shell reports for a process that died of `signal`.
+/// The exit code that a shell reports for a process that died of `signal`. No real signal is large
+/// enough for the fallback.
 pub(crate) fn for_signal(signal: i32) -> u8 {
     u8::try_from(128 + signal).unwrap_or(u8::MAX)
 }
@@ -138,7 +139,9 @@ fn code_and_hint(kind: ErrorKind) -> (u8, Option<&'static str>) {
         ErrorKind::OutsideRoot => {
             (CONFIGURATION, Some("remove the link, or name the real directory in --store"))
         }
-        // The library may get new kinds. The command should handle them, so this is its fault.
+        // Kinds that a command should have handled itself, such as `Busy`, that it should never
+        // meet, such as `Fenced`, or that the library adds later. The user can do nothing about any
+        // of them.
         _ => (INTERNAL, None),
     }
 }

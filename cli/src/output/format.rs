@@ -40,6 +40,7 @@ pub(crate) fn exact_duration(time: Duration) -> String {
     let days = time.as_secs() / DAY;
     let rest = time - Duration::from_secs(days * DAY);
     match days {
+        // Below two days there are no months, and `humantime` gets the singular `1day` right.
         0 | 1 => humantime::format_duration(time).to_string(),
         _ if rest.is_zero() => format!("{days}days"),
         _ => format!("{days}days {}", humantime::format_duration(rest)),
@@ -113,12 +114,15 @@ pub(crate) fn lock_summary(info: &LockInfo) -> String {
 fn holders_summary(info: &LockInfo) -> String {
     let name = &info.name;
     match (info.state, info.holders.as_slice()) {
+        // The state is still "held", but the user would look for a job that has ended.
         (_, [holder]) if holder.released_at.is_some() => {
             format!("{name} is kept {}: {} has finished", min_hold(holder), owner(&holder.owner))
         }
         (LockState::Held | LockState::Expired, [holder, others @ ..]) => {
             let who = owner(&holder.owner);
             let age = duration(clock::age(holder.acquired_at));
+            // Only for a single holder do we say what is left. With several, the lease of the first
+            // does not tell when the lock will be free.
             if !others.is_empty() {
                 format!("{name} is held by {who} and {} more for {age}", others.len())
             } else if holder.broken {
@@ -135,6 +139,7 @@ fn holders_summary(info: &LockInfo) -> String {
         (LockState::Free | LockState::Absent, _) => {
             format!("{name} is free, but the store has not confirmed a lease yet")
         }
+        // Such as a key that is done, or an unreadable record.
         (state, _) => format!("{name} is {state}"),
     }
 }
@@ -150,6 +155,7 @@ pub(crate) fn quorum_summary(info: &QuorumInfo) -> String {
             owner(&holder.owner),
             duration(clock::age(holder.acquired_at)),
         ),
+        // An entry at a minority of the stores does not hold the lock, so we name nobody.
         None => format!("no majority names a holder of {}; {stores}", info.name),
     }
 }
@@ -163,6 +169,7 @@ pub(crate) fn usage(info: &LockInfo) -> Option<String> {
             Some(format!("{held} of {limit} permits"))
         }
         (_, _, [one]) if one.released_at.is_some() => Some("finished, --min-hold".to_owned()),
+        // An exclusive holder is alone, so the first holder tells the mode of all.
         (Kind::RwLock, _, [one, ..]) if one.mode == Mode::Exclusive => Some("exclusive".to_owned()),
         (Kind::RwLock, _, [_, ..]) => Some("shared".to_owned()),
         _ => None,
@@ -186,7 +193,8 @@ pub(crate) fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
 }
 
-/// As much of a line as fits into a terminal. One of unknown size reports 0 columns.
+/// As much of a line as fits into a terminal. One of unknown size reports 0 columns. Taken at its
+/// word, it would get nothing at all.
 pub(crate) fn cut(mut line: String, columns: u16) -> String {
     let columns = if columns == 0 { DEFAULT_COLUMNS } else { usize::from(columns) };
     while line.width() > columns {

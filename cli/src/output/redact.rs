@@ -18,12 +18,14 @@ fn redact_word(word: &str) -> String {
         None => ("", body),
     };
     let (mut location, query) = rest.split_at(rest.find(['?', '#']).unwrap_or(rest.len()));
-    // An ordinary word keeps its question mark.
+    // An ordinary word keeps its question mark. Without a scheme, only a `=` suggests that what
+    // follows is a query with a secret.
     if scheme.is_empty() && !query.contains('=') {
         return word.to_owned();
     }
 
     // Only an `@` before the path ends a user. We take the last, since a password may have one.
+    // Without a scheme, it is more likely part of an address such as `user@host`.
     let end_of_authority = location.find('/').unwrap_or(location.len());
     if !scheme.is_empty()
         && let Some(at) = location[..end_of_authority].rfind('@')
@@ -31,6 +33,7 @@ fn redact_word(word: &str) -> String {
         location = &location[at + 1..];
     }
 
+    // We show that there was a query, or the user would think that their options were lost.
     let query = if query.is_empty() { "" } else { "?…" };
     format!("{scheme}{location}{query}{punctuation}")
 }
@@ -103,7 +106,8 @@ fn is_container(scheme: &str, user: &str) -> bool {
     matches!(scheme, "abfs" | "abfss") && !user.contains(':')
 }
 
-/// Whether an endpoint has a user, and perhaps a password, before its host.
+/// Whether an endpoint has a user, and perhaps a password, before its host. Within the query of a
+/// URL, the `@` may be escaped as `%40`.
 fn has_user(value: &str) -> bool {
     value.contains('@') || value.to_ascii_lowercase().contains("%40")
 }

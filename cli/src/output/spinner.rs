@@ -58,7 +58,8 @@ impl Spinner {
 
 impl Drop for Spinner {
     fn drop(&mut self) {
-        // Otherwise the current line is not ours to erase.
+        // Otherwise the current line is not ours to erase. Either we have drawn nothing, or we are
+        // in the background by now and would erase the shell's prompt.
         if self.frames > 0 && Self::is_possible() {
             stderr::write(CLEAR.to_owned());
         }

@@ -23,7 +23,8 @@ use nix::sys::signal::{SigSet, SigmaskHow, Signal};
 /// says how the command ended.
 const MAX_QUEUED: usize = 1_000;
 /// How long a sender waits for its message to be written, so that it normally appears before the
-/// child's next output.
+/// child's next output. It is also how long a direct write waits for stderr. Either stalls the
+/// sender, so it is short.
 const ORDERING_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long the last messages may delay the exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -45,6 +46,7 @@ pub(crate) fn allow_thread() {
 
 /// Writes `text`, or drops it if the reader is too far behind.
 pub(crate) fn write(text: String) {
+    // It is too early for a thread, or none could be started, so nobody would empty the queue.
     if !ensure_writer() {
         let timeout = ORDERING_TIMEOUT.try_into().unwrap_or(PollTimeout::ZERO);
         write_when_ready(&text, timeout);
@@ -121,6 +123,7 @@ fn write_when_ready(text: &str, timeout: PollTimeout) {
     let mut rest = text.as_bytes();
     while !rest.is_empty() {
         let ready = poll(&mut [PollFd::new(stderr.as_fd(), PollFlags::POLLOUT)], timeout);
+        // The timeout has passed. After an error of the poll we try the write, which decides.
         if ready == Ok(0) {
             return;
         }
@@ -128,8 +131,11 @@ fn write_when_ready(text: &str, timeout: PollTimeout) {
         let chunk = &rest[..rest.len().min(max_chunk)];
         match without_stopping(|| nix::unistd::write(&stderr, chunk)) {
             Ok(written @ 1..) => rest = &rest[written..],
+            // A signal has interrupted us, or another process has made stderr non-blocking. The
+            // reader is still there, so we poll again.
             Err(Errno::EINTR | Errno::EAGAIN) => {}
-            // The reader has gone, as in `leaselock … 2>&1 | head`.
+            // The reader has gone, as in `leaselock … 2>&1 | head`, or stderr takes nothing for
+            // another reason. Trying again could loop forever, and there is nowhere to report it.
             _ => return,
         }
     }

@@ -20,7 +20,8 @@ use crate::output::exit::{self, CliError};
 use crate::output::format;
 use crate::sys::owned_file::{self, OpenError};
 
-/// In bytes, far more than a handle needs.
+/// In bytes, far more than a handle needs. We read no more, so that a wrong path cannot fill our
+/// memory.
 const MAX_SIZE: u64 = 64 * 1024;
 
 /// A *detached* lease: it is in the record, but no process renews it.
@@ -58,6 +59,7 @@ impl Handle {
         };
         let unreadable = |error| io_error("read", path, &error);
 
+        // This refuses a file or a link of another user, and a file that every user may write to.
         let file = match owned_file::open(path, &[geteuid()]) {
             Ok(file) => file,
             Err(OpenError::Absent) => return Err(unreadable(io::ErrorKind::NotFound.into())),
@@ -117,7 +119,9 @@ pub(super) fn fault_of_store(text: &str) -> Option<&'static str> {
     let url = Url::parse(text).ok()?;
     let host = url.host_str().unwrap_or_default();
     let is_bucket_name = match (url.scheme(), url.username()) {
+        // We would open a new, empty store, and take the lease for lost.
         ("memory", _) => return Some("no other process sees a store in memory"),
+        // The host of such a URL is the server itself.
         ("http" | "https", _) => false,
         // This form has a host, `container@account.dfs.core.windows.net`, so it must be
         // Microsoft's.
@@ -126,9 +130,11 @@ pub(super) fn fault_of_store(text: &str) -> Option<&'static str> {
             let account = microsoft_domains.iter().find_map(|end| host.strip_suffix(end));
             is_label(container) && account.is_some_and(is_label)
         }
-        // A `file://` URL has no host.
+        // For all other schemes the host is the name of a bucket, which may have dots. A `file://`
+        // URL has no host.
         (_, user) => user.is_empty() && (host.is_empty() || host.split('.').all(is_label)),
     };
+    // A bucket has neither a password nor a port, and `acquire` writes none for it.
     let names_a_server = !is_bucket_name || url.password().is_some() || url.port().is_some();
     names_a_server.then_some("its URL names a server or a user")
 }
@@ -157,6 +163,7 @@ impl<'a> TempHandleFile<'a> {
     /// of a lease that is still held, so we never overwrite it.
     pub(super) fn prepare(path: &'a Path) -> Result<Self, CliError> {
         match fs::symlink_metadata(path) {
+            // That includes a link to nothing, which would make `write` fail after the wait.
             Ok(_) => return Err(already_exists_error(path)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(io_error("write", path, &error)),
@@ -195,7 +202,9 @@ impl<'a> TempHandleFile<'a> {
     }
 }
 
-/// A temporary file in the directory of `path` that only its owner can read.
+/// A temporary file in the directory of `path` that only its owner can read. It has to be there,
+/// because a rename cannot cross file systems. The parent of a bare file name is empty, which means
+/// the current directory.
 fn create_beside(path: &Path) -> io::Result<NamedTempFile> {
     let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty());
     tempfile::Builder::new().prefix(".leaselock-").tempfile_in(directory.unwrap_or(Path::new(".")))

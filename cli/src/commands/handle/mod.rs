@@ -93,6 +93,7 @@ fn deliver_handle(
 ) -> Result<(), CliError> {
     if let Some(handle_file) = handle_file {
         handle_file.write(handle)?;
+        // The file is all that later steps need, so we print only if the user has asked for it.
         if !args.json {
             return Ok(());
         }
@@ -101,6 +102,8 @@ fn deliver_handle(
     let text = if args.json { handle.to_json().to_string() } else { handle.holder.to_string() };
     let failure = match stdout::print(&text) {
         Ok(Delivery::Written) => return Ok(()),
+        // Other commands ignore a closed pipe. Here the caller would go without the handle that it
+        // has asked for, and might never release the lock.
         Ok(Delivery::NoReader) => {
             CliError::new(exit::INTERNAL, "nobody reads the holder's id from stdout")
         }
@@ -155,6 +158,8 @@ pub(crate) async fn release(global: &GlobalArgs, args: &HandleArgs) -> Result<u8
 
     let lost = match store.lock(&name).release_detached(holder).await {
         Ok(()) => None,
+        // The lease is gone for good. We still delete the file, which would make the next `acquire`
+        // fail, and report the loss afterwards.
         Err(error) if error.kind() == ErrorKind::Lost => Some(error),
         // The lease may still be held, so we keep the file for another attempt.
         Err(error) => return Err(error.into()),
@@ -191,6 +196,7 @@ async fn locate_lease(global: &GlobalArgs, args: &HandleArgs) -> Result<LeaseLoc
         return Ok(LeaseLocation { store, name: handle.name, holder: handle.holder });
     }
 
+    // This is only defensive: without `--handle`, clap demands both.
     let (Some(name), Some(holder)) = (&args.lock, args.holder) else {
         return Err(CliError::new(exit::USAGE, "LOCK and --holder, or --handle, are needed"));
     };

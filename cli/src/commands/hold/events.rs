@@ -2,7 +2,8 @@
 //!
 //! An *event* is one line of JSON on stdout, whose field `event` has its name. `hold --help` lists
 //! them, and programs in other languages depend on their names and fields. The functions here build
-//! the events that have more than a name and a message.
+//! the three events with which a wait can end. All later ones, such as `lost`, `renewed` and
+//! `finished`, are built in `mod.rs`, where they are sent.
 
 use leaselock::once::Completed;
 use leaselock::{FencingToken, LeaseStatus, LockInfo};
@@ -19,6 +20,7 @@ pub(super) fn held(guard: &AnyGuard, name: &str) -> Value {
         "token": tokens.one().map(FencingToken::get),
         "previous": guard.previous().map(|past| past.ended),
     });
+    // Several locks have a token each. `token` is then `null`, and this object has them by name.
     if let Some(tokens) = tokens.to_json() {
         event["tokens"] = tokens;
     }

@@ -27,6 +27,8 @@ impl Line {
     /// Parses a line with its newline. Only the last line of the input may lack one.
     pub(super) fn parse(line: &[u8]) -> Self {
         match split_word(line) {
+            // Work need not have a result. Parsed as JSON, the empty text would count as a
+            // malformed one.
             (b"finish", b"") => Self::Finish(Ok(Value::Null)),
             // Without a newline, the program may have died in the middle of the line. Every other
             // JSON value shows where it ends, but 12 may be the beginning of 1200.
@@ -36,6 +38,8 @@ impl Line {
             (b"finish", json) => Self::Finish(parse_result(json)),
             (b"fail", b"") => Self::Fail(None),
             (b"fail", reason) => Self::Fail(Some(String::from_utf8_lossy(reason).into_owned())),
+            // These take no argument. A line such as `release later` may not mean that the work has
+            // stopped, so it must not free the lock.
             (b"confirm", b"") => Self::Confirm,
             (b"release", b"") => Self::Release,
             _ => Self::Unknown,
@@ -45,6 +49,8 @@ impl Line {
     /// Parses the beginning of a line that was too long to keep.
     pub(super) fn parse_truncated(beginning: &[u8]) -> Self {
         match Self::parse(beginning) {
+            // Even if the beginning is valid JSON, it may not be the whole result. A reason is only
+            // for the history, so its beginning will do.
             Self::Finish(_) => Self::Finish(Err("the result is too large".to_owned())),
             Self::Fail(reason) => Self::Fail(reason),
             // These take no argument, and we have not seen whether the rest of the line has one.
@@ -71,7 +77,9 @@ fn parse_result(json: &[u8]) -> WorkResult {
 }
 
 /// Whether the parser may have rounded an integer that does not fit into 64 bits. Later callers
-/// would then get another number than the work has returned.
+/// would then get another number than the work has returned. Such an integer is parsed as a float,
+/// of at least 2^63 in size. We cannot tell it from one that was written as a float, like `1e30`,
+/// so that is refused too. Smaller floats, exact integers and other values are safe.
 fn has_huge_number(value: &Value) -> bool {
     match value {
         Value::Number(number) if number.is_f64() => {

@@ -123,7 +123,8 @@ impl Holder<'_> {
 
             match outcome {
                 // This process was frozen after the acquisition, and the lease has run out. The
-                // program knows nothing of it yet, so we can simply try again.
+                // program knows nothing of it yet, so we drop the guard and try again instead of
+                // reporting a loss.
                 Ok(AcquireOutcome::Acquired(guard)) if !guard.is_held() => {}
                 Ok(AcquireOutcome::Acquired(guard)) => {
                     // A provisional lease from a queue would leave the program only seconds.
@@ -175,7 +176,8 @@ impl Holder<'_> {
             return None;
         }
         self.report_held(guard, &reported);
-        // `held` has said nothing of a risk. If there is one, the loop now sees it as a change.
+        // `held` has said nothing of a risk. If there is one, the loop now sees it as a change, and
+        // sends `at_risk`.
         reported.phase = LeasePhase::Held;
 
         let is_once = matches!(guard, AnyGuard::Run(_));
@@ -198,6 +200,8 @@ impl Holder<'_> {
                 self.answer_confirm(result);
             }
 
+            // This is zero only after a loss, which the program has been sent above. Without the
+            // deadline, a program that never writes its last line would keep us running forever.
             let time_left = last_line_deadline(guard, &reported).left(Timestamp::now());
             if time_left.is_zero() {
                 return None;
@@ -210,7 +214,9 @@ impl Holder<'_> {
                 // The next round reports the change.
                 _ = watch.changed(), if !self.has_reported_loss => {}
                 // Ctrl-C and service managers signal the program too, and it needs the lock while
-                // it cleans up. So we give up only at the second request to end.
+                // it cleans up. So we give up only at the second request to end. `asks_to_end`
+                // leaves out signals such as HUP, which may be routine for the program and must not
+                // cost it the lock.
                 signal = self.signals.repeated_termination_signal() => {
                     let name = signals::name(signal);
                     if was_asked_to_end && signals::asks_to_end(signal) {
@@ -222,13 +228,18 @@ impl Holder<'_> {
                 () = &mut wanted, if !self.has_reported_loss => {
                     self.pipes.send(json!({ "event": "wanted" }));
                 }
+                // Under a session, renewals do not touch the lock's record. This reads it after
+                // each of them, so that `watch` learns if it was deleted or replaced.
                 never = &mut own_confirmations, if !self.has_reported_loss => match never {},
                 result = &mut confirmation => confirmation_result = Some(result),
                 // We take no line while a `confirm` is unanswered, so the answers stay in order.
                 line = self.pipes.next_line(), if confirmation.is_terminated() => match line {
                     Some(Line::Release) => return Some(LastLine::Release(None)),
+                    // Only a run of `--once` has a success or a failure to record. For any other
+                    // lock these lines are errors, and the lock stays held.
                     Some(Line::Fail(reason)) if is_once => return Some(LastLine::Release(reason)),
                     Some(Line::Finish(result)) if is_once => return Some(LastLine::Finish(result)),
+                    // A loss is final, so no read could change the answer.
                     Some(Line::Confirm) if self.has_reported_loss => self.refuse_confirm(),
                     Some(Line::Confirm) => confirmation.set(guard.confirm().fuse()),
                     Some(_) if is_once => {
@@ -236,6 +247,8 @@ impl Holder<'_> {
                     }
                     Some(_) => self.send_with_message("error", "expected `confirm` or `release`"),
                     None => {
+                        // The program has gone without its last line, but its children may still be
+                        // working.
                         self.report_abandonment("stdin or stdout closed");
                         return None;
                     }
@@ -281,14 +294,20 @@ impl Holder<'_> {
     /// Sends the events that bring the program from the status `before` to `status`.
     fn report_change(&mut self, before: &LeaseStatus, status: &LeaseStatus) {
         if let LeasePhase::Lost(reason) = &status.phase {
+            // Nothing may follow `lost`, and a new deadline would mean nothing now.
             return self.report_loss(reason);
         }
+        // We compare the wall deadline because that is what the event carries. It can also move
+        // back, when a quorum loses a member. The program must hear of that too, or it would trust
+        // the lock for too long.
         if self.reports_deadlines && status.wall_deadline != before.wall_deadline {
             self.pipes.send(json!({ "event": "renewed", "deadline": events::deadline(status) }));
         }
         match &status.phase {
+            // We are called in every round of the loop, and must not repeat an event.
             phase if *phase == before.phase => {}
             LeasePhase::Held => self.pipes.send(json!({ "event": "recovered" })),
+            // This is `AtRisk`: a loss was handled above, and we release only after the loop.
             _ => self.send_with_message(
                 "at_risk",
                 status.last_error.as_deref().unwrap_or("a renewal is late"),
@@ -315,6 +334,8 @@ impl Holder<'_> {
             Ok(ReleaseOutcome::AlreadyLost(reason)) if !self.has_reported_loss => {
                 self.report_loss(&reason)
             }
+            // A program that knows of the loss must not get a second `lost`, but it still waits for
+            // an answer to its line.
             Ok(ReleaseOutcome::Released | ReleaseOutcome::AlreadyLost(_)) => {
                 self.pipes.send(json!({ "event": "released" }));
             }
@@ -358,6 +379,7 @@ impl Holder<'_> {
                 );
                 return Ok(exit::LOST);
             }
+            // The store has failed, or only this write has found the loss. `main` reports either.
             Err(error) => return Err(self.report_unrecorded(error.into())),
         }
         Ok(0)

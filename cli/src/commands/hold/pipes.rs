@@ -17,12 +17,14 @@ use crate::clock;
 use crate::commands::hold::line::Line;
 use crate::output::stdout;
 
-/// How long the last events wait for their reader.
+/// How long the last events wait for their reader. Without a limit, a program that has stopped
+/// reading would keep us from exiting.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// In bytes. A result has at most 64 KiB as compact JSON, but escapes and spaces can make its line
-/// much longer.
+/// much longer. Without a limit, input that has no newline would fill our memory.
 const MAX_LINE_LENGTH: u64 = 1024 * 1024;
-/// How many lines we read ahead. A program that writes faster than we answer then has to wait.
+/// How many lines we read ahead. A program that writes faster than we answer then has to wait. The
+/// number only bounds our memory.
 const MAX_QUEUED_LINES: usize = 64;
 
 pub(super) struct Pipes {
@@ -77,8 +79,10 @@ impl Pipes {
 /// Prints events until there are no more, or stdout fails.
 fn print_events(events: &mut mpsc::UnboundedReceiver<Value>) {
     while let Some(event) = events.blocking_recv() {
-        // A closed pipe is no error here. If we stopped, `next_line` could report the end before
-        // the program's last line has been read. `Input` reports it after that line instead.
+        // For a closed pipe, `print` returns `Ok`, and we go on. If we stopped, `next_line` could
+        // report the end before the program's last line has been read. `Input` reports it after
+        // that line instead. After any other failure we return, which closes the channel, and so
+        // tells `next_line` that the program can no longer hear of a loss.
         if stdout::print(&event.to_string()).is_err() {
             return;
         }
@@ -91,6 +95,7 @@ fn read_lines(lines: &mpsc::Sender<Line>) -> io::Result<()> {
     loop {
         let mut text = Vec::new();
         input.by_ref().take(MAX_LINE_LENGTH).read_until(b'\n', &mut text)?;
+        // Even a blank line has its newline, so this is the end of the input.
         if text.is_empty() {
             return Ok(());
         }
@@ -131,6 +136,8 @@ impl Read for Input {
         match stdin_end.any() {
             // There is nothing to read, so it was stdout that woke us up.
             Some(false) => Ok(0),
+            // stdin has data, has ended or has flags that `nix` does not know. The read tells
+            // which.
             _ => Ok(nix::unistd::read(&stdin, buffer)?),
         }
     }
