@@ -1,9 +1,9 @@
 //! One write of the record that serves several tasks.
 //!
 //! A process sends only one write per record at a time. So that a hundred readers of one lock do
-//! not need a hundred round trips, each adds its change, a *mutation*, to a common batch. A mutation
-//! is computed by a pure function of [`crate::protocol`] from the record as the mutations before it
-//! have left it.
+//! not need a hundred round trips, each adds its change, a *mutation*, to a common batch. A
+//! mutation is computed by a pure function of [`crate::protocol`] from the record as the mutations
+//! before it have left it.
 //!
 //! Nobody is ever answered from a batch, because its write may fail.
 

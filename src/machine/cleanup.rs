@@ -36,7 +36,8 @@ use crate::record::{EndReason, Kind, Record};
 use crate::types::holder::HolderId;
 use crate::types::time::{BootTime, WallTime};
 
-/// The first delay between two reads while a cleanup is watching. The delays double.
+/// The first delay between two reads while a cleanup is watching. The delays double. A shorter one
+/// would remove a ticket that has come back sooner, at the price of more reads.
 const FIRST_WATCH_DELAY: Duration = Duration::from_millis(100);
 
 /// All cleanups of one record.
@@ -125,9 +126,9 @@ impl Cleanups {
 
     /// Whether a cleanup cannot write until we have asked for an initial fencing token.
     ///
-    /// An abandoned acquisition has sent a creation that may still arrive. The only way to make that
-    /// fail is to create the record ourselves, without a holder. Like any new record, this one needs
-    /// an initial token from the store's clock (hazards H2, H9).
+    /// An abandoned acquisition has sent a creation that may still arrive. The only way to make
+    /// that fail is to create the record ourselves, without a holder. Like any new record, this one
+    /// needs an initial token from the store's clock (hazards H2, H9).
     pub(super) fn need_initial_token(&self, snapshot: &Snapshot, in_flight: &InFlight) -> bool {
         let creation_may_arrive = snapshot.version().is_none() && in_flight.has_ambiguous_write();
         !self.is_empty() && creation_may_arrive && !snapshot.has_initial_token()
@@ -142,6 +143,7 @@ impl Cleanups {
     ) -> bool {
         let mut needs_read = false;
         for cleanup in &self.cleanups {
+            // The entry is still serving its minimum hold, which removing it now would cut short.
             if !cx.poll_deadline(cleanup.due) {
                 continue;
             }
@@ -202,7 +204,8 @@ impl Cleanup {
             return Status::Done;
         }
 
-        // A record without the id proves nothing while a write of ours may still be applied.
+        // A record without the id proves nothing while a write of ours may still be applied, and an
+        // unknown snapshot proves nothing at all. Stopping then could leave the entry behind.
         if is_in_record || in_flight.has_ambiguous_write() || snapshot.is_unknown() {
             return Status::Pending;
         }
@@ -238,8 +241,9 @@ impl Cleanup {
         }
 
         // A shutdown closes the session while its acquisitions are still leaving the queue. Others
-        // would find out that their tickets are dead, but only after a delay. So we remove them, for
-        // as long as the store answers.
+        // would find out that their tickets are dead, but only after a delay. So we remove them,
+        // for as long as the store answers. The entry of a lease is not worth that: its release has
+        // failed or it was lost, and it ends with the session.
         let is_acquisition = matches!(self.origin, Origin::Acquisition { .. });
         is_acquisition && is_in_record && retry.failures() == 0
     }
@@ -278,9 +282,12 @@ impl Cleanup {
             {
                 Record::free(kind, limit, snapshot.token_floor())
             }
+            // We still lack the initial token, which the machine then queries. Or this is the
+            // cleanup of a lease, whose entry has gone with the record.
             (None, _) => return None,
         };
 
+        // Only our own hint is removed. That of another waiter is what protects it from newcomers.
         if self.owns_waiter_hint(&record) {
             record.wanted_since = None;
         }
@@ -306,8 +313,8 @@ impl Cleanup {
         }
     }
 
-    /// What the history says about the entry. The next holder skips abandoned holds when it asks how
-    /// the last one ended, because no work has run under them.
+    /// What the history says about the entry. The next holder skips abandoned holds when it asks
+    /// how the last one ended, because no work has run under them.
     fn end_reason(&self) -> EndReason {
         match self.origin {
             Origin::Acquisition { .. } => EndReason::Abandoned,

@@ -2,16 +2,17 @@
 //!
 //! If a hundred tasks of one process want the same lock, racing each other at the store would cost
 //! two round trips for every turn. Instead, acquisitions with an equal config wait in a queue in
-//! memory, behind a *predecessor*: a lease that we hold, or the one acquisition that contends at the
-//! store for them all. When a guard ends, its lease goes to the first in the queue. To the store this
-//! looks like one long hold.
+//! memory, behind a *predecessor*: a lease that we hold, or the one acquisition that contends at
+//! the store for them all. When a guard ends, its lease goes to the first in the queue. To the
+//! store this looks like one long hold.
 //!
-//! This is for speed, but three rules make it safe (hazard H28). A lease passes only after its guard
-//! has ended, and never after a write that may end it. It keeps its deadline. And each guard gets a
-//! new fencing token that an acknowledged write has reserved.
+//! This is for speed, but three rules make it safe (hazard H28). A lease passes only after its
+//! guard has ended, and never after a write that may end it. It keeps its deadline. And each guard
+//! gets a new fencing token that an acknowledged write has reserved.
 //!
-//! Hand-offs come in a *batch* of limited length, after which we release the lock and stay away from
-//! it for a moment. Otherwise a busy process would keep it from all others for ever (hazard H29).
+//! Hand-offs come in a *batch* of limited length, after which we release the lock and stay away
+//! from it for a moment. Otherwise a busy process would keep it from all others for ever
+//! (hazard H29).
 //!
 //! If the program has turned it on, the next guard can also be in another process of this host. The
 //! machine then only makes an offer, and `driver/host` does the rest.
@@ -30,7 +31,8 @@ use crate::machine::snapshot::Snapshot;
 use crate::protocol::admission::handoff::{HandoffBatch, HandoffDecision};
 use crate::types::time::BootTime;
 
-/// How long we leave the lock to others after a batch, on average. The jitter is half of it.
+/// How long we leave the lock to others after a batch, on average. The jitter is half of it. A
+/// longer pause gives the polls of others a better chance, but the lock is idle if nobody wants it.
 const YIELD_TIME: Duration = Duration::from_millis(50);
 
 /// The acquisitions that wait for a hand-off, in one queue for each config.
@@ -113,19 +115,23 @@ impl HandoffQueues {
         queue.into_iter().flatten().map(|waiter| &waiter.request)
     }
 
-    /// Whether `op` is the last in its queue, and others wait ahead of it.
+    /// Whether `op` is the last in its queue, and others wait ahead of it. The driver then skips
+    /// running the machine. The first in a queue does not qualify, since it may have to go to the
+    /// store.
     pub(super) fn is_queued_behind_another(&self, op: OpId) -> bool {
         self.queues.iter().any(|queue| {
             queue.waiters.len() > 1 && queue.waiters.back().is_some_and(|last| last.op == op)
         })
     }
 
-    /// How many tokens an acquisition should reserve with its entry. Without anybody to hand off to,
-    /// it reserves none, so that the tokens of an uncontended lock rise one by one.
+    /// How many tokens an acquisition should reserve with its entry. Without anybody to hand off
+    /// to, it reserves none, so that the tokens of an uncontended lock rise one by one.
     pub(super) fn tokens_to_reserve(&self, request: &AcquireRequest, cx: &Context<'_>) -> u64 {
+        // Its lease never passes on, and a quorum's vote must raise the counter by exactly one.
         if !request.can_hand_off() {
             return 0;
         }
+        // With a successor in sight, reserving now saves a write before the first hand-off.
         let expects_successor = self.has_waiters(&request.config)
             || cx.env.host_waiters(&request.config, cx.now.boot) > HostWaiters::None;
         if expects_successor { self.tokens_needed } else { 0 }
@@ -178,31 +184,35 @@ impl HandoffQueues {
     ) -> VecDeque<LocalWaiter> {
         let queue = &mut self.queues[index];
 
-        // A wait that has reached its deadline ends with one attempt at the store, so that "busy" is
-        // what the store says, and can name the holder.
+        // A wait that has reached its deadline ends with one attempt at the store, so that "busy"
+        // is what the store says, and can name the holder.
         let mut contenders = VecDeque::new();
         if cx.poll_deadline(queue.earliest_deadline) {
             contenders = queue.take(|request| request.wait.is_over(cx.now.boot));
+            // `take` has moved this on to the earliest deadline among those who stay.
             cx.wake_at(queue.earliest_deadline);
         }
 
-        // Without a predecessor, nobody would ever hand off to this queue.
+        // Without a predecessor, nobody would ever hand off to this queue. So the first waiter
+        // contends for all, unless one is going to the store anyway and becomes their predecessor.
         if !has_predecessor && contenders.is_empty() {
             contenders.extend(queue.waiters.pop_front());
         }
         contenders
     }
 
-    /// Takes the waiters out that fail together with their `predecessor`, as far as `gives_up` says.
+    /// Takes the waiters out that fail together with their `predecessor`, as far as `gives_up`
+    /// says.
     ///
-    /// They have waited through the same outage. If each became the next contender and began to count
-    /// from the start, the last of a long queue would hear of it only hours later. A predecessor with
-    /// a deadline of its own proves no long outage, so then nobody fails with it.
+    /// They have waited through the same outage. If each became the next contender and began to
+    /// count from the start, the last of a long queue would hear of it only hours later. A
+    /// predecessor with a deadline of its own proves no long outage, so then nobody fails with it.
     pub(super) fn take_failed(
         &mut self,
         predecessor: &AcquireRequest,
         gives_up: impl Fn(&AcquireRequest) -> bool,
     ) -> VecDeque<LocalWaiter> {
+        // Nobody waits behind an acquisition that cannot hand off, even if the config is the same.
         if !predecessor.can_hand_off() || predecessor.wait != Wait::Forever {
             return VecDeque::new();
         }
@@ -223,6 +233,8 @@ impl HandoffQueues {
         lease: &HeldLease,
         cx: &Context<'_>,
     ) -> Option<Successor> {
+        // A lease that is broken or at risk, or whose release has something to write, is not passed
+        // on.
         let mut batch = lease.batch_for_handoff(cx)?;
         self.tokens_needed = batch.to_reserve();
         let recipient = self.choose_recipient(lease, &batch, cx)?;
@@ -233,8 +245,9 @@ impl HandoffQueues {
             }
             HandoffDecision::Reserve(_) => Some(Successor { recipient, batch, needs_tokens: true }),
             HandoffDecision::Release => {
-                // Our next waiter knows of the release first, and would win every race. Only if this
-                // was a single hold, and nobody waits in this process, is there nothing to make up for.
+                // The batch is over. Our next waiter knows of the release first, and would win
+                // every race against other processes, so we pause. Only if this was a single hold,
+                // and nobody waits in this process, is there nothing to make up for.
                 if self.has_waiters(lease.config()) || batch.was_handed_off() {
                     self.yield_until = cx.after(YIELD_TIME / 2 + cx.env.rng().up_to(YIELD_TIME));
                 }
@@ -258,10 +271,10 @@ impl HandoffQueues {
 
         let offers = match host_waiters {
             HostWaiters::None => false,
-            // No other process is waiting at this instant, but this lease has already changed hands,
-            // so they are probably just between two acquisitions. Offering it for a few milliseconds
-            // is cheaper than a release and an acquire. A lease under our session would first need a
-            // write to leave it, which a mere guess is not worth.
+            // No other process is waiting at this instant, but this lease has already changed
+            // hands, so they are probably just between two acquisitions. Offering it for a few
+            // milliseconds is cheaper than a release and an acquire. A lease under our session
+            // would first need a write to leave it, which a mere guess is not worth.
             HostWaiters::Recent => batch.was_handed_off() && lease.session().is_none(),
             HostWaiters::Waiting | HostWaiters::Overdue => true,
         };

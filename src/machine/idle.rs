@@ -13,6 +13,7 @@ use crate::types::time::BootTime;
 use crate::types::token::FencingToken;
 
 /// The largest record, in bytes, that stays in memory. A larger one is read again for its release.
+/// The bound trades memory for each held lock against that one read.
 const MAX_KEPT_BYTES: usize = 1024;
 
 #[derive(Debug)]
@@ -41,6 +42,8 @@ impl IdleMachine {
     /// The lease, the snapshot and the last operation id of the machine.
     pub(super) fn into_parts(self, now: BootTime) -> (HeldLease, Snapshot, OpId) {
         let mut snapshot = Snapshot::unknown_after(self.max_token);
+        // Without a record the snapshot stays unknown, and the machine reads before it writes.
+        // Decoding our own encoding should not fail, and would only cost that read.
         if let Some(encoded) = self.record
             && let Ok(record) = Record::decode_of(encoded.kind, &encoded.body)
         {
@@ -51,6 +54,7 @@ impl IdleMachine {
 }
 
 impl EncodedRecord {
+    /// `None` if there is no valid record, or if it is too large to be worth its memory.
     fn from_snapshot(snapshot: &Snapshot) -> Option<Self> {
         let record = snapshot.record()?;
         let body = record.encode().ok()?;

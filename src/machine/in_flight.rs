@@ -142,6 +142,7 @@ impl InFlight {
         if let Some(write) = &self.write {
             return Some(write.start);
         }
+        // A superseded read blocks too: acquisitions send nothing until its response has arrived.
         if let ReadState::Pending(start) | ReadState::Superseded(start) = self.read {
             return Some(start);
         }

@@ -1,14 +1,14 @@
 //! Decides what this process does next with one record.
 //!
-//! A [`RecordMachine`] holds all that the process knows of the record, holds in it and wants from it.
-//! It performs no I/O and reads no clock. The driver gives it inputs, such as
+//! A [`RecordMachine`] holds all that the process knows of the record, holds in it and wants from
+//! it. It performs no I/O and reads no clock. The driver gives it inputs, such as
 //! [`acquire`](RecordMachine::acquire) or [`handle_response`](RecordMachine::handle_response), and
 //! then calls [`poll_action`](RecordMachine::poll_action) and
 //! [`take_events`](RecordMachine::take_events) until there is nothing left to do. The model checker
 //! does the same, and so explores the code that ships.
 //!
-//! The machine consists of parts, each with private state in a file or folder of its own. A part may
-//! look at another one, but only this file moves things between them:
+//! The machine consists of parts, each with private state in a file or folder of its own. A part
+//! may look at another one, but only this file moves things between them:
 //!
 //! ```text
 //!  acquire ─┬─► HandoffQueues ── the lease of a guard that has ended ──┐
@@ -21,8 +21,8 @@
 //!
 //! These rules hold throughout:
 //!
-//! - One write is in flight at a time, and it is a compare-and-swap on the version from which it was
-//!   decided (hazard H12).
+//! - One write is in flight at a time, and it is a compare-and-swap on the version from which it
+//!   was decided (hazard H12).
 //! - We never reply to a caller on the basis of a write that we are still preparing, because that
 //!   write may fail. What a reply says about the record comes from a version that the store has
 //!   returned or acknowledged.
@@ -90,11 +90,13 @@ use crate::types::error::{Error, Result};
 use crate::types::holder::{HolderId, Nonce};
 use crate::types::time::BootTime;
 
-/// How often the driver sends the write of an update while it gets no clear answer.
+/// How often the driver sends the write of an update while it gets no clear answer. More attempts
+/// outlast a longer fault of the store, but its caller hears of the failure later.
 const UPDATE_ATTEMPTS: u32 = 5;
 
-/// A lease that another process has offered is only used within this time. After that we cannot tell
-/// what has kept it waiting, so we release it and contend at the store.
+/// A lease that another process has offered is only used within this time. After that we cannot
+/// tell what has kept it waiting, so we release it and contend at the store. A live process takes
+/// an offer within milliseconds, so the exact value matters little.
 const OFFER_TTL: Duration = Duration::from_millis(100);
 
 /// The state machine of one record in one process.
@@ -116,7 +118,8 @@ pub struct RecordMachine {
     outbox: Outbox,
 }
 
-// What callers and guards ask for. None of these sends anything: `poll_action` does that afterwards.
+// What callers and guards ask for. None of these sends anything: `poll_action` does that
+// afterwards.
 impl RecordMachine {
     /// The machine for a record about which nothing is known. Errors call it `name`.
     pub fn new(name: Arc<str>) -> Self {
@@ -132,8 +135,11 @@ impl RecordMachine {
             self.snapshot.skip_first_read();
         }
 
-        // A caller that does not wait needs the store's answer now. Any other goes behind those who
-        // already wait, even while they have no predecessor for a moment, or it would overtake them.
+        // A request that cannot hand off, such as a fair lock or a quorum's vote, must get its
+        // token from the store. A caller that does not wait needs the store's answer now. Any other
+        // waits in memory if a predecessor will pass the lease to it, which saves its requests. It
+        // also goes behind those who already wait while they have no predecessor for a moment, or
+        // it would overtake them.
         let waits_for_handoff = request.can_hand_off()
             && request.wait != Wait::Try
             && (self.handoff.has_waiters(&request.config) || self.has_predecessor(&request.config));
@@ -151,11 +157,13 @@ impl RecordMachine {
             Some(index) => {
                 self.withdraw(index, cx);
             }
+            // It waits in a hand-off queue and has written nothing, or has been answered already.
             None => self.handoff.cancel(op),
         }
     }
 
-    /// Begins an operation of `guard`, and returns its id. `None` if the guard has no lease any more.
+    /// Begins an operation of `guard`, and returns its id. `None` if the guard has no lease any
+    /// more.
     pub fn submit(&mut self, guard: OpId, op: LeaseOp) -> Option<OpId> {
         let id = self.leases.submit(guard, op, &mut self.outbox)?;
         // Somebody is waiting for this, and should not have to because an earlier write has failed.
@@ -163,9 +171,11 @@ impl RecordMachine {
         Some(id)
     }
 
-    /// Begins the release of `guard`, and returns its id. `None` if the guard has no lease any more.
+    /// Begins the release of `guard`, and returns its id. `None` if the guard has no lease any
+    /// more.
     ///
-    /// The guard must have stopped trusting its lease, since the next holder may start at any moment.
+    /// The guard must have stopped trusting its lease, since the next holder may start at any
+    /// moment.
     pub fn release(&mut self, guard: OpId, kind: ReleaseKind) -> Option<OpId> {
         let id = self.leases.begin_release(guard, kind, &mut self.outbox)?;
         // As in `submit`.
@@ -173,13 +183,14 @@ impl RecordMachine {
         Some(id)
     }
 
-    /// Forgets the lease of `guard` and leaves its entry in the record, for another process to resume.
+    /// Forgets the lease of `guard` and leaves its entry in the record, for another process to
+    /// resume.
     pub fn detach(&mut self, guard: OpId) {
         self.leases.detach(guard, &mut self.outbox);
     }
 
-    /// Grants `request` a lease that some process has detached. The caller has just renewed its `entry`
-    /// by an update, which was sent after `request.since`.
+    /// Grants `request` a lease that some process has detached. The caller has just renewed its
+    /// `entry` by an update, which was sent after `request.since`.
     pub(crate) fn resume(&mut self, request: AcquireRequest, entry: &HolderEntry) -> OpId {
         let op = self.outbox.next_op();
         let lease = HeldLease::new(op, Arc::clone(&request.config), entry, request.since);
@@ -190,15 +201,16 @@ impl RecordMachine {
         self.leases.insert(lease);
 
         // Since that update, another task may have resumed or released the same lease. The snapshot
-        // would show it, and the new guard must then be lost from the start.
+        // would show it, and the new guard must then be lost from the start. An unknown snapshot
+        // has no record, and the lease would take that for a deletion.
         if !self.snapshot.is_unknown() {
             self.leases.on_snapshot(&self.snapshot, &mut self.outbox);
         }
         op
     }
 
-    /// Begins a change of the record that needs no lease. [`Environment::apply_update`] is asked for
-    /// the change itself, and an [`Event::Reply`] with the returned id ends it.
+    /// Begins a change of the record that needs no lease. [`Environment::apply_update`] is asked
+    /// for the change itself, and an [`Event::Reply`] with the returned id ends it.
     pub fn update(&mut self, update: Update) -> OpId {
         let op = self.outbox.next_op();
         self.updates.push(op, update);
@@ -224,20 +236,23 @@ impl RecordMachine {
         self.outbox.take_events()
     }
 
-    /// The next I/O to perform. Call this after every input, and at [`Context::poll_timeout`], until
-    /// it returns `None`.
+    /// The next I/O to perform. Call this after every input, and at [`Context::poll_timeout`],
+    /// until it returns `None`.
     pub fn poll_action(&mut self, cx: &mut Context<'_>) -> Option<Action> {
         cx.clear_timeout();
         self.advance(cx);
 
-        // The outcome of the write in flight replaces the snapshot, so nothing can be decided before.
+        // The outcome of the write in flight replaces the snapshot, so nothing can be decided
+        // before. A release that waits for its listing holds back all other requests too, for at
+        // most two round trips. Background actions, such as that listing, do not touch the record
+        // and still go out.
         if self.in_flight.is_writing() || self.poll_release_awaits_listing(cx) {
             return self.outbox.pop_background_action();
         }
 
-        // Leases normally go first. But a guard that calls `renew` in a loop would then starve everyone
-        // else, so after serving a guard's operation we give updates and acquisitions one turn. They
-        // cannot use it while a read is in flight, and keep it until then.
+        // Leases normally go first. But a guard that calls `renew` in a loop would then starve
+        // everyone else, so after serving a guard's operation we give updates and acquisitions one
+        // turn. They cannot use it while a read is in flight, and keep it until then.
         if self.others_have_next_turn && !self.in_flight.is_reading() {
             self.others_have_next_turn = false;
             if let Some(action) = self.poll_updates_and_acquirers(cx) {
@@ -245,8 +260,8 @@ impl RecordMachine {
             }
         }
 
-        // A renewal or a release does not wait for a read or a query, which may hang for longer than
-        // the lease lasts.
+        // A renewal or a release does not wait for a read or a query, which may hang for longer
+        // than the lease lasts.
         if let Some(action) = self.poll_leases(cx) {
             self.others_have_next_turn = self.leases.has_ops();
             return Some(action);
@@ -260,8 +275,8 @@ impl RecordMachine {
 
     /// Makes all transitions that need no request.
     ///
-    /// Leases come first, so that one which is lost is never handed off. The queues come last, because
-    /// the first two steps may have removed their predecessors.
+    /// Leases come first, so that one which is lost is never handed off. The queues come last,
+    /// because the first two steps may have removed their predecessors.
     pub(crate) fn advance(&mut self, cx: &mut Context<'_>) {
         // Backwards, because a lease may be removed. Each cleanup is stored at once: asking the
         // next guard about a loss runs the user's clock, and a panic there must not lose it (hazard
@@ -283,7 +298,10 @@ impl RecordMachine {
         self.promote_local_waiters(cx);
     }
 
-    /// Returns whether a release is held back for its listing of ticket objects, and then sets the timer.
+    /// Returns whether a release is held back for its listing of ticket objects, and then sets the
+    /// timer. The release copies the listed waiters into the record's queue. Written without them,
+    /// it would leave a free lock for which they all race. After the deadline it goes out
+    /// regardless, so that a listing that is slow or has failed cannot keep the lock taken.
     fn poll_release_awaits_listing(&self, cx: &mut Context<'_>) -> bool {
         let is_contended = self.acquirers.is_contended(cx.now.boot);
         match self.leases.listing_deadline(&self.snapshot, is_contended, cx) {
@@ -292,7 +310,8 @@ impl RecordMachine {
         }
     }
 
-    /// One write with all that is due for leases and cleanups, or else what they need to know first.
+    /// One write with all that is due for leases and cleanups, or else what they need to know
+    /// first.
     fn poll_leases(&mut self, cx: &mut Context<'_>) -> Option<Action> {
         self.cleanups.advance(&self.snapshot, &self.in_flight, &self.lease_retry, cx);
         if self.leases.is_empty() && self.cleanups.is_empty() {
@@ -300,6 +319,8 @@ impl RecordMachine {
             self.lease_retry.reset();
             return None;
         }
+        // We are backing off after a failure. Without that we would hammer a store that is in
+        // trouble.
         if !self.lease_retry.poll_ready(cx) {
             return None;
         }
@@ -307,6 +328,7 @@ impl RecordMachine {
         let mut batch = WriteBatch::default();
         let lease_read =
             self.leases.add_to_batch(&mut batch, &self.snapshot, &self.lease_retry, cx);
+        // A write is due, but we have no record from which to compute it.
         if lease_read == Some(ReadMode::Full) {
             return self.send_read(ReadMode::Full, cx);
         }
@@ -316,9 +338,13 @@ impl RecordMachine {
         if let Some(write) = self.send_write(WriteSource::Leases, batch, cx) {
             return Some(write);
         }
+        // A guard wants proof that its entry is still there, or a cleanup is watching for its id.
         if lease_read.is_some() || cleanups_need_read {
             return self.send_read(ReadMode::IfChanged, cx);
         }
+        // A creation of ours has timed out and may still arrive, with an entry that nobody wants.
+        // The cleanup forestalls it by creating a free record, which needs an initial token. Only
+        // one query may be in flight, and the response to the current one brings us back here.
         if self.cleanups.need_initial_token(&self.snapshot, &self.in_flight)
             && !self.in_flight.is_querying()
         {
@@ -328,7 +354,9 @@ impl RecordMachine {
     }
 
     fn poll_updates_and_acquirers(&mut self, cx: &mut Context<'_>) -> Option<Action> {
-        // Neither is in such a hurry that it should waste the read in flight by writing over it.
+        // A write would make us discard the response to the read in flight, and a second read is
+        // not allowed. Unlike a renewal, updates and acquisitions can afford to wait for that
+        // response.
         if self.in_flight.is_reading() {
             return None;
         }
@@ -341,8 +369,10 @@ impl RecordMachine {
     }
 
     /// Lets the acquisitions decide in their order of arrival. The result is one write for all that
-    /// can acquire or queue, or else the read or query that the first of them needs, or else a poll.
+    /// can acquire or queue, or else the read or query that the first of them needs, or else a
+    /// poll.
     fn poll_acquirers(&mut self, cx: &mut Context<'_>) -> Option<Action> {
+        // Nobody decides if there is no acquisition, or while they wait for a query or back off.
         if !self.acquirers.begin_round(&self.snapshot, &self.in_flight, cx) {
             return None;
         }
@@ -350,6 +380,8 @@ impl RecordMachine {
         let mut batch = WriteBatch::default();
         let mut first_blocked = None;
         let mut index = 0;
+        // The batch is only ever full if batching is off. After a write that may have been refused
+        // for one acquisition's fault, each writes alone, so that only the culprit fails.
         while index < self.acquirers.len() && self.acquirers.has_room_in(&batch) {
             let view = View {
                 name: &self.name,
@@ -358,6 +390,7 @@ impl RecordMachine {
                 handoff: &self.handoff,
             };
             match self.acquirers.decide(index, &mut batch, &view, &mut self.outbox, cx) {
+                // It has changed its own state, and decides again at the same index.
                 Next::Retry => {}
                 Next::Batched | Next::Sleep => index += 1,
                 Next::Blocked(until) => {
@@ -367,8 +400,9 @@ impl RecordMachine {
                     index += 1;
                 }
 
-                // This acquisition has decided on the batch, which the store may yet refuse. It must
-                // not be answered from that, so we write what we have and it decides again afterwards.
+                // This acquisition has decided on the batch, which the store may yet refuse. It
+                // must not be answered from that, so we write what we have and it decides again
+                // afterwards.
                 Next::Read(_) | Next::Query(..) | Next::Finish(_) if !batch.is_empty() => break,
 
                 Next::Read(mode) => return self.send_read(mode, cx),
@@ -377,8 +411,8 @@ impl RecordMachine {
                 }
                 Next::Finish(reply) => {
                     self.finish_acquisition(index, reply, cx);
-                    // Its cleanup, or a local waiter that was behind it, may need a request now, and
-                    // this call has already passed them.
+                    // Its cleanup, or a local waiter that was behind it, may need a request now,
+                    // and this call has already passed them.
                     cx.wake_at(cx.now.boot);
                 }
             }
@@ -405,9 +439,10 @@ impl RecordMachine {
             ReadMode::IfChanged => self.snapshot.version_for_conditional_read().cloned(),
         };
 
-        // A proxy or a captive portal can answer 404 in place of the store. If we believed it, we would
-        // drop a valid lease or skip the cleanup of a ticket. So when we have something in a record
-        // that we know to have existed, we accept only a 404 that looks like the store's (hazard H30).
+        // A proxy or a captive portal can answer 404 in place of the store. If we believed it, we
+        // would drop a valid lease or skip the cleanup of a ticket. So when we have something in a
+        // record that we know to have existed, we accept only a 404 that looks like the store's
+        // (hazard H30).
         let may_have_written = !self.cleanups.is_empty() || self.acquirers.may_be_in_record();
         let expect_present = !self.leases.is_empty()
             || self.updates.expect_record()
@@ -425,13 +460,14 @@ impl RecordMachine {
     ) -> Option<Action> {
         let mut batch = batch.finish()?;
 
-        // On S3, equal bytes have equal ETags. Without a new nonce, a record could return to an earlier
-        // version, and a stale compare-and-swap would succeed (hazard H3). The nonce is also how we
-        // recognise our write when its response is lost (hazard H1).
+        // On S3, equal bytes have equal ETags. Without a new nonce, a record could return to an
+        // earlier version, and a stale compare-and-swap would succeed (hazard H3). The nonce is
+        // also how we recognise our write when its response is lost (hazard H1).
         batch.record.nonce = Nonce::from_random(cx.env.rng().bits());
 
-        // A lease with reserved tokens may pass to another process of this host. If its entry kept our
-        // pid, a waiter could see us exit and end a lease that is still in use (hazard H54).
+        // A lease with reserved tokens may pass to another process of this host. If its entry kept
+        // our pid, a waiter could see us exit and end a lease that is still in use (hazard H54).
+        // Without hand-off between processes, the pid stays true and waiters may rely on it.
         if cx.env.store().has_host_handoff {
             for (id, _) in &batch.mutations {
                 batch.record.remove_pid_if_reserved(*id);
@@ -447,6 +483,8 @@ impl RecordMachine {
             takeover: batch.takeover,
         };
         let write = Write {
+            // The driver then deletes the record. That of a lock must stay, or its tokens would
+            // restart.
             closes_session: record.kind == Kind::Session && pending.contains(Mutation::Release),
             record,
             before: self.snapshot.shared_record().cloned(),
@@ -471,17 +509,17 @@ impl RecordMachine {
 
     /// How the driver should send a write of `source`, which is of no use after `deadline`.
     fn retry_policy(&self, source: WriteSource, deadline: BootTime) -> RetryPolicy {
-        // A renewal gets the time that its lease allows. Otherwise a waiter with a short TTL could make
-        // the renewals of a holder with a long one time out on a slow store.
+        // A renewal gets the time that its lease allows. Otherwise a waiter with a short TTL could
+        // make the renewals of a holder with a long one time out on a slow store.
         let timeout_of_leases = match source {
             WriteSource::Leases => self.leases.request_timeouts().min(),
             WriteSource::Acquirers | WriteSource::Update => None,
         };
         let request = timeout_of_leases.unwrap_or_else(|| self.request_timeout());
 
-        // Leases and acquisitions retry through the machine, which lets them decide again in between.
-        // An update has only this one chance, so the driver repeats it. But the machine is blocked all
-        // that time, which we cannot afford if a renewal or an acquisition may need it.
+        // Leases and acquisitions retry through the machine, which lets them decide again in
+        // between. An update has only this one chance, so the driver repeats it. But the machine is
+        // blocked all that time, which we cannot afford if a renewal or an acquisition may need it.
         let is_alone = self.leases.is_empty() && self.acquirers.is_empty();
         let attempts = if source == WriteSource::Update && is_alone { UPDATE_ATTEMPTS } else { 1 };
 
@@ -499,6 +537,8 @@ impl RecordMachine {
         timeouts.min().unwrap_or(DEFAULT_REQUEST_TIMEOUT)
     }
 
+    /// The timeout of a read or a query. It is cut short if every acquisition will have given up
+    /// before, so that a read which hangs does not keep their callers past their deadlines.
     fn read_timeout(&self, cx: &Context<'_>) -> Duration {
         self.acquirers.shorten_timeout(self.request_timeout(), cx)
     }
@@ -515,7 +555,8 @@ impl RecordMachine {
             Response::TicketFailed(id) => {
                 self.acquirers.on_ticket_object_failed(id, &mut self.outbox);
             }
-            // The acquisition that asked for the listing may have been granted in the meantime.
+            // The acquisition that asked for the listing may have been granted in the meantime. Its
+            // lease needs the tickets then, or its release would pass over those waiters.
             Response::Tickets(id, tickets) if self.leases.contains(id) => {
                 self.leases.on_tickets_listed(id, tickets);
             }
@@ -524,7 +565,8 @@ impl RecordMachine {
     }
 
     fn on_read_finished(&mut self, read: Result<Box<Read>>, cx: &Context<'_>) {
-        // A read that a write has overtaken says nothing about the record as it is now.
+        // We discard a read that a write or an offer has overtaken. It may show an older record,
+        // without our entry, and a holder would conclude that it had lost its lease.
         let Some(start) = self.in_flight.on_read_finished() else { return };
         let error = match read {
             Ok(read) => return self.update_snapshot(start, cx, |old| old.after_read(*read)),
@@ -533,8 +575,9 @@ impl RecordMachine {
 
         self.updates.on_read_failed(start, &error, &self.snapshot, &mut self.outbox);
 
-        // Without a snapshot, and for a cleanup, the same read is due again at once, so we back off.
-        // Otherwise the read was a poll or a confirmation, whose failure must not delay renewals.
+        // Without a snapshot, and for a cleanup, the same read is due again at once, so we back
+        // off. Otherwise the read was a poll or a confirmation, whose failure must not delay
+        // renewals.
         if self.snapshot.is_unknown() || !self.cleanups.is_empty() {
             self.lease_retry.on_failure(cx);
         }
@@ -544,16 +587,22 @@ impl RecordMachine {
     }
 
     fn on_write_finished(&mut self, outcome: WriteOutcome, cx: &Context<'_>) {
+        // Merely defensive: the driver answers each write once.
         let Some(write) = self.in_flight.on_write_finished() else { return };
 
-        // The snapshot cannot change while a write is in flight, so it still has the expected version.
+        // The store may still apply this write. Unless we remember that, a read without our entry
+        // would end its cleanup too early, and the late write would block the lock for nobody. The
+        // snapshot cannot change while a write is in flight, so it has the expected version.
         if let WriteOutcome::Unknown(_) = outcome {
             self.in_flight.on_write_ambiguous(self.snapshot.version());
         }
+        // The write may have used the initial token, and a second creation with it could repeat
+        // tokens.
         self.snapshot.discard_initial_token();
 
-        // Leases and acquisitions learn the outcome before they see the new snapshot. Otherwise a lease
-        // would not recognise its own renewal in it, or would take its own release for a loss.
+        // Leases and acquisitions learn the outcome before they see the new snapshot. Otherwise a
+        // lease would not recognise its own renewal in it, or would take its own release for a
+        // loss.
         match write.source {
             WriteSource::Leases => self.on_leases_write_finished(&write, &outcome, cx),
             WriteSource::Acquirers => self.on_acquirers_write_finished(&write, &outcome, cx),
@@ -572,12 +621,15 @@ impl RecordMachine {
                     self.updates.finish_first(Ok(Some(start.at)), &self.snapshot, &mut self.outbox);
                 }
             }
+            // The update stays first in its queue, and is decided again on the record that has won.
             WriteOutcome::Conflict(read) => {
                 self.update_snapshot(start, cx, |old| old.after_read(*read));
                 if is_update {
                     self.updates.on_conflict(&self.name, &self.snapshot, &mut self.outbox);
                 }
             }
+            // Leases and acquisitions retry, but an update ends here. If it was applied after all,
+            // deciding it again could make its change twice.
             WriteOutcome::Unknown(error) | WriteOutcome::Failed(error) => {
                 if is_update {
                     self.updates.finish_first(Err(error), &self.snapshot, &mut self.outbox);
@@ -586,8 +638,8 @@ impl RecordMachine {
         }
     }
 
-    /// Replaces the snapshot by what `next` makes of it, given the response to the request at `start`,
-    /// and lets the parts draw their conclusions.
+    /// Replaces the snapshot by what `next` makes of it, given the response to the request at
+    /// `start`, and lets the parts draw their conclusions.
     fn update_snapshot(
         &mut self,
         start: RequestStart,
@@ -614,7 +666,8 @@ impl RecordMachine {
         let error = match outcome {
             WriteOutcome::Applied(_) => {
                 self.lease_retry.reset();
-                // If our release has admitted a waiter, we will have to queue for our next turn.
+                // If our release has left another holder, others want this lock too. Our next
+                // acquisition then takes a ticket at once, instead of first losing races.
                 if self.leases.on_write_applied(write, &mut self.outbox, cx) {
                     self.acquirers.on_contention(cx.now.boot);
                 }
@@ -628,8 +681,10 @@ impl RecordMachine {
                 conflicts.is_multiple_of(MAX_CONFLICTS).then(|| too_many_conflicts(&self.name))
             }
 
-            // Cleanups are batched even when leases are not. So a second such failure has to count, or
-            // we would try the same write for ever without a backoff.
+            // One lease's change, such as a large payload, may have made the whole record invalid.
+            // We then report nothing, and retry with one lease in each write to find the culprit.
+            // That is done only once: cleanups are batched even when leases are not, so we could
+            // otherwise try the same write for ever without a backoff.
             WriteOutcome::Failed(error) => {
                 if !self.lease_retry.is_unbatched()
                     && self.lease_retry.disable_batching_after(write, error)
@@ -641,6 +696,7 @@ impl RecordMachine {
             WriteOutcome::Unknown(error) => Some(error.clone()),
         };
 
+        // Every outcome that gets here has an error, except for a conflict that is retried at once.
         if error.is_some() {
             // The store may be throttling this object because of the writes of other processes.
             self.acquirers.on_contention(cx.now.boot);
@@ -663,7 +719,8 @@ impl RecordMachine {
         outcome: &WriteOutcome,
         cx: &Context<'_>,
     ) {
-        // A hint is only a courtesy. A waiter must neither fail nor count a lost race because of one.
+        // A hint is only a courtesy. A waiter must neither fail nor count a lost race because of
+        // one.
         if write.mutations.iter().all(|(_, mutation)| *mutation == Mutation::HintWaiting) {
             return;
         }
@@ -677,6 +734,8 @@ impl RecordMachine {
                 self.acquirers.on_write_conflict(write, &mut self.outbox, cx);
             }
             WriteOutcome::Failed(error) => {
+                // If one acquisition of several may be at fault, each now tries alone and nobody
+                // fails yet. Otherwise one caller's oversized payload would fail them all.
                 if !self.acquirers.disable_batching_after(write, error) {
                     self.on_acquirers_request_failed(error, SentFor::Write(write), cx);
                 }
@@ -690,6 +749,7 @@ impl RecordMachine {
     /// Has the driver delete the ticket objects of the dead, whom our write of `written` over the
     /// snapshot has removed. A later holder would otherwise copy them back into the queue.
     fn delete_dead_ticket_objects(&mut self, written: &Record) {
+        // A write that has created the record has removed nobody.
         let Some(before) = self.snapshot.record() else { return };
         let dead = removed_ticket_owners(before, written);
         if !dead.is_empty() {
@@ -698,6 +758,7 @@ impl RecordMachine {
     }
 
     fn on_query_finished(&mut self, result: Result<QueryResult>, cx: &Context<'_>) {
+        // Merely defensive: the driver answers each query once.
         let Some(query) = self.in_flight.on_query_finished() else { return };
         match result {
             Ok(QueryResult::StoreChecked) => {
@@ -717,6 +778,8 @@ impl RecordMachine {
     fn on_query_failed(&mut self, failed: PendingQuery, error: &Error, cx: &Context<'_>) {
         let op = match failed.requester {
             Requester::Acquire(op) => op,
+            // A cleanup has no caller to tell. It asks again, and would do so at once without a
+            // backoff.
             Requester::Cleanup => {
                 self.lease_retry.on_failure(cx);
                 return;
@@ -728,19 +791,24 @@ impl RecordMachine {
             Query::CheckStore => {
                 self.on_acquirers_request_failed(error, SentFor::AllUpTo(failed.start.last_op), cx);
             }
+            // An error that no retry will cure fails only the acquisition that has asked. The
+            // others may not need this answer.
             Query::StoreTime | Query::InitialToken(_) | Query::Session { .. } => {
                 self.on_acquirers_request_failed(error, SentFor::One(op), cx);
             }
             Query::OpenSession(..) => {
+                // The acquisition may have ended while the query was in flight.
                 let Some(index) = self.acquirers.index_of(op) else { return };
+                // A lock that is not fair wanted the session only to get a ticket. It can still be
+                // acquired by polling, so its caller must not get the error.
                 if !self.acquirers.request(index).access.queue {
                     self.acquirers.postpone_ticket(index, cx);
                     return;
                 }
 
-                // A fair lock needs the session, and opening it has already been retried for as long
-                // as this caller would wait. The others have waited through that too, so it counts
-                // towards their own patience.
+                // A fair lock needs the session, and opening it has already been retried for as
+                // long as this caller would wait. The others have waited through that too, so it
+                // counts towards their own patience.
                 self.acquirers.on_outage(failed.start.at.boot);
                 self.finish_acquisition(index, Err(error.clone()), cx);
                 self.on_acquirers_request_failed(error, SentFor::Nobody, cx);
@@ -755,13 +823,17 @@ impl RecordMachine {
         sent_for: SentFor<'_>,
         cx: &Context<'_>,
     ) {
+        // The request was for a lease or an update, or its callers have gone. A backoff would then
+        // only be inherited by the next caller.
         if self.acquirers.is_empty() {
             return;
         }
 
         for failed in self.acquirers.on_request_failed(error, sent_for, &mut self.outbox, cx) {
-            // Those who wait behind it for a hand-off have sat through the same outage. Any other
-            // error may be its own fault, so then the next one tries for itself.
+            // Those who wait behind it for a hand-off have sat through the same outage, and fail
+            // too if it has exhausted their own patience. Otherwise each in turn would begin to
+            // count anew. An error that is not transient may be this acquisition's own fault, so
+            // then the next one tries for itself.
             let gives_up = |request: &AcquireRequest| {
                 is_transient(error)
                     && failed.streak.is_too_long_for(request, failed.retry_at, cx.now.boot)
@@ -772,6 +844,7 @@ impl RecordMachine {
             self.finish_acquisition(failed.index, Err(error.clone()), cx);
         }
 
+        // This is true once in each outage, so that waiting callers leave a warning but no flood.
         if self.acquirers.should_report_outage() {
             self.outbox.emit(Event::Outage(error.clone()));
         }
@@ -784,8 +857,8 @@ impl RecordMachine {
     fn resolve_acquisitions(&mut self, cx: &mut Context<'_>) {
         let record = self.snapshot.shared_record().cloned();
 
-        // Every arm but the first takes the acquisition at `index` out of the list. A restart puts it
-        // back in the same place with fresh state, so the next iteration looks at it again.
+        // Every arm but the first takes the acquisition at `index` out of the list. A restart puts
+        // it back in the same place with fresh state, so the next iteration looks at it again.
         let mut index = 0;
         while let Some(resolution) =
             self.acquirers.resolve(index, &self.name, record.as_deref(), &self.in_flight, cx)
@@ -804,8 +877,8 @@ impl RecordMachine {
         self.acquirers.reset_if_empty();
     }
 
-    /// Takes an acquisition out of the contest, and arranges for whatever it has written to be undone.
-    /// Returns its id and its request.
+    /// Takes an acquisition out of the contest, and arranges for whatever it has written to be
+    /// undone. Returns its id and its request.
     fn withdraw(&mut self, index: usize, cx: &Context<'_>) -> (OpId, AcquireRequest) {
         let Withdrawn { op, request, cleanup } =
             self.acquirers.withdraw(index, &mut self.outbox, cx.now.boot);
@@ -821,17 +894,17 @@ impl RecordMachine {
 
     /// Withdraws an acquisition from the record and starts it again under a new id.
     ///
-    /// We cannot keep the old id, because its cleanup would remove the new entry as well. The protocol
-    /// also relies on an entry never returning to a record: that is how a renewal proves that nobody
-    /// else held the lock in between (hazards H2, H41).
+    /// We cannot keep the old id, because its cleanup would remove the new entry as well. The
+    /// protocol also relies on an entry never returning to a record: that is how a renewal proves
+    /// that nobody else held the lock in between (hazards H2, H41).
     fn restart_with_new_id(&mut self, index: usize, cx: &Context<'_>) {
         let (op, mut request) = self.withdraw(index, cx);
         request.id = request.id.next_incarnation(cx.env.rng().bits());
         self.acquirers.insert(op, request, &mut self.outbox, cx);
     }
 
-    /// Whether a lease of ours, or one that we are contending for, will be handed off to waiters with
-    /// this config.
+    /// Whether a lease of ours, or one that we are contending for, will be handed off to waiters
+    /// with this config.
     fn has_predecessor(&self, config: &Arc<LeaseConfig>) -> bool {
         self.leases.will_hand_off_to(config, &self.lease_retry)
             || self.acquirers.index_for_handoff(config).is_some()
@@ -852,29 +925,34 @@ impl RecordMachine {
     /// written first, the lease stays where it is, and we come back here afterwards.
     fn hand_off_or_release(&mut self, index: usize, cx: &Context<'_>) {
         let lease = self.leases.get_mut(index);
+        // There is none if nobody waits, if the lease is at risk or otherwise unfit to pass on, or
+        // if we have handed it off for so long that other processes must get their turn.
         let Some(successor) = self.handoff.choose_successor(lease, cx) else {
             lease.release_at_store();
             return;
         };
         let is_for_process = successor.recipient == Recipient::Process;
 
-        // Our own waiters will use the lease or release it, so the old guard's caller can go on now.
-        // After an offer it has to stay until the lease is taken, or its process might exit and leave
-        // the lock held by nobody (hazard H34).
+        // Our own waiters will use the lease or release it, so the old guard's caller can go on
+        // now. After an offer it has to stay until the lease is taken, or its process might exit
+        // and leave the lock held by nobody (hazard H34).
         if !is_for_process && let Some(op) = lease.take_release_op() {
             self.outbox.reply(op, Ok(Reply::Released(ReleaseOutcome::Released)));
         }
 
-        // The next guard begins only after the last write of this one. Another process also needs the
-        // record's latest version, which any write in flight is about to change.
+        // The next guard begins only after the last write of this one, or the old guard's payload
+        // could overwrite the new one's. Another process also needs the record's latest version,
+        // which any write in flight is about to change.
         if lease.has_unwritten_ops() || (is_for_process && self.in_flight.is_writing()) {
             return;
         }
 
-        // Another process cannot renew our session, so the entry needs a lease of its own. And if we
-        // have no snapshot to pass on, the same renewal gets us one.
+        // Another process cannot renew our session, so the entry needs a lease of its own. And if
+        // we have no snapshot to pass on, the same renewal gets us one.
         let leaves_session =
             is_for_process && (lease.session().is_some() || self.snapshot.is_unknown());
+        // The next guard needs a token that an acknowledged write has reserved. Any other would be
+        // issued again by the next acquisition at the store (hazard H28).
         if successor.needs_tokens || leaves_session {
             lease.reserve_tokens(self.handoff.tokens_needed(), leaves_session);
             return;
@@ -902,8 +980,8 @@ impl RecordMachine {
         self.leases.has_lease_for(config)
     }
 
-    /// Notes whether another process of this host is ahead of the acquisition `op`, and contends at the
-    /// store for both.
+    /// Notes whether another process of this host is ahead of the acquisition `op`, and contends at
+    /// the store for both.
     pub(crate) fn set_behind_on_host(&mut self, op: OpId, is_behind: bool, cx: &Context<'_>) {
         self.acquirers.set_behind_on_host(op, is_behind, &mut self.outbox, cx);
     }
@@ -913,13 +991,15 @@ impl RecordMachine {
         self.handoff.offer(&self.snapshot, at)
     }
 
-    /// Gives the lease at `index` to the driver, to offer it to the next process with the last token of
-    /// `batch`. From here on this machine neither renews nor releases it.
+    /// Gives the lease at `index` to the driver, to offer it to the next process with the last
+    /// token of `batch`. From here on this machine neither renews nor releases it.
     fn offer_lease(&mut self, index: usize, batch: HandoffBatch, cx: &Context<'_>) {
         let offer = self.snapshot_offer(cx.now.boot);
         let lease = self.leases.get_mut(index);
         let release = lease.take_release_op();
 
+        // There always is one. The caller has ruled out an unknown snapshot, and a snapshot without
+        // a record would have ended the lease.
         if let Some(mut offer) = offer {
             offer.lease = Some(OfferedLease { sent: lease.valid_from(), batch });
             self.outbox.emit(Event::Offered(release, offer.into()));
@@ -927,14 +1007,15 @@ impl RecordMachine {
         self.leases.remove(index, Ok(ReleaseOutcome::Released), &mut self.outbox);
     }
 
-    /// Whether an offer may be accepted or reclaimed now. The response to a write in flight could be
-    /// older than the offer's record, and would replace it.
+    /// Whether an offer may be accepted or reclaimed now. The response to a write in flight could
+    /// be older than the offer's record, and would replace it.
     pub fn can_accept_offer(&self) -> bool {
         !self.in_flight.is_writing()
     }
 
-    /// Takes what another process has offered. Its lease, if it has one, goes to our first acquisition
-    /// with this config. If we cannot use it, we release it, since now nobody else will.
+    /// Takes what another process has offered. Its lease, if it has one, goes to our first
+    /// acquisition with this config. If we cannot use it, we release it, since now nobody else
+    /// will.
     pub fn accept_offer(
         &mut self,
         offer: HandoffOffer,
@@ -950,14 +1031,16 @@ impl RecordMachine {
                 lease.hand_off(op, request, batch, &mut self.outbox);
                 self.leases.insert(lease);
             }
+            // Our caller has gone, the offer is stale, or the lease is so near its end that a new
+            // guard would be at risk from the start. A caller that is left contends at the store.
             _ => {
                 self.release_unused(lease);
             }
         }
     }
 
-    /// Takes back an offer that no process has accepted, and releases its lease at the store. Returns
-    /// the id of that release, or `None` if the offer had no lease.
+    /// Takes back an offer that no process has accepted, and releases its lease at the store.
+    /// Returns the id of that release, or `None` if the offer had no lease.
     pub(crate) fn reclaim_offer(
         &mut self,
         offer: HandoffOffer,
@@ -974,14 +1057,16 @@ impl RecordMachine {
         config: &Arc<LeaseConfig>,
     ) -> Option<(HeldLease, HandoffBatch)> {
         debug_assert!(self.can_accept_offer(), "the outcome of a write would undo the offer");
+        // Without the record we could neither renew nor release the entry, so the offer is useless.
         let record = offer.record.take()?;
         self.handoff.on_offer(&offer);
 
         // A read that was sent before the offer may show a record without the offered entry.
         self.in_flight.supersede_read();
 
-        // We cannot tell whether the offer's record is older or newer than our own writes. If we have
-        // any to account for, only the store can say what has become of them, so we read again.
+        // We cannot tell whether the offer's record is older or newer than our own writes. If we
+        // have any to account for, only the store can say what has become of them, so we read
+        // again.
         let has_own_writes = self.acquirers.may_be_in_record()
             || self.in_flight.has_ambiguous_write()
             || !self.cleanups.is_empty()
@@ -1021,8 +1106,8 @@ impl RecordMachine {
         !self.acquirers.is_empty() || !self.handoff.is_empty()
     }
 
-    /// Whether a shutdown has to wait for this machine: a write is in flight or due, without which an
-    /// update would be lost or the lock would stay taken.
+    /// Whether a shutdown has to wait for this machine: a write is in flight or due, without which
+    /// an update would be lost or the lock would stay taken.
     pub fn has_unflushed_writes(&self) -> bool {
         self.in_flight.is_writing()
             || !self.updates.is_empty()
@@ -1035,14 +1120,14 @@ impl RecordMachine {
         self.leases.uses_session(session) || self.acquirers.uses_session(session)
     }
 
-    /// Whether an entry under a session is being released. Thousands of those may end at once, so the
-    /// driver limits how many of their requests it sends at a time.
+    /// Whether an entry under a session is being released. Thousands of those may end at once, so
+    /// the driver limits how many of their requests it sends at a time.
     pub(crate) fn releases_under_session(&self) -> bool {
         self.leases.is_releasing_under_session()
     }
 
-    /// Whether the newest acquisition, `op`, has joined a hand-off queue behind another waiter. It then
-    /// changes nothing about what the machine does next.
+    /// Whether the newest acquisition, `op`, has joined a hand-off queue behind another waiter. It
+    /// then changes nothing about what the machine does next.
     pub(crate) fn is_queued_behind_another(&self, op: OpId) -> bool {
         self.handoff.is_queued_behind_another(op)
     }
@@ -1053,7 +1138,8 @@ impl RecordMachine {
     }
 
     /// Whether the snapshot shows a holder or a waiter in another process. If all are ours, nobody
-    /// would ever wake us, and the driver need not listen.
+    /// would ever wake us, and the driver need not listen. `wanted_since` is the hint of a waiter
+    /// that has no ticket. It names nobody, so we assume that it comes from another process.
     pub(crate) fn knows_other_processes(&self) -> bool {
         let Some(record) = self.snapshot.record() else { return false };
         let is_ours = |id| self.leases.contains(id) || self.acquirers.contains(id);
@@ -1068,8 +1154,8 @@ impl RecordMachine {
         self.leases.remote_holder(&self.snapshot)
     }
 
-    /// The compact form of this machine, if it holds one lease and nothing else can happen before its
-    /// next input. That form keeps only the lease and the snapshot, so all else must be empty.
+    /// The compact form of this machine, if it holds one lease and nothing else can happen before
+    /// its next input. That form keeps only the lease and the snapshot, so all else must be empty.
     pub(crate) fn pack(&self) -> Option<IdleMachine> {
         let lease = self.leases.only_idle_lease()?;
         let is_idle = self.in_flight.is_idle()

@@ -8,8 +8,9 @@ use crate::runtime::backoff::RETRYING;
 use crate::types::error::{Error, ErrorKind};
 use crate::types::time::BootTime;
 
-/// After this many conflicts in a row, a lease or a cleanup backs off and an update fails,
-/// instead of racing other processes for ever.
+/// After this many conflicts in a row, a lease or a cleanup backs off and an update fails, instead
+/// of racing other processes for ever. The number is a judgment: a few conflicts are normal on a
+/// busy record, and must not fail a caller.
 pub(crate) const MAX_CONFLICTS: u32 = 8;
 
 /// The failures and conflicts of one group of writers since its last success.
@@ -80,6 +81,9 @@ impl RetryState {
     pub(super) fn disable_batching_after(&mut self, write: &PendingWrite, error: &Error) -> bool {
         let is_invalid_record =
             matches!(error.kind(), ErrorKind::InvalidOptions | ErrorKind::UnreadableRecord);
+        // Other errors, such as a timeout, would hit separate writes just the same. And a single
+        // mutation is the culprit already: retrying it would loop, and its caller would never be
+        // told.
         if is_invalid_record && write.mutations.len() > 1 {
             self.unbatched = true;
             return true;

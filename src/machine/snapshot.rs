@@ -226,12 +226,16 @@ impl Snapshot {
 
     /// Whether it is worth extra requests to ask for the store's time.
     ///
-    /// It is if our own wall clock suggests that a lease, or a stored result, has expired. Our clock
-    /// proves nothing, but the store's could, and that would save us watching the entry for a TTL.
+    /// It is if our own wall clock suggests that a lease, or a stored result, has expired. Our
+    /// clock proves nothing, but the store's could, and that would save us watching the entry for a
+    /// TTL.
     pub(crate) fn needs_store_time(&self, now: WallTime, margin: Duration) -> bool {
+        // We know the time already, or have asked in vain. Asking again before the next response
+        // would repeat the same query in a loop.
         if self.store_time.is_some() || self.has_queried_store_time {
             return false;
         }
+        // Without a valid record there is nothing that could have expired.
         let Some(record) = self.record() else { return false };
         let last_modified = self.last_modified.unwrap_or(NOT_PROVEN_OLD);
 
@@ -243,11 +247,14 @@ impl Snapshot {
         let retention = record.done.as_ref().and_then(|result| result.retention);
         let result_end = retention.map(|retention| last_modified.plus(retention));
 
+        // The store's clock proves an expiry only once its inaccuracy, `margin`, has passed too. An
+        // earlier query would be wasted.
         lease_ends.chain(result_end).any(|end| now >= end.plus(margin))
     }
 
     /// The snapshot that follows from this one and the response to a read.
     pub(crate) fn after_read(self, read: Read) -> Self {
+        // "Not modified" has no body. Below, it would look like a record that has been deleted.
         if read.is_unchanged {
             return Self {
                 last_seen: read.received,
@@ -259,7 +266,8 @@ impl Snapshot {
 
         // Valid records always differ by their nonce, but the same corrupt bytes can be written
         // twice and get the same ETag. We therefore compare `Last-Modified` too before we conclude
-        // that the object has not changed.
+        // that the object has not changed. Otherwise a corrupt session that was written anew would
+        // inherit the age of the old object, and could be ended too early.
         let is_same_object =
             self.has_version(read.version.as_ref()) && self.last_modified == read.last_modified;
         let first_seen = if is_same_object { self.first_seen } else { read.received };
@@ -289,6 +297,8 @@ impl Snapshot {
     /// A snapshot of another version. It inherits only what stays true across versions.
     fn followed_by(self, content: Content, version: Option<Version>, received: BootTime) -> Self {
         let Self { mut observations, mut max_token, .. } = self;
+        // An absent or corrupt object tells us nothing about entries or tokens. Keeping `max_token`
+        // is what stops our tokens from falling after a deletion.
         if let Content::Valid(record) = &content {
             observations.observe(record, received);
             max_token = max_token.max(Some(record.token));
@@ -333,16 +343,17 @@ impl Snapshot {
     }
 
     /// Takes the result of a query for the initial token. If a record has appeared meanwhile, its
-    /// own counter applies, and the token is not needed.
+    /// own counter applies, and the token is not needed. Keeping it could make a later creation,
+    /// after a deletion, start from a time that is long past.
     pub(super) fn on_initial_token(&mut self, token: FencingToken) {
         self.initial_token = self.record().is_none().then_some(token);
     }
 
     /// Makes sure that an initial token is used for one write only.
     ///
-    /// Whatever its outcome, that write may have created the record, and someone may have deleted it
-    /// since. Reusing the initial token would then issue a token twice, so the next creation has to
-    /// ask for the store's time again (hazard H9).
+    /// Whatever its outcome, that write may have created the record, and someone may have deleted
+    /// it since. Reusing the initial token would then issue a token twice, so the next creation has
+    /// to ask for the store's time again (hazard H9).
     pub(super) fn discard_initial_token(&mut self) {
         self.initial_token = None;
     }

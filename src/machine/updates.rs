@@ -73,6 +73,7 @@ impl Updates {
             // An update that writes nothing is answered from the snapshot alone, and no
             // compare-and-swap would reveal that this was stale.
             let is_stale = update.needs_fresh_read && !snapshot.was_requested_after(op);
+            // An unknown snapshot would look to the update like a record that does not exist.
             if snapshot.is_unknown() || is_stale {
                 // We do not know the `Last-Modified` time of a version that we wrote ourselves, and
                 // "not modified" would not tell it. The update may need it to prove an expiry.
@@ -86,6 +87,8 @@ impl Updates {
                     let deadline = cx.after(update.total_timeout);
                     return Some(UpdateRequest::Write(WriteBatch::replacing(record, deadline)));
                 }
+                // It has nothing to change, or refuses to. Either way the next update can decide at
+                // once.
                 Ok(None) => self.finish_first(Ok(None), snapshot, outbox),
                 Err(error) => self.finish_first(Err(error), snapshot, outbox),
             }
@@ -117,7 +120,8 @@ impl Updates {
         }
     }
 
-    /// Answers the first update. `written` says when its write was sent, or `None` if it needed none.
+    /// Answers the first update. `written` says when its write was sent, or `None` if it needed
+    /// none.
     pub(super) fn finish_first(
         &mut self,
         written: Result<Option<ClockReading>>,

@@ -1,8 +1,8 @@
 //! Decides what one acquisition does next, given the snapshot.
 //!
-//! The rules of who may hold a lock are pure functions in [`crate::protocol`]. A [`Decider`] collects
-//! their inputs, calls them, and turns their answer into the acquisition's [`Next`] step: a mutation
-//! in the batch, a read, a query, a wait, or a reply.
+//! The rules of who may hold a lock are pure functions in [`crate::protocol`]. A [`Decider`]
+//! collects their inputs, calls them, and turns their answer into the acquisition's [`Next`] step:
+//! a mutation in the batch, a read, a query, a wait, or a reply.
 //!
 //! Two rules run through all of it:
 //!
@@ -38,14 +38,16 @@ use crate::types::holder::HolderId;
 use crate::types::time::BootTime;
 use crate::types::token::FencingToken;
 
-/// For how long we expect a lock that we have released to stay free, and write without reading first.
-/// A wrong guess costs one refused write.
+/// For how long we expect a lock that we have released to stay free, and write without reading
+/// first. A wrong guess costs one refused write.
 const SNAPSHOT_REUSE_WINDOW: Duration = Duration::from_secs(10);
 
 /// An acquisition that is willing to wait this long can afford to check the store while it waits.
+/// The check has two phases, of up to 15 s each.
 const STORE_CHECK_TIME: Duration = Duration::from_secs(30);
 
-/// The longest time for which we assume that a session is alive just because the queue is moving.
+/// The longest time for which we assume that a session is alive just because the queue is moving. A
+/// longer time saves reads, but waiters that have died then hold up the queue for longer.
 const MAX_ASSUMED_LIVENESS: Duration = Duration::from_secs(20);
 
 /// What an acquisition needs next.
@@ -101,6 +103,8 @@ impl Decider<'_> {
         }
 
         let name = self.view.name;
+        // A corrupt record may describe a live holder. The protocol would take it for an absent
+        // one, and we would overwrite it (hazard H10).
         if let Err(error) = self.view.snapshot.readable(name) {
             return self.finish_if_fresh(Err(error));
         }
@@ -112,6 +116,8 @@ impl Decider<'_> {
             }
             AcquireDecision::AlreadyHeld => self.activate_grant(cx),
             AcquireDecision::CheckSession(session) => self.check_session(session, cx),
+            // The name is in use as another primitive, or with other permits. Waiting will not cure
+            // that.
             AcquireDecision::WrongKind(found) => {
                 self.finish_if_fresh(Err(wrong_kind(name, request.kind, found)))
             }
@@ -119,13 +125,16 @@ impl Decider<'_> {
                 self.finish_if_fresh(Err(limit_mismatch(name, request.access.limit, stored)))
             }
 
-            // All decisions below mean that a holder or a result is in the way. If the store's clock
-            // could prove that it has expired, we ask first. Otherwise a caller that does not wait,
-            // such as a cron job, could never replace a holder that has crashed.
+            // All decisions below mean that a holder or a result is in the way. If the store's
+            // clock could prove that it has expired, we ask first. Otherwise a caller that does not
+            // wait, such as a cron job, could never replace a holder that has crashed.
             _ if self.needs_store_time(cx) => self.query(Query::StoreTime),
 
             AcquireDecision::Done => self.report_result(),
             AcquireDecision::Queue(record) => self.join_queue(record, cx),
+            // The holder has ended, and a waiter ahead of us is next. We write its admission for
+            // it, because it may be dead or far from its next poll, and the queue would stand
+            // still.
             AcquireDecision::Advance(record) => match self.prepare_write(cx) {
                 Some(next) => next,
                 None => self.add_to_batch(record, Mutation::Queue, cx),
@@ -137,8 +146,8 @@ impl Decider<'_> {
         }
     }
 
-    /// Until when the acquisition sends nothing, because it is the turn of others: of other hosts after
-    /// a batch of our hand-offs, or of a process that is ahead of us on this host.
+    /// Until when the acquisition sends nothing, because it is the turn of others: of other hosts
+    /// after a batch of our hand-offs, or of a process that is ahead of us on this host.
     fn silent_until(&self) -> BootTime {
         let mut until = self.acquire.waiter().behind_on_host_until().unwrap_or_default();
         if self.acquire.request().can_hand_off() {
@@ -150,15 +159,21 @@ impl Decider<'_> {
     /// Whether the snapshot is likely enough to be current that we decide on it without a read.
     fn can_reuse_snapshot(&self, cx: &Context<'_>) -> bool {
         let snapshot = self.view.snapshot;
+        // There is a reason to think that the record has changed, such as a wake-up or a failed
+        // write.
         if self.must_read {
             return false;
         }
+        // It arrived during this acquisition, and the schedule of polls says when to read again.
+        // Without this, every read would only lead to another.
         if snapshot.was_received_after(self.acquire.started_op()) {
             return true;
         }
 
-        // A lock that we have just released is probably still free, which saves the usual case one of
-        // its two requests. A record with holders changes much sooner.
+        // A lock that we have just released is probably still free, which saves the usual case one
+        // of its two requests. A record with holders changes much sooner. And if the last write was
+        // not ours, another process is using the lock, so a write without a read would probably
+        // conflict.
         let window = match snapshot.holder() {
             None => SNAPSHOT_REUSE_WINDOW,
             Some(_) => cx.env.store().round_trip,
@@ -166,6 +181,8 @@ impl Decider<'_> {
         snapshot.is_written_by_us() && cx.now.boot.since(snapshot.first_seen()) < window
     }
 
+    /// Whether our wall clock suggests an expiry that the store's time could prove. A caller who
+    /// has turned `store_clock` off accepts no such proof, so the query would be wasted.
     fn needs_store_time(&self, cx: &Context<'_>) -> bool {
         self.acquire.request().config.store_clock
             && self.view.snapshot.needs_store_time(cx.now.wall, cx.env.store().margin)
@@ -181,8 +198,8 @@ impl Decider<'_> {
         let mut evidence = snapshot.evidence(cx.now, margin, &sessions);
         evidence.identity = request.config.identity.as_ref();
 
-        // `Last-Modified` is that of the snapshot. If the record is old, an entry that the batch has
-        // only just added would look as old, and we would take it over at once.
+        // `Last-Modified` is that of the snapshot. If the record is old, an entry that the batch
+        // has only just added would look as old, and we would take it over at once.
         if !self.batch.is_empty()
             && let Some(store) = &mut evidence.store
         {
@@ -192,6 +209,8 @@ impl Decider<'_> {
         let current = self.batch.current(snapshot);
         let params = self.params(cx);
         match request.role {
+            // A majority of the quorum has issued this token already, and our entry must carry the
+            // same. Every other role takes the record's next token.
             Role::Join(token) => join(current, &evidence, &params, token),
             _ => lock::acquire(current, &evidence, &params),
         }
@@ -244,16 +263,19 @@ impl Decider<'_> {
     ) -> Next {
         let snapshot = self.view.snapshot;
 
-        // This store has already issued the proposed token. Voting for it again could give two holders
-        // of the quorum the same token. Counters never fall, so even an old snapshot proves this.
+        // This store has already issued the proposed token. Voting for it again could give two
+        // holders of the quorum the same token. Counters never fall, so even an old snapshot proves
+        // this.
         if let Role::Vote(proposed) = self.acquire.request().role
             && !is_vote(&record, proposed)
         {
             return Next::Finish(Ok(Reply::Busy(snapshot.clone().into(), None)));
         }
 
-        // We leave the lock to an earlier waiter for a while. Afterwards we read again, and take it
-        // only if that waiter has not.
+        // We leave the lock to an earlier waiter for a while, or a newcomer could beat it every
+        // time. Afterwards we read again, and a snapshot from after `until` that still shows the
+        // lock free ends the yielding. A last attempt does not yield, since it cannot wait and the
+        // lock is free.
         if !is_last_attempt
             && let Some(until) = self.acquire.waiter().yield_until(snapshot, cx)
             && snapshot.last_seen() < until
@@ -265,6 +287,8 @@ impl Decider<'_> {
             return next;
         }
 
+        // Waiters with ticket objects get into the queue only if a holder lists them for its
+        // release.
         let (waiter, request) = self.acquire.waiter_mut();
         let now = cx.now.boot;
         self.queueing.list_if_contended(waiter, request, &record, snapshot, self.outbox, now);
@@ -276,21 +300,25 @@ impl Decider<'_> {
         next
     }
 
-    /// Our entry is in the record, but was not ready for a guard: it is too old to trust, or was made
-    /// from a ticket and lacks something. One renewal mends all of that. If it is applied, it also
-    /// proves that we have held the lock all along, because an entry never returns (hazard H41).
+    /// Our entry is in the record, but was not ready for a guard: it is too old to trust, or was
+    /// made from a ticket and lacks something. One renewal mends all of that. If it is applied, it
+    /// also proves that we have held the lock all along, because an entry never returns
+    /// (hazard H41).
     fn activate_grant(&mut self, cx: &mut Context<'_>) -> Next {
-        // An earlier mutation of this batch may only just have admitted our ticket. Whether that entry
-        // needs a renewal at all is decided once the store has acknowledged it.
+        // An earlier mutation of this batch may only just have admitted our ticket. Whether that
+        // entry needs a renewal at all is decided once the store has acknowledged it.
         let snapshot = self.view.snapshot;
         let is_in_snapshot =
             snapshot.record().is_some_and(|record| record.entry(self.acquire.id()).is_some());
         if !is_in_snapshot {
             return Next::Sleep;
         }
+        // This always matches, because the snapshot has a record.
         let Some(current) = self.batch.current(snapshot) else { return Next::Sleep };
 
         let mut params = self.params(cx);
+        // The session was only for the ticket. Without one in `params`, the renewal gives the entry
+        // the ordinary lease that the caller has asked for.
         if self.acquire.needs_own_lease() {
             params.access.session = None;
         }
@@ -307,6 +335,7 @@ impl Decider<'_> {
         if let Some(next) = self.prepare_write(cx) {
             return next;
         }
+        // The object stands in for the write of `record`. Deciding again then leads to a wait.
         if self.publish_ticket_object(cx) {
             return Next::Retry;
         }
@@ -323,6 +352,8 @@ impl Decider<'_> {
     /// Publishes our ticket as a separate object, if writing it into the record would probably
     /// conflict. Returns whether it has.
     fn publish_ticket_object(&mut self, cx: &Context<'_>) -> bool {
+        // A record that only the batch has created has no races to avoid. The session is always
+        // there, since `prepare_write` has seen to it.
         let Some(record) = self.view.snapshot.record() else { return false };
         let Some(session) = self.acquire.session() else { return false };
 
@@ -345,21 +376,28 @@ impl Decider<'_> {
     /// The lock is busy until `until`, unless its holder renews, and we are going to wait.
     fn wait(&mut self, until: BootTime, cx: &mut Context<'_>) -> Next {
         let snapshot = self.view.snapshot;
+        // Merely defensive: with an empty batch, only a record can make the lock busy.
         let Some(record) = snapshot.record() else { return self.read() };
 
-        // Our first write needs the check of the store. If that began only when the lock became free,
-        // it would delay the takeover of a dead holder.
+        // Our first write needs the check of the store. If that began only when the lock became
+        // free, it would delay the takeover of a dead holder.
         if !cx.env.store().is_verified && self.has_time_for_check(cx) {
             return self.query(Query::CheckStore);
         }
+        // This ends its streak of failures, so that separate outages during a long wait do not add
+        // up.
         self.acquire.on_store_answered();
 
         let remote_holder = self.view.leases.remote_holder(snapshot);
         let (waiter, request) = self.acquire.waiter_mut();
+        // If it has just decided to write a ticket, the protocol has to be asked again for that.
         if self.queueing.on_busy(waiter, request, snapshot, remote_holder, cx.now.boot) {
             return Next::Retry;
         }
 
+        // After a long wait without a ticket we say so in the record. Newcomers then leave the
+        // released lock to us, where they might otherwise beat our next poll every time. There is
+        // nothing to write if the record shows a waiter already.
         if waiter.should_send_hint(request, snapshot)
             && let Some(with_hint) = lock::set_waiter_hint(record, request.since.wall)
         {
@@ -373,8 +411,8 @@ impl Decider<'_> {
     }
 
     /// Whether this acquisition, or one that waits behind it for a hand-off, will still be waiting
-    /// when a check of the store is over. The check cannot be cut short, so it would make a brief wait
-    /// overrun its deadline.
+    /// when a check of the store is over. The check cannot be cut short, so it would make a brief
+    /// wait overrun its deadline.
     fn has_time_for_check(&self, cx: &Context<'_>) -> bool {
         let request = self.acquire.request();
         let has_time = |request: &AcquireRequest| !request.wait.is_over(cx.after(STORE_CHECK_TIME));
@@ -383,7 +421,8 @@ impl Decider<'_> {
 
     /// The decision depends on whether `session` is alive. We read its record only if we have to.
     fn check_session(&mut self, session: HolderId, cx: &Context<'_>) -> Next {
-        // It is one of our own.
+        // It is one of our own, and we know without a read that it is alive. One of ours that is
+        // overdue may have been ended by others, so it is looked up like theirs.
         if let Some(until) = cx.env.session_end(session)
             && cx.now.boot < until
         {
@@ -391,14 +430,15 @@ impl Decider<'_> {
             return Next::Retry;
         }
 
+        // Without a record, the session comes from the batch, which is then written first.
         let Some(record) = self.view.snapshot.record() else { return self.read() };
         if let Some(until) = self.assume_alive(record, cx) {
             self.sessions.insert(session, Some(SessionLiveness { until, renewed_by: cx.now.boot }));
             return Next::Retry;
         }
 
-        // If the session's own record is corrupt, it expires by the TTL that its entries and tickets
-        // state. We take the longest, so that we never end it before its owner has stopped.
+        // If the session's own record is corrupt, it expires by the TTL that its entries and
+        // tickets state. We take the longest, so that we never end it before its owner has stopped.
         let of_entries = record.holders.iter().filter(|entry| entry.session == Some(session));
         let of_tickets = record.waiters.iter().filter(|ticket| ticket.session == session);
         let ttls = of_entries.map(|entry| entry.ttl).chain(of_tickets.map(|ticket| ticket.ttl));
@@ -410,19 +450,23 @@ impl Decider<'_> {
 
     /// Until when we can do without reading the session of the waiter ahead of us, if at all.
     ///
-    /// While the queue moves, those at its front deal with the dead, and a read by everybody further
-    /// back would be wasted. A wrong assumption only delays us.
+    /// While the queue moves, those at its front deal with the dead, and a read by everybody
+    /// further back would be wasted. A wrong assumption only delays us.
     fn assume_alive(&mut self, record: &Record, cx: &Context<'_>) -> Option<BootTime> {
+        // Without a holder the queue is stuck, and without a queue nobody else watches the holder.
+        // If we are first in the queue, it is up to us to notice that the holder has died.
         let holder = record.holders.first()?;
         let is_first_in_queue = record.waiters.first()?.id == self.acquire.id();
         if is_first_in_queue {
             return None;
         }
 
+        // We assume only once during each holder's turn. If the same one is still there when the
+        // assumption ends, everybody ahead of us may be dead, and we would wait for ever.
         let is_queue_moving = match self.acquire.assumed_alive_during() {
             Some(earlier_holder) => earlier_holder != holder.id,
-            // A newcomer has seen nothing move, and all in the queue may have died long ago. It goes
-            // by whether the holder's lease looks recent.
+            // A newcomer has seen nothing move, and all in the queue may have died long ago. It
+            // goes by whether the holder's lease looks recent.
             None => cx.now.wall < holder.expires_at,
         };
 
@@ -441,7 +485,8 @@ impl Decider<'_> {
         let snapshot = self.view.snapshot;
         let request = self.acquire.request();
 
-        // Some stores accept conditions and then ignore them, so that every writer wins (hazard H14).
+        // Some stores accept conditions and then ignore them, so that every writer wins
+        // (hazard H14).
         if !cx.env.store().is_verified {
             return Some(self.query(Query::CheckStore));
         }
@@ -458,15 +503,17 @@ impl Decider<'_> {
             return Some(self.query(Query::OpenSession(ttl, wait)));
         }
 
-        // An earlier record of this name may have been deleted. The tokens of the new one start from
-        // the store's time, so that they still exceed all earlier ones (hazard H9). A session's name
-        // has never been used before.
+        // An earlier record of this name may have been deleted. The tokens of the new one start
+        // from the store's time, so that they still exceed all earlier ones (hazard H9). A
+        // session's name has never been used before.
         let creates_record = snapshot.record().is_none();
         if creates_record && !snapshot.has_initial_token() && request.kind != Kind::Session {
             return Some(self.query(Query::InitialToken(snapshot.store_time())));
         }
 
-        // A pre-vote only wanted to know that it could write, and above which token.
+        // A pre-vote only wanted to know that it could write, and above which token. It must not
+        // write, or a round that cannot win a majority would still lock this store. `Busy` without
+        // a time means that the lock is free.
         if request.role == Role::PreVote {
             return Some(Next::Finish(Ok(Reply::Busy(snapshot.clone().into(), None))));
         }
@@ -476,8 +523,8 @@ impl Decider<'_> {
     fn add_to_batch(&mut self, record: Box<Record>, mutation: Mutation, cx: &Context<'_>) -> Next {
         self.acquire.on_id_sent(cx.now);
 
-        // After half a TTL the entry would be too old to trust, and after the caller's deadline nobody
-        // wants it. But even the last attempt of a wait gets the usual time of one request.
+        // After half a TTL the entry would be too old to trust, and after the caller's deadline
+        // nobody wants it. But even the last attempt of a wait gets the usual time of one request.
         let request = self.acquire.request();
         let useful_until = request.wait.clamp_to_deadline(cx.after(request.config.ttl / 2));
         let deadline = useful_until.max(cx.after(request.config.request_allowance()));
@@ -490,14 +537,15 @@ impl Decider<'_> {
     fn report_result(&self) -> Next {
         match self.batch.current(self.view.snapshot).and_then(|record| record.done.clone()) {
             Some(result) => self.finish_if_fresh(Ok(Reply::Done(result.into()))),
+            // Merely defensive: the protocol has just found the result in this same record.
             None => self.read(),
         }
     }
 
     /// The wait is over, and the lock is busy until `until`.
     fn report_busy(&self, until: BootTime) -> Next {
-        // The last poll may have been seconds ago. A caller who is told that the lock stayed busy until
-        // the deadline should be able to rely on that, so a wait ends with one more read.
+        // The last poll may have been seconds ago. A caller who is told that the lock stayed busy
+        // until the deadline should be able to rely on that, so a wait ends with one more read.
         let snapshot = self.view.snapshot;
         if !self.acquire.request().wait.is_over(snapshot.last_seen()) {
             return self.read();
@@ -515,8 +563,9 @@ impl Decider<'_> {
         }
     }
 
-    /// A snapshot from before the acquisition is read again in full. It may come from a write of ours, without
-    /// the `Last-Modified` time that could prove an expiry, and "not modified" would not supply it.
+    /// A snapshot from before the acquisition is read again in full. It may come from a write of
+    /// ours, without the `Last-Modified` time that could prove an expiry, and "not modified" would
+    /// not supply it.
     fn read(&self) -> Next {
         let has_read = self.view.snapshot.was_received_after(self.acquire.started_op());
         Next::Read(if has_read { ReadMode::IfChanged } else { ReadMode::Full })

@@ -111,7 +111,8 @@ impl Acquirers {
     }
 
     /// Shortens the `timeout` of a read if all acquisitions will have given up before it ends. Each
-    /// still gets the usual time of one request, or the last attempt of a wait would always time out.
+    /// still gets the usual time of one request, or the last attempt of a wait would always time
+    /// out. Without acquisitions the timeout stays as it is.
     pub(super) fn shorten_timeout(&self, timeout: Duration, cx: &Context<'_>) -> Duration {
         let needed = self.pending.iter().map(|acquire| {
             let request = acquire.request();
@@ -129,7 +130,9 @@ impl Acquirers {
         })
     }
 
-    /// The acquisitions that are willing to wait for a lease from another process of this host.
+    /// The acquisitions that are willing to wait for a lease from another process of this host. One
+    /// that cannot hand off needs its token from the store, and a `Try` needs the store's answer
+    /// now.
     pub(super) fn host_contenders(&self) -> impl Iterator<Item = (OpId, &Arc<LeaseConfig>)> {
         let waits = |acquire: &&PendingAcquire| {
             acquire.request().can_hand_off() && acquire.request().wait != Wait::Try
@@ -138,6 +141,8 @@ impl Acquirers {
     }
 
     /// Whether one of them is polling `record` for its turn, and would gain from being woken early.
+    /// A `Try` never sleeps. One that is behind another process of this host leaves the polling to
+    /// that process, and one whose entry is in the record has had its turn.
     pub(super) fn is_polling(&self, record: &Record) -> bool {
         self.pending.iter().any(|acquire| {
             acquire.request().wait != Wait::Try
@@ -171,7 +176,8 @@ impl Acquirers {
         self.retry.cancel_backoff();
 
         let started_op = match request.role {
-            // The quorum has just read this record for its pre-vote, so the vote may use that snapshot.
+            // The quorum has just read this record for its pre-vote. Dating the vote before every
+            // response lets it use that snapshot, where a new id would cost it a second read.
             Role::Vote(_) => OpId::FIRST,
             Role::Single | Role::PreVote | Role::Join(_) => outbox.next_op(),
         };
@@ -179,7 +185,8 @@ impl Acquirers {
         self.pending.insert(index, PendingAcquire::new(op, started_op, request, cx));
     }
 
-    /// What the snapshot's `record` means for the acquisition at `index`. `None` after the last one.
+    /// What the snapshot's `record` means for the acquisition at `index`. `None` after the last
+    /// one.
     pub(super) fn resolve<'r>(
         &self,
         index: usize,
@@ -237,8 +244,9 @@ impl Acquirers {
         in_flight: &InFlight,
         cx: &mut Context<'_>,
     ) -> bool {
-        // Only one query may be in flight, and a round may need another. Waiting for its answer also
-        // keeps later acquisitions from overtaking the one that has asked.
+        // Only one query may be in flight, and a round may need another. Waiting for its answer
+        // also keeps later acquisitions from overtaking the one that has asked. During a backoff
+        // they send nothing, or they would hammer a store that is failing.
         if self.is_empty() || in_flight.is_querying() || !self.retry.poll_ready(cx) {
             return false;
         }
@@ -246,7 +254,9 @@ impl Acquirers {
         true
     }
 
-    /// Whether another acquisition may add its mutation to `batch`.
+    /// Whether another acquisition may add its mutation to `batch`. It may not while batching is
+    /// off, after a write that one of its mutations may have made invalid. Each then writes alone,
+    /// so that only the culprit gets the error.
     pub(super) fn has_room_in(&self, batch: &WriteBatch) -> bool {
         batch.is_empty() || !self.retry.is_unbatched()
     }
@@ -273,23 +283,29 @@ impl Acquirers {
     }
 
     /// After a round that has produced no request: returns whether it is time to read the record
-    /// again, and otherwise sets the timer. `first_blocked` is the first acquisition that has to poll.
+    /// again, and otherwise sets the timer. `first_blocked` is the first acquisition that has to
+    /// poll.
     pub(super) fn poll_next_read(
         &mut self,
         first_blocked: Option<usize>,
         snapshot: &Snapshot,
         cx: &mut Context<'_>,
     ) -> bool {
-        // A release on this host that came after our last request, but before we listened for wake-ups,
-        // has woken nobody. Without one more read we would sleep through it until the next poll.
+        // A release on this host that came after our last request, but before we listened for
+        // wake-ups, has woken nobody. Without one more read we would sleep through it until the
+        // next poll.
         if is_older_than(snapshot, self.wakeups_enabled_at) {
             return true;
         }
+        // Nobody waits for a holder. Those that sleep have timers of their own, so a poll is
+        // wasted.
         let Some(first_blocked) = first_blocked else { return false };
 
-        // The store has answered, and all that remains is to wait.
+        // The store has answered, and all that remains is to wait. A failure much later must not
+        // continue the backoff of earlier ones.
         self.retry.reset();
 
+        // Both are merely defensive: a blocked acquisition exists, and a record is what blocks it.
         let Some(record) = snapshot.record() else { return false };
         let Some(pollers) = pollers(&self.pending, first_blocked, record) else { return false };
         self.queueing.poll_next_read(&pollers, record, snapshot, cx)
@@ -310,7 +326,9 @@ impl Acquirers {
     }
 
     /// Notes whether another process of this host is ahead of the acquisition `op`. If that has
-    /// changed, the lock has probably changed hands, so we read again.
+    /// changed, the lock has probably changed hands, so we read again. Repeating the same state
+    /// does nothing, or it would cause a read and prolong the silence each time. The acquisition
+    /// may also have ended since the driver has seen it.
     pub(super) fn set_behind_on_host(
         &mut self,
         op: OpId,
@@ -328,8 +346,8 @@ impl Acquirers {
 
     // Responses
 
-    /// Lets each acquisition find out from a new snapshot what has become of its writes. The snapshot
-    /// before it had arrived at `previous_read`.
+    /// Lets each acquisition find out from a new snapshot what has become of its writes. The
+    /// snapshot before it had arrived at `previous_read`.
     pub(super) fn on_snapshot(
         &mut self,
         snapshot: &Snapshot,
@@ -339,6 +357,9 @@ impl Acquirers {
         cx: &Context<'_>,
     ) {
         let record = snapshot.record();
+        // We remember the ids that pass through the record, so that our release does not copy in
+        // the ticket object of a waiter that has had its turn. That takes memory, so we do it only
+        // while one of us queues.
         if let Some(record) = record
             && self.pending.iter().any(|acquire| acquire.waiter().wants_ticket())
         {
@@ -358,6 +379,9 @@ impl Acquirers {
 
         for acquire in &mut self.pending {
             acquire.on_store_answered();
+            // Only a write of the entry itself may move the start of its lease. An entry that comes
+            // from a ticket is measured from the first write of that ticket, since it could have
+            // been admitted from then on.
             if write.mutation_for(acquire.id()) == Some(Mutation::Acquire) {
                 acquire.on_entry_written(write.start.at);
             }
@@ -373,15 +397,16 @@ impl Acquirers {
     ) {
         for acquire in &mut self.pending {
             acquire.on_store_answered();
+            // Lost races make a waiter take a ticket, so they count only for those who took part.
             if write.mutation_for(acquire.id()).is_some() {
                 let (waiter, request) = acquire.waiter_mut();
                 self.queueing.on_race_lost(waiter, request, cx.now.boot);
             }
         }
 
-        // Usually the winner holds the lock now, and we go on to poll. But those who try to get into
-        // the queue retry at once, and could lose in the same rhythm for ever. So from their second
-        // conflict on they back off for a random time, and then read again.
+        // Usually the winner holds the lock now, and we go on to poll. But those who try to get
+        // into the queue retry at once, and could lose in the same rhythm for ever. So from their
+        // second conflict on they back off for a random time, and then read again.
         let is_queueing = write.contains(Mutation::Queue)
             || self.pending.iter().any(|acquire| {
                 acquire.request().is_simple_lock() && acquire.waiter().wants_ticket()
@@ -401,8 +426,8 @@ impl Acquirers {
         self.retry.disable_batching_after(write, error)
     }
 
-    /// Backs off after a failed request, and returns the acquisitions that have to fail with `error`.
-    /// The last one comes first, so that the caller can remove them in this order.
+    /// Backs off after a failed request, and returns the acquisitions that have to fail with
+    /// `error`. The last one comes first, so that the caller can remove them in this order.
     pub(super) fn on_request_failed(
         &mut self,
         error: &Error,
@@ -418,6 +443,8 @@ impl Acquirers {
         let mut giving_up = Vec::new();
         for (index, acquire) in self.pending.iter_mut().enumerate().rev() {
             let is_own_request = sent_for.includes(acquire);
+            // The store may be limiting the writes of this record. A waiter that has a ticket
+            // object goes back to relying on it, and so leaves those writes to the holder.
             if is_own_request && matches!(sent_for, SentFor::Write(_)) {
                 let (waiter, _) = acquire.waiter_mut();
                 waiter.on_write_failed();
@@ -439,8 +466,9 @@ impl Acquirers {
         giving_up
     }
 
-    /// Whether this is the moment to warn that acquisitions go on despite an outage. It comes once in
-    /// each outage, so that the log is not flooded.
+    /// Whether this is the moment to warn that acquisitions go on despite an outage. It comes once
+    /// in each outage, so that the log is not flooded. If all have given up, their callers have the
+    /// error, and there is nothing to warn of.
     pub(super) fn should_report_outage(&self) -> bool {
         self.retry.failures() == MAX_TRY_FAILURES && !self.is_empty()
     }
@@ -476,7 +504,8 @@ impl Acquirers {
         waiter.postpone_ticket(cx.after(request.config.ttl / 2));
     }
 
-    /// The ticket object of `id` could not be created, so it has to write its ticket itself.
+    /// The ticket object of `id` could not be created, so it has to write its ticket itself. If
+    /// that acquisition has ended or changed its id meanwhile, there is nothing left to do.
     pub(super) fn on_ticket_object_failed(&mut self, id: HolderId, outbox: &mut Outbox) {
         if let Some(acquire) = self.pending.iter_mut().find(|acquire| acquire.id() == id) {
             let (waiter, _) = acquire.waiter_mut();
@@ -508,8 +537,9 @@ fn is_older_than(snapshot: &Snapshot, point: Option<OpId>) -> bool {
     point.is_some_and(|point| !snapshot.was_requested_after(point))
 }
 
-/// Sums up the waiters for their common polls. One read serves all of them, so it has to come as early
-/// as the one with the best place in the queue, and the one with the least patience, would want it.
+/// Sums up the waiters for their common polls. One read serves all of them, so it has to come as
+/// early as the one with the best place in the queue, and the one with the least patience, would
+/// want it.
 fn pollers<'a>(
     pending: &'a [PendingAcquire],
     first_blocked: usize,
@@ -518,6 +548,7 @@ fn pollers<'a>(
     let position = |acquire: &PendingAcquire| {
         record.waiters.iter().position(|ticket| ticket.id == acquire.id())
     };
+    // One without a ticket counts as behind the longest possible queue.
     let blocked = pending[first_blocked..].iter();
     let foremost = blocked.min_by_key(|acquire| position(acquire).unwrap_or(MAX_WAITERS))?;
 
@@ -529,6 +560,7 @@ fn pollers<'a>(
         policy: policies.min_by_key(|policy| policy.longest)?,
         owner: &foremost.request().config.owner,
         ahead: position(foremost).or(behind_all),
+        // Polls slow down only if every one of them can rely on another process of this host.
         are_behind_on_host: pending.iter().all(|acquire| acquire.waiter().is_behind_on_host()),
     })
 }

@@ -9,12 +9,14 @@ use std::time::Duration;
 use crate::machine::io::{AcquireRequest, Wait};
 use crate::types::time::BootTime;
 
-/// The bounds of [`tolerated_outage`].
+/// The bounds of [`tolerated_outage`]. The lower one lets a short TTL, with its short timeouts,
+/// ride out a brief outage. The upper one keeps a long TTL from hiding a dead store for hours.
 const MIN_OUTAGE: Duration = Duration::from_secs(30);
 const MAX_OUTAGE: Duration = Duration::from_secs(45);
 
 /// An acquisition that does not wait gives up at this many failures in a row. For those that go on,
-/// it is the point at which we log a warning.
+/// it is the point at which we log a warning. A few attempts get past a stray error, and still
+/// answer within moments.
 pub(super) const MAX_TRY_FAILURES: u32 = 4;
 
 /// The requests that have failed in a row, since an acquisition last heard from the store.
@@ -42,6 +44,7 @@ impl FailureStreak {
     ) -> bool {
         match request.wait {
             Wait::Try => self.failures >= MAX_TRY_FAILURES,
+            // No attempt is left before the deadline, so waiting for it would only delay the error.
             Wait::Until(deadline) => retry_at >= deadline,
             Wait::Forever => {
                 // A waiter in a hand-off queue is measured by the streak of its predecessor, which

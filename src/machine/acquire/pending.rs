@@ -1,10 +1,11 @@
 //! One acquisition that contends at the store, from its first read until it is granted or ends.
 //!
-//! What matters most for safety is whether the record may contain its id. From its first write on it
-//! may, even if that write seems to have failed. That has three consequences:
+//! What matters most for safety is whether the record may contain its id. From its first write on
+//! it may, even if that write seems to have failed. That has three consequences:
 //!
-//! - The entry can appear at any time, by that write or because a release admits our ticket. A lease
-//!   is then measured from before the write, since contenders may have been counting from there.
+//! - The entry can appear at any time, by that write or because a release admits our ticket. A
+//!   lease is then measured from before the write, since contenders may have been counting from
+//!   there.
 //! - If the acquisition ends without a guard, a [`Cleanup`] has to remove the id.
 //! - Once the id is not in the record and can no longer arrive there, it is never written again.
 //!
@@ -180,7 +181,8 @@ impl PendingAcquire {
     /// Notes that a request with our id is about to be sent.
     ///
     /// If there has been one before, its time stays. We may never learn which of them was applied,
-    /// and measuring the lease from a later one would let us trust it for longer than contenders wait.
+    /// and measuring the lease from a later one would let us trust it for longer than contenders
+    /// wait.
     pub(super) fn on_id_sent(&mut self, now: ClockReading) {
         if !self.may_be_in_record() {
             self.presence = Presence::MaybeInRecord { sent: now };
@@ -209,8 +211,8 @@ impl PendingAcquire {
         self.failures = None;
     }
 
-    /// Finds out from a new snapshot what has become of our writes. `record` is `None` if it is absent
-    /// or corrupt, and the snapshot before it had arrived at `previous_read`.
+    /// Finds out from a new snapshot what has become of our writes. `record` is `None` if it is
+    /// absent or corrupt, and the snapshot before it had arrived at `previous_read`.
     pub(super) fn on_snapshot(
         &mut self,
         record: Option<&Record>,
@@ -219,23 +221,27 @@ impl PendingAcquire {
         outbox: &mut Outbox,
         cx: &Context<'_>,
     ) {
+        // An id that was never sent cannot be in the record, and need not be replaced below.
         if !self.may_be_in_record() {
             return;
         }
         let id = self.id();
 
         let entry = record.and_then(|record| record.entry(id));
+        // If another process has admitted our ticket, it has dated the entry by its own clock.
         if let Some(entry) = entry {
             self.waiter.on_entry_seen(entry, previous_read, cx);
         }
+        // Our id has arrived, so we keep it. A ticket object has done its job, and if it stayed, a
+        // holder could copy it in again after our turn.
         if entry.is_some() || record.is_some_and(|record| record.ticket(id).is_some()) {
             self.waiter.withdraw_ticket_object(id, outbox);
             return;
         }
 
-        // The id may still arrive, by a write of ours or because a holder copies in our ticket object.
-        // We have to keep it, or we would not recognise the entry as ours. Holders skip an object whose
-        // id is in the history, though.
+        // The id may still arrive, by a write of ours or because a holder copies in our ticket
+        // object. We have to keep it, or we would not recognise the entry as ours. Holders skip an
+        // object whose id is in the history, though.
         let is_in_history = record.is_some_and(|record| record.history_entry(id).is_some());
         let may_be_copied_in = self.waiter.has_ticket_object() && !is_in_history;
         if in_flight.has_ambiguous_write() || may_be_copied_in {
@@ -252,8 +258,8 @@ impl PendingAcquire {
         self.presence = Presence::NeverSent;
     }
 
-    /// Decides whether the fate of this acquisition is clear without another request. `record` is that
-    /// of the snapshot, and `name` is the lock's name for an error.
+    /// Decides whether the fate of this acquisition is clear without another request. `record` is
+    /// that of the snapshot, and `name` is the lock's name for an error.
     pub(super) fn resolve<'r>(
         &self,
         name: &str,
@@ -267,8 +273,8 @@ impl PendingAcquire {
             return Resolution::Undecided;
         }
 
-        // Tickets and entries die with their session. If the caller supplied the session, that is an
-        // error for the caller. If we opened it only to queue, we can queue again under another.
+        // Tickets and entries die with their session. If the caller supplied the session, that is
+        // an error for the caller. If we opened it only to queue, we can queue again under another.
         if self.session.is_some_and(|session| !cx.is_session_held(session)) {
             return match self.request.access.session {
                 Some(_) => Resolution::Failed(lost(&LossReason::SessionClosed)),
@@ -276,18 +282,21 @@ impl PendingAcquire {
             };
         }
 
-        // No holder has picked up our ticket object, and our own writes keep failing. The object may
-        // be lost, or holders may be skipping it as a stale copy (hazard H46).
+        // No holder has picked up our ticket object, and our own writes keep failing. The object
+        // may be lost, or holders may be skipping it as a stale copy (hazard H46). A new id gets a
+        // new object, where the old one could leave us waiting for ever.
         if self.waiter.has_stale_ticket_object() {
             return Resolution::Restart;
         }
 
         if let Some(own) = self.entry_in(record) {
-            // An operator broke the lease before we made a guard for it. No work has run under it, so
-            // the caller need not know: we give the entry up and try again.
+            // An operator broke the lease before we made a guard for it. No work has run under it,
+            // so the caller need not know: we give the entry up and try again.
             if own.record.break_of(self.id()).is_some() {
                 return Resolution::Restart;
             }
+            // If it is not, we stay undecided, and the next decision renews the entry or checks the
+            // store.
             if self.is_ready(own, cx) {
                 return Resolution::Granted(own);
             }
@@ -300,6 +309,8 @@ impl PendingAcquire {
         Resolution::Undecided
     }
 
+    /// Our entry in `record`, with the time from which its lease is measured. An id that was never
+    /// sent has neither.
     fn entry_in<'r>(&self, record: Option<&'r Record>) -> Option<OwnEntryInRecord<'r>> {
         let Presence::MaybeInRecord { sent } = self.presence else { return None };
         let record = record?;
@@ -307,11 +318,13 @@ impl PendingAcquire {
         Some(OwnEntryInRecord { record, entry, valid_from: sent })
     }
 
-    /// Whether a guard can be made for our entry as it is. If not, we renew the entry first, and that
-    /// renewal also puts right whatever else is missing.
+    /// Whether a guard can be made for our entry as it is. If not, we renew the entry first, and
+    /// that renewal also puts right whatever else is missing.
     fn is_ready(&self, own: OwnEntryInRecord<'_>, cx: &Context<'_>) -> bool {
-        // We may learn of our entry long after it was written. With half of its time gone, the guard
-        // would be at risk from the start, or others might have taken over already (hazard H35).
+        // We may learn of our entry long after it was written. With half of its time gone, the
+        // guard would be at risk from the start, or others might have taken over already
+        // (hazard H35). An entry without a TTL of its own lasts as long as its session, which
+        // `resolve` has checked.
         if let Some(ttl) = own.entry.own_ttl()
             && cx.now.since(own.valid_from) >= until_first_renewal(ttl)
         {
@@ -319,24 +332,31 @@ impl PendingAcquire {
         }
 
         // A ticket carries no payload, so an entry that a release has made from it has set none.
+        // The caller would otherwise hold the lock while readers still see the last holder's
+        // payload.
         let payload = &self.request.config.payload;
         if payload.is_some() && *payload != own.record.payload {
             return false;
         }
 
+        // The entry is still under the session of its ticket, but the caller expects an ordinary
+        // lease with renewals of its own.
         if own.entry.session.is_some() && self.needs_own_lease() {
             return false;
         }
 
-        // We may have trusted a cached check of the store, and this very write may have shown that the
-        // bucket has changed since. No guard is made until the store has passed a new one (hazard H52).
+        // We may have trusted a cached check of the store, and this very write may have shown that
+        // the bucket has changed since. No guard is made until the store has passed a new one
+        // (hazard H52).
         cx.env.store().is_verified
     }
 
-    /// Returns whether we have waited too long behind a request in flight, and otherwise sets the timer.
+    /// Returns whether we have waited too long behind a request in flight, and otherwise sets the
+    /// timer.
     ///
-    /// Only one request is sent at a time, and its timeout was chosen for those who were there when it
-    /// began. With a long TTL that can be hours, which must not bind a caller with less patience.
+    /// Only one request is sent at a time, and its timeout was chosen for those who were there when
+    /// it began. With a long TTL that can be hours, which must not bind a caller with less
+    /// patience.
     fn poll_is_stalled(&self, in_flight: &InFlight, cx: &mut Context<'_>) -> bool {
         let Some(start) = in_flight.blocking_request() else { return false };
 
@@ -347,8 +367,10 @@ impl PendingAcquire {
                 let allowance = self.request.config.request_allowance() * 5 / 4;
                 deadline.max(start.at.boot).plus(allowance)
             }
-            // Our own options have gone into the timeout of this request.
+            // We were there when the request was sent, so its timeout is no longer than our own,
+            // and its failure will reach us in time.
             Wait::Try | Wait::Forever if self.started_op <= start.last_op => return false,
+            // We came later, and bear the silence for as long as we would bear an outage.
             Wait::Try | Wait::Forever => {
                 self.request.since.boot.max(start.at.boot).plus(tolerated_outage(&self.request))
             }
@@ -369,6 +391,8 @@ impl PendingAcquire {
 
         let (listing, corrected_acquired_at) = self.waiter.finish();
         lease.on_wait_ended(listing, corrected_acquired_at, cx.now);
+        // Any other lease, such as that of a fair lock or a quorum's member, always goes back to
+        // the store, since passing it on would overtake the queue or issue an unknown token.
         if self.request.can_hand_off() {
             lease.enable_handoff(own.record, own.entry.token, cx);
         }
@@ -383,6 +407,8 @@ impl PendingAcquire {
         self.waiter.withdraw_ticket_object(self.request.id, outbox);
 
         let traces = self.waiter.traces();
+        // A hint does not contain our id, but has to go too, or newcomers would leave the free lock
+        // to a waiter that no longer exists.
         let has_written = self.may_be_in_record() || traces.sent_waiter_hint;
         let cleanup =
             has_written.then(|| Cleanup::for_acquisition(&self.request, self.session, traces, now));

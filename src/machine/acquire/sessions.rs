@@ -1,12 +1,12 @@
 //! Remembers which sessions of other processes are alive.
 //!
-//! A ticket, and an entry under a session, is valid for as long as its session is. The lock's record
-//! does not say whether that is so: it takes a read of the session's own record. The protocol stops
-//! with [`CheckSession`](crate::protocol::lock::AcquireDecision::CheckSession) when it needs such an
-//! answer, we look it up and put it here, and the decision is made again.
+//! A ticket, and an entry under a session, is valid for as long as its session is. The lock's
+//! record does not say whether that is so: it takes a read of the session's own record. The
+//! protocol stops with [`CheckSession`](crate::protocol::lock::AcquireDecision::CheckSession) when
+//! it needs such an answer, we look it up and put it here, and the decision is made again.
 //!
-//! Believing wrongly that a session is alive only makes us wait longer. "Ended" is what lets us take
-//! a lock, so it only ever comes from the store, and it is final.
+//! Believing wrongly that a session is alive only makes us wait longer. "Ended" is what lets us
+//! take a lock, so it only ever comes from the store, and it is final.
 
 use crate::machine::io::SessionLiveness;
 use crate::machine::snapshot::Snapshot;
@@ -47,6 +47,9 @@ impl SessionCache {
             self.is_mid_decision = false;
             return;
         }
+        // A session that has ended stays so and is kept. A live one is forgotten when its time is
+        // up, which makes the next decision read it again. Otherwise we would never notice its
+        // death.
         self.sessions.retain(|session| session.trusted_until(snapshot).is_none_or(|end| now < end));
     }
 
@@ -72,6 +75,8 @@ impl CachedSession {
             Some([holder]) if holder.session == Some(self.id) => {
                 Some(liveness.renewed_by.min(liveness.until))
             }
+            // The session of a waiter, or of one among several holders, is not worth those extra
+            // reads.
             _ => Some(liveness.until),
         }
     }

@@ -40,7 +40,8 @@ use crate::types::token::FencingToken;
 
 /// How often an operation of a guard is tried before its caller gets the error. Automatic renewals
 /// and releases have no such limit: they are retried for as long as the lease lasts, although a
-/// release also ends at a permanent error.
+/// release also ends at a permanent error. The number is small because a caller is waiting, and can
+/// try again itself.
 const MAX_OP_ATTEMPTS: u32 = 3;
 
 #[derive(Clone, Debug)]
@@ -72,8 +73,9 @@ pub(in crate::machine) struct HeldLease {
     ops: Vec<PendingOp>,
     /// Set once the guard has ended.
     release: Option<Box<Release>>,
-    /// Set once an operator has broken the lease. The guard is told and renewals stop, but the entry
-    /// stays until the guard ends, so that no waiter starts while the work still runs (hazard H47).
+    /// Set once an operator has broken the lease. The guard is told and renewals stop, but the
+    /// entry stays until the guard ends, so that no waiter starts while the work still runs
+    /// (hazard H47).
     broken: Option<Box<PendingBreak>>,
 }
 
@@ -189,7 +191,8 @@ impl HeldLease {
         !self.ops.is_empty()
     }
 
-    /// Whether nothing will happen to it until its guard asks for something.
+    /// Whether nothing will happen to it until its guard asks for something. The machine may then
+    /// be packed into a form that has no timer and makes no requests.
     pub(super) fn is_idle(&self) -> bool {
         !self.is_releasing() && !self.has_ops() && self.renews_in.is_none()
     }
@@ -227,6 +230,7 @@ impl HeldLease {
             // proves that the entry is there, but only one that was requested after the question
             // proves that it still was when the caller asked.
             LeaseOp::Confirm => snapshot.was_requested_after(pending.id),
+            // These are answered when their write has been acknowledged.
             LeaseOp::Renew(_) | LeaseOp::Downgrade => false,
         };
 
@@ -240,8 +244,8 @@ impl HeldLease {
 
     // Writes
 
-    /// What the next write has to do for this lease. If that is nothing yet, this sets the timer for
-    /// the next renewal.
+    /// What the next write has to do for this lease. If that is nothing yet, this sets the timer
+    /// for the next renewal.
     pub(super) fn poll_mutation(&self, cx: &mut Context<'_>) -> Option<Mutation> {
         // Operations that the guard submitted before it ended still go first, so that a payload set
         // just before the release is not lost.
@@ -251,12 +255,15 @@ impl HeldLease {
             return Some(Mutation::LeaseOp(pending.id));
         }
 
+        // A guard that has ended gets no automatic renewal, which would keep the lock for nobody.
+        // There is no mutation yet while we choose between a hand-off and a release.
         if let Some(release) = &self.release {
             return release.mutation();
         }
 
         // `since` takes the larger difference of both clocks. After the host has slept, only the
-        // wall clock may show that a renewal is overdue (hazard H7).
+        // wall clock may show that a renewal is overdue (hazard H7). There is no `renews_in` under
+        // a session, for manual renewals, or after a break.
         let time_left = self.renews_in?.saturating_sub(cx.now.since(self.valid_from));
         cx.poll_deadline(cx.after(time_left)).then_some(Mutation::Renew)
     }
@@ -281,6 +288,7 @@ impl HeldLease {
         match requested.map(|pending| &pending.op) {
             Some(LeaseOp::Downgrade) => return lock::downgrade(current, self.entry, cx.now.wall),
             Some(LeaseOp::Renew(payload)) => renewal.payload = payload.as_deref(),
+            // `None` is an automatic renewal or a reservation. The other two never get a write.
             Some(LeaseOp::Confirm | LeaseOp::StopRenewals) | None => {}
         }
         if let Mutation::ReserveTokens { tokens, leaves_session } = mutation {
@@ -322,6 +330,7 @@ impl HeldLease {
             entry.acquired_at = acquired_at;
         }
 
+        // The release moves the entry to the history, and the holder's reason goes with it.
         if let ReleaseKind::Explained(explanation) = kind
             && let Some(entry) = self.entry_in(record.to_mut())
         {
@@ -329,6 +338,8 @@ impl HeldLease {
         }
 
         match kind {
+            // One write removes the entry and stores the result. Between two writes, another caller
+            // could find the lock free and run the work again.
             ReleaseKind::Finish(completion) => {
                 once::finish(&record, self.entry, completion, now.wall)
             }
@@ -347,15 +358,19 @@ impl HeldLease {
         record.holders.iter_mut().find(|entry| entry.id == self.entry.id)
     }
 
-    /// How much longer the entry has to stay in the record, even after its release.
+    /// How much longer the entry has to stay in the record, even after its release. `None` once
+    /// that time is over: with a rest of zero, the entry would linger for the shortest TTL.
     fn rest_of_minimum_hold(&self, now: ClockReading) -> Option<Duration> {
         let rest = self.config.min_hold?.saturating_sub(now.since(self.hold_start));
         (!rest.is_zero()).then_some(rest)
     }
 
     /// The time after which no write for this lease begins: when the lease ends for its holder.
-    /// Others may then take the lock anyway, so further attempts would only keep the caller waiting.
+    /// Others may then take the lock anyway, so further attempts would only keep the caller
+    /// waiting.
     pub(super) fn write_deadline(&self, cx: &Context<'_>) -> BootTime {
+        // A release keeps the deadline that it got first. The times below can move on, with each
+        // renewal of the session or with the clock, and its caller could wait for ever.
         if let Some(deadline) = self.release.as_ref().and_then(|release| release.deadline()) {
             return deadline;
         }
@@ -380,7 +395,8 @@ impl HeldLease {
         in_flight: &InFlight,
         cx: &mut Context<'_>,
     ) -> bool {
-        // The write in flight has a timeout of its own, and may well succeed.
+        // A guard that is still in use watches its deadline itself. And a write in flight has a
+        // timeout of its own and may well succeed, so giving up now could misreport the release.
         if !self.is_releasing() || in_flight.is_writing_for(self.entry.id) {
             return false;
         }
@@ -425,12 +441,13 @@ impl HeldLease {
                 outbox.reply(id, Ok(Reply::Executed));
             }
             Mutation::ReserveTokens { .. } => self.on_tokens_reserved(&write.record, cx),
+            // An automatic renewal, for which nobody waits. A release does not come here.
             _ => {}
         }
     }
 
-    /// Remembers what a write that was not acknowledged may have done to our entry all the same. The
-    /// lease is not extended, since only an acknowledgement may do that.
+    /// Remembers what a write that was not acknowledged may have done to our entry all the same.
+    /// The lease is not extended, since only an acknowledgement may do that.
     pub(super) fn on_write_unacknowledged(
         &mut self,
         mutation: Mutation,
@@ -441,11 +458,15 @@ impl HeldLease {
             WriteOutcome::Conflict(read) => {
                 self.adopt_own_write(&write.record, read.record.as_deref());
             }
+            // The count of renewals may now be one ahead of ours. Unless we allow for that, we
+            // would take our own write for that of a clone, and give the lease up.
             WriteOutcome::Unknown(_) => self.entry.has_ambiguous_renewal = true,
             // This write was never applied, or does not belong here.
             WriteOutcome::Failed(_) | WriteOutcome::Applied(_) => return,
         }
 
+        // Even after a conflict our release may have been applied, and overwritten since. If the
+        // entry is gone, we must then not report a takeover on that evidence alone.
         if let (Mutation::Release, Some(release)) = (mutation, &mut self.release) {
             release.on_maybe_applied();
         }
@@ -454,9 +475,10 @@ impl HeldLease {
     /// Recognises a write of ours that was reported as a conflict, although it had been applied.
     ///
     /// That happens when its response is lost and a waiter rewrites the record before we read it
-    /// back: the nonce is then no longer ours, but our entry is exactly as we wrote it. Without this,
-    /// we would take our own renewal for that of a clone, and give the lease up (hazard H27).
+    /// back: the nonce is then no longer ours, but our entry is exactly as we wrote it. Without
+    /// this, we would take our own renewal for that of a clone, and give the lease up (hazard H27).
     fn adopt_own_write(&mut self, written: &Record, found: Option<&Record>) {
+        // If either record lacks our entry there is nothing to adopt, and `on_snapshot` says why.
         let Some(written) = written.entry(self.entry.id) else { return };
         let Some(found) = found.and_then(|record| record.entry(self.entry.id)) else { return };
         if written.is_same_write(found) {
@@ -483,6 +505,8 @@ impl HeldLease {
             }
         }
 
+        // If the guard has ended, the lease is now released at the store. A hand-off would give the
+        // next guard a lease that we may be unable to renew.
         if let Some(release) = &mut self.release {
             release.on_write_failed(error);
         }
@@ -510,6 +534,8 @@ impl HeldLease {
     /// Looks for our entry in a new snapshot, and adopts its count of renewals.
     pub(super) fn on_snapshot(&mut self, snapshot: &Snapshot) -> EntryStatus {
         let gone = |reason| EntryStatus::Gone(ReleaseOutcome::AlreadyLost(reason));
+        // We cannot renew an entry that we cannot read. And a deleted record may be created again
+        // by anybody, so the lease protects nothing any more (hazard H9).
         let Some(record) = snapshot.record() else {
             return match snapshot.corruption() {
                 Some(_) => gone(LossReason::RecordUnreadable),
@@ -520,20 +546,24 @@ impl HeldLease {
         match lock::confirm(record, self.entry) {
             Ok(index) => {
                 // The count may be one ahead of ours if our last renewal timed out but was applied.
-                // `confirm` refuses any other difference, because that means a second process renews
-                // under our id, as happens when a virtual machine is cloned (hazard H22).
+                // `confirm` refuses any other difference, because that means a second process
+                // renews under our id, as happens when a virtual machine is cloned (hazard H22).
                 let entry = &record.holders[index];
                 if entry.renewals != self.entry.renewals {
                     self.entry = self.entry.after_write(Some(entry));
                 }
                 EntryStatus::Valid
             }
+            // Otherwise a release whose response went missing would be reported as a lost lease.
             Err(why) if self.is_own_release(record, &why) => {
                 EntryStatus::Gone(ReleaseOutcome::Released)
             }
+            // We keep the lease until its guard ends, and then remove the entry. If we forgot it
+            // now, waiters would have to wait for its expiry.
             Err(why @ EntryLost::Broken { .. }) if record.entry(self.entry.id).is_some() => {
                 EntryStatus::Broken(why.into())
             }
+            // It was taken over, removed by a break or by somebody else, or is renewed by a clone.
             Err(why) => gone(why.into()),
         }
     }
@@ -544,23 +574,28 @@ impl HeldLease {
         match (release.kind(), why) {
             // We only claim that a result was stored if the record says so.
             (ReleaseKind::Finish(_), _) => *why == EntryLost::Finished,
-            // The history is short. On a busy lock our release may have dropped out of it by the time
-            // we read, and that looks like a takeover.
+            // The history is short. On a busy lock our release may have dropped out of it by the
+            // time we read, and that looks like a takeover.
             (_, EntryLost::TakenOver(_)) => {
                 release.may_be_applied() && record.may_have_forgotten(self.entry.id)
             }
+            // The record says that it was released. A break or a clone is a loss even during a
+            // release.
             _ => *why == EntryLost::Released,
         }
     }
 
     // The end of the lease
 
-    /// Stops using a lease that an operator has broken. This may be called again for the same break.
+    /// Stops using a lease that an operator has broken. This may be called again for the same
+    /// break.
     pub(super) fn on_broken(&mut self, loss: LossReason, outbox: &mut Outbox) {
         for pending in self.ops.drain(..) {
             outbox.reply(pending.id, Err(lost(&loss)));
         }
 
+        // The guard is told once. Renewals stop, since the record refuses them, and the lease must
+        // not be handed off. The pattern always matches, and only extracts the fields.
         if self.broken.is_none()
             && let LossReason::Broken { by, reason } = loss.clone()
         {
@@ -574,8 +609,8 @@ impl HeldLease {
 
     /// The cleanup that is needed if we forget this lease while its entry may be in the record.
     ///
-    /// An entry with its own TTL just expires. One under a session would keep the lock for as long as
-    /// the session is renewed (hazards H26, H36).
+    /// An entry with its own TTL just expires. One under a session would keep the lock for as long
+    /// as the session is renewed (hazards H26, H36).
     pub(super) fn cleanup(&self, cx: &Context<'_>) -> Option<Cleanup> {
         let session = self.session?;
 
@@ -598,6 +633,8 @@ impl HeldLease {
             outcome = Ok(ReleaseOutcome::AlreadyLost(LossReason::Broken { by, reason }));
         }
 
+        // Operations that are still open can no longer be carried out, and their callers would wait
+        // for ever. Without a more exact reason, they are told that the lease has expired.
         let mut reason = LossReason::Expired;
         if let Ok(ReleaseOutcome::AlreadyLost(loss)) = &outcome {
             reason = loss.clone();
@@ -618,10 +655,12 @@ impl HeldLease {
         self.listing.on_listed(tickets);
     }
 
-    /// If the release is ready to be written while our listing of ticket objects is still in flight,
-    /// this returns how long it could wait for that: up to two round trips into the hold.
+    /// If the release is ready to be written while our listing of ticket objects is still in
+    /// flight, this returns how long it could wait for that: up to two round trips into the hold.
     pub(super) fn listing_deadline(&self, cx: &Context<'_>) -> Option<BootTime> {
         let is_ready = self.release.as_ref()?.mutation() == Some(Mutation::Release);
+        // A hand-off or a reservation copies no tickets, and a listing that is complete or was
+        // never sent leaves nothing to wait for.
         if !is_ready || !self.listing.is_in_flight() {
             return None;
         }
@@ -657,7 +696,9 @@ impl HeldLease {
         self.batch.as_ref().is_some_and(|batch| batch.was_handed_off())
     }
 
-    /// Whether waiters with this config can expect to get this lease when its guard ends.
+    /// Whether waiters with this config can expect to get this lease when its guard ends. There is
+    /// no batch if the lease was never allowed to pass on, or has been broken. With another config,
+    /// the new guard would get a TTL and an owner that its caller has not asked for.
     pub(super) fn hands_off_to(&self, config: &Arc<LeaseConfig>) -> bool {
         self.batch.is_some() && is_same_config(&self.config, config)
     }
@@ -677,6 +718,7 @@ impl HeldLease {
             ReleaseKind::Explained(_) => false,
             // Only the first guard of an entry is told how the hold before it ended, for example in
             // a crash. If that guard was never used, the next waiter has to find out at the store.
+            // (`Finish` does not occur here, because work that runs once has no batch.)
             ReleaseKind::Abandon | ReleaseKind::Finish(_) => batch.was_handed_off(),
         };
 
@@ -693,12 +735,16 @@ impl HeldLease {
         let Some(session) = self.session else {
             return cx.now.since(self.valid_from) < self.config.at_risk_after;
         };
+        // Under a session, the lease is as good as that session. A provisional lease also has a
+        // short deadline of its own, and we want a quarter of its TTL left for the renewal that
+        // lifts it.
         let has_time = |ttl| remaining(ttl, self.valid_from, cx.now) > ttl / 4;
         cx.is_session_held(session) && self.provisional_ttl.is_none_or(has_time)
     }
 
     /// Whether the guard that has ended still has a write to come. The next guard must not begin
-    /// before that, or the old guard's payload could overwrite the new one's.
+    /// before that, or the old guard's payload could overwrite the new one's. A confirmation only
+    /// reads, so it need not hold up the hand-off.
     pub(in crate::machine) fn has_unwritten_ops(&self) -> bool {
         self.ops.iter().any(|pending| pending.op != LeaseOp::Confirm)
     }
@@ -726,6 +772,7 @@ impl HeldLease {
     /// holder in another process would issue them again (hazard H28).
     fn on_tokens_reserved(&mut self, record: &Record, cx: &Context<'_>) {
         let is_contested = self.is_contested(record, cx);
+        // There is no batch any more if a break has arrived while the write was in flight.
         if let Some(batch) = &mut self.batch {
             batch.on_tokens_reserved(record.token, is_contested);
         }

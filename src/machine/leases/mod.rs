@@ -1,5 +1,5 @@
-//! The leases that this process holds in one record: their renewals, the operations of their guards,
-//! and their releases.
+//! The leases that this process holds in one record: their renewals, the operations of their
+//! guards, and their releases.
 //!
 //! There is usually one, but readers of a read-write lock and holders of a semaphore's permits can
 //! be many. They share their writes. [`HeldLease`] is one lease, and [`Leases`] does what concerns
@@ -86,7 +86,8 @@ impl Leases {
         self.leases.iter().any(|lease| lease.session().is_some() && lease.is_releasing())
     }
 
-    /// The lease, if there is just one and nothing will happen to it by itself.
+    /// The lease, if there is just one and nothing will happen to it by itself. The machine can
+    /// then be packed into its compact form, which has room for one lease and no timer.
     pub(super) fn only_idle_lease(&self) -> Option<&HeldLease> {
         match &self.leases[..] {
             [lease] if lease.is_idle() => Some(lease),
@@ -147,7 +148,9 @@ impl Leases {
         cleanup
     }
 
-    /// The index of the lease of `guard`. `None` if the lease is gone, or the guard has ended.
+    /// The index of the lease of `guard`. `None` if the lease is gone, or the guard has ended. A
+    /// lease stays in the list during its release, but must not be released twice, detached, or
+    /// given more operations.
     fn index_of(&self, guard: OpId) -> Option<usize> {
         self.leases.iter().position(|lease| lease.guard() == guard && !lease.is_releasing())
     }
@@ -204,6 +207,8 @@ impl Leases {
         }
 
         lease.complete_local_ops(snapshot, in_flight, outbox);
+        // The lease has run out before its release was acknowledged. Others can take the lock over
+        // anyway, so we stop keeping the caller. An entry under a session gets a cleanup.
         if lease.poll_release_deadline(in_flight, cx) {
             return self.abandon(index, Ok(ReleaseOutcome::Unconfirmed), outbox, cx);
         }
@@ -223,6 +228,7 @@ impl Leases {
     ) -> Option<ReadMode> {
         let mut read = None;
         for lease in &self.leases {
+            // The guard has asked whether its entry is still there, which takes a new response.
             if lease.awaits_confirmation() {
                 read = Some(ReadMode::IfChanged);
             }
@@ -236,10 +242,12 @@ impl Leases {
                 Ok(record) => {
                     batch.push(record.into(), lease.id(), mutation, lease.write_deadline(cx));
                 }
-                // Our entry is no longer valid in this record, so there is nothing to write. We read
-                // instead, and `on_snapshot` then reports the loss with the right reason.
+                // Our entry is no longer valid in this record, so there is nothing to write. We
+                // read instead, and `on_snapshot` then reports the loss with the right reason.
                 Err(_) => read = Some(ReadMode::IfChanged),
             }
+            // A write for several leases was refused as invalid. Each now writes alone, so that
+            // only the one whose change is at fault gets the error.
             if retry.is_unbatched() {
                 break;
             }
@@ -259,14 +267,16 @@ impl Leases {
         for index in (0..self.leases.len()).rev() {
             let lease = &mut self.leases[index];
             let id = lease.id();
+            // A lease that took no part in this write has not been renewed by it, and must not be
+            // extended.
             let Some(mutation) = write.mutation_for(id) else { continue };
 
             match write.record.entry(id) {
                 Some(entry) if mutation != Mutation::Release => {
                     lease.on_write_applied(mutation, entry, write, outbox, cx);
                 }
-                // A released entry may still be there to serve its minimum hold, but it is no longer
-                // ours to renew.
+                // A release, which is the only write of a lease that removes its entry. The entry
+                // may still be there to serve its minimum hold, but it is no longer ours to renew.
                 _ => {
                     has_successor |= write.record.holders.iter().any(|entry| entry.id != id);
                     self.remove(index, Ok(ReleaseOutcome::Released), outbox);
@@ -292,13 +302,17 @@ impl Leases {
             let Some(mutation) = write.mutation_for(lease.id()) else { continue };
             lease.on_write_unacknowledged(mutation, write, outcome);
 
+            // A conflict without an error is retried at once, and the guard need not hear of it.
             let Some(error) = error else { continue };
             lease.on_write_failed(mutation, error, outbox);
+            // A lease that is in use is never given up for a failed write. It is valid until its
+            // deadline, and a later renewal may still succeed.
             if !lease.is_releasing() {
                 continue;
             }
 
-            // The release has not been tried yet, so it need not serve the backoff of another write.
+            // The release has not been tried yet, so it need not serve the backoff of another
+            // write.
             if mutation != Mutation::Release {
                 retry.cancel_backoff();
                 continue;
@@ -330,6 +344,7 @@ impl Leases {
 
     /// Tells the guards what a new snapshot says, and ends the leases whose entries it lacks.
     pub(super) fn on_snapshot(&mut self, snapshot: &Snapshot, outbox: &mut Outbox) {
+        // This only saves the events below, which no guard would receive.
         if self.is_empty() {
             return;
         }
@@ -362,17 +377,20 @@ impl Leases {
     /// Until when a release should wait for its listing of ticket objects, if at all.
     ///
     /// If we released into an empty queue, all owners of ticket objects would race for the free
-    /// lock, and their writes could use up the store's rate limit. Such owners are only likely if we
-    /// have queued ourselves, or if the lock `is_contended`.
+    /// lock, and their writes could use up the store's rate limit. Such owners are only likely if
+    /// we have queued ourselves, or if the lock `is_contended`.
     pub(super) fn listing_deadline(
         &self,
         snapshot: &Snapshot,
         is_contended: bool,
         cx: &Context<'_>,
     ) -> Option<BootTime> {
+        // Only plain locks have ticket objects, and they have a single holder.
         let [lease] = &self.leases[..] else { return None };
         let deadline = lease.listing_deadline(cx)?;
 
+        // With a ticket in the record, the release admits that waiter and there is no race to
+        // prevent. A lease under a session is our sign that we may have queued.
         let is_queue_empty = snapshot.record()?.waiters.is_empty();
         let expects_waiters = lease.session().is_some() || is_contended;
         (is_queue_empty && expects_waiters).then_some(deadline)

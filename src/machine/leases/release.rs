@@ -11,8 +11,8 @@
 //!               Writing ── applied, refused for good, or too late ──► (gone)
 //! ```
 //!
-//! There is no way back from `Writing`. Once a write that removes the entry has been sent, the store
-//! may apply it at any time, so the lease must never be handed to another guard.
+//! There is no way back from `Writing`. Once a write that removes the entry has been sent, the
+//! store may apply it at any time, so the lease must never be handed to another guard.
 
 use crate::lease::guard::{ReleaseKind, ReleaseOutcome, lost};
 use crate::lease::state::LossReason;
@@ -30,8 +30,8 @@ pub(super) struct Release {
     op: Option<OpId>,
     kind: ReleaseKind,
     stage: Stage,
-    /// No write begins later. It is fixed once, because under a session it would otherwise move with
-    /// every renewal of the session, and the caller could wait for ever.
+    /// No write begins later. It is fixed once, because under a session it would otherwise move
+    /// with every renewal of the session, and the caller could wait for ever.
     deadline: Option<BootTime>,
 }
 
@@ -104,14 +104,16 @@ impl Release {
         }
     }
 
-    /// Decides that the entry leaves the record.
+    /// Decides that the entry leaves the record. A release that is being written already keeps its
+    /// state, or we would forget that an attempt may have been applied.
     pub(super) fn write_to_store(&mut self) {
         if !matches!(self.stage, Stage::Writing { .. }) {
             self.stage = Stage::Writing { may_be_applied: false, last_error: None };
         }
     }
 
-    /// A write of the release has ended without a definite failure.
+    /// A write of the release has ended without a definite failure. It can only have been sent in
+    /// the stage `Writing`.
     pub(super) fn on_maybe_applied(&mut self) {
         if let Stage::Writing { may_be_applied, .. } = &mut self.stage {
             *may_be_applied = true;
@@ -150,10 +152,13 @@ impl Release {
             (Ok(ReleaseOutcome::AlreadyLost(reason)), _) => Err(lost(&reason)),
             // The deadline has passed without any error, as when the process was suspended.
             (Ok(ReleaseOutcome::Unconfirmed), None) => Err(lost(&LossReason::Expired)),
+            // An attempt may have stored the result, so the caller should ask before it runs the
+            // work again.
             (Ok(ReleaseOutcome::Unconfirmed), Some(error)) if may_be_applied => {
                 let message = "the work was done, but the store did not confirm its result";
                 Err(Error::new(ErrorKind::Unconfirmed, message).caused_by(error))
             }
+            // Every attempt was refused, or the error is permanent and no attempt can still arrive.
             (Ok(ReleaseOutcome::Unconfirmed), Some(error)) | (Err(error), _) => {
                 let message = "the work was done, but its result was not recorded";
                 Err(Error::new(error.kind(), message).caused_by(error))

@@ -7,9 +7,12 @@ use std::time::Duration;
 
 use crate::types::time::BootTime;
 
-/// For how long after its last sign a lock counts as contended.
+/// For how long after its last sign a lock counts as contended. With a longer time, a lock that has
+/// become quiet pays for tickets and listings for longer. With a shorter one, a busy lock has to
+/// lose races again to find out.
 const CONTENTION_MEMORY: Duration = Duration::from_secs(10);
-/// After this many acquisitions without a read, we list the ticket objects in any case.
+/// After this many acquisitions without a read, we list the ticket objects in any case. This trades
+/// a listing, which a lock without competitors pays too, against the turns that waiters miss.
 const LIST_EVERY_N_BLIND_ACQUIRES: u32 = 8;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -33,6 +36,8 @@ impl Contention {
     /// A process that acquires again right after each release never loses a race against waiters
     /// with ticket objects, since those do not write the record. It would starve them unnoticed.
     pub(super) fn on_acquire(&mut self, is_blind: bool, now: BootTime) -> bool {
+        // The count runs from 1 to N and starts again. An acquisition that has read first resets
+        // it.
         self.blind_acquires =
             if is_blind { self.blind_acquires % LIST_EVERY_N_BLIND_ACQUIRES + 1 } else { 0 };
         self.blind_acquires == LIST_EVERY_N_BLIND_ACQUIRES || self.is_recent(now)

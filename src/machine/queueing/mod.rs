@@ -1,9 +1,9 @@
 //! How acquisitions wait for a lock that another process holds: polls, tickets, ticket objects and
 //! hints.
 //!
-//! Nothing in this folder can give a lock two holders. Only a compare-and-swap of the record changes
-//! its holders, and the protocol decides that without asking this folder. A mistake here makes the
-//! order of waiters unfair, their wait longer, or their requests more.
+//! Nothing in this folder can give a lock two holders. Only a compare-and-swap of the record
+//! changes its holders, and the protocol decides that without asking this folder. A mistake here
+//! makes the order of waiters unfair, their wait longer, or their requests more.
 //!
 //! [`Waiter`] is the state of one acquisition, and its file explains the ways to wait. [`Queueing`]
 //! is what the waiters for one record share, including the schedule by which they poll together.
@@ -31,8 +31,8 @@ use crate::types::time::BootTime;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Queueing {
     contention: Contention,
-    /// The ids that have been in the record while we queued. A ticket object with such an id has had
-    /// its turn, and copying it into the record would bring it back from the dead (hazard H46).
+    /// The ids that have been in the record while we queued. A ticket object with such an id has
+    /// had its turn, and copying it into the record would bring it back from the dead (hazard H46).
     seen_ids: SeenIds,
     /// Set while somebody polls.
     polls: Option<Box<PollSchedule>>,
@@ -133,8 +133,8 @@ impl Queueing {
         }
     }
 
-    /// Lists the ticket objects for an acquisition that takes a free lock with `record`, if there may
-    /// be any. Nobody else would, since only holders copy them.
+    /// Lists the ticket objects for an acquisition that takes a free lock with `record`, if there
+    /// may be any. Nobody else would, since only holders copy them.
     pub(super) fn list_if_contended(
         &mut self,
         waiter: &mut Waiter,
@@ -145,6 +145,8 @@ impl Queueing {
         now: BootTime,
     ) {
         let may_have_waiters = self.contention.on_acquire(snapshot.is_written_by_us(), now);
+        // A listing costs a request, so it takes recent contention, or a run of acquisitions that
+        // never read the record. Only plain locks have ticket objects.
         if may_have_waiters && record.kind == Kind::Lock {
             self.list(waiter, request, record, outbox);
         }
@@ -170,8 +172,8 @@ impl Queueing {
         self.polls = None;
     }
 
-    /// Returns whether it is time to poll `record`, and then counts that poll. Otherwise it sets the
-    /// timer for the next one.
+    /// Returns whether it is time to poll `record`, and then counts that poll. Otherwise it sets
+    /// the timer for the next one.
     pub(super) fn poll_next_read(
         &mut self,
         pollers: &Pollers<'_>,
@@ -180,11 +182,15 @@ impl Queueing {
         cx: &mut Context<'_>,
     ) -> bool {
         let now = cx.now.boot;
+        // The most impatient waiter has come or gone. The old schedule would poll too seldom or too
+        // often for those who are here now.
         if self.polls.as_ref().is_some_and(|polls| polls.policy() != pollers.policy) {
             self.polls = None;
         }
         let polls = self.polls.get_or_insert_with(|| PollSchedule::new(pollers.policy).into());
 
+        // Without a holder, as when a ticket blocks a free lock, there is no release to aim at, and
+        // the schedule goes on as it is.
         if let Some(holder) = record.holders.first() {
             let round_trip = cx.env.store().round_trip;
             let estimate =
@@ -193,7 +199,8 @@ impl Queueing {
         }
 
         let mut next = polls.next_poll(now, cx.env.rng());
-        // Our polls are then only a safeguard in case the process ahead of us is frozen.
+        // The process ahead of us polls for the whole host. Our polls are then only a safeguard in
+        // case it is frozen, and more of them would just multiply the requests.
         if pollers.are_behind_on_host {
             next = next.max(snapshot.last_seen().plus(host_yield_time(cx)));
         }
@@ -209,9 +216,10 @@ impl Queueing {
 /// The ids of dead waiters and holders that our write from `before` to `after` has removed.
 ///
 /// They may have left ticket objects behind. Unless we delete those, a later holder would copy them
-/// into the record, and the queue would wait for the dead once more. A holder without a session either
-/// had no ticket, or gave up its object before it left the session.
+/// into the record, and the queue would wait for the dead once more. A holder without a session
+/// either had no ticket, or gave up its object before it left the session.
 pub(super) fn removed_ticket_owners(before: &Record, after: &Record) -> Vec<HolderId> {
+    // Only plain locks have ticket objects, so any other deletion would be a wasted request.
     if before.kind != Kind::Lock {
         return Vec::new();
     }

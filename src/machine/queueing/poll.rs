@@ -4,12 +4,15 @@
 //! read costs money, and each moment between a release and the next read is wasted. The schedule
 //! balances the two in three ways:
 //!
-//! - Without any knowledge, the delay doubles from the policy's shortest to its longest, with jitter.
-//! - The record's history says how long earlier holders kept the lock. We aim polls at the times when
-//!   the current holder is therefore likely to release, and at when our place in the queue comes up.
+//! - Without any knowledge, the delay doubles from the policy's shortest to its longest, with
+//!   jitter.
+//! - The record's history says how long earlier holders kept the lock. We aim polls at the times
+//!   when the current holder is therefore likely to release, and at when our place in the queue
+//!   comes up.
 //! - A rate limiter caps the reads of one waiter, however often the holder changes.
 //!
-//! All of this only affects how soon a waiter notices a release. It can never make it acquire wrongly.
+//! All of this only affects how soon a waiter notices a release. It can never make it acquire
+//! wrongly.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,7 +23,9 @@ use crate::runtime::rng::Randomness;
 use crate::types::holder::{HolderId, Owner};
 use crate::types::time::BootTime;
 
-/// How many polls the first waiter in a queue may send back to back, outside the rate limit.
+/// How many polls the first waiter in a queue may send back to back, outside the rate limit. A
+/// burst begins two round trips before the expected release, so this leaves about four for a
+/// release that is late. More would cost reads for every turn.
 const BURST_POLLS: u32 = 6;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -92,8 +97,8 @@ pub(super) struct PollSchedule {
     /// The bound of the next delay once the expected times are used up. It then doubles.
     backoff: Duration,
     burst: Option<Burst>,
-    /// The time of the next poll, before the rate limit. It is kept so that its jitter is drawn once,
-    /// however often the machine asks.
+    /// The time of the next poll, before the rate limit. It is kept so that its jitter is drawn
+    /// once, however often the machine asks.
     next_poll: Option<BootTime>,
 }
 
@@ -144,63 +149,77 @@ impl PollSchedule {
         let competitors = estimate.competitors.max(1);
         self.gap = self.policy.shortest.saturating_mul(competitors).min(self.policy.longest);
 
+        // Without a history there is nothing to aim at, and the plain backoff applies. The plans
+        // below would index an empty list.
         if estimate.hold_times.is_empty() {
             return;
         }
         match estimate.ahead {
             Some(ahead) if ahead > 0 => self.plan_for_the_back(&estimate, ahead, since),
+            // We are first in the queue, or have no ticket and may win any release.
             _ => self.plan_for_the_front(&estimate, since, now),
         }
     }
 
-    /// Whether a read takes longer than the shortest delay, so that the reads themselves set the pace.
+    /// Whether a read takes longer than the shortest delay, so that the reads themselves set the
+    /// pace.
     fn is_high_latency(&self, estimate: &ReleaseEstimate) -> bool {
         estimate.round_trip >= self.policy.shortest
     }
 
-    /// With waiters `ahead`, this holder's release does not concern us. We poll once, a little before
-    /// we expect to be first, and can then plan better.
+    /// With waiters `ahead`, this holder's release does not concern us. We poll once, a little
+    /// before we expect to be first, and can then plan better.
     fn plan_for_the_back(&mut self, estimate: &ReleaseEstimate, ahead: u32, since: BootTime) {
         let expected_wait = estimate.median_hold().saturating_mul(ahead);
         let first_poll = if self.is_high_latency(estimate) {
-            // We go by quick holds here. A waiter that polls late makes its own hold look longer, and
-            // the others would then poll ever later. On average we saw the holder half a trip late.
+            // We go by quick holds here. A waiter that polls late makes its own hold look longer,
+            // and the others would then poll ever later. On average we saw the holder half a trip
+            // late.
             estimate.quick_hold().saturating_mul(ahead).saturating_sub(estimate.round_trip / 2)
         } else {
+            // Reads are quick, so we can afford to come early, in case the holds are shorter than
+            // usual. The 70 % are a judgment.
             expected_wait / 10 * 7
         };
 
+        // If that poll shows no progress, the next comes after the whole expected wait again.
         self.release_times.push(since.plus(first_poll.max(self.policy.shortest)));
         self.backoff = self.gap.max(expected_wait).min(self.policy.longest);
     }
 
     /// The next release may be ours, so we poll whenever an earlier holder would have released.
     fn plan_for_the_front(&mut self, estimate: &ReleaseEstimate, since: BootTime, now: BootTime) {
-        // The lock idles from the release that admits our ticket until we notice, so we poll without
-        // delay from shortly before a quick hold would end. A burst replaces all polls until then. If
-        // it is far off, we do without, or we would miss a release that comes early.
+        // The lock idles from the release that admits our ticket until we notice, so we poll
+        // without delay from shortly before a quick hold would end. A burst replaces all polls
+        // until then. If it is far off, we do without, or we would miss a release that comes early.
         let burst_from = since.plus(estimate.quick_hold().saturating_sub(estimate.round_trip * 2));
         let has_ticket = estimate.ahead.is_some();
         let is_soon = burst_from.since(now) <= self.policy.longest;
+        // Only slow reads pace a burst: on a fast store it would be spent in an instant. And
+        // without a ticket the next turn need not be ours, so it does not justify reads outside the
+        // limit.
         if self.is_high_latency(estimate) && has_ticket && is_soon {
             self.burst = Some(Burst { from: burst_from, polls_left: BURST_POLLS });
         }
 
-        // One holder may use up only half of the reads that the limiter has left, so we thin the times
-        // out. The earliest always stays: if waiters notice their turn late, holds seem longer, and
-        // later polls would make them longer still.
+        // One holder may use up only half of the reads that the limiter has left, so we thin the
+        // times out. The earliest always stays: if waiters notice their turn late, holds seem
+        // longer, and later polls would make them longer still.
         let times = likely_release_times(&estimate.hold_times, self.gap);
         let reads_left = self.limiter.as_ref().map_or(u32::MAX, |limiter| limiter.reads_left(now));
         let step = times.len().div_ceil((reads_left / 2).max(1) as usize).max(1);
         self.release_times.extend(times.iter().step_by(step).map(|after| since.plus(*after)));
         self.release_times.reverse();
 
+        // A holder that outlasts all earlier ones is polled at delays that start from a quarter of
+        // the longest hold. Starting from the shortest delay would spend many reads on it.
         let longest_hold = estimate.hold_times.last().copied().unwrap_or_default();
         self.backoff = self.gap.max(longest_hold / 4).min(self.policy.longest);
     }
 
     /// When to poll next. The answer stays the same until that poll has been made.
     pub(super) fn next_poll(&mut self, now: BootTime, rng: &dyn Randomness) -> BootTime {
+        // A burst bypasses the plan and the rate limit. Each of its polls follows the last at once.
         if let Some(burst) = self.burst
             && burst.polls_left > 0
         {
@@ -222,11 +241,13 @@ impl PollSchedule {
     /// jitter, so that waiters who saw the same record do not all poll at the same instant.
     fn plan_next_poll(&mut self, now: BootTime, rng: &dyn Randomness) -> BootTime {
         let longest = self.policy.longest;
+        // Times that have passed are dropped, or each would cause a poll at once.
         while self.release_times.last().is_some_and(|time| *time <= now) {
             self.release_times.pop();
         }
 
         let delay = match self.release_times.last() {
+            // The jitter only makes the poll earlier, by at most `gap` and a quarter of the delay.
             Some(time) if time.since(now) <= longest => {
                 let delay = time.since(now);
                 self.release_times.pop();
@@ -235,6 +256,7 @@ impl PollSchedule {
             }
             // The expected release is far off, but this holder may be quicker than the others were.
             Some(_) => longest,
+            // No expected time is left, or there was none.
             None => {
                 let delay = self.backoff;
                 self.backoff = (delay * 2).min(longest);
@@ -277,10 +299,10 @@ fn likely_release_times(hold_times: &[Duration], gap: Duration) -> Vec<Duration>
 
 /// Limits the reads of one waiter, by the generic cell rate algorithm (ITU-T I.371).
 ///
-/// That is a token bucket: half of the first minute's reads are available at once, and the other half
-/// is earned evenly, at a rate that then continues. With only that, a waiter that had spent its burst
-/// in the first second would be seconds late for a release in the next. So in the first minute it may
-/// also borrow reads that it has not earned yet.
+/// That is a token bucket: half of the first minute's reads are available at once, and the other
+/// half is earned evenly, at a rate that then continues. With only that, a waiter that had spent
+/// its burst in the first second would be seconds late for a release in the next. So in the first
+/// minute it may also borrow reads that it has not earned yet.
 #[derive(Clone, Debug)]
 struct PollRateLimiter {
     /// The most reads in the first minute.
@@ -305,6 +327,7 @@ struct Usage {
 impl PollRateLimiter {
     fn new(first_minute: u32) -> Self {
         let capacity = first_minute / 2;
+        // A valid policy allows at least 5 reads, so neither half is zero.
         let interval = MINUTE / (first_minute - capacity);
         Self { first_minute, interval, capacity, full_at: BootTime::default(), usage: None }
     }
@@ -327,6 +350,7 @@ impl PollRateLimiter {
         // After the first read no time has passed, and we are about to divide by it.
         let waited = usage.last.since(usage.first).max(Duration::from_millis(1));
         let reads_left = self.first_minute.saturating_sub(usage.reads);
+        // Borrowing beyond either bound would exceed the limit that the policy promises.
         if reads_left == 0 || waited >= MINUTE {
             return None;
         }

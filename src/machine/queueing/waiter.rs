@@ -1,12 +1,13 @@
-//! How one acquisition waits while another process holds the lock. Nothing here affects who may hold
-//! the lock, only the order of the waiters and their delay.
+//! How one acquisition waits while another process holds the lock. Nothing here affects who may
+//! hold the lock, only the order of the waiters and their delay.
 //!
 //! A waiter begins by polling. That is cheap but unfair, since the last holder knows of its release
 //! first and tends to win again. So a waiter that keeps losing takes a *ticket*, a place in the
 //! record's queue, which a release turns into an entry. A fair lock always does.
 //!
 //! On a busy record, writing the ticket would itself conflict again and again. The waiter then
-//! publishes a *ticket object*, a separate object that holders copy into the record when they release.
+//! publishes a *ticket object*, a separate object that holders copy into the record when they
+//! release.
 //!
 //! ```text
 //!  polling ── lost races, or a long wait behind a queue ──► wants a ticket ──► ticket in the record
@@ -34,8 +35,9 @@ use crate::types::time::{BootTime, WallTime};
 /// usual delay between that waiter's polls.
 const HINT_YIELD_TIME: Duration = Duration::from_secs(5);
 
-/// How long we leave a free lock to a process that is ahead of us in this host's queue: one second or
-/// four round trips, whichever is longer. The wait is bounded because that process may be frozen.
+/// How long we leave a free lock to a process that is ahead of us in this host's queue: one second
+/// or four round trips, whichever is longer. The wait is bounded because that process may be
+/// frozen.
 const MIN_HOST_YIELD_TIME: Duration = Duration::from_secs(1);
 const HOST_YIELD_ROUND_TRIPS: u32 = 4;
 
@@ -43,9 +45,11 @@ const HOST_YIELD_ROUND_TRIPS: u32 = 4;
 /// would probably conflict.
 const SHORT_HOLD_ROUND_TRIPS: u32 = 10;
 
-/// Holders are expected to copy ticket objects into the record. Each holder that does not adds to the
-/// waiter's score: 3, or 1 in a long queue, where holders list objects only occasionally. At this
-/// score the waiter writes its ticket itself.
+/// Holders are expected to copy ticket objects into the record. Each holder that does not adds to
+/// the waiter's score: 3, or 1 in a long queue, where holders list objects only occasionally. At
+/// this score the waiter writes its ticket itself. That is three holders of a short queue. Sooner
+/// would bring back the conflicts that objects avoid, and later would prolong the wait if the
+/// object has been lost.
 const MAX_SKIP_SCORE: u32 = 9;
 /// If its own writes then fail this often too, the acquisition starts again under a new id.
 const MAX_LOST_RACES: u32 = 9;
@@ -100,6 +104,9 @@ enum TicketObject {
 
 impl Waiter {
     pub(in crate::machine) fn new(request: &AcquireRequest) -> Self {
+        // Only a simple lock takes a ticket on its own initiative, and not if its caller does not
+        // wait: it would only have to remove the ticket again. Any other request, such as a
+        // quorum's member, queues only if its caller has asked for that.
         let ticket = if request.access.queue {
             TicketPolicy::Required
         } else if request.is_simple_lock() && request.wait != Wait::Try {
@@ -138,10 +145,15 @@ impl Waiter {
         matches!(self.ticket, TicketPolicy::Chosen | TicketPolicy::Required)
     }
 
-    /// Whether it has to write its ticket into the record itself, and cannot leave that to a holder.
+    /// Whether it has to write its ticket into the record itself, and cannot leave that to a
+    /// holder.
     pub(in crate::machine) fn writes_own_ticket(&self) -> bool {
         match self.object {
+            // A holder will probably still copy the object in, and our write would only cause
+            // conflicts.
             TicketObject::Published { skip_score } if skip_score < MAX_SKIP_SCORE => false,
+            // There is no object, or we have given up on it. Without a write we would never be
+            // queued.
             _ => self.wants_ticket(),
         }
     }
@@ -166,21 +178,27 @@ impl Waiter {
         let queue_length = snapshot.record().map_or(0, |record| record.waiters.len());
         let was_overtaken = self.on_holder_seen(remote_holder, queue_length);
 
+        // There is no choice to make: we have decided for a ticket, may never take one, or are
+        // pausing after a session could not be opened.
         if !matches!(self.ticket, TicketPolicy::Allowed { from } if now >= from) {
-            // The new holder may have been the one that used up our patience with the ticket object.
+            // The new holder may have been the one that used up our patience with the ticket
+            // object.
             return was_overtaken && self.has_ticket_object() && self.writes_own_ticket();
         }
 
-        // A ticket would overtake the processes that are ahead of us on this host.
+        // Queueing before we starve needs the caller's consent. It is pointless behind a holder of
+        // this process, whose release we learn of at once. And a ticket would overtake the
+        // processes that are ahead of us on this host.
         let may_queue_early = request.config.queue_on_contention
             && remote_holder.is_some()
             && !self.is_behind_on_host();
+        // The lock has changed hands without us, so polling is losing against others.
         if may_queue_early && was_overtaken {
             contention.on_sign(now);
         }
 
-        // While there is a queue, each release admits its head and the lock is never free. So after a
-        // while every waiter has to join it, or it would starve.
+        // While there is a queue, each release admits its head and the lock is never free. So after
+        // a while every waiter has to join it, or it would starve.
         let would_starve =
             queue_length > 0 && has_waited_long(request, snapshot, request.since.boot);
 
@@ -193,10 +211,13 @@ impl Waiter {
 
     /// Remembers the current holder. Returns whether it has followed another one while we waited.
     fn on_holder_seen(&mut self, holder: Option<HolderId>, queue_length: usize) -> bool {
+        // No other process holds the lock. We keep the last one, to recognise the next as a change.
         let Some(holder) = holder else { return false };
         let has_changed = self.remote_holder.is_some_and(|before| before != holder);
         self.remote_holder = Some(holder);
 
+        // Each release that has not copied in our object counts towards `MAX_SKIP_SCORE`. Counting
+        // every poll instead would make us give up on the object during one long hold.
         if has_changed && let TicketObject::Published { skip_score } = &mut self.object {
             *skip_score += match queue_length {
                 // There was no room for our ticket, so nobody has skipped it.
@@ -217,8 +238,11 @@ impl Waiter {
         now: BootTime,
     ) {
         self.lost_races += 1;
+        // A listing for this attempt would be out of date by the time we get the lock.
         self.listing = Listing::NotStarted;
 
+        // `Chosen` stays so, and only renews the sign of contention. A fair lock queues in any
+        // case.
         let may_queue = match self.ticket {
             TicketPolicy::Allowed { from } => now >= from,
             TicketPolicy::Chosen => true,
@@ -230,8 +254,10 @@ impl Waiter {
         }
     }
 
-    /// Goes back to relying on the ticket object after a write has failed. The store may be limiting
-    /// the writes of the record, and the holder needs them more than we do.
+    /// Goes back to relying on the ticket object after a write has failed. The store may be
+    /// limiting the writes of the record, and the holder needs them more than we do. The failure
+    /// also counts as a lost race, so that an object which nobody picks up still leads to a restart
+    /// in the end.
     pub(in crate::machine) fn on_write_failed(&mut self) {
         if self.has_ticket_object() {
             self.object = TicketObject::Published { skip_score: 0 };
@@ -249,11 +275,15 @@ impl Waiter {
         previous_read: BootTime,
         cx: &Context<'_>,
     ) {
+        // Any other entry was written by us, or has been renewed since we first saw it.
         let comes_from_ticket = entry.session.is_some() && entry.renewals == 0;
         if !comes_from_ticket {
             return;
         }
 
+        // Our release writes the corrected time to the history. Otherwise the length of our hold
+        // would mix two clocks, and mislead the waiters that plan their polls by it. The window
+        // allows for the travel of that process's write and of the response.
         let store = cx.env.store();
         let travel_time = store.write_time.max(store.round_trip);
         let earliest = cx.now.wall.minus(cx.now.boot.since(previous_read) + travel_time * 2);
@@ -282,7 +312,9 @@ impl Waiter {
     }
 
     /// Whether a ticket object is better than a write of the record, because that would probably
-    /// conflict. Each id gets one object at most, since holders ignore an id that they have seen.
+    /// conflict. Each id gets one object at most, since holders ignore an id that they have seen. A
+    /// conflict is likely if we have lost two races already, or if holders change every few round
+    /// trips.
     pub(in crate::machine) fn prefers_ticket_object(
         &self,
         record: &Record,
@@ -312,16 +344,21 @@ impl Waiter {
         record: &Record,
         cx: &Context<'_>,
     ) -> bool {
+        // Only plain locks have ticket objects, and one listing is enough for one release.
         if request.kind != Kind::Lock || !matches!(self.listing, Listing::NotStarted) {
             return false;
         }
 
         match record.waiters.iter().position(|ticket| ticket.id == request.id) {
-            // Our turn came before we saw ourselves first, and nobody is behind us to list.
+            // We have no ticket in the record. If we have an entry, our turn came before we saw
+            // ourselves first. Having come by an object, we expect other objects, and with an empty
+            // queue nobody else would list them.
             None => {
                 let came_by_object = self.object != TicketObject::None;
                 came_by_object && record.waiters.is_empty() && record.entry(request.id).is_some()
             }
+            // A short queue may run dry, so everybody lists, but only when first, or the listing
+            // would be too old by its release.
             Some(ahead) if record.waiters.len() <= LONG_QUEUE => ahead == 0,
             Some(ahead) => {
                 // Short holds follow each other faster than polls, so many waiters never see
@@ -329,6 +366,8 @@ impl Waiter {
                 // ticket objects race for the lock.
                 let is_near =
                     ahead == 0 || (ahead <= NEAR_THE_FRONT && has_short_holds(record, cx));
+                // This number differs from waiter to waiter, and stays the same as the queue moves.
+                // It picks one in eight without any agreement, and saves the others the request.
                 let token_before_ours = record.token.get() + ahead as u64;
                 is_near && token_before_ours.is_multiple_of(LONG_QUEUE_LIST_ONE_IN)
             }
@@ -367,22 +406,26 @@ impl Waiter {
         cx: &Context<'_>,
     ) -> Option<BootTime> {
         let record = snapshot.record()?;
+        // We are taking over from an expired holder, or joining others. There was no release after
+        // which an earlier waiter would need time to notice.
         if !record.holders.is_empty() {
             return None;
         }
+        // It is the turn of the process ahead of us on this host, unless that turns out to be
+        // frozen.
         if self.is_behind_on_host() {
             return Some(snapshot.first_seen().plus(host_yield_time(cx)));
         }
 
-        // Only a newcomer yields to a hint. If we have waited ourselves, the hint may be our own, and
-        // two waiters must not yield to each other.
+        // Only a newcomer yields to a hint. If we have waited ourselves, the hint may be our own,
+        // and two waiters must not yield to each other.
         let is_newcomer = self.remote_holder.is_none() && self.hint_sent_at.is_none();
         if record.wanted_since.is_none() || !is_newcomer {
             return None;
         }
 
         // The time runs from the release, so that the hint of a waiter that has died delays nobody
-        // who comes much later.
+        // who comes much later. Without a history we cannot date the release, and do not yield.
         let first_seen = cx.now.wall.minus(cx.now.boot.since(snapshot.first_seen()));
         let free_for = first_seen.since(record.history.last()?.to);
         Some(snapshot.first_seen().plus(HINT_YIELD_TIME.saturating_sub(free_for)))
@@ -396,8 +439,9 @@ impl Waiter {
         self.behind_on_host_until
     }
 
-    /// Notes whether another process of this host is ahead of us, and contends for us all. It may be
-    /// frozen, so after a while we go to the store as well.
+    /// Notes whether another process of this host is ahead of us, and contends for us all. It may
+    /// be frozen, so after a while we go to the store as well. That is after three yield times, a
+    /// judgment between needless requests and the delay behind a frozen process.
     pub(in crate::machine) fn set_behind_on_host(&mut self, is_behind: bool, cx: &Context<'_>) {
         self.behind_on_host_until = is_behind.then(|| cx.after(host_yield_time(cx) * 3));
     }
@@ -411,7 +455,8 @@ fn has_waited_long(request: &AcquireRequest, snapshot: &Snapshot, since: BootTim
     snapshot.last_seen().since(since) >= request.config.ttl / 2
 }
 
-/// Whether the median hold in the history is short. See [`SHORT_HOLD_ROUND_TRIPS`].
+/// Whether the median hold in the history is short. See [`SHORT_HOLD_ROUND_TRIPS`]. Without a
+/// history we assume that it is not.
 fn has_short_holds(record: &Record, cx: &Context<'_>) -> bool {
     let sorted_times = hold_times(&record.history);
     let short = cx.env.store().round_trip * SHORT_HOLD_ROUND_TRIPS;
