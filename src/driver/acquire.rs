@@ -57,8 +57,11 @@ impl AcquireHandle {
         let reply = (&mut self.reply).await;
         self.pending = None;
 
-        // A shutdown may have released the lock while the guard was waiting in the channel.
+        // A shutdown may have released the lock while the guard was waiting in the channel. The
+        // caller then gets an error, and not a guard that holds nothing.
         self.record.services().ensure_open()?;
+        // The channel closes without a reply if the record has stopped, or has refused the request
+        // because of a shutdown. The check above has already reported the second case.
         reply.unwrap_or_else(|_| Err(ended_early()))
     }
 }
@@ -73,6 +76,8 @@ impl Drop for AcquireHandle {
         // that thread, so exactly one of us abandons it.
         self.reply.close();
         if let Ok(Ok(outcome)) = self.reply.try_recv() {
+            // This releases a lock that was granted, and notes in the history that nobody has used
+            // it. A busy lock or an error leaves nothing to undo.
             outcome.abandon();
         }
     }
@@ -83,7 +88,8 @@ impl Wait {
     /// A wait of at most `timeout` from now. Zero does not wait, and `None` waits forever.
     pub(crate) fn from_timeout(timeout: Option<Duration>, clock: &dyn Clock) -> Self {
         match timeout {
-            // A deadline that has already passed would not leave time for even one attempt.
+            // A deadline that has already passed would not leave time for even one attempt, so the
+            // caller could not get a free lock.
             Some(Duration::ZERO) => Self::Try,
             Some(timeout) => Self::Until(clock.now().boot.plus(timeout)),
             None => Self::Forever,

@@ -24,7 +24,8 @@ use crate::types::error::Result;
 use crate::types::holder::HolderId;
 
 /// Records are only packed if their session has more handles than this. Packing costs time at each
-/// input, and the memory that it saves only matters when there are many records.
+/// input, and the memory that it saves only matters when there are many records. Each record under
+/// a session has one handle, so the handles count the records. The value is a judgment call.
 const MANY_RECORDS: usize = 64;
 
 /// Where the outcome of a release goes. `None` if nobody waits, as when the guard was dropped.
@@ -88,14 +89,16 @@ impl Bindings {
         self.callers.remove(&op)
     }
 
-    /// The acquisitions whose callers wait, oldest first.
+    /// The acquisitions whose callers wait, oldest first. A shutdown cancels these. It lets
+    /// releases, updates and the operations of guards finish, so they are left out.
     pub(super) fn acquisitions(&self) -> Vec<OpId> {
         let acquiring =
             self.callers.iter().filter(|(_, caller)| matches!(caller, Caller::Acquire(_)));
         acquiring.map(|(op, _)| *op).collect()
     }
 
-    /// The closure that decides the update `op`.
+    /// The closure that decides the update `op`. `None` if no caller waits for an update with this
+    /// id.
     pub(super) fn update_closure(&mut self, op: OpId) -> Option<&mut Decide> {
         match self.callers.get_mut(&op) {
             Some(Caller::Update(decide, _)) => Some(decide),
@@ -129,6 +132,8 @@ impl Bindings {
     }
 
     /// Keeps `session` open until [`take_unused_session`](Self::take_unused_session) returns it.
+    /// One handle is enough, however many acquisitions use it. Further ones would take memory, and
+    /// keep the record from being packed.
     pub(super) fn keep_session(&mut self, session: &Arc<SessionHandle>) {
         if self.session(session.id).is_none() {
             self.sessions.push(Arc::clone(session));
@@ -166,6 +171,9 @@ impl Bindings {
         self.tickets.retain(|ticket| ticket.id != id);
     }
 
+    /// Whether other processes of this host wait for a lease with this config. There is no host
+    /// state if that hand-off is off or we have no use for a queue. The answer is then that nobody
+    /// waits, so the machine releases at the store.
     pub(super) fn host_waiters(&self, config: &LeaseConfig, now: BootTime) -> HostWaiters {
         match &self.host {
             Some(host) => host.waiters(config, now),
@@ -200,11 +208,13 @@ impl Bindings {
         self.deadline = deadline;
     }
 
-    /// The compact form, if there is just one guard under one session that has many records.
+    /// The compact form, which has room for just one guard and one session. `None` if it would lose
+    /// something, or if the session has too few records for packing to pay.
     ///
-    /// That form has no room for a deadline, without which we could not find our entry in the timer
-    /// again, nor for a place among the host's processes. Callers, tickets and the rest only exist
-    /// while the machine is busy, and such a machine refuses to be packed.
+    /// It has no room for a deadline, without which we could not find our entry in the timer again,
+    /// nor for a place among the host's processes, which we would give up by dropping it. Callers,
+    /// tickets and the rest are not checked here. They only exist while the machine is busy, and a
+    /// record is only packed if its machine is idle too.
     pub(super) fn pack(&self) -> Option<PackedBindings> {
         if self.deadline.is_some() || self.host.is_some() {
             return None;

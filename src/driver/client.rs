@@ -31,6 +31,7 @@ use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
 
 /// How long a shutdown waits for releases and cleanups. Leases that remain then simply expire.
+/// Without a limit, a store that does not respond could keep the program from exiting.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The state that all handles of one opened store share.
@@ -200,6 +201,7 @@ impl Client {
         self.detached_tasks.clone().spawn(async move {
             let _ = reply_to.send(self.release_and_flush().await);
         });
+        // There is no report if the runtime has dropped the task.
         report.await.unwrap_or_default()
     }
 
@@ -215,6 +217,7 @@ impl Client {
             self.services.wait_for_shutdown_tokens().await;
         };
 
+        // If the time runs out during the first of those steps, the report stays empty.
         if let Err(late) = timeout(&*self.store.clock, SHUTDOWN_TIMEOUT, flushed).await {
             tracing::warn!(%late, "the store was shut down with writes in flight");
         }
@@ -311,7 +314,9 @@ impl LockTarget {
             id: entry.id,
             kind: self.kind,
             access: Access::EXCLUSIVE,
-            // A lease that may be handed off could not be detached again.
+            // A guard refuses to detach if its config allows a hand-off, as the default one does. A
+            // resumed lease is not handed off in any case, and has to be able to move on to yet
+            // another process.
             config: Arc::new(LeaseConfig { local_handoff: false, ..config }),
             role: Role::Single,
             since: sent,
@@ -322,6 +327,8 @@ impl LockTarget {
             AcquireHandle::start(self.record()?, request, self.session.as_ref(), Some(entry));
         match acquisition.reply().await? {
             AcquireOutcome::Acquired(guard) => Ok(guard),
+            // This is defensive. The machine grants a resumed lease at once, and never finds it
+            // busy or done.
             _ => Err(Error::new(ErrorKind::Internal, "a resumed lease has no guard")),
         }
     }
@@ -349,8 +356,10 @@ impl LockTarget {
         if has_session && (options.manual_renewal || options.renew_every.is_some()) {
             return invalid("a lock under a session is renewed with the session only".to_owned());
         }
-        // An identity lets a restarted process take over its predecessor's entry at once. But a
-        // ticket carries no identity, and an entry under a session lasts as long as that session.
+        // An identity lets a restarted process take over its predecessor's entry at once. But
+        // contenders judge an entry under a session by that session alone, and do not compare its
+        // identity. The option would silently have no effect, and the restarted process would wait
+        // for the old session to expire.
         if has_session && options.identity.is_some() {
             return invalid("a lock with an identity cannot be in a queue or a session".to_owned());
         }
@@ -363,9 +372,12 @@ impl LockTarget {
             (Some(own), Some(ttl)) if own != ttl => {
                 invalid(format!("the TTL is {own:?}, but the session has {ttl:?}"))
             }
+            // The caller has chosen no TTL, so it gets that of the session, and not the default.
             (None, Some(ttl)) => {
                 services.lease_config(&LockOptions { ttl: Some(ttl), ..options.clone() })
             }
+            // The TTLs are equal, or the caller has no session. The shared session of an
+            // acquisition that queues is opened with that acquisition's TTL.
             _ => services.lease_config(options),
         }
     }

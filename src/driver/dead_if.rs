@@ -31,7 +31,8 @@ use crate::types::holder::Owner;
 const MIN_DELAY: Duration = Duration::from_millis(250);
 const MAX_DELAY: Duration = Duration::from_secs(30);
 
-/// A callback that takes longer counts as having answered "alive".
+/// A callback that takes longer counts as having answered "alive". One that hangs would otherwise
+/// stop all further questions, and block an acquisition that does not wait.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The callback of `dead_if`. It returns true for a holder that is certainly dead.
@@ -52,12 +53,16 @@ impl DeadIf {
         let mut acquisition = start()?;
         let record = acquisition.record().clone();
 
+        // The reply comes first, so that we force nobody out once the acquisition is over. The
+        // questions never end by themselves.
         let outcome = tokio::select! {
             biased;
             outcome = acquisition.reply() => outcome?,
             never = self.keep_asking(&record, waiter, wait), if wait != Wait::Try => match never {},
         };
 
+        // Any other wait has had its questions above. The second acquisition may find the lock busy
+        // too, and that is then the outcome.
         if wait == Wait::Try && matches!(outcome, AcquireOutcome::Busy(..)) {
             self.release_dead_holders(&record, waiter).await?;
             return start()?.reply().await;
@@ -65,6 +70,7 @@ impl DeadIf {
         Ok(outcome)
     }
 
+    /// Asks about the holders, with growing delays, until the future is dropped.
     async fn keep_asking(&self, record: &RecordHandle, waiter: &Owner, wait: Wait) -> Infallible {
         let clock = &record.store().clock;
 
@@ -93,16 +99,21 @@ impl DeadIf {
         let clock = &*record.store().clock;
 
         let snapshot = record.snapshot();
+        // The record is absent, corrupt or not read yet, so we know no holder to ask about.
         let Some(current) = snapshot.record() else { return Ok(()) };
 
         for (entry, holder) in current.holders.iter().zip(snapshot.info(lock).holders) {
-            // The owner that an entry names is not always the process that uses it. Its death would
-            // then prove nothing (hazard H54).
+            // The owner that an entry names is not always the process that uses it: the lease may
+            // have been handed off, or the name cut short. Its death would then prove nothing, and
+            // we would evict a live holder (hazard H54). A minimum hold is meant to outlast its
+            // holder.
             if !may_be_declared_dead(current, entry) {
                 tracing::info!(lock, "no question is asked: this lease only expires");
                 continue;
             }
 
+            // Only a timely "dead" counts. In doubt the holder stays, since two could otherwise
+            // work at once.
             if timeout(clock, ANSWER_TIMEOUT, is_dead(holder.clone())).await == Ok(true) {
                 tracing::warn!(lock, holder = %holder.owner, "the holder is dead");
                 force_release(record, holder, waiter).await?;
@@ -126,23 +137,29 @@ async fn force_release(record: &RecordHandle, dead: HolderInfo, waiter: &Owner) 
         let breaks = breaks.clone();
         let add_breaks = move |snapshot: &Snapshot, _| match snapshot.record() {
             Some(open) if !open.holders.is_empty() => Ok(session::add_breaks(open, &breaks)),
-            // The session has ended, or cannot be renewed.
+            // The session has ended, or its record is corrupt and cannot be renewed. Its owner
+            // needs no notice then, because its locks end with the session.
             _ => Ok(None),
         };
         record.driver().session_record(session)?.update(Update::DEFAULT, add_breaks).await?;
     }
 
     let removal = record.rewrite(Update::DEFAULT, move |current, now| {
+        // The record has been deleted, and the entry with it.
         let Some(current) = current else { return Ok(None) };
 
         // Since the question, the entry may have passed to a live process by a hand-off or a
         // `resume`, or have begun a minimum hold. Each of these begins with a renewal (hazard H54).
+        // The answer does not apply then, and we could evict a live holder. An entry that has gone
+        // needs no removal.
         let is_unchanged =
             current.entry(dead.id).is_some_and(|entry| entry.renewals == dead.renewals);
         if !is_unchanged {
             return Ok(None);
         }
 
+        // An ordinary break leaves the entry until its holder has stopped. A dead one never reports
+        // that, so we would still have to wait for the expiry.
         let remove_at_once = |_: &_| true;
         Ok(Some(break_lease(current, &breaks, remove_at_once, now)))
     });

@@ -37,6 +37,8 @@ impl Environment for DriverEnv<'_> {
     }
 
     fn loss(&self, guard: OpId) -> Option<LossReason> {
+        // A lease may have no guard, as when we only release it for another process. There is then
+        // nobody who could have lost it.
         let state = self.bindings.guard(guard)?;
         // A lease only notices its deadline when somebody makes it look at the clocks. Without
         // this, the machine could renew or hand off a lease that has expired.
@@ -45,6 +47,8 @@ impl Environment for DriverEnv<'_> {
     }
 
     fn session_end(&self, session: HolderId) -> Option<BootTime> {
+        // `None` tells the machine that the session has ended for good, or is not ours. We forget
+        // our own sessions only after their end.
         let state = self.services.sessions.state(session)?;
         if state.is_held() {
             Some(state.write_deadline())
@@ -59,10 +63,11 @@ impl Environment for DriverEnv<'_> {
 
     fn shared_session(&mut self, ttl: Duration) -> Option<HolderId> {
         let session = self.services.sessions.shared(ttl)?;
-        // The machine only gets the id. Without a handle, the session would be closed as idle.
+        // The machine only gets the id. Without a handle, the session would be closed as idle. If
+        // the machine does not use it, the handle is dropped once the record is unlocked.
         self.bindings.keep_session(&session);
-        // A ticket under a lost session would be dead at once. `None` makes the machine open
-        // another.
+        // A ticket under a session that is lost or overdue might be dead at once. `None` makes the
+        // machine ask for a new session.
         if session.state.is_held() { Some(session.id) } else { None }
     }
 
@@ -78,6 +83,7 @@ impl Environment for DriverEnv<'_> {
     ) -> Result<Option<Record>> {
         match self.bindings.update_closure(op) {
             Some(decide) => decide(snapshot, now.wall),
+            // This is defensive: an update keeps its closure until it has been answered.
             None => Ok(None),
         }
     }

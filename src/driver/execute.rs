@@ -28,7 +28,8 @@ use crate::storage::{Version, WriteOutcome};
 use crate::types::error::{Error, ErrorKind, Result, shut_down};
 
 /// After this many actions, a task leaves the next one to a new task. A store in memory responds
-/// without ever yielding, so one busy record could otherwise keep the thread to itself.
+/// without ever yielding, so one busy record could otherwise keep the thread to itself. The value
+/// is a judgment call between that and the cost of a spawn.
 const ACTIONS_PER_TASK: usize = 16;
 
 /// Starts a task for `action` and for those that follow from it.
@@ -44,6 +45,7 @@ pub(super) fn start(record: &RecordHandle, action: Action, spawn: Spawn) {
 
     let mut stop_on_drop = StopOnDrop { record: Some(record.clone()) };
     let task = async move {
+        // It is always there, because only the next statement takes it away.
         if let Some(record) = &stop_on_drop.record {
             run(record, action).await;
         }
@@ -89,6 +91,7 @@ async fn run(record: &RecordHandle, mut action: Action) {
             Ok(response) => response,
             Err(_panic) => failure_response(&action, "a request panicked"),
         };
+        // A deletion of tickets has no response, and neither has a listing that panicked.
         let Some(response) = response else { return };
 
         // This task goes on with the first action, and the others get tasks of their own. A
@@ -102,6 +105,7 @@ async fn run(record: &RecordHandle, mut action: Action) {
         let Some(next) = next else { return };
         action = next;
     }
+    // This task has had its share, and the machine already counts `action` as in flight.
     start(record, action, Spawn::Background);
 }
 
@@ -148,14 +152,19 @@ async fn acquire_release_permit<'r>(
     record: &'r RecordHandle,
     action: &Action,
 ) -> Result<Option<SemaphorePermit<'r>>, NoPermit> {
+    // Other requests must not wait behind such a mass of releases, or a renewal, even that of the
+    // session itself, could come too late.
     if !record.is_releasing_under_session() {
         return Ok(None);
     }
 
     let clock = &*record.store().clock;
+    // We wait no longer than the request itself may take, so that the machine gets its response and
+    // can give up on the release.
     let timeout = match action {
         Action::Write(write) => write.policy.until.since(clock.now().boot),
         Action::Read { timeout, .. } => *timeout,
+        // Queries and the actions for ticket objects are no part of the release itself.
         _ => return Ok(None),
     };
     match clock::timeout(clock, timeout, record.services().release_permits.acquire()).await {
@@ -174,7 +183,8 @@ async fn send_read(
     let store = record.store();
     // The machine retries, so it is better to give up early on a connection that hangs.
     let timeout = store.read_attempt_timeout(timeout);
-    // If we have a version, the record has existed, and a 404 deserves suspicion (hazard H30).
+    // If we have a version, the record has existed, and a 404 deserves suspicion (hazard H30). One
+    // that comes from a proxy would make a held lock look deleted.
     let expect_present = expect_present || if_none_match.is_some();
 
     let read = store.read(record.key(), if_none_match, expect_present, timeout);
@@ -194,6 +204,8 @@ async fn send_write(record: &RecordHandle, write: &Write) -> WriteOutcome {
     let outcome =
         store.compare_and_swap(key, write.expected.as_ref(), &write.record, write.policy).await;
 
+    // After any other outcome the write may not have happened. A deletion could then remove a
+    // session that is still open, and a wake-up would be for nothing.
     if matches!(outcome, WriteOutcome::Applied(_)) {
         if write.closes_session {
             // No session's name is used twice, so the records would only pile up.
@@ -201,14 +213,17 @@ async fn send_write(record: &RecordHandle, write: &Write) -> WriteOutcome {
         } else if let Some(before) = &write.before
             && let Some(pipes) = WakePipes::for_record(store, key)
         {
-            // Nobody waits for a record that did not exist, so a creation wakes nobody.
+            // This makes waiters on this host poll at once. Nobody waits for a record that did not
+            // exist, so a creation wakes nobody, and a store that other processes cannot name has
+            // no pipes.
             pipes.notify_waiters(before, &write.record);
         }
     }
     outcome
 }
 
-/// Answers a query, or fails when a shutdown begins, which cancels the acquisitions that asked.
+/// Answers a query, or fails when a shutdown begins. That cancels the acquisitions that asked, so
+/// the query would only send needless requests, or open a session that nobody releases.
 async fn answer_unless_closing(
     record: &RecordHandle,
     query: Query,
@@ -259,9 +274,12 @@ fn failure_response(action: &Action, reason: &str) -> Option<Response> {
     let error = Error::new(ErrorKind::Unavailable, reason);
     match action {
         Action::Read { .. } => Some(Response::Read(Err(error))),
-        // A panic may have come after the write was sent, so we cannot say that it has failed.
+        // A panic may have come after the write was sent, so we cannot say that it has failed. For
+        // a write that got no permit and was never sent, this is merely cautious.
         Action::Write(_) => Some(Response::Write(WriteOutcome::Unknown(error))),
         Action::Query(..) => Some(Response::Query(Err(error))),
+        // The machine does not depend on a response to these. A release waits only briefly for a
+        // listing, and then goes on without it.
         Action::CreateTicket(..) | Action::ListTickets(..) | Action::DeleteTickets(..) => None,
     }
 }

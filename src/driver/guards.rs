@@ -71,7 +71,10 @@ impl GuardList {
     /// drops the guard.
     pub(super) fn withdraw_lost_guards(&self, session: &Arc<LeaseState>) {
         for guard in self.copy() {
+            // A guard that has been dropped has told its record itself.
             let Some(state) = guard.state.upgrade() else { continue };
+            // `handle_loss` only wakes the guard's record, whose machine then finds the loss. For
+            // any other guard that would be harmless, but wasted.
             if state.is_under(session)
                 && state.loss().is_some()
                 && let Some(backend) = guard.backend.upgrade()
@@ -88,6 +91,8 @@ impl GuardList {
     ) -> ShutdownReport {
         let mut replies = Vec::new();
         for guard in self.copy() {
+            // If its state or its backend is gone, the guard was dropped or detached, and is not
+            // ours to release.
             let Some(state) = guard.state.upgrade() else { continue };
             if !is_chosen(guard.kind, &state) {
                 continue;
@@ -95,7 +100,9 @@ impl GuardList {
             let Some(backend) = guard.backend.upgrade() else { continue };
 
             // The guard must stop trusting its lease before the release is sent, because the next
-            // holder may start as soon as that is applied.
+            // holder may start as soon as that is applied. The release is not `Started` if the
+            // lease was lost or released before. Unless it was broken, there is then nothing for us
+            // to send.
             if state.begin_release() == BeginRelease::Started {
                 let (reply_to, reply) = oneshot::channel();
                 let release = GuardCommand::Release(ReleaseKind::Release, Some(reply_to));
@@ -113,6 +120,8 @@ impl GuardList {
         for outcome in join_all(replies).await {
             match outcome {
                 Ok(Ok(ReleaseOutcome::Released)) => report.released += 1,
+                // The store has not confirmed it or has failed, the lease was lost meanwhile, or
+                // the record has closed the channel without a reply.
                 _ => report.unconfirmed += 1,
             }
         }

@@ -20,7 +20,9 @@ use crate::record::{Kind, key};
 use crate::storage::RecordStore;
 use crate::types::error::{Error, ErrorKind, Result, shut_down};
 
-/// The largest number of records that are being read, or that wait for the caller.
+/// The largest number of records that are being read, or that wait for the caller. The value is a
+/// judgment call: more make a long listing faster, but cost connections, and reads that are wasted
+/// if the caller stops early.
 const READ_AHEAD: usize = 16;
 
 /// A lock's name and the key of its record, or the error of the store's listing.
@@ -51,6 +53,7 @@ pub(super) fn names(services: &Arc<Services>, prefix: &str) -> BoxStream<'static
 /// an operator can find it in a listing.
 pub(crate) async fn read(store: Arc<RecordStore>, listed: Listed) -> Result<LockInfo> {
     let (name, key) = listed?;
+    // An absent record is an ordinary answer here, so a 404 needs no second look.
     let expect_present = false;
     let read = store.read(&key, None, expect_present, DEFAULT_REQUEST_TIMEOUT).await?;
 
@@ -59,6 +62,7 @@ pub(crate) async fn read(store: Arc<RecordStore>, listed: Listed) -> Result<Lock
         let problem = Some(error.to_string());
         return Ok(LockInfo { name, state: LockState::Unreadable, problem, ..LockInfo::default() });
     }
+    // The lock has never been used, or its record was deleted, perhaps since it was listed.
     let Some(record) = read.record else { return Ok(LockInfo::absent(&name)) };
 
     // A reader may have no right to write, so we do not create an object to learn the store's time.
@@ -111,6 +115,7 @@ fn listing<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
 
     // The stream stops at `Message::End`, so it only gets here if the task has not sent that.
     let incomplete = stream::once(async move {
+        // Without a shutdown, the task has panicked or its runtime has gone.
         let error = if *closing.borrow() {
             shut_down()
         } else {
@@ -128,7 +133,7 @@ fn listing<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
 
 fn names_and_keys(store: &RecordStore, kind: Kind, prefix: &str) -> BoxStream<'static, Listed> {
     // A store lists by whole segments of a path. For `jobs/night` we therefore list `jobs`, and
-    // compare the rest of the prefix ourselves.
+    // compare the rest of the prefix ourselves. For a prefix without a slash, we list everything.
     let folder = prefix.rsplit_once('/').map_or("", |(folder, _)| folder);
     let root = store.prefix.clone();
     let folder: Path = root.parts().chain(Path::from(folder).parts()).collect();

@@ -25,6 +25,7 @@ impl AcquireOutcome {
         match self {
             Self::Acquired(guard) => Ok(guard),
             Self::Busy(snapshot, _) => Err(Error::busy(*snapshot.info(name))),
+            // This is defensive: only the acquisitions of `once` end in a result.
             Self::Done(_) => Err(Error::new(ErrorKind::Internal, "a lock has a result")),
         }
     }
@@ -32,7 +33,8 @@ impl AcquireOutcome {
     /// Undoes an acquisition whose caller went away before it received the guard.
     ///
     /// Dropping the guard would release the lock too, but the history would then show an ordinary
-    /// hold. That would hide from the next holder how the last real hold has ended.
+    /// hold. That would hide from the next holder how the last real hold has ended. The other
+    /// outcomes hold nothing, so they leave nothing to undo.
     pub(super) fn abandon(self) {
         if let Self::Acquired(guard) = self {
             // The call starts the release. Its future would only report the outcome.

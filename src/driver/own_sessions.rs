@@ -49,18 +49,22 @@ impl OwnSessions {
         let state = Arc::clone(&guard.state);
 
         let mut states = self.states.lock();
+        // Nothing else removes them, so the map would grow with each session. An overdue session is
+        // still live and stays: without it, the machines would give up the locks under it.
         states.retain(|_, state| state.is_live());
         states.insert(id, Arc::clone(&state));
 
         Arc::new(SessionHandle { id, state, guard })
     }
 
-    /// The lease of one of our sessions. It may have ended.
+    /// The lease of one of our sessions. It may have ended. `None` for a session of another
+    /// process, and for an ended one that we have forgotten.
     pub(super) fn state(&self, id: HolderId) -> Option<Arc<LeaseState>> {
         self.states.lock().get(&id).cloned()
     }
 
-    /// The shared session for this TTL. It may have been lost.
+    /// The shared session for this TTL. It may have been lost. `None` if none has been opened, or
+    /// if its sharing has ended.
     pub(super) fn shared(&self, ttl: Duration) -> Option<Arc<SessionHandle>> {
         self.shared.lock().get(&ttl)?.handle.clone()
     }
@@ -85,7 +89,8 @@ impl OwnSessions {
     /// Stops sharing the session `id` if `should_end` says so. If that was its last handle, the
     /// session is released.
     ///
-    /// Nobody can get a new handle from us between the decision and the removal.
+    /// Nobody can get a new handle from us between the decision and the removal. Otherwise a record
+    /// could begin to use a session that has just been found idle.
     pub(super) fn end_sharing_if(
         &self,
         ttl: Duration,

@@ -7,7 +7,8 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// After this many panics in a row we give up, because the cause is evidently permanent: the
-/// runtime is shutting down, or the clock is broken.
+/// runtime is shutting down, or the clock is broken. Without a limit, such a cause would keep a
+/// thread busy forever. The value is a judgment call.
 pub(super) const MAX_PANICS: u32 = 8;
 
 /// Runs `work`, and returns `None` if it panics.

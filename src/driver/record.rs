@@ -114,7 +114,8 @@ impl Driver {
         self.record(Kind::Session, &id.to_string())
     }
 
-    /// Ends the pending acquisitions of all records, because a shutdown has begun.
+    /// Ends the pending acquisitions of all records, because a shutdown has begun. Each caller gets
+    /// an error that says so.
     pub(super) fn cancel_all_acquisitions(self: &Arc<Self>) {
         let mut slots = self.slots.lock().all();
         // The cache's order differs from run to run, and a simulation has to repeat exactly.
@@ -184,6 +185,7 @@ impl SlotState {
         };
         match self {
             Self::Active(active) => Some(active),
+            // It has just been unpacked, so only a stopped record gets here.
             Self::Packed(_) | Self::Stopped => None,
         }
     }
@@ -246,6 +248,7 @@ impl RecordHandle {
     pub(super) fn handle_response(&self, response: Response) -> Vec<Action> {
         match self.apply_input(|locked| locked.handle_response(response)) {
             Some(((), actions)) => actions,
+            // The record has stopped, and nobody waits for the response any more.
             None => Vec::new(),
         }
     }
@@ -258,7 +261,9 @@ impl RecordHandle {
         let mut state = self.slot.state.lock();
 
         // We read the clock under the lock. Otherwise two threads could pass their timestamps in
-        // the wrong order, and time would run backwards for the machine.
+        // the wrong order, and time would run backwards for the machine. If the user's clock keeps
+        // panicking, no lease can be renewed or timed, so we stop the record. `stop` locks it
+        // again.
         let Some(now) = retry_on_panic(|| self.store().clock.now()) else {
             drop(state);
             self.stop();
@@ -281,6 +286,9 @@ impl RecordHandle {
             catch_panic(work);
         }
 
+        // Without an output, advancing has panicked every time. The record may have no deadline
+        // then, so we stop it and drop its actions, or its guards would rely on renewals that never
+        // come.
         match output {
             Some(output) => Some((output, actions)),
             None => {
@@ -297,7 +305,8 @@ impl RecordHandle {
     pub(super) fn stop(&self) {
         // The old state is dropped at the end of this function, when the record is unlocked.
         let mut state = std::mem::replace(&mut *self.slot.state.lock(), SlotState::Stopped);
-        // The clock may be what is broken, and this machine will never look at the time again.
+        // The clock may be what is broken, and this machine will never look at the time again, so
+        // any time will do. If the record had stopped already, all of the following has been done.
         let Some(active) = state.activate(&self.slot.name, NEVER) else { return };
 
         self.driver.slots.lock().remove(&self.slot.name, &self.slot);
@@ -314,7 +323,8 @@ impl RecordHandle {
         self.drive(Spawn::Background, |_| {});
     }
 
-    /// Whether the machine is releasing an entry that is held under a session.
+    /// Whether the machine is releasing an entry that is held under a session. A packed record is
+    /// idle, so it is not.
     pub(super) fn is_releasing_under_session(&self) -> bool {
         match &*self.slot.state.lock() {
             SlotState::Active(active) => active.machine.releases_under_session(),
@@ -322,7 +332,8 @@ impl RecordHandle {
         }
     }
 
-    /// The latest version of the record that the machine has seen. This sends no request.
+    /// The latest version of the record that the machine has seen. This sends no request. For a
+    /// record that has stopped, it is the snapshot that knows nothing.
     pub(crate) fn snapshot(&self) -> Snapshot {
         self.drive(Spawn::Background, |locked| locked.machine.snapshot().clone())
             .unwrap_or_default()
@@ -391,6 +402,8 @@ impl RecordHandle {
     /// machine, where acquisitions and a shutdown would have to wait for it.
     pub(crate) async fn poll(&self, snapshot: &mut Snapshot, timeout: Duration) -> Result<()> {
         let version = snapshot.version_for_conditional_read();
+        // If we have seen the record, a 404 may come from a proxy, and must not simply be believed
+        // (hazard H30). The observer would report a free lock.
         let expect_present = version.is_some();
 
         let read = self.store().read(self.key(), version, expect_present, timeout).await?;
@@ -401,6 +414,7 @@ impl RecordHandle {
     /// Reads the record for a caller that does not retry. This bypasses the machine, which gives up
     /// on a slow response early because it can ask again.
     pub(crate) async fn read_once(&self) -> Result<Snapshot> {
+        // We have never seen the record, so its absence is no surprise.
         let expect_present = false;
         let read =
             self.store().read(self.key(), None, expect_present, DEFAULT_REQUEST_TIMEOUT).await?;
@@ -521,6 +535,8 @@ impl<'a> LockedRecord<'a> {
         // check under the same lock, so either we see the flag or the shutdown sees us.
         self.record.services().ensure_open().ok()?;
 
+        // The machine knows the session only by its id. Our handle keeps it open, even if the
+        // caller drops its own.
         if let Some(session) = session {
             self.bindings.keep_session(session);
         }
@@ -534,6 +550,8 @@ impl<'a> LockedRecord<'a> {
 
         // This is the common case when many tasks share a lock, and it needs neither a request nor
         // a timer. An acquisition with a deadline does need the timer, or it would never time out.
+        // The first waiter of a hand-off queue does need a poll, which decides whether it has to
+        // contend at the store. Skipping the poll only saves time.
         if has_no_deadline && self.machine.is_queued_behind_another(op) {
             self.needs_advance = false;
         }
@@ -563,12 +581,14 @@ impl<'a> LockedRecord<'a> {
         guard: OpId,
         reply_to: oneshot::Sender<Result<()>>,
     ) -> oneshot::Sender<Result<()>> {
+        // Without a session, the machine's reply is the whole answer.
         let Some(session) = self.bindings.session_of_guard(guard).cloned() else { return reply_to };
 
         let (entry_reply_to, entry_reply) = oneshot::channel();
         let confirm_both = async move {
             let result = match entry_reply.await {
                 Ok(Ok(())) => session.guard.confirm().await,
+                // The entry is not confirmed, so the session makes no difference.
                 Ok(Err(error)) => Err(error),
                 // The machine no longer has the lease. We close the guard's channel likewise.
                 Err(_closed) => return,
@@ -603,6 +623,9 @@ impl LockedRecord<'_> {
 
             let (action, timeout) =
                 self.with_machine(|machine, cx| (machine.poll_action(cx), cx.poll_timeout()));
+            // A poll returns at most one action, so we poll until there is none. A timeout that is
+            // already due means that the machine has more to do now. It would otherwise have to
+            // wait for the timer's task.
             let is_idle = action.is_none() && timeout.is_none_or(|time| time > self.now.boot);
             match action {
                 Some(Action::CreateTicket(ticket, timeout)) => self.create_ticket(ticket, timeout),
@@ -628,17 +651,22 @@ impl LockedRecord<'_> {
     fn update_wakeups(&mut self) -> bool {
         let record = self.record;
         let subscription = self.bindings.wakeups();
+        // The store may have no wake-ups at all. And once no acquisition polls for its turn, open
+        // pipes would only cause reads, and use up one of the process's few listeners.
         if !record.services().has_wakeups() || !self.machine.is_polling() {
             subscription.end();
             return false;
         }
-        // If all holders and waiters are ours, the machine learns of each release by itself.
+        // We try only once for each wait, even if that has failed. And if all holders and waiters
+        // are ours, the machine learns of each release by itself, so pipes would be a waste.
         if subscription.has_begun() || !self.machine.knows_other_processes() {
             return false;
         }
 
         // The pipes are opened while the record is locked. Otherwise another thread could send a
-        // request before they are open, and the machine would take it for one that came after.
+        // request before they are open, and the machine would take it for one that came after. The
+        // waiter would then sleep through a release in between. If there is no listener, it just
+        // goes on polling.
         let Some(listener) = subscription.begin(record.store(), record.key()) else { return false };
         self.machine.on_wakeups_enabled();
 
@@ -668,6 +696,9 @@ impl LockedRecord<'_> {
             let Services { tickets, store, sessions, .. } = &**record.services();
             let kept =
                 tickets.keep_until_used(store, sessions, record.key(), &ticket, timeout, used);
+            // The waiter may have no object that a holder could find. The machine has to know, so
+            // that it writes the ticket into the record instead, or the waiter would be passed
+            // over.
             if kept.await.is_err() {
                 let response = Response::TicketFailed(ticket.id);
                 record.drive(Spawn::Background, |locked| locked.handle_response(response));
@@ -679,6 +710,8 @@ impl LockedRecord<'_> {
     /// Asks the timer to wake this record at the machine's timeout, or when a guard next changes
     /// by the passing of time, whichever comes first.
     fn update_deadline(&mut self, machine_timeout: Option<BootTime>) {
+        // A guard that has ended needs no timer, and neither does one that only ends with its
+        // session, whose own record has one. That spares the timer thousands of entries.
         let timed_guards = self.bindings.guards().filter(|guard| guard.changes_by_time());
         let guard_events = timed_guards.map(|guard| guard.next_event());
         // An acquisition must learn that its session or the runtime has ended, even if it has no
@@ -692,6 +725,8 @@ impl LockedRecord<'_> {
         let current = self.bindings.deadline();
         let is_early_enough = match (current, wanted) {
             (Some(current), Some(wanted)) => self.now.boot < current && current <= wanted,
+            // A first deadline has to be set. One that is no longer wanted has to go, or the timer
+            // would keep the record in memory.
             _ => false,
         };
         if is_early_enough || current == wanted {
@@ -700,6 +735,7 @@ impl LockedRecord<'_> {
 
         self.bindings.set_deadline(wanted);
         let driver = &self.record.driver;
+        // The timer's task ends when it has no deadlines, and ours would then never fire.
         if driver.timer.reschedule(self.record, current, wanted) == NewTask::Needed {
             let timer = Arc::clone(&driver.timer);
             let services = Arc::clone(&driver.services);
@@ -709,6 +745,7 @@ impl LockedRecord<'_> {
 
     /// Lets go of the sessions and the shutdown token if the machine no longer needs them.
     fn release_unused(&mut self) {
+        // A handle that we kept would keep an idle session open, and renewed, forever.
         while let Some(session) =
             self.bindings.take_unused_session(|session| self.machine.uses_session(session))
         {
@@ -728,6 +765,8 @@ impl LockedRecord<'_> {
 
 // Delivering the machine's events.
 impl LockedRecord<'_> {
+    /// Passes all events that the machine has collected to the callers and guards that they
+    /// concern.
     pub(super) fn deliver_events(&mut self) {
         for event in self.machine.take_events() {
             match event {
@@ -748,6 +787,9 @@ impl LockedRecord<'_> {
     }
 
     /// Delivers an event that nobody is waiting for. It is safe to repeat after a panic.
+    ///
+    /// An event for a guard that is not bound is dropped. Such a lease has no guard that could be
+    /// told, as when we release one that another process has offered.
     fn deliver_notification(&mut self, event: &Event) {
         match event {
             Event::Renewed(guard, sent) => self.on_renewed(*guard, *sent),
@@ -782,12 +824,16 @@ impl LockedRecord<'_> {
         }
     }
 
+    /// Extends the lease of `guard`, if it has a guard, from the time at which the renewal was
+    /// `sent`.
     fn on_renewed(&mut self, guard: OpId, sent: ClockReading) {
         let Some(state) = self.bindings.guard(guard).cloned() else { return };
         state.extend(sent);
 
         // A session that allows a pause may just have come back from one. Guards under it that
-        // allow none are lost, and the session would keep their entries alive (hazard H36).
+        // allow none are lost, and the session would keep their entries alive (hazard H36). No
+        // other lease can outlive guards in that way, so other renewals skip the walk through all
+        // guards.
         if state.allows_pause() && key::kind_of(self.record.key()) == Kind::Session {
             let services = Arc::clone(self.record.services());
             self.defer(move || services.guards.withdraw_lost_guards(&state));
@@ -816,6 +862,7 @@ impl LockedRecord<'_> {
             }
             (Caller::Acquire(reply_to), Err(error)) => self.defer_reply(reply_to, Err(error)),
 
+            // The guard only needs to know whether its operation has succeeded.
             (Caller::LeaseOp(reply_to), reply) => self.defer_reply(reply_to, reply.map(|_| ())),
 
             (Caller::Release(reply_to), Ok(Reply::Released(outcome))) => {
@@ -828,10 +875,14 @@ impl LockedRecord<'_> {
             }
             (Caller::Update(_, reply_to), Err(error)) => self.defer_reply(reply_to, Err(error)),
 
+            // The reply is of another kind than the operation, which would be a bug in the machine.
+            // The caller then finds its channel closed.
             (_, Ok(reply)) => debug_assert!(false, "no such caller waits for {reply:?}"),
         }
     }
 
+    /// Logs a release that went wrong, and replies to its caller. A guard that was dropped has
+    /// none.
     fn finish_release(&mut self, reply_to: ReleaseReply, outcome: Result<ReleaseOutcome>) {
         catch_panic(|| telemetry::report_release(self.record.name(), &outcome));
         if let Some(reply_to) = reply_to {
@@ -857,6 +908,8 @@ impl LockedRecord<'_> {
         let name = Arc::clone(record.name());
         let clock = Arc::clone(&record.store().clock);
         let mut state = LeaseState::new(name, request.id, token, self.now, &request.config, clock);
+        // An entry under a session is valid for as long as that session. A guard that did not know
+        // would expire after one TTL, and would not notice the session's end.
         if let Some(session) = session.and_then(|id| self.bindings.session(id)) {
             state = state.under_session(Arc::clone(&session.state), provisional_ttl);
         }
@@ -891,6 +944,9 @@ struct RecordBackend {
 }
 
 impl RecordBackend {
+    /// Whether this is the guard of a session, and an operator has broken that session. A broken
+    /// lock does not count: it has to be released, so that its waiters need not wait for the
+    /// expiry.
     fn is_broken_session(&self, bindings: &Bindings) -> bool {
         self.kind == Kind::Session
             && bindings.guard(self.guard).is_some_and(|state| state.is_broken())
@@ -901,6 +957,7 @@ impl LeaseBackend for RecordBackend {
     fn submit(self: Arc<Self>, command: GuardCommand, spawn: Spawn) {
         self.record.drive(spawn, |locked| {
             let (op, caller) = match command {
+                // Unlike other operations, a confirmation has to cover the guard's session too.
                 GuardCommand::Op(LeaseOp::Confirm, reply_to) => {
                     let op = locked.machine.submit(self.guard, LeaseOp::Confirm);
                     let reply_to = locked.chain_session_confirmation(self.guard, reply_to);
@@ -911,7 +968,8 @@ impl LeaseBackend for RecordBackend {
                 }
                 // Releasing a session frees all locks under it at once. After a break, the work
                 // under them may not have stopped yet, so we let the session expire instead (hazard
-                // H47).
+                // H47). The machine gets no release, and a caller that waits finds its channel
+                // closed.
                 GuardCommand::Release(..) if self.is_broken_session(locked.bindings) => return,
                 GuardCommand::Release(kind, reply_to) => {
                     self.has_released.store(true, Ordering::Relaxed);
@@ -941,6 +999,8 @@ impl Drop for RecordBackend {
     /// A guard that was lost or detached submits no release. The machine must forget it all the
     /// same, or it would keep renewing a detached lease.
     fn drop(&mut self) {
+        // The machine forgets the lease when its release is over. To detach it now could call that
+        // release off, and the lock would stay taken.
         if *self.has_released.get_mut() {
             return;
         }

@@ -22,9 +22,10 @@ pub(super) fn path() -> &'static Path {
     static PATH: OnceLock<PathBuf> = OnceLock::new();
     PATH.get_or_init(|| {
         let parent = match std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from) {
-            // A relative path would differ between processes, and `sudo` or `su` can keep the
-            // variable of another user.
+            // A relative path would differ between processes, which would then not meet. And `sudo`
+            // or `su` can keep the variable of another user, whose folder we must not trust.
             Some(parent) if parent.is_absolute() && is_safe_parent(&parent) => parent,
+            // The variable is not set, or is unfit. `boot_id` checks this parent before any use.
             _ => std::env::temp_dir(),
         };
         parent.join(format!("leaselock-{}", user()))
@@ -42,13 +43,17 @@ pub(super) fn boot_id() -> Option<&'static String> {
     static BOOT_ID: OnceLock<Option<String>> = OnceLock::new();
     let boot_id = BOOT_ID.get_or_init(|| {
         let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-        // The pipes and the queues rely on Linux's behaviour, and on its `/proc`.
+        // The pipes and the queues rely on Linux's behaviour, and on its `/proc`. The parent may be
+        // the temporary folder, which nobody has checked yet. With `None`, waiters only poll, and
+        // no lease passes between processes.
         if !cfg!(target_os = "linux") || !is_safe_parent(path().parent()?) {
             return None;
         }
 
         // It may exist already. If so, we have yet to find out who made it.
         let _ = DirBuilder::new().mode(0o700).create(path());
+        // Another user could plant a lease in a folder that is not private. On a network file
+        // system, other hosts would meet us there, whose clocks and pids are not ours.
         if is_private(path()) && is_local(path()) { Some(boot_id) } else { None }
     });
     boot_id.as_ref()
@@ -60,6 +65,8 @@ fn is_safe_parent(parent: &Path) -> bool {
     let Ok(metadata) = std::fs::metadata(parent) else { return false };
     let has_trusted_owner = [ROOT, user()].contains(&metadata.uid());
     let mode = metadata.mode();
+    // The owner of a folder can rename anything in it. So can all who may write to it, unless it is
+    // sticky.
     has_trusted_owner && (mode & WRITABLE_BY_OTHERS == 0 || mode & STICKY != 0)
 }
 

@@ -19,7 +19,9 @@ use crate::runtime::tasks::Tasks;
 use crate::storage::RecordStore;
 use crate::types::error::{Result, ended_early, shut_down};
 
-/// The largest number of concurrent requests for releases under sessions.
+/// The largest number of concurrent requests for releases under sessions. Thousands of locks may be
+/// released together, and would otherwise open a connection each. The value is a judgment call: a
+/// smaller one makes such a release take more round trips.
 const MAX_CONCURRENT_RELEASES: usize = 32;
 
 #[derive(Debug)]
@@ -159,6 +161,8 @@ impl Services {
         let (_dropped_with_caller, caller_gone) = oneshot::channel::<()>();
         let mut closing = self.closing();
         let work = async move {
+            // The work comes last, so that it is not polled again once it should end. If the caller
+            // has gone, nobody reads the error, and any will do.
             tokio::select! {
                 biased;
                 _ = closing.wait_for(|closing| *closing) => Err(shut_down()),

@@ -67,8 +67,10 @@ pub(super) async fn ensure_shared(driver: &Arc<Driver>, ttl: Duration, wait: Wai
     let services = driver.services();
     let clock = &*services.store.clock;
 
-    // Another caller may be opening the session, and may be far more patient than we are. Even a
-    // caller without a deadline comes back now and then, so that its machine sees the failure.
+    // Another caller may be opening the session, and may be far more patient than we are, so we
+    // limit our wait for it. A caller that does not wait allows the time of one request, or it
+    // would fail whenever another is opening the session. Even a caller without a deadline comes
+    // back now and then, because its record sends no other query until this one is answered.
     let max_wait = match wait {
         Wait::Try => request_allowance(ttl),
         Wait::Until(deadline) => deadline.since(clock.now().boot),
@@ -80,7 +82,8 @@ pub(super) async fn ensure_shared(driver: &Arc<Driver>, ttl: Duration, wait: Wai
         return Err(Error::new(ErrorKind::Unavailable, message));
     };
 
-    // Whoever had the mutex before us has probably opened it.
+    // Whoever had the mutex before us has probably opened it. A session that is lost or overdue has
+    // to be replaced, because the machine would refuse it and ask again at once.
     if services.sessions.shared(ttl).is_some_and(|session| session.state.is_held()) {
         return Ok(());
     }
@@ -105,8 +108,11 @@ async fn close_when_idle(services: Arc<Services>, id: HolderId, ttl: Duration) {
         let sharing = services.sessions.end_sharing_if(ttl, id, |session| {
             // Each record that relies on the session has a handle, beside the shared one.
             let is_idle = Arc::strong_count(session) == 1;
+            // A shutdown releases the session itself. One that has ended is of no use to anybody,
+            // and this task would otherwise go on for as long as a record has its handle.
             is_closing || is_idle || !session.state.is_live()
         });
+        // We have ended the sharing, or a new session has replaced ours and has its own task.
         if sharing == Sharing::Ended {
             return;
         }
@@ -144,7 +150,8 @@ impl SessionProbe<'_> {
         record: &RecordHandle,
         freshness: Freshness,
     ) -> Result<Option<SessionLiveness>> {
-        // An unknown or corrupt snapshot has no record, which would look like an ended session.
+        // An unknown or corrupt snapshot has no record, which would look like an ended session. The
+        // caller would then take a lock from an owner that may be alive.
         let cached = record.snapshot();
         let is_usable = !cached.is_unknown() && cached.corruption().is_none();
 
@@ -160,13 +167,15 @@ impl SessionProbe<'_> {
                         return Ok(Some(liveness));
                     }
                 }
-                // The session may well have been renewed since our snapshot.
+                // The session may well have been renewed since our snapshot, so we have to read it.
                 SessionStatus::Open(Expiry::Expired(_)) => {}
             }
         }
         self.read_and_check(record).await
     }
 
+    /// Reads the session's record, and ends the session if it has expired. The result is that of
+    /// [`run`](Self::run).
     async fn read_and_check(&self, record: &RecordHandle) -> Result<Option<SessionLiveness>> {
         let update = Update {
             needs_fresh_read: true,
@@ -181,6 +190,8 @@ impl SessionProbe<'_> {
         loop {
             let mut snapshot = record.read(update).await?;
             self.substitute_if_corrupt(record, &mut snapshot)?;
+            // The store's time can prove an expiry at once. Without it, we have to see the entry
+            // unchanged for a whole TTL. The user may have forbidden us to trust that clock.
             if self.store_clock {
                 fetch_store_time(store, &mut snapshot, self.timeout).await;
             }
@@ -196,7 +207,8 @@ impl SessionProbe<'_> {
 
             // It is not enough to know that the session has expired. A renewal may still be in
             // flight, and would revive it after we have taken its lock. Our write makes that
-            // renewal fail (hazard H25). If the record has changed instead, we check it again.
+            // renewal fail (hazard H25). If the record has changed instead, we check it again. An
+            // open session always has a record, so the `continue` is merely defensive.
             let Some(expired) = snapshot.record() else { continue };
             let ended = session::end(expired, now.wall);
             if record.replace(&snapshot, ended, update).await? {
@@ -206,18 +218,22 @@ impl SessionProbe<'_> {
         }
     }
 
+    /// Whether the session in `snapshot` has ended, has expired, or may still be alive at `now`.
     fn status(
         &self,
         record: &RecordHandle,
         snapshot: &Snapshot,
         now: ClockReading,
     ) -> SessionStatus {
+        // Without a margin, the store's time is not used as evidence, even if the snapshot has it.
         let margin = if self.store_clock { Some(record.store().time_margin()) } else { None };
         // The entry in a session's record is never under another session.
         let no_sessions = Sessions::new();
         session::status(snapshot.record(), &snapshot.evidence(now, margin, &no_sessions))
     }
 
+    /// Describes a session that may be alive `until` then. Its `renewed_by` is when a living owner
+    /// should have renewed it again, so that another read is worth its cost.
     fn liveness(&self, snapshot: &Snapshot, until: BootTime) -> SessionLiveness {
         // Without a hint in the entry, we assume the default interval between renewals.
         let interval = snapshot.holder().and_then(HolderEntry::renews_in).unwrap_or(self.ttl / 3);
@@ -234,6 +250,7 @@ impl SessionProbe<'_> {
     fn substitute_if_corrupt(&self, record: &RecordHandle, snapshot: &mut Snapshot) -> Result<()> {
         let Some((error, _salvaged)) = snapshot.corruption() else { return Ok(()) };
         let key = record.key();
+        // To end such a session after a TTL could take the locks of an owner that is alive.
         if error.may_be_newer {
             return Err(unreadable_session(self.lock, key, error.clone()));
         }
@@ -243,6 +260,8 @@ impl SessionProbe<'_> {
             tracing::warn!(lock = %self.lock, %key, %error, "a session's record is corrupt");
         }
 
+        // The placeholder's entry counts as unchanged since we first saw the corrupt object. Only
+        // its age matters, and not its id.
         let any_id = HolderId::from_random(0);
         snapshot.substitute(session::placeholder(
             any_id,

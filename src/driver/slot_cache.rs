@@ -10,7 +10,8 @@ use std::sync::Arc;
 
 use crate::record::Kind;
 
-/// At least this many idle records are remembered before any is evicted.
+/// How many records a namespace remembers, beyond twice those in use, before it evicts the idle
+/// ones. The value is a judgment call between memory and the reads that their snapshots save.
 pub(crate) const IDLE_RECORDS: usize = 4096;
 
 /// Numbers the slots of a store in the order of their creation. Wherever we visit several slots we
@@ -67,7 +68,8 @@ impl<S> SlotCache<S> {
         slot
     }
 
-    /// Removes this very slot. Another one of the same name, in whichever namespace, stays.
+    /// Removes this very slot. Another one of the same name, in whichever namespace, stays: it may
+    /// be in use, and the next user of its name would get a second machine for that record.
     pub(super) fn remove(&mut self, name: &str, slot: &Arc<S>) {
         for namespace in [&mut self.once, &mut self.sessions, &mut self.locks] {
             if namespace.slots.get(name).is_some_and(|cached| Arc::ptr_eq(cached, slot)) {
@@ -82,6 +84,8 @@ impl<S> SlotCache<S> {
         namespaces.into_iter().flat_map(|namespace| namespace.slots.values()).cloned().collect()
     }
 
+    /// The slots among which `kind` looks for a name. A `once` and a session have keys of their
+    /// own. All other kinds use the same key for a name, so they have to share its machine too.
     fn namespace(&mut self, kind: Kind) -> &mut Namespace<S> {
         match kind {
             Kind::Once => &mut self.once,
@@ -104,7 +108,8 @@ impl<S> Namespace<S> {
         }
 
         // Every acquisition, guard, request and timer entry has a reference to its slot. If ours is
-        // the only one, the slot is idle, and nobody can get another without asking us.
+        // the only one, the slot is idle, and nobody can get another without asking us. To evict
+        // any other would give its record a second machine.
         self.slots.retain(|_, slot| Arc::strong_count(slot) > 1);
         self.in_use = self.slots.len();
     }

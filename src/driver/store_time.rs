@@ -15,6 +15,8 @@ pub(crate) async fn fetch_store_time(
     snapshot: &mut Snapshot,
     timeout: Duration,
 ) {
+    // This is true if something looks expired by our own wall clock, and we have not yet asked for
+    // the store's time for this snapshot.
     if snapshot.needs_store_time(store.clock.now().wall, store.time_margin()) {
         snapshot.on_store_time(store.fetch_time(timeout).await);
     }
@@ -35,20 +37,23 @@ pub(crate) async fn initial_token(
     from_response: Option<StoreTimeBounds>,
     timeout: Duration,
 ) -> Result<FencingToken> {
-    // A response from a cache has no valid time, but the Last-Modified time of a new object is
+    // A response may have no valid time, for example if it comes from a cache. Unless we can tell
+    // the store's time without a request, we then write a probe object, whose Last-Modified time is
     // valid.
     let bounds = match store.time_without_request(from_response, timeout).await {
         Some(bounds) => bounds,
         None => store.probe_time(timeout).await?,
     };
 
-    // The store's clock has moved on since we measured it, and the bound has to hold now.
+    // The store's clock has moved on since we measured it, and the bound has to hold now. An older
+    // one could be below a token that was issued since.
     let elapsed = store.clock.now().boot.since(bounds.at);
     let at_most = bounds.at_most.plus(elapsed);
 
     match u64::try_from(at_most.micros()).ok().and_then(FencingToken::new) {
         // A counter that starts at the last token could not issue any.
         Some(token) if token < FencingToken::LAST => Ok(token),
+        // The time is before 1970, or too large for a token.
         _ => {
             let message = "the store's clock is far off: fencing tokens cannot start from its time";
             Err(Error::new(ErrorKind::UnfitStore, message))

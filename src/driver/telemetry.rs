@@ -13,12 +13,14 @@ use crate::types::error::Result;
 use crate::types::holder::HolderId;
 use crate::types::token::FencingToken;
 
+/// Counts an attempt to acquire. Sessions are left out, or they would inflate the count of locks.
 pub(super) fn report_attempt(kind: Kind) {
     if kind != Kind::Session {
         metrics::counter!("leaselock_acquire_attempts_total").increment(1);
     }
 }
 
+/// Counts an acquisition that has ended because the lock was busy.
 pub(super) fn report_if_busy(outcome: &AcquireOutcome) {
     if matches!(outcome, AcquireOutcome::Busy(..)) {
         metrics::counter!("leaselock_busy_total").increment(1);
@@ -57,6 +59,7 @@ pub(super) fn report_release(lock: &str, outcome: &Result<ReleaseOutcome>) {
     match outcome {
         Ok(ReleaseOutcome::Unconfirmed) => tracing::warn!(%lock, "the release is not confirmed"),
         Err(error) => tracing::warn!(%lock, %error, "the release failed"),
+        // The lock was released, or the lease was lost, which its guard reports itself.
         Ok(_) => {}
     }
 }

@@ -18,8 +18,9 @@ use crate::storage::RecordStore;
 use crate::types::error::{ErrorKind, Result};
 use crate::types::holder::HolderId;
 
-/// An older ticket object is ignored and deleted. Its writer has died, or its creation was applied
-/// after the writer had given up.
+/// An older ticket object is ignored and deleted. Its writer has probably died, or its creation was
+/// applied after the writer had given up, and it would otherwise be listed forever. The value is a
+/// judgment call. If it is too short, that only affects the order of waiters.
 const MAX_TICKET_AGE: Duration = Duration::from_secs(600);
 
 /// The ticket objects that this process creates on one store.
@@ -65,7 +66,8 @@ impl TicketObjects {
 
         if let Err(error) = &result {
             tracing::debug!(%error, "a ticket object was not created or deleted");
-            // An outage is transient, but a refusal would be repeated for every later waiter.
+            // An outage is transient, so it must not turn ticket objects off for good. Any other
+            // error is taken for a refusal, which would be repeated for every later waiter.
             if error.kind() != ErrorKind::Unavailable {
                 *self.permission.lock() = Permission::Denied;
             }
@@ -109,6 +111,7 @@ async fn delete(
     loop {
         match store.delete_ticket(key, ticket, timeout).await {
             Err(error) if error.kind() == ErrorKind::Unavailable && is_session_held() => {}
+            // It is deleted, the store refuses, or the session is no longer held.
             result => return result,
         }
         store.clock.sleep_until(store.clock.now().boot.plus(backoff.next())).await;
@@ -133,6 +136,8 @@ pub(super) async fn list_and_prune(
         }
     };
 
+    // Nobody else would delete the objects of dead waiters, and a holder that copied one into the
+    // record would give a turn to nobody.
     let is_current = |ticket: &Ticket| {
         sent.wall.since(ticket.since) < MAX_TICKET_AGE && !dead.contains(&ticket.id)
     };

@@ -83,7 +83,9 @@ impl<R: Timed> Timer<R> {
         schedule.deadlines.insert((to, record.id()), record.clone());
 
         match schedule.task_wakes_at {
+            // The task wakes in time, and finds the new deadline then.
             Some(wakes_at) if wakes_at <= to => NewTask::NotNeeded,
+            // The task would sleep past the new deadline, and a renewal could come too late.
             Some(_) => {
                 self.earlier_deadline.notify_one();
                 schedule.task_wakes_at = Some(to);
@@ -107,6 +109,8 @@ impl<R: Timed> Timer<R> {
         };
         services.detached_tasks.spawn(async move {
             let mut panics_in_a_row = 0;
+            // A round calls code of the user, and is repeated if that panics. If it keeps doing so
+            // we give up, and the drop of `task` stops all records that have a deadline.
             while panics_in_a_row < MAX_PANICS && !task.has_finished {
                 match AssertUnwindSafe(task.fire_and_sleep()).catch_unwind().await {
                     Ok(()) => panics_in_a_row = 0,
@@ -138,9 +142,12 @@ impl<R: Timed> Timer<R> {
     fn next_wakeup(&self, round: Round, next_clock_check: BootTime) -> Option<BootTime> {
         let mut schedule = self.schedule.lock();
         schedule.task_wakes_at = match (schedule.earliest(), round) {
+            // A distant deadline must not put off the clock check, or a lease that has ended during
+            // a suspend would go unnoticed until then.
             (Some(deadline), _) => Some(deadline.min(next_clock_check)),
             // The task outlasts the gap between two short holds, so that each needs no new task.
             (None, Round::Deadlines) => Some(next_clock_check),
+            // Nothing is left to wake. A task that went on would keep an unused store alive.
             (None, Round::ClockCheck) => None,
         };
         schedule.task_wakes_at
@@ -180,6 +187,7 @@ impl<R: Timed> TimerTask<R> {
         let (round, next_clock_check) = match self.next_clock_check {
             Some(check) if now < check => (Round::Deadlines, check),
             Some(_) => (Round::ClockCheck, now.plus(CLOCK_CHECK_INTERVAL)),
+            // The first round only schedules a check. Its records have just looked at the clocks.
             None => (Round::Deadlines, now.plus(CLOCK_CHECK_INTERVAL)),
         };
         self.next_clock_check = Some(next_clock_check);
@@ -190,6 +198,8 @@ impl<R: Timed> TimerTask<R> {
             self.has_finished = true;
             return;
         };
+        // Either way, the next round looks at the schedule again. The order is fixed so that a
+        // simulation repeats exactly.
         tokio::select! {
             biased;
             () = self.timer.earlier_deadline.notified() => {}
@@ -202,6 +212,8 @@ impl<R: Timed> Drop for TimerTask<R> {
     /// A task ends early after too many panics, or when its runtime shuts down, perhaps before it
     /// has ever run. Its records must learn of that, or their waiters would wait forever.
     fn drop(&mut self) {
+        // After an orderly end, any deadline in the schedule belongs to a new task. We would stop
+        // records that are being served.
         if self.has_finished {
             return;
         }

@@ -29,6 +29,7 @@ impl Updated {
     /// The record that the update has written, if any, and a timestamp from before that write.
     pub(crate) fn written(self) -> Option<(Arc<Record>, ClockReading)> {
         let sent = self.sent?;
+        // After a write the snapshot is the written record, so this `?` is merely defensive.
         let record = self.snapshot.shared_record()?;
         Some((Arc::clone(record), sent))
     }

@@ -32,14 +32,17 @@ use crate::runtime::clock::Clock;
 use crate::storage::RecordStore;
 
 /// Limits the files that this process has open for listening. Waiters for further locks only poll.
+/// Each listener has two, and a process is often limited to 1,024 in all.
 static LISTENERS: Semaphore = Semaphore::const_new(64);
 
 /// How many wake-ups of one wait cause a poll at once. Later ones are [`POLL_GAP`] apart, because a
-/// lock that changes hands a thousand times a second must not cost each waiter as many reads.
+/// lock that changes hands a thousand times a second must not cost each waiter as many reads. Both
+/// values are judgment calls between those reads and the delay of a waiter.
 const PROMPT_POLLS: u32 = 4;
 const POLL_GAP: Duration = Duration::from_millis(50);
 
-/// How often a waiter tries to open a pipe that others keep removing.
+/// How often a waiter tries to open a pipe that others keep removing. After that it only polls. Its
+/// record may be locked meanwhile, so it must not try forever.
 const OPEN_ATTEMPTS: u32 = 8;
 
 /// Whether a record wants to be woken. Its [`Listener`] runs until this is ended or dropped.
@@ -66,6 +69,8 @@ impl Subscription {
         let (subscriber, alive) = oneshot::channel();
         self.alive = Some(alive);
 
+        // We have too many listeners already, or the store has no pipes, or another user may
+        // control the directory. The waiters then find a release by their ordinary polls.
         let permit = LISTENERS.try_acquire().ok()?;
         let pipes = WakePipes::for_record(store, key)?;
         if !runtime_dir::is_usable() {
@@ -123,10 +128,12 @@ async fn forward_wakeups(
         // poll, or we would miss a write that comes just after the poll's read (rule 1).
         let reopened = pipes.open_for_listening();
         poll_now();
+        // Even if the pipes could not be opened again, this wake-up has had its poll.
         let Some(reopened) = reopened else { return };
         files = reopened;
 
         polls = polls.saturating_add(1);
+        // The new pipes are open during the pause, so a notification is only delayed by it.
         if polls >= PROMPT_POLLS {
             tokio::select! {
                 () = subscriber.closed() => return,
@@ -155,7 +162,8 @@ impl WakePipes {
     pub(super) fn notify_waiters(&self, before: &Record, after: &Record) {
         for pipe in self.pipes_to_notify(before, after) {
             // We look for the pipe first. A release without waiters then costs one system call, and
-            // does not create the runtime directory.
+            // does not create the runtime directory. In a directory that is not safe to use, the
+            // file may be another user's, and we must not open or remove it.
             if !pipe.exists() || !runtime_dir::is_usable() {
                 continue;
             }
@@ -166,6 +174,9 @@ impl WakePipes {
         }
     }
 
+    /// The shared pipe if the lock is free, since any waiter may take it. Otherwise the pipes of
+    /// the processes whose tickets this write has granted. Any other write, such as a renewal,
+    /// wakes nobody, or each would cost every waiter a read.
     fn pipes_to_notify(&self, before: &Record, after: &Record) -> Vec<PathBuf> {
         if after.holders.is_empty() {
             return vec![self.shared.clone()];
@@ -179,6 +190,8 @@ impl WakePipes {
             let had_ticket_object =
                 entry.provisional_ttl.is_some() && before.entry(entry.id).is_none();
 
+            // An owner without a pid has no pipe that we could name. The pid may be of another
+            // host, which at worst wakes some process of ours for nothing.
             if (had_ticket || had_ticket_object)
                 && let Some(pid) = entry.owner.pid
             {
@@ -204,11 +217,14 @@ impl WakePipes {
         let Some(Ok(entries)) = self.shared.parent().map(std::fs::read_dir) else { return };
         for entry in entries.flatten() {
             let path = entry.path();
+            // The directory also has the pipes of other locks, and the folders of queues.
             if path.file_stem() != self.shared.file_stem() {
                 continue;
             }
 
-            // Each listener has a shared lock on its pipe, which the kernel frees when it dies.
+            // Each listener has a shared lock on its pipe, which the kernel frees when it dies. So
+            // we get an exclusive one only if nobody listens. A pipe that does not open has usually
+            // just been removed by another process.
             let Ok(pipe) = open(&path, OFlags::RDONLY) else { continue };
             if flock(&pipe, FlockOperation::NonBlockingLockExclusive).is_ok() {
                 remove_pipe(&path);
@@ -221,6 +237,7 @@ impl WakePipes {
 fn open_pipe(path: &Path, mut make: impl FnMut(&Path)) -> Option<File> {
     for _ in 0..OPEN_ATTEMPTS {
         make(path);
+        // It may have been removed since `make`, so we make it again.
         let Ok(pipe) = open(path, OFlags::RDONLY) else { continue };
 
         // The lock tells others that the pipe is in use. If it fails, another process is about to
@@ -250,6 +267,7 @@ fn remove_pipe(path: &Path) {
     let removal = REMOVALS.fetch_add(1, Ordering::Relaxed);
     let private = path.with_extension(format!("removed-{}-{removal}", std::process::id()));
 
+    // If this fails, another process has been faster, and notifies the pipe itself.
     if std::fs::rename(path, &private).is_ok() {
         let _ = notify(&private);
         let _ = std::fs::remove_file(private);

@@ -27,7 +27,9 @@ use crate::runtime::tasks::Spawn;
 use crate::types::error::Result;
 
 /// If no process is waiting, an offer stays for a quarter of a round trip, within these bounds. A
-/// process that comes back in that time saves both a release and an acquisition at the store.
+/// process that comes back in that time saves both a release and an acquisition at the store. A
+/// longer time would delay the release, and with it the waiters on other hosts. All times here are
+/// judgment calls.
 const MIN_OFFER_TIME: Duration = Duration::from_millis(2);
 const MAX_OFFER_TIME: Duration = Duration::from_millis(20);
 /// How long an offer stays for a process that is waiting. It may be suspended, and never take it.
@@ -51,16 +53,22 @@ impl HostHandoff for QueueHandoff {
         locked.with_machine(RecordMachine::advance);
         locked.deliver_events();
 
+        // Without a member we are in no queue, and the machine contends at the store as usual.
         let Some(mut member) = take_or_create_member(locked) else { return };
         let record = locked.record();
         let now = locked.now();
 
         let machine = locked.machine();
+        // A queue only passes on leases with its own config, so other acquisitions cannot use it.
         let contender = machine.contenders().find(|(_, config)| *config == member.config());
         let acquisition = contender.map(|(op, _)| op);
         let has_lease = machine.has_lease_for(member.config());
 
         member.end_turn_if_over(machine, acquisition, now);
+        // If we have got the lease from the store while we wait in the queue, its first process is
+        // not doing its job. We remove the queue, or it would delay each later process too (hazard
+        // H53). Otherwise a new acquisition goes back into the queue of our last turn, if we have
+        // kept that open.
         if has_lease && member.is_waiting() {
             member.remove_stalled_queue();
         } else if acquisition.is_some() {
@@ -70,12 +78,15 @@ impl HostHandoff for QueueHandoff {
         let seeker = if has_lease { None } else { acquisition };
         member.follow_record(record, machine, seeker, now);
 
+        // An acquisition that is behind another process leaves a free lock to that process for a
+        // while, and does not queue early at the store. It would otherwise overtake it.
         if let Some(op) = acquisition {
             let is_behind = member.is_waiting();
             locked.with_machine(|machine, cx| machine.set_behind_on_host(op, is_behind, cx));
         }
 
-        // While a write of ours is in flight, the offer stays in the file until a later poll.
+        // While a write of ours is in flight, the offer stays in the file until a later poll. The
+        // response to that write could be older than the offer's record, and would replace it.
         if locked.machine().can_accept_offer()
             && let Some(offer) = member.take_offer()
         {
@@ -91,18 +102,23 @@ impl HostHandoff for QueueHandoff {
         let record = locked.record().clone();
         let reply_to = match release.and_then(|op| locked.bindings().take_caller(op)) {
             Some(Caller::Release(reply_to)) => reply_to,
+            // Nobody waits if the machine has started the release itself.
             _ => None,
         };
 
-        // The machine only makes an offer if the member has told it of other processes.
+        // The machine only makes an offer if the member has told it of other processes, so this is
+        // merely defensive.
         let Some(member) = QueueMember::find_in(locked.bindings()) else { return };
         let config = Arc::clone(member.config());
+        // A process that is known to wait will almost certainly take the lease, so it gets more
+        // time than one that only might come back.
         let offer_time = if member.waiters(&config, offer.at) >= HostWaiters::Waiting {
             OFFER_TIME_WITH_WAITER
         } else {
             (record.store().round_trip() / 4).clamp(MIN_OFFER_TIME, MAX_OFFER_TIME)
         };
 
+        // If the offer cannot be published, nobody will take it, and the lock would stay taken.
         let Some(pending) = member.end_turn_with_offer(&offer) else {
             release_at_store(locked, offer, &config, reply_to);
             return;
@@ -136,15 +152,19 @@ fn take_or_create_member(locked: &mut LockedRecord<'_>) -> Option<Box<QueueMembe
     let machine = locked.machine();
     let wanted = machine.contenders().next().map(|(_, config)| config);
 
+    // A member that is no longer needed is dropped, which makes room for one with another config.
     if let Some(member) = existing
         && member.is_needed(wanted)
     {
         return Some(member);
     }
+    // No acquisition could take a lease from another process, so a queue would be of no use.
     let config = wanted?;
 
-    // A queue is found by the ids in the record, so we need one. And while a write is in flight we
-    // could not accept an offer, but may be about to get the lock from the store.
+    // A queue is found by the ids in the record, so we need one. `can_accept_offer` is false while
+    // a write of ours is in flight. A queue could give us nothing then, and that write may be about
+    // to get us the lock. Neither condition is needed for safety, and both only put the member off
+    // until a later poll.
     if machine.snapshot().record().is_none() || !machine.can_accept_offer() {
         return None;
     }
@@ -174,6 +194,8 @@ fn release_at_store(
     }
 }
 
+/// Keeps this thread until another process has taken the offer, but not beyond `deadline`, since it
+/// may be a thread of the program's runtime. The caller has to check again either way.
 fn spin_until_taken(record: &RecordHandle, pending: &PendingOffer, deadline: BootTime) {
     while !pending.is_taken() && record.store().clock.now().boot < deadline {
         thread::yield_now();
@@ -204,15 +226,19 @@ async fn await_pickup(
         {
             let (reply_to, outcome) = oneshot::channel();
             let is_reclaimed = record.drive(Spawn::Inline, |locked| {
-                // With a write in flight the machine cannot take the offer, so it stays in the
-                // file.
+                // With a write in flight the machine cannot take the offer, because the response
+                // could replace its newer record. It stays in the file, and we try again.
                 if !locked.machine().can_accept_offer() {
                     return false;
                 }
+                // Another process has taken it just now, which the loop then sees, or it cannot be
+                // read.
                 let Some(offer) = lock.take_offer() else { return false };
                 release_at_store(locked, offer, config, Some(reply_to));
                 true
             });
+            // We keep the holder lock until the release is over. If the record has stopped, we
+            // cannot release, and go on waiting for another process or for the TTL.
             if is_reclaimed == Some(true) {
                 return outcome.await.unwrap_or(Ok(ReleaseOutcome::Unconfirmed));
             }

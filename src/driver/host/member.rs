@@ -32,12 +32,15 @@ use crate::runtime::tasks::Spawn;
 use crate::storage::Version;
 use crate::types::holder::{HolderId, Owner};
 
-/// How long a process keeps a lease for its own tasks while other processes of its host wait.
+/// How long a process keeps a lease for its own tasks while other processes of its host wait. The
+/// value is a judgment call: a hand-off between tasks is cheaper, but the others wait meanwhile.
 const MAX_TURN: Duration = Duration::from_millis(5);
 
-/// Limits the threads that wait for a kernel lock, because such a wait cannot be cancelled.
+/// Limits the threads that wait for a kernel lock, because such a wait cannot be cancelled. Beyond
+/// the limit, acquisitions contend at the store. Both limits are judgment calls.
 static WAITING_THREADS: Semaphore = Semaphore::const_new(64);
-/// Limits the queues whose files stay open between two turns.
+/// Limits the queues whose files stay open between two turns. Each has two, and a process that uses
+/// many locks would run out of descriptors.
 static IDLE_QUEUES: Semaphore = Semaphore::const_new(64);
 
 /// This process among those of its host that want one lock with one config.
@@ -126,7 +129,10 @@ impl QueueMember {
     /// lease from another process. A record has only one member, so a useless one has to make room.
     pub(super) fn is_needed(&self, wanted: Option<&Arc<LeaseConfig>>) -> bool {
         match self.state {
+            // It has only its last lookup, which is of use to an acquisition with the same config.
             QueueState::Outside => wanted == Some(&self.config),
+            // It keeps the queue open for our next acquisition, unless another config needs the
+            // room.
             QueueState::BetweenTurns { .. } => wanted.is_none_or(|wanted| *wanted == self.config),
             // We have the holder lock or will get it, perhaps with a lease that we must pass on.
             QueueState::Waiting { .. } | QueueState::First(_) => true,
@@ -143,7 +149,8 @@ impl QueueMember {
     ) {
         let QueueState::First(turn) = &self.state else { return };
 
-        // Once a lease of this turn has ended, a further acquisition of ours has to queue again.
+        // The turn goes on while we have the lease, or contend for it on behalf of the queue. But
+        // once a lease of this turn has ended, a further acquisition of ours has to queue again.
         // Otherwise a busy process would starve the others.
         let is_contending = acquisition.is_some() && !turn.had_lease;
         if machine.has_lease_for(&self.config) || is_contending {
@@ -151,13 +158,15 @@ impl QueueMember {
         }
 
         // If we have just released the lock at the store, our snapshot saves the next process a
-        // read.
+        // read. If we never had the lease, it may be old. If it shows a holder, the next process
+        // could not acquire from it, and without a waiter nobody would use it.
         let is_snapshot_useful =
             turn.had_lease && machine.snapshot().holder().is_none() && turn.lock.has_waiter();
         if is_snapshot_useful && let Some(offer) = machine.snapshot_offer(now) {
             // This offer has no lease, so we need not watch whether it is taken.
             self.end_turn_with_offer(&offer);
         } else {
+            // This drops the holder lock, which lets the next process go on.
             self.state = QueueState::Outside;
         }
     }
@@ -171,6 +180,8 @@ impl QueueMember {
         lock.write_offer(offer).ok()?;
         let pending = lock.publish()?;
 
+        // Without a permit we close the queue and stay outside. Our next acquisition then has to
+        // look for it again.
         if let Some(queue) = lock.unlock()
             && let Ok(permit) = IDLE_QUEUES.try_acquire()
         {
@@ -210,16 +221,19 @@ impl QueueMember {
         now: BootTime,
     ) {
         let snapshot = machine.snapshot();
+        // Without a record we know no id by which to find or name a queue.
         let Some(record) = snapshot.record() else { return };
 
         let is_new_seeker = seeker.is_some() && seeker != self.last_lookup.acquisition;
         let is_new_version = snapshot.version() != self.last_lookup.version.as_ref();
+        // This runs before every poll of the machine, and the same lookup would find the same.
         if !is_new_seeker && !is_new_version {
             return;
         }
 
         let own_queue = match &self.state {
-            // The offer may have a newer record than ours, and we would go back to an older name.
+            // The offer may have a newer record than ours, and we would go back to an older name,
+            // under which other processes may no longer look.
             QueueState::First(turn) if !turn.has_checked_offer => return,
             QueueState::First(turn) => turn.lock.queue_id(),
             // A further acquisition shares the place that we already have.
@@ -228,13 +242,16 @@ impl QueueMember {
             QueueState::Outside | QueueState::BetweenTurns { .. } => None,
         };
         self.last_lookup = Lookup { acquisition: seeker, version: snapshot.version().cloned() };
+        // A record that has never had a holder has no id to name a queue after.
         let Some(newest) = recent_holders(record).next() else { return };
 
         let mut found = None;
+        // Without a seeker we join nothing, and at most rename the queue that we lead.
         if seeker.is_some() {
             found = self.find_queue(record);
 
-            // A queue is only worth its files if we have to wait for another process.
+            // A queue is only worth its files if we have to wait for another process. If we are in
+            // one already, we keep it, since a second would split the host's processes.
             if found.is_none() && own_queue.is_none() && machine.remote_holder().is_some() {
                 if let Some(lock) = HostQueue::create(&self.dir, newest) {
                     self.state = QueueState::first(lock, now);
@@ -246,9 +263,12 @@ impl QueueMember {
         }
 
         match (found, &self.state) {
-            // If we are in another queue, there are two for one lock, and this merges them.
+            // We join the queue that we have found, unless it is ours, where we would lose our
+            // place. If we are in another, there are two for one lock, and this merges them.
             (Some(queue), _) if queue.id() != own_queue => self.state = join(handle, queue, now),
+            // We lead the queue, so we keep its name up to date.
             (_, QueueState::First(turn)) => turn.lock.rename(&self.dir, newest),
+            // We wait in a queue, which only its first process renames, or we stay outside.
             _ => {}
         }
     }
@@ -265,6 +285,7 @@ impl QueueMember {
                 turn.has_checked_offer = true;
                 turn.lock.take_offer()
             }
+            // We have looked already, or it is not our turn.
             _ => None,
         }
     }
@@ -283,8 +304,9 @@ impl QueueMember {
         lock: Option<HolderLock>,
         now: BootTime,
     ) {
-        // The wait could not be cancelled, and we may have left that queue long ago. Dropping the
-        // lock then passes the turn on.
+        // The wait could not be cancelled, and we may have left that queue long ago. To become
+        // first in it would give up our present place. Dropping the lock passes the turn on
+        // instead.
         if !matches!(self.state, QueueState::Waiting { queue_id, .. } if queue_id == waited_in) {
             return;
         }
@@ -306,6 +328,9 @@ impl HostState for QueueMember {
             return HostWaiters::None;
         }
 
+        // `Recent` lets the machine offer a lease in case another process comes back. With
+        // `Waiting` it offers the lease once our own tasks are served, and with `Overdue` before
+        // them, or they could starve the other process.
         if !turn.lock.has_waiter() {
             HostWaiters::Recent
         } else if now.since(turn.since) >= MAX_TURN {
@@ -323,7 +348,8 @@ fn recent_holders(record: &Record) -> impl Iterator<Item = HolderId> {
     current.chain(record.history.iter().rev().map(|entry| entry.id))
 }
 
-/// Joins `queue` at its end, and returns our state in it.
+/// Joins `queue` at its end, and returns our state in it. If the queue was removed, or if we can
+/// have no thread to wait in it, we stay outside and contend at the store.
 fn join(record: &RecordHandle, queue: HostQueue, now: BootTime) -> QueueState {
     let queue = match queue.try_lock() {
         TryLock::Locked(lock) => return QueueState::first(lock, now),
@@ -341,6 +367,8 @@ fn join(record: &RecordHandle, queue: HostQueue, now: BootTime) -> QueueState {
         // Our caller has the record locked, so this cannot run before it has stored `Waiting`.
         record.drive(Spawn::Background, |locked| {
             let now = locked.now();
+            // If the member has gone or the record has stopped, the lock is dropped, and the next
+            // process goes on.
             if let Some(member) = QueueMember::find_in(locked.bindings()) {
                 member.on_wait_finished(queue_id, lock, now);
             }

@@ -47,7 +47,8 @@ const OFFERED: u8 = b'l';
 const HEADER_SIZE: u16 = 4096;
 
 /// A queue whose file has not been written for this long, and whose locks are free, was left by
-/// killed processes. A live process has its offer taken or reclaimed within milliseconds.
+/// killed processes. A live process has its offer taken or reclaimed within milliseconds, so the
+/// value only has to be far above that.
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);
 
 /// Identifies a queue while it is open, whatever it is renamed to: the inode of its holder's file.
@@ -100,6 +101,8 @@ impl HostQueue {
         let private = folder.with_extension(std::process::id().to_string());
         std::fs::create_dir(&private).ok()?;
 
+        // Nobody else knows these files, so only an error of the system keeps us from locking them.
+        // We leave no half-made folder behind, which would block our next attempt.
         let lock = match Self::create_files(&private).map(Self::try_lock) {
             Some(TryLock::Locked(lock)) => lock,
             _ => {
@@ -122,9 +125,12 @@ impl HostQueue {
     /// Removes the queues that killed processes have left behind.
     fn remove_abandoned(dir: &HostQueueDir, now: SystemTime) {
         for path in dir.all_paths() {
+            // The directory also has wake-up pipes, which are no queues.
             let Some(queue) = Self::open(&path) else { continue };
             let age = queue.last_modified().and_then(|modified| now.duration_since(modified).ok());
 
+            // A young queue with free locks may have an offer that is about to be taken. An old one
+            // that is locked is in use, by a process that holds its lease for long.
             if age.is_some_and(|age| age > ABANDONED_AFTER)
                 && let TryLock::Locked(lock) = queue.try_lock()
             {
@@ -161,7 +167,8 @@ impl HostQueue {
 
     /// Takes the holder lock, if no other process has it or waits for it.
     pub(super) fn try_lock(self) -> TryLock {
-        // Going through `next` keeps us from overtaking a process that is just being woken.
+        // Going through `next` keeps us from overtaking a process that is just being woken. Files
+        // that are not ours to use count as busy, and `lock` then refuses them too.
         if !self.is_own() || !try_flock(&self.next) {
             return TryLock::Busy(self);
         }
@@ -180,7 +187,8 @@ impl HostQueue {
     /// Blocks the thread until it has the holder lock. Returns `None` if the queue was removed, or
     /// if the system refuses the lock.
     pub(super) fn lock(self) -> Option<HolderLock> {
-        // A queue is removed when its holder is frozen, so we might wait for its lock forever.
+        // A forked child must not touch its parent's locks. And a queue may have been removed
+        // because its holder is frozen, so that we would wait for its lock forever.
         if !self.is_own() || !self.exists() {
             return None;
         }
@@ -236,6 +244,7 @@ pub(super) struct QueueRemover {
 
 impl QueueRemover {
     pub(super) fn remove(self) {
+        // There is nothing to do in a forked child, or if the queue has been removed already.
         if let Some(holder) = self.holder
             && let Some(folder) = current_folder(&holder)
         {
@@ -264,6 +273,8 @@ impl HolderLock {
     /// Whether another process waits for the holder lock.
     pub(super) fn has_waiter(&self) -> bool {
         let Some(queue) = self.queue() else { return false };
+        // A waiter has the lock on `next`. If we get it ourselves, we must free it again, or nobody
+        // could begin to wait.
         let is_next_free = try_flock(&queue.next);
         if is_next_free {
             unlock(&queue.next);
@@ -280,12 +291,15 @@ impl HolderLock {
         let mut cache = queue.cached_record.lock();
         let cached = cache.take();
 
-        // The JSON may be followed by the rest of a longer one, so we parse just one value.
+        // Without the first byte `OFFERED`, the rest is an offer that was taken or never published,
+        // and we must not use it. The JSON may be followed by the rest of a longer one, so we parse
+        // just one value.
         let header = read_header(&queue.holder)?;
         let mut json = serde_json::Deserializer::from_slice(header.strip_prefix(&[OFFERED])?);
         let (mut offer, length) = <(HandoffOffer, usize)>::deserialize(&mut json).ok()?;
 
         let record = match cached {
+            // An equal version means an equal record, so we need not read and decode it.
             Some(cached) if cached.version == offer.version => cached.record,
             _ => {
                 let mut bytes = vec![0; length];
@@ -313,6 +327,7 @@ impl HolderLock {
 
         let mut cache = queue.cached_record.lock();
         let length = match &*cache {
+            // The file has this very record already, because we took it from there or wrote it.
             Some(cached) if cached.version == offer.version => cached.length,
             _ => {
                 let record = offer.record.clone().ok_or(io::ErrorKind::NotFound)?;
@@ -354,6 +369,7 @@ impl HolderLock {
 
     /// Names the queue after `holder`, so that processes which see that id in the record find it.
     pub(super) fn rename(&self, dir: &HostQueueDir, holder: HolderId) {
+        // A queue that was removed, or that is our parent's, is not ours to rename.
         if let Some(old) = self.queue().and_then(|queue| current_folder(&queue.holder)) {
             // If this fails, others may find no queue, and then contend at the store.
             let _ = std::fs::rename(old, dir.folder(holder));
@@ -371,9 +387,11 @@ impl HolderLock {
 impl Drop for HolderLock {
     /// The last process removes the queue, unless it has an offer that somebody may yet take.
     fn drop(&mut self) {
+        // The lock has been freed already, or we are a forked child, and it is our parent's.
         let Some(queue) = self.queue() else { return };
 
-        // If we get `next`, nobody waits, and nobody can begin to while we remove the queue.
+        // If we get `next`, nobody waits, and nobody can begin to while we remove the queue. A
+        // waiter would otherwise wake up in a removed queue, and have to contend at the store.
         if try_flock(&queue.next) {
             let is_empty = read_header(&queue.holder).is_some_and(|header| header[0] == NO_OFFER);
             if is_empty && let Some(folder) = current_folder(&queue.holder) {
@@ -398,7 +416,9 @@ pub(super) struct PendingOffer {
 
 impl PendingOffer {
     /// Whether a process has taken the offer. We compare the whole header, because that process may
-    /// have published an offer of its own by now, and the first byte would be the same again.
+    /// have published an offer of its own by now, and the first byte would be the same again. If
+    /// the file cannot be read we say no, so that no release is reported for a lease that may still
+    /// be there.
     pub(super) fn is_taken(&self) -> bool {
         read_header(&self.holder).is_some_and(|header| header != self.header)
     }

@@ -47,8 +47,9 @@ impl HostQueueDir {
 
     /// False if this host certainly has no queue at all. It costs one system call.
     pub(super) fn may_have_queues() -> bool {
-        // A folder has two links, and one more for each subfolder. A file system that does not
-        // count those reports one link, and we then have to assume that there are queues.
+        // Queues are the only subfolders of the runtime directory, so there are none if it is
+        // missing. A folder has two links, and one more for each subfolder. A file system that does
+        // not count those reports one link, and we then have to assume that there are queues.
         std::fs::symlink_metadata(runtime_dir::path()).is_ok_and(|folder| folder.nlink() != 2)
     }
 
