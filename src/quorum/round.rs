@@ -32,11 +32,21 @@ pub(super) struct Round {
     /// The id of the acquisition. The ids of its entries are derived from it.
     id: HolderId,
     tally: Tally,
-    proposal: watch::Sender<Option<FencingToken>>,
+    /// One for each member.
+    links: Vec<MemberLink>,
     inbox: mpsc::UnboundedReceiver<IndexedReport>,
     /// The other end of `inbox`, for the members' tasks.
     reporter: mpsc::UnboundedSender<IndexedReport>,
-    /// Dropping this cancels the members' attempts.
+}
+
+/// The round's way to reach the task of one member.
+///
+/// The members could share these channels, but tokio wakes the receivers of one channel in random
+/// order. A seed of the simulation would then not always give the same run.
+#[derive(Debug, Default)]
+struct MemberLink {
+    proposal: watch::Sender<Option<FencingToken>>,
+    /// Dropping this cancels the member's attempt.
     open: watch::Sender<()>,
 }
 
@@ -53,10 +63,9 @@ impl Round {
         let round = Self {
             id: HolderId::from_random(context.coordinator().store.rng.bits()),
             tally: Tally::new(context.members.len(), context.majority),
-            proposal: watch::Sender::new(None),
+            links: context.members.iter().map(|_| MemberLink::default()).collect(),
             inbox,
             reporter,
-            open: watch::Sender::new(()),
             context,
         };
 
@@ -67,7 +76,7 @@ impl Round {
             let report = move |report| {
                 let _ = reporter.send((index, report));
             };
-            client.spawn_inline(vote.run(round.proposal.subscribe(), report));
+            client.spawn_inline(vote.run(round.links[index].proposal.subscribe(), report));
         }
         round
     }
@@ -161,7 +170,10 @@ impl Round {
         let remembered = self.context.members.iter().filter_map(|client| {
             client.record(Kind::Lock, &self.context.name).ok()?.snapshot().max_token()
         });
-        self.proposal.send_replace(reported.chain(remembered).max());
+        let proposal = reported.chain(remembered).max();
+        for link in &self.links {
+            link.proposal.send_replace(proposal);
+        }
     }
 
     /// Prepares an attempt at one member.
@@ -172,7 +184,8 @@ impl Round {
         let client = &self.context.members[index];
         let id = self.id.next_incarnation(client.store.rng.bits());
         let target = client.target(Kind::Lock, self.context.name.clone());
-        MemberVote::new(target, Arc::clone(&self.context.member_config), id, self.open.subscribe())
+        let open = self.links[index].open.subscribe();
+        MemberVote::new(target, Arc::clone(&self.context.member_config), id, open)
     }
 
     /// After the round is won, starts to acquire each missing member with the lease's `token`.
@@ -205,8 +218,7 @@ impl Round {
     /// Cancels the members that have not voted yet, and keeps the guards that we have.
     pub(super) fn close(&mut self) {
         // Replacing a channel's end drops it, which is what the members' tasks wait for.
-        self.proposal = watch::Sender::default();
-        self.open = watch::Sender::default();
+        self.links.fill_with(MemberLink::default);
 
         // This drops the reports that we have not received, and so releases their guards.
         let (_, closed) = mpsc::unbounded_channel();
@@ -221,7 +233,8 @@ impl Round {
 
     /// Ends a lost round. Returns the guards to release, and why it was lost.
     pub(super) fn into_failure(mut self) -> (Vec<LockGuard>, RoundFailure) {
-        let phase = if self.proposal.borrow().is_some() { Phase::Vote } else { Phase::PreVote };
+        let has_proposed = self.links.iter().any(|link| link.proposal.borrow().is_some());
+        let phase = if has_proposed { Phase::Vote } else { Phase::PreVote };
         self.tally.take_failure(phase)
     }
 }

@@ -20,7 +20,9 @@ use crate::runtime::clock::ClockReading;
 #[derive(Clone, Debug)]
 pub(super) enum MemberState {
     /// The member has not ended. It may be overdue, which shows in an old `valid_from`.
-    Live { valid_from: ClockReading },
+    Live {
+        valid_from: ClockReading,
+    },
     Ended(LeasePhase),
 }
 
