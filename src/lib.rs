@@ -105,7 +105,7 @@ mod inspect;
 pub mod internals;
 mod lease;
 mod lease_store;
-// The items of `machine`, `protocol` and `record` are `pub` so that `internals` can export them.
+// The items of some private modules are `pub` only so that `internals` can export them.
 #[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
 mod machine;
 mod primitives;
@@ -115,6 +115,7 @@ mod quorum;
 #[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
 mod record;
 mod runtime;
+#[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
 mod storage;
 mod store;
 mod types;

@@ -4,8 +4,8 @@
 //! for example because its scheduler reports that the job has ended. It says so through the
 //! callback of `dead_if`, which we call from time to time while an acquisition waits.
 //!
-//! **Invariant.** An answer ends only the entry that it is about, and only if nothing has renewed
-//! that entry since.
+//! **Invariant.** An answer ends only the holder that it is about. It never ends a lease that has
+//! passed to another process since the question.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -133,6 +133,9 @@ async fn force_release(record: &RecordHandle, dead: HolderInfo, waiter: &Owner) 
 
     // The answer may be wrong. A holder under a session renews only the session, and never reads
     // the lock. Unless we write the break there, it would never learn of its loss (hazard H48).
+    // We do that first, so that no renewal of the session can succeed unwarned once the entry is
+    // gone. It needs no check like `is_unchanged` below: an entry leaves its session before it can
+    // pass to another process, so this break reaches only the process that was declared dead.
     if let Some(session) = dead.session {
         let breaks = breaks.clone();
         let add_breaks = move |snapshot: &Snapshot, _| match snapshot.record() {
@@ -148,7 +151,7 @@ async fn force_release(record: &RecordHandle, dead: HolderInfo, waiter: &Owner) 
         // The record has been deleted, and the entry with it.
         let Some(current) = current else { return Ok(None) };
 
-        // Since the question, the entry may have passed to a live process by a hand-off or a
+        // Since the question, the entry may have passed to another process by a hand-off or a
         // `resume`, or have begun a minimum hold. Each of these begins with a renewal (hazard H54).
         // The answer does not apply then, and we could evict a live holder. An entry that has gone
         // needs no removal.

@@ -236,7 +236,7 @@ impl HandoffQueues {
         // A lease that is broken or at risk, or whose release has something to write, is not passed
         // on.
         let mut batch = lease.batch_for_handoff(cx)?;
-        self.tokens_needed = batch.to_reserve();
+        self.tokens_needed = batch.reservation_size();
         let recipient = self.choose_recipient(lease, &batch, cx)?;
 
         match batch.advance(cx.now.boot) {

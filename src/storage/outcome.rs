@@ -21,7 +21,6 @@ use crate::types::error::Error;
 /// | a valid record | false | set | set | |
 /// | corrupt | false | set | | set |
 #[derive(Clone, Debug, Default)]
-#[doc(hidden)]
 pub struct Read {
     /// Whether the object still has the version that the reader named.
     pub is_unchanged: bool,
@@ -51,7 +50,6 @@ impl Read {
 
 /// The outcome of a conditional write. `Found` describes what the store holds after a conflict.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub enum WriteOutcome<Found = Box<Read>> {
     /// The write has created this version.
     ///
@@ -69,7 +67,6 @@ pub enum WriteOutcome<Found = Box<Read>> {
 
 /// Limits for the attempts of one read or write.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub struct RetryPolicy {
     /// The timeout of each request.
     pub request: Duration,

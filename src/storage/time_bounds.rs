@@ -31,7 +31,6 @@ const MAX_EXTRAPOLATION: Duration = Duration::from_secs(30);
 
 /// Bounds of the store's time at one timestamp of our monotonic clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct StoreTimeBounds {
     /// The store's time was at least this. Expiry goes by it, so that no lease ends early.
     pub at_least: WallTime,

@@ -11,7 +11,6 @@ use crate::runtime::clock::WallTime;
 /// ETag, so we keep both and send both. Compare versions with `is`, because `==` also tells apart
 /// two descriptions of one write if only one of them has the number.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct Version {
     e_tag: Option<String>,
     version: Option<String>,

@@ -215,6 +215,8 @@ impl WatchedLease {
             return;
         };
 
+        // We need no timer here either. The driver refreshes the session at its deadline, and this
+        // lease at any of its own. `biased` only keeps a simulation repeatable.
         tokio::select! {
             biased;
             () = state.changed_since(self.seen.own) => {}

@@ -56,15 +56,18 @@ pub(super) struct Acquirers {
     wakeups_enabled_at: Option<OpId>,
 }
 
-/// The acquisitions for which a failed request was sent.
+/// The acquisitions for which a failed request was sent. A permanent error ends only these.
 #[derive(Clone, Copy)]
 pub(super) enum SentFor<'a> {
-    /// All that existed when it was sent, which are those up to this id.
+    /// A read, or the check of the store. It serves all that existed when it was sent, which are
+    /// those up to this id. Later ones deserve a request of their own before they fail.
     AllUpTo(OpId),
+    /// Any other query, which only this acquisition needed.
     One(OpId),
     /// Those with a mutation in this write.
     Write(&'a PendingWrite),
-    /// None that is still here.
+    /// The session for a fair lock could not be opened, and the acquisition that needed it has been
+    /// failed already. The others only have to back off.
     Nobody,
 }
 

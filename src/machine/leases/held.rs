@@ -569,6 +569,7 @@ impl HeldLease {
     }
 
     /// Whether the entry is missing because a write of our release was applied without our knowing.
+    /// `why` is what the record says about our own id, so it is never another holder's release.
     fn is_own_release(&self, record: &Record, why: &EntryLost) -> bool {
         let Some(release) = &self.release else { return false };
         match (release.kind(), why) {

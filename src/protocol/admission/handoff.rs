@@ -103,7 +103,7 @@ impl HandoffBatch {
         }
         // A token above the record's counter would be issued again by the next acquisition.
         if self.last_token >= self.reserved {
-            return HandoffDecision::Reserve(self.to_reserve());
+            return HandoffDecision::Reserve(self.reservation_size());
         }
 
         self.last_token = self.last_token.next();
@@ -137,7 +137,7 @@ impl HandoffBatch {
     ///
     /// Local waiters stand still during each reservation, while unused tokens cost nothing. So we
     /// ask for several times what this batch has used, and for more if writes are slow.
-    pub fn to_reserve(&self) -> u64 {
+    pub fn reservation_size(&self) -> u64 {
         let by_demand = self.handoffs.saturating_mul(4);
         let round_trip_micros = u64::try_from(self.round_trip.as_micros()).unwrap_or(u64::MAX);
         let by_latency = round_trip_micros / MICROS_PER_RESERVED_TOKEN;
@@ -189,12 +189,12 @@ mod tests {
     #[test]
     fn reservation_grows_with_the_number_of_handoffs() {
         let mut batch = batch(1_000_000);
-        assert_eq!(batch.to_reserve(), 64);
+        assert_eq!(batch.reservation_size(), 64);
         for (handed, reserved) in [(100, 400), (70_000, 1 << 16)] {
             while batch.handoffs < handed {
                 assert!(matches!(batch.advance(START), HandoffDecision::HandOff(_)));
             }
-            assert_eq!(batch.to_reserve(), reserved);
+            assert_eq!(batch.reservation_size(), reserved);
         }
     }
 
@@ -205,7 +205,7 @@ mod tests {
         {
             let round_trip = Duration::from_millis(ms);
             let mut batch = HandoffBatch::new(token(10), token(99), false, START, round_trip);
-            assert_eq!(batch.to_reserve(), reserves);
+            assert_eq!(batch.reservation_size(), reserves);
             let early = START.plus(Duration::from_millis(lasts - 1));
             assert_eq!(batch.advance(early), HandoffDecision::HandOff(token(11)));
             assert_eq!(

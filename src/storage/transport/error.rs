@@ -85,7 +85,10 @@ impl RequestError {
         let response = exchange.as_ref().and_then(|exchange| exchange.response.as_ref());
         let now = response.and_then(|response| response.now);
 
-        // The arms that do not return describe a request that was certainly not applied.
+        // The arms that do not return describe a request that was not applied. The first two of them
+        // do not ask whether it was a duplicate. For that to matter, the bucket would have to vanish,
+        // or another tool lease the blob, between the original and its duplicate. We could then not
+        // remove the entry anyway, and it expires like that of a crashed holder.
         let (kind, message) = match error {
             E::NotModified { .. } => return Self::NotModified { now },
 
