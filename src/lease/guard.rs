@@ -237,7 +237,9 @@ impl LockGuard {
         let mut watch = self.watch();
         while !self.is_held() {
             // Only an overdue lease can become held again. For one that has ended, we would wait
-            // forever. `check` returns the error that says how it has ended.
+            // forever. `check` returns the error that says how it has ended. The wait below ends
+            // with a late renewal, or when the library's timer finds that the pause has exceeded
+            // its limit.
             if !self.state.is_live() {
                 return self.check();
             }
@@ -286,8 +288,9 @@ impl LockGuard {
             let reply = reply.await;
 
             // The deadline may have passed while we waited. The caller would take a success as
-            // proof that it holds the lock, so a loss overrides whatever the backend says
-            // (hazard H11).
+            // proof that it holds the lock, so a loss overrides whatever the backend says (hazard
+            // H11). An overdue or released lease is not lost, so its reply stands: it is true of
+            // the moment at which the store answered.
             state.refresh();
             if let Some(reason) = state.loss() {
                 return Err(lost(&reason));
@@ -398,14 +401,17 @@ impl LockGuard {
     /// The result was not stored, or it is unknown whether it was.
     pub(crate) async fn finish(self, completion: Completion) -> Result<()> {
         // We own the guard, so if the lease is released, a shutdown or the closing of its session
-        // did that. That release gives up the entry without a result, and the caller must learn
-        // that the result is not stored.
+        // did that. That release gives up the entry without a result, and the backend would drop
+        // our command. We would then report `Unconfirmed`, although it is certain that the result
+        // is not stored.
         let was_released = !self.state.is_live() && self.state.loss().is_none();
         if was_released {
             return Err(shut_down());
         }
 
         match self.release_as(ReleaseKind::Finish(Box::new(completion))).await? {
+            // For this kind of release, `Released` means that the result is stored, even after a
+            // break. After any other loss it is not, and another caller may run the work again.
             ReleaseOutcome::Released => Ok(()),
             ReleaseOutcome::AlreadyLost(reason) => Err(lost(&reason)),
             ReleaseOutcome::Unconfirmed => {

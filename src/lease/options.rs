@@ -125,6 +125,8 @@ impl LockOptions {
         // A record with a TTL outside these bounds counts as corrupt, so we could not write it.
         check_duration("the TTL", ttl, MIN_TTL..=MAX_TTL)?;
 
+        // The interval is checked even if the user renews by hand, because the time of the warning
+        // below still follows from it.
         let renew_every = self.renew_every.unwrap_or_else(|| default_renewal_interval(ttl));
         check_renewal_interval(renew_every, ttl)?;
 
@@ -209,13 +211,16 @@ impl LockOptions {
         !self.no_local_handoff && !self.needs_own_entry() && !has_hold_limit
     }
 
-    /// Whether an acquisition with these options may join the queue of a lock that is not fair.
+    /// Whether an acquisition with these options may join the queue of a lock that is not fair as
+    /// soon as it meets contention.
     ///
     /// A holder from the queue gets an entry that another process makes from its ticket, and a
     /// ticket has no room for a note. That entry is kept alive by a shared session, which would
     /// ignore the user's renewal interval. Nor does a ticket carry a payload or an identity, and
     /// the session is renewed even if the user wants to renew by hand. With any of these options
-    /// the acquisition keeps polling instead, so that the option is not silently ignored.
+    /// the acquisition keeps polling instead, so that the option is not silently ignored. It takes
+    /// a ticket only if it would otherwise starve, and then makes its entry leave the session
+    /// before it uses the lock.
     fn allows_queueing(&self) -> bool {
         !self.no_queue
             && !self.needs_own_entry()

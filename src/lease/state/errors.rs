@@ -15,7 +15,8 @@ pub(crate) fn lost(reason: &LossReason) -> Error {
 pub(crate) fn not_held_error(phase: LeasePhase) -> Error {
     match phase {
         LeasePhase::Lost(reason) => lost(&reason),
-        // The work borrows the guard, so its owner cannot have released it.
+        // The work borrows the guard, so its owner cannot have released it. That leaves a shutdown
+        // of the store, and the closing of the session, which releases the locks under it.
         LeasePhase::Released => Error::new(
             ErrorKind::ShutDown,
             "the lock was released by a shutdown, or with its session",

@@ -11,9 +11,10 @@
 //!                              └───── a renewal is acknowledged ────┘
 //! ```
 //!
-//! Only an acknowledged renewal makes an overdue lease held again. A renewal succeeds only while
-//! our entry is in the record, and an entry that has left a record never returns. So the renewal
-//! proves that no other holder came in between (hazard H41).
+//! It takes an acknowledged renewal to make an overdue lease held again, unless only the wall clock
+//! had passed the deadline and is then set back. A renewal succeeds only while our entry is in the
+//! record, and an entry that has left a record never returns. So the renewal proves that no other
+//! holder came in between (hazard H41).
 
 use std::time::Duration;
 
@@ -95,10 +96,10 @@ impl LateRenewals {
         true
     }
 
-    /// Records that the lease is within its validity, and returns whether it was overdue before.
-    /// The caller then wakes the watchers, so that suspended work continues. This also stops the
-    /// timeout, which would otherwise end a lease that has been renewed. A lease without an
-    /// allowance is never overdue.
+    /// Records that the lease is within its validity, as every refresh on time does, and returns
+    /// whether it was overdue before. The caller then wakes the watchers, so that suspended work
+    /// continues. This also stops the timeout, which would otherwise end a lease that has been
+    /// renewed. A lease without an allowance is never overdue.
     pub(super) fn on_deadline_met(&mut self) -> bool {
         let Some(allowance) = &mut self.allowance else { return false };
 

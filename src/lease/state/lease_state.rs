@@ -242,10 +242,13 @@ impl LeaseState {
     }
 
     /// Refreshes this lease, and reports its state to the composite lease of which it is a member.
+    /// An overdue member still counts as live, since a late renewal may bring it back, and an ended
+    /// one is removed for good. Its old `valid_from` keeps it from adding to the validity.
     fn refresh_as_member(&self) -> MemberState {
         self.refresh();
         let inner = self.inner.lock();
         if inner.phase.is_live() {
+            // A member never queues, so it has no session, and its own renewals are what counts.
             MemberState::Live { valid_from: inner.renewals.valid_from() }
         } else {
             MemberState::Ended(inner.phase.clone())
@@ -300,6 +303,9 @@ impl LeaseState {
         // session to be overdue, but our work was not suspended at the deadline (hazard H36). If we
         // allow late renewals ourselves, the deadline only makes the lease overdue, and it ends
         // when it has been so for longer than we allowed.
+        //
+        // If no refresh of this lease falls into the session's pause, we never see that deadline
+        // pass. That is safe, because the late renewal has proved that nobody came in between.
         let has_run_out = if inner.late_renewals.is_allowed() {
             inner.late_renewals.has_timed_out(now.boot)
         } else {
@@ -371,7 +377,10 @@ impl LeaseState {
     ///
     /// A lease under a session normally needs none, because its watchers also watch the session,
     /// which has a timer. But if the lease has a deadline of its own, nobody else would notice that
-    /// it has passed, and the session would keep the entry in the record forever.
+    /// it has passed, and the session would keep the entry in the record forever. The validity and
+    /// the timeout of late renewals do not count as its own. The session has the same TTL, and
+    /// allows at least as long a pause. If it comes back from one, the driver removes the entries
+    /// of the leases that were lost meanwhile.
     ///
     /// A lease without a session always needs one, or its watchers would sleep through the warning
     /// and the loss. A lease that has ended never does: once its deadline had passed, the timer
@@ -402,7 +411,8 @@ impl LeaseState {
             self.time_left(&inner, now)
         };
 
-        // The same would happen with the time of the warning, once the lease is at risk.
+        // A held lease needs a refresh for its warning too. Once it is at risk, that time has
+        // passed, and a timer for it would also fire without pause.
         if inner.phase == LeasePhase::Held {
             // Under a session, the lease is at risk when the session is, so the session's setting
             // says when.
@@ -427,7 +437,8 @@ impl LeaseState {
         };
 
         // Contenders let a broken entry expire by time, so the renewals of the session after the
-        // break must not move its deadline (hazard H48).
+        // break must not move its deadline (hazard H48). The break has ended the lease, but
+        // `status` still tells a supervisor by when the work must have stopped.
         let session_inner = session.inner.lock();
         match session_inner.breaks.broken_entry(self.entry) {
             Some(broken) => broken.valid_from,
@@ -470,7 +481,7 @@ impl LeaseState {
     }
 
     /// The end of the lease's validity by the monotonic clock, which is the deadline for writes
-    /// that rely on the lease. The maximum hold and heartbeats do not shorten it.
+    /// that rely on the lease. It is asked of sessions, and ignores the other three deadlines.
     pub(crate) fn write_deadline(&self) -> BootTime {
         self.validity_deadline(&self.inner.lock()).boot()
     }
@@ -506,8 +517,8 @@ impl LeaseState {
 
     /// How the hold before this one ended, if the record showed it.
     pub(crate) fn previous(&self) -> Option<SharedHistoryEntry> {
-        // A composite lease has no record, and so never has this. It asks its members below. For
-        // any other lease, `members()?` returns `None`.
+        // A lease with an entry has this from its record, unless no earlier hold was known. A
+        // composite lease has no record, so it has to ask its members instead.
         if let Some(previous) = &self.previous {
             return Some(previous.clone());
         }
@@ -596,7 +607,8 @@ impl LeaseState {
 // Reports of the backend and of the work.
 impl LeaseState {
     /// Extends the lease by an acknowledged renewal that was sent at `sent`. Returns false if the
-    /// lease has ended, in which case nothing changes.
+    /// lease has ended, in which case nothing changes. An overdue lease has not ended, so this is
+    /// how it becomes held again.
     pub(crate) fn extend(&self, sent: ClockReading) -> bool {
         // The old deadline may have passed before the response came. We end the lease first, so
         // that its fate does not depend on whether anybody happened to look in between.
@@ -653,6 +665,9 @@ impl LeaseState {
 // The end of a lease.
 impl LeaseState {
     /// Ends the lease as lost. If it has already ended, the earlier end stands.
+    ///
+    /// Unlike `begin_release`, this needs no refresh first. If a deadline has passed unnoticed, the
+    /// lease is lost either way, and `reason` says more than `Expired` would.
     pub(crate) fn end(&self, reason: LossReason) {
         self.modify_if_live(|inner, now| self.lose(inner, reason, now));
     }
@@ -748,7 +763,7 @@ impl LeaseState {
         self.modify_if_live(|inner, _| inner.breaks.set_fatal_entry(id));
     }
 
-    /// Whether the lease was lost because an operator broke it.
+    /// Whether the lease was lost because an operator broke it, as of the last refresh.
     pub(crate) fn is_broken(&self) -> bool {
         self.inner.lock().phase.is_broken()
     }
@@ -783,7 +798,9 @@ impl LeaseState {
     /// Lets the lease be overdue for up to `timeout` before it is lost.
     ///
     /// This also applies to its session or its members, because they would otherwise be lost at the
-    /// deadline and take this lease with them.
+    /// deadline and take this lease with them. A lease whose deadline has passed unnoticed becomes
+    /// overdue, which is safe because nobody has been told of a loss, and it is not held until it
+    /// is renewed.
     pub(crate) fn allow_late_renewals(&self, timeout: Duration) {
         self.visit_with_dependencies(&mut |lease| {
             lease.modify_if_live(|inner, _| inner.late_renewals.allow(timeout));

@@ -95,7 +95,8 @@ impl From<EntryLost> for LossReason {
     fn from(lost: EntryLost) -> Self {
         match lost {
             // A guard ends before its own release is written. If a guard that is still live finds
-            // its entry released or finished, somebody else has ended it. To its holder that is a
+            // its entry released or finished, somebody else has ended it, such as a clone of this
+            // process, or another process that had resumed the lease. To its holder that is a
             // takeover, by somebody whose token we do not know.
             EntryLost::Released | EntryLost::Finished => Self::TakenOver { by: None },
             EntryLost::TakenOver(by) => Self::TakenOver { by },

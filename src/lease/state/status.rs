@@ -47,6 +47,10 @@ impl LeaseStatus {
     /// equal phases the one that ends first. The work needs both leases, so with a later deadline
     /// it would go on after one of them had ended. For the same reason, a waiter for either counts
     /// as a waiter for both, and we report the one that has waited longest.
+    ///
+    /// So `renews_late` and `ends_at_max_hold` can describe another lease than the one whose
+    /// deadline we report. A supervisor may then suspend work that it could have ended, or the
+    /// reverse, but it stops the work at the earlier deadline either way.
     pub(super) fn combine(self, other: Self) -> Self {
         let renewals = self.renewals.min(other.renewals);
         let boot_deadline = self.boot_deadline.min(other.boot_deadline);

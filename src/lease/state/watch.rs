@@ -74,7 +74,8 @@ impl LeaseWatch {
     /// Makes sure that [`changed`](Self::changed) reports the end only once.
     ///
     /// Of several leases, those that are still live would go on waking us with their renewals, and
-    /// those that have ended too may have changes that we have not seen.
+    /// those that have ended too may have changes that we have not seen. So we drop the former, and
+    /// count all changes of the latter as seen.
     fn on_end_reported(&mut self) {
         self.leases.retain(|lease| !lease.state.is_live());
         debug_assert!(!self.leases.is_empty(), "a lease that has ended stays ended");
@@ -216,7 +217,8 @@ impl WatchedLease {
         };
 
         // We need no timer here either. The driver refreshes the session at its deadline, and this
-        // lease at any of its own. `biased` only keeps a simulation repeatable.
+        // lease at any of its own, such as a maximum hold. The lease of a shard has none. `biased`
+        // only keeps a simulation repeatable.
         tokio::select! {
             biased;
             () = state.changed_since(self.seen.own) => {}
