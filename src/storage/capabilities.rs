@@ -57,14 +57,15 @@ impl Capabilities {
         Self { uses_cache, ..Self::default() }
     }
 
-    /// For a store that needs no check at all.
+    /// For a store that needs no check at all: a local one, or one for which the user vouches.
     pub(super) fn trusted() -> Self {
         let knowledge =
             Knowledge { state: CheckState::Verified, dialect: None, keeps_metadata: true };
         Self { knowledge: Mutex::new(knowledge), ..Self::default() }
     }
 
-    /// For a store that needs the metadata check only.
+    /// For a store that needs the metadata check only. Its clock cannot sleep, as the other checks
+    /// require, so the user vouches for its conditions.
     pub(super) fn trusted_except_for_metadata() -> Self {
         let knowledge =
             Knowledge { state: CheckState::Verified, dialect: None, keeps_metadata: false };
@@ -97,14 +98,14 @@ impl Capabilities {
     /// Makes sure that the store has passed the full check, by the cache or by running it.
     ///
     /// # Errors
-    /// [`UnfitStore`](ErrorKind::UnfitStore) if it fails, or another kind if the result is unclear.
-    /// Neither is remembered, so the next call checks again.
+    /// [`UnfitStore`](ErrorKind::UnfitStore) if it fails, or another kind if access is denied or
+    /// the result is unclear. No error is remembered, so the next call checks again.
     pub(super) async fn ensure_verified(&self, transport: &Transport) -> Result<()> {
         let _turn = self.check_turn.lock().await;
 
         // Even if a prefetch found nothing, another process may have filled the cache since.
         Box::pin(self.consult_cache(transport, MIN_TIMEOUT)).await;
-        // This also covers the task that had the turn before us.
+        // The cache, or the task that had the turn before us, may have saved us the check.
         if self.is_verified() {
             return Ok(());
         }
@@ -122,6 +123,7 @@ impl Capabilities {
     /// As for [`ensure_verified`](Self::ensure_verified).
     pub(super) async fn ensure_basic_check(&self, transport: &Transport) -> Result<()> {
         // We look before we take the turn, or a renewal could wait for another task's full check.
+        // We look again afterwards, because that task or the cache may have saved us the check.
         if self.knowledge.lock().has_passed_basic_check() {
             return Ok(());
         }
@@ -137,8 +139,9 @@ impl Capabilities {
     /// As [`ensure_verified`](Self::ensure_verified), but also refuses a store that drops metadata.
     /// There, an object would forget its fencing token, and a former holder could overwrite it.
     pub(super) async fn ensure_verified_for_objects(&self, transport: &Transport) -> Result<()> {
-        // Any check, or a cached result, may have shown it already. A failure is not remembered, so
-        // the next call tries again.
+        // An earlier check or a cached result may have shown it already, which saves the requests.
+        // This check comes first, because it can refuse a store with three requests instead of
+        // hundreds. A failure is not remembered, so the next call tries again.
         if !self.knowledge.lock().keeps_metadata {
             // This check has a single step.
             let finding = self.diagnose(transport, Depth::Metadata).await.findings.remove(0);
@@ -188,7 +191,9 @@ impl Capabilities {
         written: &Version,
     ) -> Result<()> {
         let state = self.knowledge.lock().on_record_written(written.shows_versioning());
-        // In all other states, the write agrees with the cache or we never relied on it.
+        // In all other states there is nothing to correct: the write agrees with the cache, or no
+        // cached result has let us skip the full check. The state stays `Contradicted` until a
+        // check passes, so each later write of a record tries again.
         if state == CheckState::Contradicted {
             self.ensure_verified(transport).await?;
         }
@@ -200,7 +205,8 @@ impl Capabilities {
         let (diagnosis, origin) = diagnosis::run(transport, depth).await;
 
         // A check that could not read a single object has not found out whom it was talking to, so
-        // there is no line of the cache that it could change.
+        // there is no line of the cache that it could change. Nor can it have passed, so this
+        // process has nothing to remember either.
         if let Some(origin) = origin {
             Box::pin(self.on_check_finished(transport, &origin, &diagnosis, depth)).await;
         }
@@ -266,8 +272,9 @@ impl Capabilities {
         let has_failed = diagnosis.findings.iter().any(|step| step.verdict == Verdict::Failed);
 
         // A failure removes the cached result, or other processes would go on trusting the store.
-        // It does not take back our own state. A pass without races, and an unclear result, change
-        // neither.
+        // It does not take back our own state: like any other process that is already running, one
+        // that has verified the store goes on using it. A pass without races and an unclear result
+        // prove too little to change either.
         if diagnosis.is_fit() && has_raced {
             // The cache comes first. A short program may exit as soon as it may use the store, and
             // the next one would have to check again.
@@ -344,7 +351,8 @@ struct Knowledge {
 enum CheckState {
     #[default]
     Unchecked,
-    /// The cache says so. Only a write can show whether the bucket's versioning is still the same.
+    /// The cache says so, and we admit holders on the strength of that. Only a write can show
+    /// whether the bucket's versioning is still the same.
     Cached { has_versions: bool },
     /// A write has shown that the cache is out of date, so only a check of our own will do.
     Contradicted,

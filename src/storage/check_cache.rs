@@ -40,7 +40,8 @@ const MAX_AHEAD: Duration = Duration::from_secs(24 * 3600);
 /// would grow the object beyond `MAX_BYTES`. An origin that loses its line merely runs the check
 /// again.
 const MAX_LINES: usize = 32;
-/// A larger object is not downloaded, and counts as empty.
+/// A larger object is not downloaded, and counts as empty. The limit protects our memory from a
+/// foreign object, and leaves 2 KiB for each line.
 const MAX_BYTES: usize = 64 << 10;
 
 const MICROS_PER_SECOND: i64 = 1_000_000;
@@ -57,7 +58,9 @@ pub(super) struct CachedCheck {
 }
 
 impl CachedCheck {
-    /// Whether the result may still stand in for a check at `now`.
+    /// Whether the result may still stand in for a check at `now`. `since` is zero for a later
+    /// time, so the first test concerns results from the past, and the second those from the
+    /// future.
     pub(super) fn is_fresh(&self, now: WallTime) -> bool {
         now.since(self.passed_at) < VALID_FOR && self.passed_at.since(now) < MAX_AHEAD
     }
@@ -103,9 +106,10 @@ impl FromStr for CachedCheck {
 /// What the cache says about the place and the server that we are talking to.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum CacheHit {
-    /// The store has passed recently enough, with these quirks.
+    /// The store has passed recently enough, with these quirks. The caller skips the check.
     Fresh(Dialect),
-    /// The store has passed once, but is due for another check.
+    /// The store has passed once, but the result is too old or dated too far ahead. The caller
+    /// still renews leases on the strength of it, but checks again before it admits a holder.
     Stale(Dialect),
 }
 

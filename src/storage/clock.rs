@@ -37,7 +37,8 @@ const WALL_TICK: Duration = Duration::from_micros(1);
 /// any small limit would do.
 const MAX_PROBE_BYTES: usize = 1024;
 
-/// The clock of a store whose responses carry no dates.
+/// The clock of a store whose responses carry no dates. For a cloud store, the connector reads and
+/// monitors the dates instead.
 #[derive(Debug, Default)]
 pub(super) struct StoreClock {
     /// Withholds the time for an hour once the store's dates have contradicted each other.
@@ -60,6 +61,8 @@ impl StoreClock {
         match transport.backend() {
             // A probe writes an object. A caller that only reads may have no right to do that.
             Backend::Custom => None,
+            // Memory reads our clock, and a cloud gives `None`. A directory makes a temporary file,
+            // which is no object, and gives `None` if that is not allowed.
             _ => self.fetch(transport, timeout).await,
         }
     }
@@ -153,6 +156,9 @@ async fn directory_time(
 ///
 /// The object has a random name, so that no cache can answer with an old one. `timeout` applies to
 /// each of the three requests.
+///
+/// The result has not been through the [`DateMonitor`]. [`StoreClock`] sees to that before it can
+/// end a lease. The first token of a record uses it as it is, for lack of any other source.
 ///
 /// # Errors
 /// The object cannot be written or read, or has no `Last-Modified`.

@@ -125,7 +125,8 @@ impl<S: ConditionalStore> ObjectStore for Adapter<S> {
     ) -> Result<PutResult> {
         let expected = match options.mode {
             PutMode::Create => None,
-            // Without an ETag we expect the empty version. `None` would turn this into a creation.
+            // Our versions always have an ETag. Without one we would expect the empty version,
+            // because `None` would turn this into a creation.
             PutMode::Update(version) => Some(version.e_tag.unwrap_or_default()),
             // The trait cannot express this, and the library never asks for it.
             PutMode::Overwrite => return unsupported("an unconditional write"),

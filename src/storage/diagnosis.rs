@@ -126,6 +126,7 @@ fn to_check_failure(error: RequestError, key: &Path) -> check::Failure<Error> {
         RequestError::PreconditionFailed(_) | RequestError::NotModified { .. } => {
             check::Failure::Refused
         }
+        // Some steps expect this, such as the read after a deletion. Others end as unclear.
         RequestError::NotFound { .. } => check::Failure::Absent,
         // Without ETags no conditional write is possible. If this repeats, the store fails, while
         // as an unclear answer it would be checked again and again.

@@ -248,9 +248,10 @@ impl RecordStore {
         };
 
         // We may have skipped the check of the store because of a cached result, and only a write
-        // shows whether that result still describes this bucket. If it does not, and a new check
-        // fails, then a rival's write may have been accepted too. Ours was applied, but nobody may
-        // hold a lock on the strength of it (hazard H52).
+        // shows whether that result still describes this bucket. If it does not, this call runs a
+        // new check, and if that does not pass, a rival's write may have been accepted too (hazard
+        // H52). `Applied` would then let the caller trust its lease, and `Failed` would leave its
+        // entry behind, so we report `Unknown`.
         if let WriteOutcome::Applied(version) = &outcome
             && let Err(error) = self.capabilities.on_record_written(&self.transport, version).await
         {
@@ -427,7 +428,8 @@ impl RecordStore {
         }
     }
 
-    /// Asks for the store's time, which may cost requests. `None` if there is no trustworthy one.
+    /// Asks for the store's time, which may cost requests. `None` if there is no trustworthy one,
+    /// and always for a cloud store, whose time comes in [`Read::now`].
     pub(crate) async fn fetch_time(&self, timeout: Duration) -> Option<StoreTimeBounds> {
         self.store_clock.fetch(&self.transport, timeout).await
     }

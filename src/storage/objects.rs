@@ -128,8 +128,9 @@ async fn read_once(
 ) -> Result<Option<FencedObject>> {
     match transport.get(path, None, usize::MAX, timeout).await {
         Ok(fetched) => FencedObject::from_fetched(path, fetched).map(Some),
-        // Unlike the read of a record, this believes even a 404 that looks like a proxy's. A write
-        // that relies on it is a creation, which the store refuses if the object exists.
+        // Unlike the read of a record, this believes even a 404 that looks like a proxy's. A false
+        // one can mislead a reader, but cannot let a former holder write: a write that relies on it
+        // is a creation, which the store refuses if the object exists.
         Err(RequestError::NotFound { .. }) => Ok(None),
         Err(error) => Err(error.into_error(path)),
     }
@@ -171,7 +172,8 @@ impl ObjectWrite<'_> {
         let mut retries = Retries::new(transport, policy);
         let outcome = retries.resolve(capabilities, &write, error, read, |found| match found {
             None => Found::Nothing,
-            // Two missing ids are no match, or another tool's write could pass for ours.
+            // Every write of ours has an id, so the first test is only defensive: with two missing
+            // ids, another tool's write would pass for ours.
             Some(object) if our_id.is_some() && object.last_write() == our_id => {
                 Found::OurWrite(&object.version)
             }

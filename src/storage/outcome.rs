@@ -56,8 +56,9 @@ pub enum WriteOutcome<Found = Box<Read>> {
     /// We cannot tell which attempt did it, so a lease in it must be measured from before the
     /// first. Measured from a later one, it could outlast the time that contenders wait.
     Applied(Version),
-    /// The object has another version than the expected one, so the write can no longer be applied.
-    /// It may have been applied earlier, though, and have been overwritten since.
+    /// The object is not as the write expects (it has another version, or is gone), so the write
+    /// can no longer be applied. It may have been applied earlier, though, and have been
+    /// overwritten since.
     Conflict(Found),
     /// The write may have been applied, or may still be.
     Unknown(Error),
@@ -72,6 +73,7 @@ pub struct RetryPolicy {
     pub request: Duration,
     /// No retry begins after this time. A request that has begun may end later.
     pub until: BootTime,
-    /// The largest number of attempts, including the first.
+    /// The largest number of attempts, including the first. The read-back of a write counts its own
+    /// attempts.
     pub attempts: u32,
 }

@@ -3,7 +3,8 @@
 //! Most errors do not prove that a write has failed. After a timeout, the store may have applied
 //! it, or may still do so. Even "precondition failed" proves nothing: a client, a proxy or a load
 //! balancer may have sent the request twice, and report the fate of the duplicate, which ran into
-//! the original (hazards H1, H4, H5). So we *read the object back*, and go by what we find:
+//! the original (hazards H1, H4, H5). So unless the error proves that the write had no effect, as
+//! when there was no connection, we *read the object back* and go by what we find:
 //!
 //! | the store holds | which means | so |
 //! | --- | --- | --- |
@@ -85,8 +86,9 @@ impl<'a> Retries<'a> {
             }
 
             if may_be_applied {
-                // We want to know badly enough to retry even if access is denied, since expired
-                // credentials may be replaced. Only an unreadable object will stay as it is.
+                // Without this read the outcome stays unknown, so we retry even if access is
+                // denied, since expired credentials may be replaced. An unreadable object, such as
+                // one with corrupt fence metadata, would only fail in the same way again.
                 let can_retry = |kind| kind != ErrorKind::UnreadableRecord;
                 let current = match self.read(&read, can_retry).await {
                     Ok(current) => current,
@@ -105,8 +107,9 @@ impl<'a> Retries<'a> {
                     }
                     Found::Nothing => write.expected.is_none(),
                 };
-                // While the precondition holds, we cannot report a conflict or a failure: the
-                // write could be applied right after the caller has heard of it (hazard H6).
+                // If it does not, no attempt can be applied any more, and to send it again is
+                // useless. While it does, we cannot report a conflict or a failure: the write could
+                // be applied right after the caller has heard of it (hazard H6).
                 if !precondition_holds {
                     // An ordinary lost race is not worth counting as ambiguous.
                     if matches!(error, RequestError::Indeterminate(_)) {
@@ -172,9 +175,9 @@ impl<'a> Retries<'a> {
     /// Sleeps before the next attempt, unless the policy allows none after `attempts_made`.
     async fn back_off(&mut self, attempts_made: u32) -> NextAttempt {
         let resume = self.transport.now().plus(self.backoff.next());
-        // If the sleep would end after `until`, no attempt could follow it, so we give up now. A
-        // store without timers allows one attempt only, and so never reaches the sleep, which would
-        // not end.
+        // If the sleep would end after `until`, no attempt could follow it, so we give up now.
+        // Callers whose clock cannot sleep set `attempts` to 1, and so never reach the sleep, which
+        // would not end.
         if attempts_made >= self.policy.attempts || resume >= self.policy.until {
             return NextAttempt::Forbidden;
         }

@@ -8,6 +8,9 @@
 //! That proof has to cover *duplicates*. A client or a proxy may send a request twice and report
 //! only the second response, so a clear rejection may hide an original that was applied (hazard
 //! H1). For cloud stores, the [`Exchange`] says how often our own connector has sent the request.
+//! It cannot count a proxy's duplicates. We accept that for refusals such as 400 or 403, which the
+//! original would almost always have met too, but never for a failed condition. At worst, an entry
+//! stays until its lease expires.
 
 use std::error::Error as StdError;
 
@@ -85,10 +88,10 @@ impl RequestError {
         let response = exchange.as_ref().and_then(|exchange| exchange.response.as_ref());
         let now = response.and_then(|response| response.now);
 
-        // The arms that do not return describe a request that was not applied. The first two of them
-        // do not ask whether it was a duplicate. For that to matter, the bucket would have to vanish,
-        // or another tool lease the blob, between the original and its duplicate. We could then not
-        // remove the entry anyway, and it expires like that of a crashed holder.
+        // The arms that do not return describe a request that was not applied, and do not ask
+        // whether it was a duplicate. For that to matter, the bucket would have to vanish, another
+        // tool lease the blob, or the directory be damaged between the original and its duplicate.
+        // We could then not remove the entry anyway, and it expires like that of a crashed holder.
         let (kind, message) = match error {
             E::NotModified { .. } => return Self::NotModified { now },
 
@@ -110,6 +113,7 @@ impl RequestError {
             E::Precondition { .. } if mentions(&error, hints::AZURE_LEASE) => {
                 (PermissionDenied, "another tool holds a lease on the blob")
             }
+            // A creation has met an object, or an update another version.
             E::AlreadyExists { .. } | E::Precondition { .. } => {
                 return Self::PreconditionFailed(error.into());
             }
@@ -153,8 +157,8 @@ impl RequestError {
     /// Classifies a timeout, or an error for which `object_store` has no kind, by what the
     /// connector has seen of the request.
     pub(super) fn classify_by_exchange(cause: BoxError, exchange: Option<Exchange>) -> Self {
-        // Without our connector we know nothing. And if it has sent a duplicate, we only know what
-        // became of that, while the original may have been applied.
+        // Without our connector we do not know whether the request has arrived. And if it has sent
+        // a duplicate, we only know what became of that, while the original may have been applied.
         let exchange = match exchange {
             Some(exchange) if exchange.sends <= 1 => exchange,
             _ => return Self::Indeterminate(cause),
@@ -235,14 +239,17 @@ impl RequestError {
     }
 
     /// Whether the store has answered 429 or 503, which asks for fewer requests.
+    /// `classify_by_exchange` makes both indeterminate, so no other variant can be one.
     pub(in crate::storage) fn is_throttled(&self) -> bool {
         matches!(self, Self::Indeterminate(cause) if mentions(&**cause, hints::THROTTLED))
     }
 
-    /// Whether our own timeout has ended the request, before or after it was sent.
+    /// Whether our own timeout has ended the request, before or after it was sent. The transport
+    /// then allows the next attempt more time.
     pub(super) fn is_timeout(&self) -> bool {
         match self {
-            // A timeout is `NotApplied` if it struck while we were still getting credentials.
+            // A timeout is `NotApplied` if it struck while we were still getting credentials. The
+            // other variants are clear answers, and so no timeouts.
             Self::Indeterminate(cause) | Self::NotApplied { cause, .. } => cause.is::<TimedOut>(),
             _ => false,
         }

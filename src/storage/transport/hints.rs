@@ -6,7 +6,9 @@
 //!
 //! Its result, an *explanation*, is an [`Error`] with a short message and a hint. Its kind matters
 //! too. [`Unavailable`](ErrorKind::Unavailable) means that the fault is transient and worth a
-//! retry, while any other kind lets the caller fail at once instead of waiting in vain.
+//! retry, while any other kind lets the caller fail at once instead of waiting in vain. The kind is
+//! used only for a request that was certainly not applied, though. Any other keeps the kind that
+//! its classification gave it, and takes just the message and the hint.
 
 use std::error::Error as StdError;
 use std::io;
@@ -106,8 +108,9 @@ fn explain_directory_error(error: &DirectoryError) -> Error {
 
 /// Explains those errors of a file system that an operator can repair.
 ///
-/// A lack of permission fails the caller at once. The others count as outages, because they can end
-/// while a holder still has time to renew. `is_full` singles out a lack of space.
+/// A lack of permission and a read-only file system fail the caller at once. The others count as
+/// outages, because they can end while a holder still has time to renew. `is_full` singles out a
+/// lack of space.
 fn explain_io_error(error: &io::Error) -> Option<Error> {
     use ErrorKind::{PermissionDenied, Unavailable};
 
@@ -180,8 +183,9 @@ fn explain_no_connection(error: &NoConnection) -> Error {
     let address_error =
         if *responded_before { ErrorKind::Unavailable } else { ErrorKind::InvalidUrl };
 
-    // The cases that use `Unavailable` directly are retried even before any response: a proxy, a
-    // resolver or the store itself may just be restarting.
+    // The first case is our own client's refusal of `http://`, which no retry changes. The cases
+    // that use `Unavailable` directly are retried even before any response: a proxy, a resolver or
+    // the store itself may just be restarting.
     let (kind, message, hint) = if says(&["URL scheme is not allowed"]) {
         return plain_http(store);
     } else if says(&["CaUsedAsEndEntity"]) {

@@ -96,7 +96,8 @@ pub(super) struct FetchedObject {
 }
 
 impl FetchedObject {
-    /// Whether the response looks as if something other than the store had sent it.
+    /// Whether the response looks as if something other than the store had sent it. Only cloud
+    /// stores have a response to judge, so other backends are never suspect.
     pub(super) fn is_suspect(&self) -> bool {
         self.response.as_ref().is_some_and(|response| !response.looks_authentic())
     }
@@ -216,6 +217,8 @@ impl Transport {
                 return Err(RequestError::PreconditionFailed("nothing to update".into()));
             }
             Err(error) => {
+                // Only silence suggests a slow link. After any other error, a longer timeout would
+                // just make reads slow to notice a lost packet.
                 if error.is_timeout() {
                     self.extend_read_back_timeout(timeout);
                 }
@@ -224,7 +227,8 @@ impl Transport {
         };
 
         // Without a version, the caller could never replace what it has written. A web page has
-        // none either, but we let it through, to be reported below as what it is.
+        // none either, but the check of a store would blame the store for `MissingETag`. So we let
+        // it through: it never looks authentic, and the read below finds the version or fails.
         let mut version = Version::from_put_result(result);
         let is_html_page = response.as_ref().is_some_and(|response| response.is_html_page);
         if version.is_empty() && !is_html_page {
@@ -249,13 +253,16 @@ impl Transport {
     /// Prepares for the read-back that follows a write which has timed out.
     ///
     /// The link may have become slow. Reads would find that out by timing out and doubling their
-    /// timeout, but a lease could expire meanwhile. So we raise it now to two thirds of `timeout`.
-    /// That is more than half, so [`attempt_timeout`](Self::attempt_timeout) grants the whole.
+    /// timeout, but a lease could expire meanwhile. So we raise it now to two thirds of `timeout`,
+    /// by reporting a wait of one third, which `on_timeout` doubles. That is more than half, so
+    /// [`attempt_timeout`](Self::attempt_timeout) grants the whole, up to
+    /// [`MAX_READ_BACK_TIMEOUT`].
     fn extend_read_back_timeout(&self, timeout: Duration) {
         self.read_rtt.lock().on_timeout(timeout.min(MAX_READ_BACK_TIMEOUT) / 3);
     }
 
-    /// Reads an object, and returns its version if it has this `body` and this metadata.
+    /// Reads an object, and returns its version if it has this `body` and this metadata. `None`
+    /// also if the read fails, and the write then counts as one that may have been applied.
     async fn find_written(
         &self,
         key: &Path,
@@ -457,7 +464,8 @@ impl Transport {
 
         let rtt = if kind.is_read() { &self.read_rtt } else { &self.write_rtt };
         match &result {
-            // The store may have become slow. With the same timeout, the retry would fail too.
+            // The store may have become slow, so the next attempt gets twice as long. With the same
+            // timeout, it would fail too.
             Err(error) if error.is_timeout() => rtt.lock().on_timeout(timeout),
             // A refused connection or a proxy's error comes back quickly without the store having
             // done any work, and would make it seem faster than it is.

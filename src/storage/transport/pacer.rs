@@ -153,6 +153,7 @@ impl Pace {
     }
 
     fn on_accepted(&mut self, sent: BootTime) {
+        // Only a gap between two writes of ours, with no other in between, shows a rate.
         if let Some(previous) = self.last_accepted {
             self.lower_ceiling(sent.since(previous));
         }

@@ -52,7 +52,8 @@ impl UsualShape {
     /// instead of as a fact about the record.
     fn admits(&self, shape: &ResponseShape) -> bool {
         match &*self.learned.lock() {
-            // We have nothing to compare with yet, but a body after a write is odd in itself.
+            // We have nothing to compare with yet, so reads pass. A body after a write is odd in
+            // itself, and without this test a login page could acknowledge our first write.
             None => !shape.write_has_body,
             Some(usual) => {
                 // Extra headers are harmless. It is missing ones that give an impostor away.
@@ -97,7 +98,8 @@ pub(in crate::storage) struct ObservedResponse {
 }
 
 impl ObservedResponse {
-    /// Whether it looks like the store's earlier responses.
+    /// Whether it looks like the store's earlier responses. A web page never does, or a login page
+    /// would pass while we have learned nothing yet.
     pub(in crate::storage) fn looks_authentic(&self) -> bool {
         !self.is_html_page && self.usual.admits(&self.shape)
     }
