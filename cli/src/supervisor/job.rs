@@ -85,7 +85,8 @@ impl Job<'_> {
 
         // The lease may have been lost or run out since the acquisition. The watchdog would refuse
         // to start the child only once KILL is due, and with `--on-lost warn` not at all, so the
-        // child could start without the lock.
+        // child could start without the lock. For shards this notices only a loss, so a deadline
+        // that has merely passed is left to the watchdog.
         if !guard.is_held() {
             return Err(watchdog::lost_before_start());
         }
@@ -109,7 +110,8 @@ impl Job<'_> {
             biased;
             outcome = supervisor.run(environment) => outcome,
             // Under a session, renewals do not touch the lock's own record. Without these reads,
-            // the child would work on after that record was deleted or replaced.
+            // the child would work on after that record was deleted or replaced. This never
+            // completes: a loss that it finds reaches the supervisor through `lease`.
             never = guard.confirm_at_each_renewal() => match never {},
         }
     }

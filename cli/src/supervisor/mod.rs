@@ -147,8 +147,9 @@ impl<'a> Supervisor<'a> {
         });
 
         let outcome = loop {
-            // A child whose lease has ended is past yielding, and the watch has nothing more to
-            // say.
+            // Once the lease has ended, a yield would name the wrong reason for the child's end,
+            // and would send TERM even with `--on-lost warn`. The watch never completes again then,
+            // so its condition is only defensive.
             let lease_is_live = self.lease_view != LeaseView::Ended;
             tokio::select! {
                 biased;
@@ -191,7 +192,8 @@ impl<'a> Supervisor<'a> {
         self.terminal.on_child_forked(pid);
     }
 
-    /// Looks after what changes without a notification.
+    /// Looks after what changes without a notification: the orphans that we adopt, and the end of
+    /// `--min-hold`. It runs whenever nothing else has happened for `MAX_SLEEP`.
     fn on_tick(&mut self) {
         self.refresh_unrelated_children();
         self.send_holders_if_changed();
@@ -307,8 +309,9 @@ impl<'a> Supervisor<'a> {
         let status = self.lease.status();
         self.update_status_file(&status);
 
-        // If we have seen the lease end, the user knows the cause. Otherwise we explain it now: the
-        // watchdog acts ahead of the lease's deadline, so the library may never report a loss.
+        // If we have seen the lease end, `on_lease_changed` has told the user why. Otherwise we
+        // explain it now: the watchdog acts ahead of the lease's deadline, so the library may never
+        // report a loss.
         if self.lease_view != LeaseView::Ended {
             let cause = match (&status.phase, self.config.max_hold) {
                 (LeasePhase::Lost(reason), _) => self.cause_of_loss(reason),
@@ -322,8 +325,9 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    /// Puts the library's reason for a loss into words. `--max-hold` is kept apart, because the
-    /// user has asked for that end, and the lock's history names it as the reason.
+    /// Puts the library's reason for a loss, such as a takeover or a break, into words.
+    /// `--max-hold` is kept apart, because the user has asked for that end, and the lock's history
+    /// names it as the reason.
     fn cause_of_loss(&self, reason: &LossReason) -> LeaseEndCause {
         match (reason, self.config.max_hold) {
             (LossReason::MaxHold, Some(max_hold)) => LeaseEndCause::MaxHold(max_hold),
@@ -399,8 +403,10 @@ impl<'a> Supervisor<'a> {
         // The child may have ended just after the host woke from a sleep, before the watchdog could
         // pause it. The lease is then overdue, and only a renewal can show that nobody else had the
         // lock in between. We wait for it for up to `--max-pause`, or until a termination signal.
-        // Without that renewal, the run is reported as having finished without the lock. A child
-        // that was stopped because of the lease counts as failed anyway, so we do not wait then.
+        // Without that renewal, the caller's release finds the lease lost, and reports that the
+        // child finished without the lock. (A shard worker releases nothing, and reports only a
+        // loss that the library has seen.) A child that was stopped because of the lease counts as
+        // failed anyway, so we do not wait then.
         let timeout = match self.stop_reason {
             Some(StopReason::Lease) => Duration::ZERO,
             Some(StopReason::Yield) | None => self.config.policy.max_pause(),
@@ -459,7 +465,8 @@ impl<'a> Supervisor<'a> {
         Ok(Outcome::WatchdogDied { holders_to_free })
     }
 
-    /// Notes which of our children must be spared if we have to end the child's processes.
+    /// Notes which of our children must be spared if we have to end the child's processes. The
+    /// watchdog is left out. We reap it before that, and one of those processes could get its pid.
     fn refresh_unrelated_children(&mut self) {
         let mut children = procfs::children(getpid().as_raw());
         children.retain(|child| *child != self.watchdog.pid().as_raw());
@@ -509,8 +516,9 @@ impl<'a> Supervisor<'a> {
 }
 
 /// Whether the lease is past its deadline, but could still be saved by a late renewal.
-/// `renews_late` is false once the lease has ended, so a wait for this to become false also ends at
-/// a loss.
+/// `renews_late` is false without pauses, at a final deadline such as that of `--max-hold`, and
+/// once the lease has ended. No renewal can come in those cases, so a wait for one would be in
+/// vain.
 fn is_overdue(status: &LeaseStatus) -> bool {
     status.renews_late
         && Timestamp::at(status.boot_deadline, status.wall_deadline).reached(Timestamp::now())

@@ -103,9 +103,10 @@ impl TerminalState {
         AfterChildStop::StopSupervisor(signal)
     }
 
-    /// Call it when the supervisor has got CONT. Returns whether the child needs CONT too. It does
-    /// not unless job control has stopped it, since a CONT would also continue processes that the
-    /// user's command has stopped on purpose.
+    /// Call it when the supervisor has got CONT. After `fg`, it passes the terminal on to the
+    /// child. Returns whether the child needs CONT too. It does not unless job control has stopped
+    /// it, since a CONT would also continue processes that the user's command has stopped on
+    /// purpose.
     #[must_use]
     pub(super) fn end_any_suspension(&mut self) -> bool {
         if self.suspension == Suspension::None {

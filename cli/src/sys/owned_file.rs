@@ -27,7 +27,8 @@ pub(crate) enum OpenError {
     Untrusted(String),
 }
 
-/// Opens a regular file for reading, if only `owners` and its group can have written it.
+/// Opens a regular file for reading, if only `owners` and its group can have written it. We check
+/// the file and, if `path` is one, the link to it, but not the directories above them.
 pub(crate) fn open(path: &Path, owners: &[Uid]) -> Result<File, OpenError> {
     let entry = match fs::symlink_metadata(path) {
         Ok(entry) => entry,

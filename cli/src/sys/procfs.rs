@@ -1,9 +1,9 @@
 //! What Linux's `/proc` says about processes.
 //!
-//! Everything here can be out of date by the time it is returned, because processes fork and end
-//! at any moment, and the kernel reuses their pids. `/proc` may also be missing, as on macOS, or
-//! hide the processes of other users. So nothing here fails: what cannot be read is `None`, false
-//! or empty.
+//! Everything here can be out of date by the time it is returned, because processes fork and end at
+//! any moment, and the kernel reuses their pids. `/proc` may also be missing, as on macOS, or hide
+//! the processes of other users. So no read here fails: what cannot be read is `None`, false or
+//! empty.
 
 use std::ffi::CStr;
 use std::fs;
@@ -127,7 +127,9 @@ impl ProcessInfo {
         if self.still_has_its_pid() { kill(Pid::from_raw(self.pid), signal) } else { Ok(()) }
     }
 
-    /// Returns `None` if no pidfd can be used. The caller then falls back on `kill`.
+    /// Returns `None` if no pidfd can be opened, also because the process is gone. The caller then
+    /// falls back on `kill`. The two conversions of numbers fail only for values that we do not
+    /// pass.
     #[cfg(target_os = "linux")]
     fn signal_by_pidfd(&self, signal: Signal) -> Option<nix::Result<()>> {
         use rustix::process::{self as system, PidfdFlags};

@@ -26,8 +26,8 @@ use crate::clock::Timestamp;
 use crate::output::exit::{self, CliError};
 use crate::sys::process::{self, ChildStatus};
 
-/// The termination signals of all systems. ABRT is one because systemd sends it to a service that
-/// hangs.
+/// The termination signals of all systems: common ones that come from outside and would kill us by
+/// default. ABRT is one because systemd sends it to a service that hangs.
 const TERMINATION: [i32; 10] =
     [SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2, SIGALRM, SIGABRT, SIGXCPU, SIGIO];
 
@@ -42,7 +42,8 @@ pub(crate) const JOB_CONTROL: [i32; 3] = [SIGTSTP, SIGTTIN, SIGTTOU];
 /// twice.
 pub(crate) const SIGNAL_DEBOUNCE: Duration = Duration::from_secs(1);
 
-/// The termination signals that only Linux has.
+/// The termination signals that only Linux has. By default they kill a process like the others, and
+/// containers use some of them to stop their first process.
 fn linux_termination_signals() -> impl Iterator<Item = i32> {
     #[cfg(target_os = "linux")]
     return (nix::libc::SIGRTMIN()..=nix::libc::SIGRTMAX()).chain([nix::libc::SIGPWR]);
@@ -140,7 +141,8 @@ impl Signals {
         self.asked_to_end
     }
 
-    /// Whether any signal so far was INT.
+    /// Whether any signal so far was INT. If the child has died of INT, this tells whether we got
+    /// it too, as we do from a ^C while we are in the foreground.
     pub(crate) fn was_interrupted(&self) -> bool {
         self.was_interrupted
     }
@@ -198,6 +200,9 @@ impl Signals {
                 return Poll::Ready(SignalEvent::Continued);
             }
 
+            // We note the time, or a duplicate that arrives after the child has ended would count
+            // as repeated, and would abort the release. The signals above end no wait, and so do
+            // not count.
             let signal = ready!(self.poll_termination(cx));
             self.last_termination = Some(Timestamp::now());
             Poll::Ready(SignalEvent::Forward(signal))

@@ -1,7 +1,8 @@
 //! When the child gets TERM and KILL, so that it never outlives the lease.
 //!
 //! We count backwards from the deadline of the lease, after which another process may hold the
-//! lock. Each renewal moves all three times, so a healthy child never sees either signal.
+//! lock. Each renewal moves all three times, so a healthy child sees neither signal unless it
+//! reaches `--max-hold`. With `--on-lost warn` the user has chosen to do without both.
 //!
 //! ```text
 //! ──── renewal ─────────── TERM ──────────── KILL ──────────── deadline of the lease ────►

@@ -24,9 +24,10 @@
 //! grace period, all that were there at the start get it, whether or not their parents have ended.
 //!
 //! **Invariant.** From the deadline of KILL on, every process is stopped or killed. Only later
-//! deadlines, which come from an acknowledged renewal, let it continue (hazard H41). The exception
+//! deadlines, which come from an acknowledged renewal, let it continue (hazard H41). One exception
 //! is the watchdog of a `leaselock run` inside the tree, which is continued so that it can free its
-//! own lock.
+//! own lock. The other is a process that our signals do not reach, about which we can only warn.
+//! With `--on-lost warn`, for which `policy.stops_child()` is false, the deadlines never come.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -155,7 +156,8 @@ impl Enforcer {
         let now = Timestamp::now();
 
         // The child has asked Linux for a TERM at the death of its parent, so ours would be its
-        // second. But Linux forgets that request when a process changes its user or group.
+        // second. But Linux forgets that request when a process changes its user or group. Then,
+        // and on other systems, the child has had no TERM, and `end_after_crash` sends one.
         if procfs::has_our_credentials(child.as_raw()) {
             enforcer.on_term_sent_to_child(now);
         }
@@ -182,15 +184,17 @@ impl Enforcer {
     pub(super) fn forward(&mut self, signal: i32) {
         let now = Timestamp::now();
 
-        // The child has been reaped, so its pid may belong to another process by now.
+        // The child has been reaped, so its pid may belong to another process by now. The signal is
+        // dropped, and `end_leftovers` sees to the rest of the tree.
         if self.child_exit.is_some() {
             return;
         }
 
         if !self.may_run(now) {
             // A paused child could handle the signal only after a renewal, which may take as long
-            // as `--max-pause`. The user wants it to end now, so we give the lease up. If the tree
-            // is being ended already, the request adds nothing, and is dropped.
+            // as `--max-pause`. The user, or the supervisor for a yield, wants it to end now (INT,
+            // TERM or QUIT, for example), so we give the lease up. If the tree is being ended
+            // already, the request adds nothing, and is dropped.
             if signals::asks_to_end(signal) {
                 self.end_because_of_lease(now);
                 return;
@@ -224,7 +228,8 @@ impl Enforcer {
         }
     }
 
-    /// Passes on a TERM from outside. No KILL follows, because the lease is still being renewed.
+    /// Passes on a TERM from outside, or the supervisor's request to yield. This schedules no KILL,
+    /// because the lease is renewed for as long as the child cleans up.
     fn forward_term(&mut self, now: Timestamp) {
         // One request often reaches us twice: `timeout`, for example, signals its command and then
         // its whole group. A later TERM is a deliberate second request, and goes through.
@@ -356,7 +361,8 @@ impl Enforcer {
 
         if self.is_stuck() {
             // KILL has not worked, and waiting could take forever. We report the end, and so let
-            // the lock be released although these processes remain.
+            // the lock be released. These processes may then overlap with the next holder, so the
+            // user has to know.
             self.warn_with_names("cannot stop processes in the background");
         } else if self.policy.stops_child() {
             // The remaining processes are being ended, or soon will be.
@@ -379,8 +385,8 @@ impl Enforcer {
     /// Returns whether all its work is over. Only then may the caller free the lock before the
     /// lease expires (hazard H42).
     pub(crate) async fn end_after_crash(&mut self) -> bool {
-        // A container goes on when its docker client is killed. We must look for such clients now,
-        // while they still exist.
+        // A client of a service, such as `docker run`, has a daemon do its work, which goes on when
+        // the client is killed. We must look for such clients now, while they still exist.
         let uses_a_service = self.tree.all().iter().any(unstoppable::uses_a_service);
         self.end_within_lease(Timestamp::now());
 
@@ -452,8 +458,8 @@ impl Enforcer {
         if !self.deadlines.may_pause {
             return false;
         }
-        // The container of a paused `docker run` would work on, and `script` can hang after a
-        // pause.
+        // Some programs must not be paused: the container of a `docker run` would work on, and
+        // `script` can hang afterwards.
         if !self.tree.all().iter().all(unstoppable::may_be_paused) {
             return false;
         }
@@ -480,6 +486,8 @@ impl Enforcer {
         let Some(resumed_at) = self.resumed_at else { return };
         if resumed_at.plus(RESUME_SETTLE_TIME).reached(now) {
             self.resumed_at = None;
+            // Otherwise the end of the next pause would also continue the processes of this one,
+            // even if the user's command has stopped them since.
             self.tree.forget_pause();
         } else {
             self.tree.resume_again();
@@ -499,7 +507,8 @@ impl Enforcer {
     /// Ends the processes that the child has left behind, since they must not work after the
     /// release.
     fn end_leftovers(&mut self, child_ended_at: Timestamp, now: Timestamp) {
-        // With `--on-lost warn` they may run on.
+        // With `--on-lost warn` they may run on. `poll_exit` then reports the end without waiting
+        // for them.
         if !self.policy.stops_child() {
             return;
         }
@@ -551,8 +560,9 @@ impl Enforcer {
     /// Schedules TERM for all current processes, after three quarters of `grace`.
     ///
     /// A shell runs its trap only when its foreground command has ended, so that command needs a
-    /// TERM of its own, in time for the trap to run. We list the processes now, because those that
-    /// start later may be the clean-up itself.
+    /// TERM of its own. The last quarter is left for the trap. We list the processes now, because
+    /// those that start later may be the clean-up itself. Those below a nested `leaselock run` are
+    /// left out, since they get their TERM from its watchdog.
     fn schedule_term(&mut self, now: Timestamp, grace: Duration) {
         let mut at = now.plus(grace / 4 * 3);
         // Repeated requests must not postpone it.
@@ -583,8 +593,10 @@ impl Enforcer {
         let was_told_to_end = self.is_ending() || self.child_term_at.is_some();
         let orphans_are_due = self.child_exit.is_some() && was_told_to_end;
 
-        // Going from the top down takes further steps, which we do not make with `--on-lost warn`,
-        // and needs a visible tree. Failing that, all processes get their TERM together.
+        // Going from the top down takes further steps. With `--on-lost warn` there are none,
+        // because `poll_exit` reports the child's end at once. It also needs a *visible* tree,
+        // whose processes we can list in `/proc`. Failing either, all processes get their TERM
+        // together, or those further down would miss theirs.
         let can_go_top_down = self.policy.stops_child() && self.tree.is_visible();
         let all_are_due = orphans_are_due && !can_go_top_down;
 

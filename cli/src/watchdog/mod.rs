@@ -128,6 +128,8 @@ impl Watchdog {
                     // The pipe has closed: the supervisor is dead.
                     (None, _) => break,
                     (Some(ToWatchdog::Start { environment, gets_terminal, deadlines }), _) => {
+                        // The supervisor sends this only while no child runs. With `--on-lost
+                        // warn`, not even our death may stop the child.
                         let dies_with_parent = policy.stops_child();
                         let setup = ChildSetup { environment, gets_terminal, dies_with_parent };
                         match self.start_child(command, setup, policy, deadlines) {
@@ -137,12 +139,15 @@ impl Watchdog {
                             }
                         }
                     }
+                    // This counts without a child too: the list comes before `Start`, and is
+                    // emptied after `Ended`, so that a later crash frees nothing that was released.
                     (Some(ToWatchdog::Holders(current)), _) => holders = current,
                     (Some(ToWatchdog::Deadlines(deadlines)), Some(enforcer)) => {
                         enforcer.set_deadlines(deadlines);
                     }
                     (Some(ToWatchdog::Signal(signal)), Some(enforcer)) => enforcer.forward(signal),
-                    // The supervisor sent this before it learned that no child is running.
+                    // The supervisor sent this before it learned that no child is running. It is
+                    // dropped, and the next `Start` brings deadlines of its own.
                     (Some(ToWatchdog::Deadlines(_) | ToWatchdog::Signal(_)), None) => {}
                 },
                 _ = sigcont.recv() => {
@@ -188,13 +193,15 @@ impl Watchdog {
         deadlines: SignalDeadlines,
     ) -> Result<Enforcer, CliError> {
         // The supervisor has checked the lease, but either process may have been frozen since. The
-        // child would then run without the lock until our first step.
+        // child would then run without the lock until our first step. If only TERM is due, the
+        // lease is still valid, and that step pauses or ends the child in time.
         if deadlines.kill.reached(Timestamp::now()) {
             return Err(lost_before_start());
         }
 
         // This makes us adopt orphans, so it must precede the child, which may detach a daemon at
-        // once. The watchdog has no other children.
+        // once. The list of children to spare is empty, because all children of the watchdog come
+        // from the user's command.
         let tree = ProcessTree::new(Vec::new());
 
         // The child sends its pid itself, before its exec. If we sent it afterwards and died in

@@ -24,7 +24,9 @@ use crate::sys::process;
 use crate::sys::procfs::{self, ProcessIdentity, ProcessInfo};
 
 /// How often we walk the tree to stop processes that were forked during the previous walk. There
-/// has to be a limit, because a process of another user cannot be stopped and may fork forever.
+/// has to be a limit, because a process of another user cannot be stopped and may fork forever. At
+/// the limit a pause counts as failed, so a lower value ends more trees that fork busily, and a
+/// higher one delays their KILL.
 const MAX_STOP_PASSES: usize = 20;
 /// How long a pause waits, in total, for parents to stop before it stops their children. It must
 /// fit into the margin between KILL and the end of the lease, which is this long for a TTL of 1 s.
@@ -80,14 +82,16 @@ impl ProcessTree {
     pub(super) fn poll_empty(&mut self) -> bool {
         let group_is_alive = self.poll_group_alive();
         if !self.adopts_orphans {
-            // Orphans go to init, so the group is all that we can know about.
+            // Orphans go to init, so the group is all that we can know about. We miss a daemon that
+            // has left it, but waiting for our own children would miss every orphan.
             !group_is_alive
         } else if self.is_visible && !self.unrelated_children.is_empty() {
             // The kernel's answer would include the unrelated children, which may never end.
             self.roots().is_empty()
         } else {
             // Every descendant is our child or below one. If there are unrelated children that we
-            // cannot tell apart without `/proc`, this errs towards "not empty", which is safe.
+            // cannot tell apart without `/proc`, this errs towards "not empty". The caller then
+            // gives up some time after KILL, and lets the lease expire instead of freeing the lock.
             !process::has_children()
         }
     }
@@ -196,7 +200,8 @@ impl ProcessTree {
         }
 
         // We find the children of a process that `/proc` hides only when we adopt them after its
-        // death. Through the group, we may reach them now.
+        // death. Through the group, we may reach them now. A nested watchdog has a group of its
+        // own, so this does not hit it.
         self.signal_group(Signal::SIGKILL);
     }
 

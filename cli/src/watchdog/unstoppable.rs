@@ -69,7 +69,8 @@ fn warning_about(process: &ProcessInfo) -> Option<String> {
     }
 }
 
-/// Whether it is safe to pause this process with SIGSTOP, and to continue it later.
+/// Whether it is safe to pause this process with SIGSTOP, and to continue it later. If not, the
+/// watchdog ends the whole tree at its deadline instead of waiting for a late renewal.
 ///
 /// The work of a service would go on during the pause, whereas a TERM gives its client the chance
 /// to end it. `script` of util-linux 2.38 has hung after a pause, and we would then renew the lease

@@ -124,8 +124,10 @@ impl Campaign<'_> {
                 break term;
             }
 
-            // An election gets here after a loss. A worker gets here when its shards have changed,
-            // which is routine and needs no message.
+            // An election gets here after a loss or the watchdog's death. A shard worker gets here
+            // when its shards have changed, which is routine and needs no message. Nor does it need
+            // the check, since the watchdog has just reported the child's end. If it dies after
+            // that, the next term ends the campaign with an error.
             if self.job.kind == JobKind::Election {
                 // Only the watchdog can start the child, and we cannot fork a new one now that we
                 // have threads. We would win the lock only to give it up again.
@@ -146,7 +148,9 @@ impl Campaign<'_> {
             // expire. For the same reason we do not shut down, which would end our session.
             std::mem::forget(self.request);
         } else if self.request.needs_cleanup() {
-            // Plain locks and `--once` skip this branch, since their release is all they need.
+            // Plain locks and `--once` do not get here, and exit at once. They have no quorum, and
+            // normally leave nothing behind after their release.
+            //
             // Before its first use, each store is checked for working conditional writes, and a
             // quorum does not wait for the checks of its slower stores. We let them finish, so that
             // the next run finds their results cached, unless the user is waiting for an error or
@@ -241,8 +245,9 @@ impl Campaign<'_> {
                 biased;
                 Some(()) = identity_locked => {
                     // We keep the local lock from now on, and asking for it again would wait
-                    // forever. The wait at the store starts over with the identity, and gets only
-                    // the rest of the timeout.
+                    // forever. `None` disables this branch, as it does without `--identity`. The
+                    // wait at the store starts over with the identity, and gets only the rest of
+                    // the timeout.
                     self.identity_lock = None;
                     self.request.set_identity(args.identity.as_deref().unwrap_or_default());
                     timeout = timeout.map(|timeout| timeout.saturating_sub(started.elapsed()));
@@ -255,7 +260,8 @@ impl Campaign<'_> {
 
             match outcome {
                 // This process was frozen after the acquisition, and the lease has run out. No work
-                // has been done under it, so we can try again instead of failing.
+                // has been done under it, so we try again, with the same timeout, instead of
+                // failing.
                 AcquireOutcome::Acquired(guard) if !guard.is_held() => {
                     self.release(guard, None).await;
                 }
@@ -335,11 +341,12 @@ impl Campaign<'_> {
         child: &ChildEnd,
     ) -> Result<TermEnd, CliError> {
         let has_shards = matches!(guard, AnyGuard::Shards(_));
-        // A child that we stopped may answer TERM with 0. If we recorded that as a success, its
-        // unfinished work would never run again.
+        // A child that we stopped because of the lease may answer TERM with 0. If we recorded that
+        // as a success, its unfinished work would never run again.
         let has_succeeded = child.exit_code() == 0 && !child.was_stopped_for_lease();
 
         let loss = match guard {
+            // This is the guard of `--once`. Recording the success also gives the lock up.
             AnyGuard::Run(run) if has_succeeded => match self.record_success(run).await {
                 Ok(loss) => loss,
                 Err(error) => {
@@ -371,7 +378,9 @@ impl Campaign<'_> {
         };
         self.summary.report.set_outcome(outcome);
 
-        // Only a worker starts again after it has yielded. For others, `--yield-after` is the end.
+        // Only a shard worker starts again after it has yielded, because its other shards still
+        // need a child. It does so even after a loss, whose exit code then counts only if no term
+        // follows. Any other job has made way for a waiter (`--yield-after`), and ends.
         if has_shards && child.stop_reason == Some(StopReason::Yield) {
             Ok(TermEnd::ShardsChanged { exit_code })
         } else {
@@ -393,8 +402,9 @@ impl Campaign<'_> {
     }
 
     /// Returns who got the INT, if the child died of a ^C that was typed at the terminal. We then
-    /// die of INT too, so that a shell's loop around us ends. If neither the child nor we were in
-    /// the foreground, or we got no INT, it came from `kill`, and we only pass on the exit code.
+    /// die of INT too, so that a shell's loop around us ends. If the INT cannot have come from the
+    /// terminal, it came from `kill`, and we only pass on the exit code. We cannot tell a
+    /// `kill -INT` to the foreground from a ^C.
     fn ctrl_c_that_killed(&self, child: &ChildEnd) -> Option<CtrlC> {
         // A child that handles ^C and exits has dealt with it, and a shell would carry on too.
         if child.fatal_signal() != Some(SIGINT) {
