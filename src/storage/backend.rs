@@ -18,7 +18,8 @@ pub(super) enum Backend {
     /// A bucket behind our own HTTP connector, which observes all requests and responses.
     #[cfg_attr(not(feature = "__http"), allow(dead_code))]
     Cloud {
-        /// Whether conditions compare a digest of the body, as on S3.
+        /// Whether conditions compare a digest of the body, as on S3. Azure and Google give each
+        /// write a new version instead.
         has_digest_etags: bool,
     },
     /// The caller's own [`ObjectStore`], about which we have to assume the worst.
@@ -43,7 +44,8 @@ impl Backend {
     }
 
     /// Whether no network is involved. Conditional writes are then atomic by construction, so the
-    /// store is used without the check of its conditions.
+    /// store is used without the check of its conditions. A wrong "yes" could give a lock two
+    /// holders, while a wrong "no" costs that check and some extra reads.
     ///
     /// A directory on a share, which `share` names if there is one, is not local: a network file
     /// system may send a request twice, and may let two writers win. The caller's own store may be
@@ -60,7 +62,9 @@ impl Backend {
     ///
     /// A conditional write would then overlook a change that was made since its read. Records
     /// always differ by their nonce, but on such a store the users' objects are padded to make them
-    /// differ. Memory and directories give each write a new version, whatever its body.
+    /// differ, unless they are written only once or the user vouches for the store. Memory and
+    /// directories give each write a new version, whatever its body. The caller's own store may be
+    /// S3, and a needless padding costs less than a lost update.
     pub(super) fn may_repeat_versions(&self) -> bool {
         match self {
             Self::Memory | Self::Directory(_) => false,
@@ -79,7 +83,9 @@ pub(super) struct OpenedStore {
 }
 
 impl OpenedStore {
-    /// The caller's own store, whose location we do not know.
+    /// The caller's own store, whose location we do not know. Without an identity, it has no
+    /// wake-ups or hand-offs between processes, and a quorum cannot notice that it was opened
+    /// twice.
     pub(super) fn custom(objects: Arc<dyn ObjectStore>, prefix: Path) -> Self {
         Self { objects, backend: Backend::Custom, prefix, identity: None }
     }

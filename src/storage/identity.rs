@@ -9,13 +9,14 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 /// Tells a store from the others that this host uses.
 ///
 /// It is made from the settings that are in effect, whether they come from the URL, an option, a
-/// variable or a profile. Both parts are digests, because settings may be secret.
+/// variable or a profile, but not from a program's own provider of credentials. Both parts are
+/// digests, because settings may be secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct StoreIdentity {
     /// The server and the bucket, or the directory. It is equal for the spellings of a store that
     /// we can recognise, which two DNS names of one server are not. A quorum refuses two members
     /// with one address as listed twice. Prefixes do not count, because all prefixes of one bucket
-    /// fail together.
+    /// fail together. Those who compare locks and not stores add the prefix or the key themselves.
     pub(crate) address: u64,
     /// Everything else that could make one address lead to different objects, such as the account.
     /// A lease is only handed off to a process for which this is equal too, because otherwise that

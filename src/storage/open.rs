@@ -36,8 +36,9 @@ pub(crate) fn url(text: &str, mut options: OpenOptions) -> Result<(RecordStore, 
     let mut url = Url::parse(text).map_err(|error| not_a_url(text, error))?;
     reject_misleading(text, &url)?;
 
-    // An option in the URL replaces the caller's option of the same spelling. Once the secrets are
-    // removed, errors may quote `url`.
+    // The options have to be taken out first, because `remove_secrets` drops the query. An option
+    // in the URL replaces the caller's option of the same spelling. Once the secrets are removed,
+    // errors may quote `url`.
     options.store_options.extend(options_in(&url));
     remove_secrets(&mut url);
 
@@ -50,7 +51,8 @@ pub(crate) fn url(text: &str, mut options: OpenOptions) -> Result<(RecordStore, 
         ObjectStoreScheme::MicrosoftAzure => cloud::azure::open(&url, &options)?,
         #[cfg(feature = "gcp-base")]
         ObjectStoreScheme::GoogleCloudStorage => cloud::gcs::open(&url, &options)?,
-        // Plain HTTP servers end up here, and so do the clouds whose Cargo feature is off.
+        // An `http` URL ends up here, as does an `https` URL whose host is of no known cloud, and
+        // so do the clouds whose Cargo feature is off.
         other => return Err(unsupported(&url, &other)),
     };
     opened.prefix = full_prefix(&opened.prefix, &options)?;
@@ -72,6 +74,9 @@ pub(crate) fn object_store(
 }
 
 /// A store on the caller's own [`ObjectStore`], with the clock and the randomness of `store`.
+///
+/// It is for the users' objects on another server than their locks. It therefore has to pass its
+/// own check, even if the user has vouched for `store`.
 pub(crate) fn with_object_store(store: &RecordStore, objects: Arc<dyn ObjectStore>) -> RecordStore {
     let options = OpenOptions {
         clock: Arc::clone(&store.clock),
@@ -243,7 +248,8 @@ fn unusable_directory(root: &std::path::Path, error: object_store::Error) -> Err
     let unusable = Error::new(kind, format!("the directory {} cannot hold locks", root.display()));
 
     match hints::explain(&error) {
-        // The explanation of a missing directory or of a mounted bucket says everything already.
+        // The explanation of a missing directory (`NotFound`) or of a bucket that is mounted as one
+        // (`NotSupported`) names the directory and has the right kind already.
         Some(explanation) if matches!(error, NotFound { .. } | NotSupported { .. }) => explanation,
         // Any other may not name the directory, so we keep our message and take only the hint.
         Some(explanation) => {

@@ -174,11 +174,13 @@ impl CredentialSources {
 
         for source in self.sources(&profile) {
             // A source that is not configured returns `None`. One that is configured and fails ends
-            // the search, because it is the one that the user means.
+            // the search, or we would act as another identity than the user means.
             if let Some(credentials) = source.provide_credential_dyn(&self.context).await? {
                 return Ok(credentials);
             }
         }
+        // We get here only if a variable has turned off the host's metadata service. Otherwise a
+        // host without credentials ends above, with the error of that last source.
         Err(reqsign_core::Error::config_invalid("no source has credentials"))
     }
 
@@ -206,7 +208,8 @@ impl CredentialSources {
         // The host's metadata service comes last, since only a timeout may show that there is none.
         let mut host = aws::IMDSv2CredentialProvider::new();
         // Some metadata services know only version 1 of the protocol, which has no session token
-        // and is less safe. As in `object_store`, the user has to ask for it.
+        // and is less safe. As in `object_store`, the user has to ask for it. Any value but `false`
+        // does, even `0`.
         if self.context.env_var("AWS_IMDSV1_FALLBACK").is_some_and(|on| on != "false") {
             host = host.with_imdsv1_fallback();
         }
@@ -231,7 +234,8 @@ impl CredentialProvider for CredentialSources {
         }
 
         let found = self.fetch().await.map_err(|error| credential_error(with_context(&error)))?;
-        // Despite its name, `expires_in` is a point in time.
+        // Despite its name, `expires_in` is a point in time. If it is nearer than the margin, the
+        // refetch is due at once, so each request asks the source until that has newer credentials.
         let refetch_at = match found.expires_in {
             Some(expiry) => expiry - EXPIRY_MARGIN,
             None => Timestamp::now() + REREAD_INTERVAL,
@@ -270,8 +274,9 @@ fn effective_variables(
     }
     variables.retain(|_, value| !value.is_empty());
 
-    // `AWS_DEFAULT_PROFILE` is the older name, which the command `aws` still reads. `reqsign` gets
-    // it under the newer name, unless that is set too. The option wins over both.
+    // `AWS_DEFAULT_PROFILE` is the older name, which the command `aws` still reads, and without
+    // which we would use the default profile. `reqsign` gets it under the newer name, unless that
+    // is set too. The option wins over both.
     if let Some(older) = variables.get("AWS_DEFAULT_PROFILE").cloned() {
         variables.entry("AWS_PROFILE".to_owned()).or_insert(older);
     }
@@ -328,6 +333,7 @@ impl CommandExecute for System {
         match result {
             Ok(Ok(output)) => Ok(output),
             Ok(Err(io_error)) => Err(failed(&io_error)),
+            // The task has panicked, or the runtime is shutting down.
             Err(join_error) => Err(failed(&join_error)),
         }
     }
@@ -341,6 +347,7 @@ impl CommandExecute for System {
 fn output_of(command: &mut Command) -> io::Result<CommandOutput> {
     fn read_all(pipe: Option<impl Read>) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
+        // Both pipes are requested below, so there always is one.
         if let Some(mut pipe) = pipe {
             pipe.read_to_end(&mut bytes)?;
         }
@@ -357,7 +364,8 @@ fn output_of(command: &mut Command) -> io::Result<CommandOutput> {
 
     // We report errors of the pipes only after the wait, so that no zombie is left behind.
     let status = match child.wait() {
-        // A child that a signal has ended has no code.
+        // A child that a signal has ended has no code. Any but zero makes `reqsign` report a
+        // failure, instead of reading output that may be cut short.
         Ok(status) => status.code().unwrap_or(-1),
         // `ECHILD`: the child has been reaped already, and its exit code is lost.
         Err(error) if error.raw_os_error() == Some(rustix::io::Errno::CHILD.raw_os_error()) => 0,

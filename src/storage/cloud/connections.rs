@@ -82,7 +82,9 @@ impl Connections {
         Ok(Self { options, clock, needs_tls: needs_tls.into(), current })
     }
 
-    /// Sends the request, so that it reaches the server at most once.
+    /// Sends the request, so that it reaches the server at most once. The connector counts each
+    /// call as one send. After a duplicate that it had not counted, a rejection would be taken as
+    /// proof that a write was not applied.
     pub(super) async fn send(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
         // To allow plain HTTP does not mean to use it. A pool without certificates would fail this
         // request's handshake.
@@ -204,15 +206,16 @@ impl Drop for TimeoutWatch<'_> {
 
 /// Sends a request, and usually receives the whole body before it returns.
 ///
-/// A connection can also die in the middle of a body. If we left that to the caller, we would
-/// neither notice it nor be able to repeat the request.
+/// A connection can also die in the middle of a body. If we left that to the caller, the dead pool
+/// would stay in use, and the connector could not repeat the request.
 async fn receive(client: &HttpClient, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let is_write = request.method() == Method::PUT;
     let response = client.execute(request).await?;
 
-    // A body that is announced as large is left as a stream, because the caller may not want it in
-    // memory. And the head alone acknowledges a write, which a body that breaks off must not turn
-    // into an error.
+    // A body that is announced as large, such as that of a user's object, is left as a stream,
+    // because it would fail at the limit below. We accept that we then miss a connection that dies
+    // in it. And the head alone acknowledges a write, which a body that breaks off must not turn
+    // into an error. The body of a rejected write is received, since it tells the reason.
     let is_large = response.body().size_hint().lower() > MAX_BUFFERED_BODY as u64;
     let is_acknowledgement = is_write && response.status().is_success();
     if is_large || is_acknowledgement {

@@ -8,7 +8,9 @@
 //! It also repeats a request whose connection was closed under it. Servers close connections
 //! without notice: idle ones, and MinIO each one on which it has rejected a write. Such a server
 //! has usually not read the request. If it has, the duplicate does no harm, because our writes are
-//! conditional, and the count of sends tells the transport not to trust an error (hazard H1).
+//! conditional, and the count of sends tells the transport not to trust an error (hazard H1). A
+//! deletion has no condition, but is for objects that we are done with, such as an ended session,
+//! and never for a lock's record.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -78,12 +80,15 @@ impl HttpConnector for StoreConnector {
 #[derive(Debug)]
 struct ObservingClient {
     connections: Connections,
-    /// The proxy in the options. Without one, that of the environment applies.
+    /// The proxy in the options. Without one, that of the environment applies. We keep it only to
+    /// name it in errors, since the client finds its proxy by itself.
     configured_proxy: Option<String>,
     clock: Arc<dyn Clock>,
     /// Withholds the store's time once its `Date` headers have contradicted each other.
     dates: DateMonitor,
-    /// Whether any response has come so far, which proves that the address is right.
+    /// Whether any response has come so far, which proves that the address is right. An unknown
+    /// host or a bad certificate then counts as an outage, through which a holder keeps trying to
+    /// renew. Before that, it fails the caller at once as a wrong URL.
     has_responded: AtomicBool,
     usual_for_reads: Arc<UsualShape>,
     usual_for_writes: Arc<UsualShape>,
@@ -132,7 +137,9 @@ impl ObservingClient {
         let response = match self.connections.send(request).await {
             Ok(response) => response,
             // `NoConnection` in the error tells the transport that this send was not applied, which
-            // saves it a read-back. After any other error, it has to assume that it may have been.
+            // saves it a read-back. It believes that only of a first send, because an earlier one
+            // may have been applied. After any other error, it has to assume that this one may have
+            // been.
             Err(error) if was_never_sent(&error) => {
                 return Err(HttpError::new(error.kind(), self.no_connection(request.uri(), error)));
             }
@@ -166,10 +173,11 @@ impl ObservingClient {
         };
 
         // The transport learns which headers the store usually sends, and suspects a response that
-        // lacks some of coming from a proxy. Reads and writes have different ones, so each has its
-        // own usual shape. Most headers of a read depend on the object, or on whether there is one.
-        // If we learned those as usual, the store's response about another object would look
-        // suspect.
+        // lacks some of coming from a proxy. It then reads a write back before it believes the
+        // acknowledgement, and may take a 404 for a failed read. Reads and writes have different
+        // headers, so each has its own usual shape. Most headers of a read depend on the object, or
+        // on whether there is one. If we learned those as usual, the store's response about another
+        // object would look suspect.
         let telling_headers = headers.keys().filter(|name| is_write || is_request_id(name));
         let shape = ResponseShape {
             headers: telling_headers.cloned().collect(),
@@ -179,7 +187,8 @@ impl ObservingClient {
 
         // The transport does not believe a login page, whose 200 acknowledges a write that was
         // never made (hazard H30). But HTML alone does not make one. A user's object may be HTML,
-        // and then comes with a request id, and some stores label empty responses so.
+        // and then comes with a request id, and some stores label empty responses so. If we took
+        // those for login pages, we would distrust genuine responses.
         let content_type = text(CONTENT_TYPE).unwrap_or_default().to_ascii_lowercase();
         let is_html_page =
             content_type.starts_with("text/html") && has_body && !headers.keys().any(is_request_id);

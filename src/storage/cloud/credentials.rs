@@ -71,17 +71,21 @@ impl<C: Send + Sync + 'static> CachedCredentials<C> {
         }
 
         // A task of its own keeps the fetch going when this request gives up. Otherwise a source
-        // that is slower than our requests are patient would make no progress between them.
+        // that is slower than our requests are patient would make no progress between them. The
+        // task drops its result, but the built-in sources keep their credentials in memory, where a
+        // later request finds them.
         tokio::spawn(fetch.clone());
 
         let result = if self.has_valid_credentials() {
-            // We have something to fall back to, so a renewal must not wait for long.
+            // We have something to fall back to, so a renewal must not wait for long. After the
+            // error of this timeout, `get_credential` uses the last credentials.
             let limited = timeout(&*self.clock, REFRESH_TIMEOUT, fetch).await;
             limited.map_err(|timed_out| timed_out.to_string())?
         } else {
             // We have no credentials, or only ones that may have expired. To give up early would
-            // turn a slow source into an error or a denial, so we wait until the request's own
-            // timeout.
+            // turn a slow source into an error or a denial, so we wait for the fetch. If the
+            // request's own timeout comes first, it drops this future, and the request fails
+            // without trying the last credentials.
             fetch.await
         };
         result.map_err(|error| describe(&error))
@@ -153,6 +157,7 @@ impl<C: std::fmt::Debug + Send + Sync + 'static> CredentialProvider for CachedCr
 fn describe(error: &object_store::Error) -> String {
     match error {
         object_store::Error::Generic { source, .. } => with_causes(&**source),
+        // The other variants, which a program's own provider may return, have no such prefix.
         other => with_causes(other),
     }
 }

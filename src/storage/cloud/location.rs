@@ -30,8 +30,9 @@ pub(super) mod s3;
 #[derive(Debug)]
 pub(super) struct StoreAddress {
     /// The server, in one form for all its spellings. It is only compared and hashed into the
-    /// identity, by which a quorum refuses a store that is listed twice. It must not be printed,
-    /// because for an emulator of Google's it is a whole private key.
+    /// identity, by which a quorum refuses a store that is listed twice. Processes of one host also
+    /// find each other's wake-up pipes and hand-offs by it. It must not be printed, because for an
+    /// emulator of Google's it is a whole private key.
     pub(super) server: String,
     /// The bucket, or Azure's container.
     pub(super) bucket: String,
@@ -71,7 +72,9 @@ impl StoreAddress {
     /// The identity of the store. Some servers have a bucket of this name for each account, and any
     /// of the settings or the `profile` may choose the account, so all of them count. Otherwise a
     /// lease could be handed to a process of this host whose record is in the bucket of another
-    /// account.
+    /// account. A setting that differs without choosing the account, such as a timeout, only costs
+    /// the hand-off. A program's own provider of credentials cannot be compared, and does not
+    /// count.
     pub(super) fn identity<K>(
         &self,
         settings: &Settings<K>,
@@ -107,6 +110,8 @@ fn without_last_slash(endpoint: &Url) -> String {
 ///
 /// If two spellings gave two servers, a quorum would not notice that it has one store twice, and
 /// would give it two votes. `Url` has already dropped a default port and lowered the host's case.
+/// We equate `localhost` with its address, but look up no names, so two other names of one server
+/// go unnoticed.
 fn server_of(endpoint: &Url) -> String {
     let host = match endpoint.host_str().unwrap_or_default() {
         "localhost" => "127.0.0.1",

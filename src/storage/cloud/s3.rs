@@ -42,7 +42,9 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
     // With keys in the settings, or without signatures, we leave `~/.aws` alone, so that a profile
     // for another account cannot redirect the store. A program's own credentials replace ours when
     // the store is built, but it still gets the region and the endpoint of the profile, even if the
-    // settings have keys. `aws_skip_signature` counts here whatever its value.
+    // settings have keys. One half of a key pair is enough, so that the builder reports the missing
+    // half, and we do not silently act as somebody else. `aws_skip_signature` counts here whatever
+    // its value, so with `false` the builder uses its own sources, which know no profiles.
     let mut builder = configured_builder!(AmazonS3Builder, settings);
     let settings_decide_signing =
         [KEY_ID, SECRET_KEY, "aws_skip_signature"].iter().any(|name| settings.contains(name));

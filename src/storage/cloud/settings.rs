@@ -77,10 +77,12 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
             let Some(variable) = variable.to_str() else { continue };
             let Some(name) = variables.setting_name(variable) else { continue };
             // Unlike an unknown option, this is no mistake: it may be for the provider's own tools.
+            // To refuse it would make the store unusable wherever one such as `AWS_PAGER` is set.
             let Ok(key) = name.parse::<K>() else { continue };
 
             // A value that is not UTF-8 gets replacement characters here, which are refused unless
-            // the setting is free text.
+            // the setting is free text. An invalid variable fails the opening even if an option
+            // would replace it.
             let origin = format!("the variable {variable}");
             let value = clean_value(&origin, key.as_ref(), &value.to_string_lossy())?;
             // An empty variable must not hide another one for the same setting.
@@ -147,7 +149,8 @@ impl<K> Settings<K> {
         ["1", "true", "on", "yes", "y"].iter().any(|on| value.eq_ignore_ascii_case(on))
     }
 
-    /// Whether an option has set this, and not only the environment.
+    /// Whether an option has set this, and not only the environment. That includes an empty option,
+    /// for which `get` returns nothing.
     #[cfg(any(feature = "aws-base", feature = "azure-base"))]
     pub(super) fn is_option(&self, name: &str) -> bool {
         self.option_names.contains(name)
@@ -201,7 +204,9 @@ fn clean_value(origin: &str, name: &str, value: &str) -> Result<String> {
 }
 
 /// Endings of settings whose values may have several words or lines, and letters of any language.
-/// We cannot tell a typing error in those.
+/// We cannot tell a typing error in those, and would refuse valid values such as the timeout `5 s`.
+/// Unlike those in `FILES`, the files of `_file` settings hold tokens and are only read when
+/// credentials are fetched, so they need not exist yet.
 const FREE_TEXT: [&str; 8] = [
     "_file",
     "service_account_key",

@@ -43,7 +43,9 @@ pub(in crate::storage::cloud) fn locate(
         None => None,
     };
     // For the emulator the builder ignores the endpoint, so the checks of the other branch do not
-    // apply. `emulator_server` only makes sure that the endpoint names no other server.
+    // apply. `emulator_server` only makes sure that the endpoint names no other server. With
+    // neither the emulator nor an endpoint, the builder derives the account's host, and there is
+    // nothing to check.
     if settings.is_on("azure_storage_use_emulator") {
         address.server = emulator_server(url, endpoint.as_ref(), account)?;
     } else if let Some(endpoint) = endpoint {
@@ -122,7 +124,8 @@ fn account_and_server<'a>(
     }
 
     // Without an account the builder fails later, unless it is for the emulator. Microsoft Fabric
-    // has the same protocol under another domain.
+    // has the same protocol under another domain. With the wrong domain, a quorum would not
+    // recognise the same store under its `https` URL.
     let account = settings.get("azure_storage_account_name").unwrap_or_default();
     let is_fabric = settings.is_on("azure_use_fabric_endpoint");
     let domain = if is_fabric { "fabric.microsoft.com" } else { "core.windows.net" };

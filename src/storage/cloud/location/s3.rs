@@ -95,7 +95,9 @@ pub(in crate::storage::cloud) fn locate(
         }
 
         // With an endpoint, the builder adds the bucket to the path or else nowhere. So the style
-        // must be virtual-hosted exactly if the endpoint's host has the bucket.
+        // must be virtual-hosted exactly if the endpoint's host has the bucket. A host that has it
+        // overrides a wish for the path style, which would name it twice. A host that lacks it has
+        // to get it for the virtual-hosted style, or no request would name it.
         if has_bucket {
             style = Style::VirtualHosted;
         } else if style == Style::VirtualHosted {
@@ -173,8 +175,9 @@ impl<'a> S3Url<'a> {
                 Some(bucket) => (bucket, url.path()),
                 None => split_path(url),
             };
-            // The builder derives the usual host from the region, but not the one that has IPv6.
-            // Without this endpoint, a host that has only IPv6 could not reach the store.
+            // The builder derives the usual host from the region, but not the dual-stack one, which
+            // also has IPv6. Without this endpoint, a computer that has only IPv6 could not reach
+            // the store.
             let is_dual_stack = amazon.service.starts_with("s3.dualstack.");
             return Ok(Self {
                 bucket,
@@ -209,6 +212,7 @@ impl<'a> S3Url<'a> {
 fn is_cloudflare_account(host: &str) -> bool {
     let Some(labels) = host.strip_suffix(".r2.cloudflarestorage.com") else { return false };
     match labels.split_once('.') {
+        // One label can only be the account.
         None => true,
         // `BUCKET.ACCOUNT` has two labels as well, and its path has no bucket. We tell them apart
         // by the second: a jurisdiction is a word such as `eu`, and an account has 32 hex digits.
@@ -238,8 +242,8 @@ impl<'a> AmazonHost<'a> {
             {
                 (bucket, Some(*region))
             }
-            // Any other form, such as `s3-accelerate` or an access point. Callers treat it like the
-            // host of an unknown provider, and do not guess where its bucket is.
+            // Any other form, such as `s3-accelerate` or an access point. Like the host of an
+            // unknown provider, it is refused in a store's URL, but may be an endpoint.
             _ => return None,
         };
 
@@ -272,6 +276,8 @@ fn host_has_bucket(
         return Ok(amazon.bucket.is_some());
     }
 
+    // Such a host is the server alone, as is an IP address, for which `host` is empty. That holds
+    // even if the user asks for the virtual-hosted style: `locate` then adds the bucket.
     if !host.starts_with(&format!("{bucket}.")) {
         return Ok(false);
     }
@@ -299,7 +305,8 @@ fn server(endpoint: &Url, bucket_in_host: Option<&str>) -> String {
 }
 
 /// Whether a bucket's name can go into a host. Capitals would be lost there, and a wildcard
-/// certificate does not cover a name with dots.
+/// certificate does not cover a name with dots. Requests would go to another bucket, or fail in
+/// their handshake.
 fn is_host_label(bucket: &str) -> bool {
     bucket
         .chars()
