@@ -199,8 +199,8 @@ impl AnyGuard {
 }
 
 impl Tokens {
-    /// The token, unless there are several locks or shards. Each has a token of its own, so work
-    /// that took one of them for all would fence with the wrong number.
+    /// The token, if there is exactly one lock or shard. Several have a token each, so work that
+    /// took one of them for all would fence with the wrong number.
     pub(crate) fn one(&self) -> Option<FencingToken> {
         match self.by_name.as_slice() {
             [(_, token)] => Some(*token),

@@ -169,6 +169,7 @@ fn find_blocker(
             // is served in order, so a waiter that never fits blocks us even if our own permits
             // would fit.
             let taken: u32 = outer.iter().map(|holder| holder.permits).sum();
+            // A record without a limit is no semaphore, which the acquisition will report.
             let never_fits = |permits: u32| {
                 info.limit.is_some_and(|limit| taken.saturating_add(permits) > limit)
             };
@@ -180,7 +181,9 @@ fn find_blocker(
                 None
             }
         }
-        // No other kind of request shares its lock with the outer command.
+        // These need the lock for themselves: a plain or fair lock, a writer, a key of `--once`,
+        // several locks, or a quorum. A worker under another worker of its group has returned
+        // above, because the outer one lists its shards and not the group.
         _ => Some(Blocker::Holder),
     }
 }

@@ -184,7 +184,10 @@ impl AcquireRequest {
             }
         };
 
-        // clap allows at most one of `--once`, `--shards`, `--limit`, `--shared` and `--exclusive`.
+        // clap allows at most one of `--once`, `--shards`, `--limit`, `--shared` and `--exclusive`,
+        // so the order of these tests does not matter. It also refuses `--min-hold`, `--max-hold`
+        // and `--dead-if` for the kinds that are not given them below. Semaphores and read-write
+        // locks always have a queue, so `--fair` adds nothing to them.
         if args.once {
             let mut once = with_min_hold!(store.once(name));
             if let Some(time) = args.retention {
@@ -323,6 +326,7 @@ impl AcquireRequest {
             Self::Locks(locks, _) => AnyGuard::Locks(locks.acquire_timeout(timeout).await?),
             Self::Once(once) => match once.start_timeout(timeout).await? {
                 Start::Run(run) => AnyGuard::Run(run),
+                // The work has succeeded before, perhaps while we waited, and must not run again.
                 Start::Done(done) => return Ok(AcquireOutcome::Done(done)),
             },
             Self::Shards(group) => match group.next_set(timeout).await? {

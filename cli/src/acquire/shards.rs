@@ -84,10 +84,11 @@ impl ShardGroup {
         self.members.inspect().await
     }
 
-    /// Gives up the shards that other workers should get, and waits until this one has any.
-    /// Returns `None` if it has none after `timeout`.
+    /// Gives up the shards that other workers should get, and waits until this one has any. Returns
+    /// `None` if it has none after `timeout`.
     ///
-    /// Call it only while no child runs, because that child may be working on a revoked shard.
+    /// Call it only while no child runs, because that child may be working on a revoked shard. Drop
+    /// the previous set first, or its `first` would keep that shard from being released.
     pub(crate) async fn next_set(
         &self,
         timeout: Option<Duration>,

@@ -27,7 +27,8 @@ use crate::sys::signals::Signals;
 const SPINNER_REFRESH: Duration = Duration::from_secs(5);
 /// How often we print the holder without a spinner. Each time adds a line to someone's log.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// The longest sleep between two looks at the clocks, because timers pause during suspend.
+/// The longest sleep between two looks at the clocks. Timers pause during suspend, so one long
+/// sleep could end much too late.
 const MAX_SLEEP: Duration = Duration::from_secs(1);
 /// The timeout for reading the record to show its holder. Without it, a store that hangs would
 /// leave the user without any message.
@@ -54,6 +55,7 @@ pub(crate) async fn acquire(
 ) -> Result<AcquireOutcome, CliError> {
     let started = Timestamp::now();
     let _waiting = Stopwatch::start(metrics::WAIT_SECONDS);
+    // With `quiet` this never completes either, because that would end the `select!` below.
     let show_holder = async {
         if quiet { std::future::pending().await } else { show_holder(stores, request).await }
     };
@@ -76,7 +78,7 @@ pub(crate) async fn acquire(
         // We have dropped the acquisition, but its write may still be in flight. If we exited now,
         // that write could take the lock for nobody, until the lease expires (hazard H2).
         AcquireOutcome::Interrupted(_) => shut_down(stores, signals, WITHDRAWAL).await,
-        // The work has succeeded before, so we neither got a lock nor found it busy.
+        // The work of `--once` has succeeded before, so we neither got a lock nor found it busy.
         AcquireOutcome::Done(_) => {}
     }
     Ok(outcome)
@@ -103,6 +105,9 @@ async fn acquire_unless_deadlocked(
     timeout: Option<Duration>,
     quiet: bool,
 ) -> Result<AcquireOutcome, CliError> {
+    // `Holder` means that the outer command holds the lock in a way that excludes us. `Waiter`
+    // means that we could share it, but would queue behind someone who waits for the outer command,
+    // as a reader does behind a writer.
     if let Some(deadlock) = SelfDeadlock::find(request).await {
         let message = deadlock.message();
         match (deadlock.blocker(), timeout) {
@@ -130,8 +135,9 @@ async fn acquire_unless_deadlocked(
 
 /// Releases what is still held, undoes acquisitions that are in flight, and ends sessions.
 ///
-/// All of that would also expire by itself, so we stop after `timeout`, or when the user repeats
-/// a termination signal. Do not call it while work may still go on under a lock.
+/// All of that would also expire by itself, so we stop after `timeout`, or at a further termination
+/// signal. One within a second of the last counts as a duplicate, and does not cut the cleanup
+/// short. Do not call this while work may still go on under a lock.
 pub(crate) async fn shut_down(stores: &[Store], signals: &mut Signals, timeout: Duration) {
     tokio::select! {
         biased;

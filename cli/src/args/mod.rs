@@ -127,7 +127,8 @@ pub(crate) struct GlobalArgs {
 }
 
 impl GlobalArgs {
-    /// The URLs of `--store`, without empty ones.
+    /// The URLs of the stores, from whichever source has set them. The filter is only defensive,
+    /// since the configuration has dropped empty ones. None at all means the default store.
     pub(crate) fn stores(&self) -> Vec<&str> {
         self.store.iter().map(String::as_str).filter(|url| !url.is_empty()).collect()
     }

@@ -38,8 +38,9 @@ pub(crate) async fn break_lock(global: &GlobalArgs, args: &BreakArgs) -> Result<
         request = request.now();
     }
 
-    // `--force` breaks all holders, but the outcome names only one, so we count them beforehand.
-    // A key has only one holder. The number is only for our message, so an error does not matter.
+    // `--force` breaks all holders, but the outcome names only one, so we count them beforehand. A
+    // key has only one holder. The number is only for our message, so `--quiet` saves the read, and
+    // an error does not matter.
     let holders_before = if args.force && !args.once && !global.quiet {
         store.lock(&args.lock).inspect().await.map_or(0, |info| info.holders.len())
     } else {
@@ -145,8 +146,8 @@ fn consequence(holder: &HolderInfo, args: &BreakArgs) -> &'static str {
 }
 
 /// What a break means for a holder that does not renew, and so never learns of it. Either it has
-/// released, and no work is at stake, or its lease is one like that of `leaselock acquire`, whose
-/// work may go on beside the next holder.
+/// released, and no work is at stake, or its lease has never been renewed, as after `leaselock
+/// acquire`, and its work may go on beside the next holder.
 fn consequence_without_renewals(holder: &HolderInfo) -> &'static str {
     if holder.released_at.is_some() {
         "The holder has finished. Only --min-hold keeps the lock busy."

@@ -57,7 +57,8 @@ pub(super) async fn find(
         return Ok(key);
     }
 
-    // The lock exists, so that is what we show. But "free" must not suggest that nothing runs.
+    // Either the lock exists and is free, or there is no key and so no holder. We show the lock,
+    // whose history the user may be after, but "free" must not suggest that nothing runs.
     if !key.holders.is_empty() && !global.quiet {
         format::print_status(
             "the lock is free, but a key of this name is running: add --once to see it",

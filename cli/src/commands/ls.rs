@@ -84,6 +84,7 @@ async fn watch(global: &GlobalArgs, args: &LsArgs, store: &Store) -> Result<u8, 
         while let Some(info) = listing.next().await {
             match info {
                 Ok(info) => rows.push((info.name.clone(), row(&info))),
+                // One error is enough, since more would push the table off the screen.
                 Err(error) => last_error = Some(CliError::from(error)),
             }
         }
@@ -165,6 +166,8 @@ impl<'a> Listing<'a> {
     /// The next record to show, or an error after which the listing can go on. `None` at the end.
     async fn next(&mut self) -> Option<leaselock::Result<LockInfo>> {
         loop {
+            // `draw` does nothing unless stderr is a terminal. `next_frame` keeps a fast listing
+            // from redrawing for each record.
             if !self.quiet && self.next_frame.reached(Timestamp::now()) {
                 self.spinner.draw(&format!("{} locks read", self.records_read));
                 self.next_frame = Timestamp::now().plus(TICK);
@@ -278,6 +281,7 @@ fn details(info: &LockInfo) -> String {
     let waiters = info.waiters.len();
 
     let mut parts = vec![kind.as_str().to_owned()];
+    // Such as "2 of 3 permits" or "shared". A plain lock has this only under `--min-hold`.
     parts.extend(format::usage(info));
     if info.holders.iter().any(|holder| holder.broken) {
         parts.push("broken".to_owned());

@@ -116,6 +116,8 @@ fn holder_lines(holder: &HolderInfo, kind: Kind) -> Vec<String> {
     lines
 }
 
+/// One place in the queue. As for a holder, the mode or the permits appear only for the kind that
+/// lets a waiter choose them.
 fn waiter_line(position: usize, waiter: &WaiterInfo, kind: Kind) -> String {
     let what = match kind {
         Kind::RwLock => format!(", {}", waiter.mode.as_str()),

@@ -99,7 +99,7 @@ impl ConfigFile {
                 .hint("pass another file with --config, or '' for none")
         };
         let opened = match global.config {
-            // The user trusts a file by naming it.
+            // The user trusts a file by naming it, in `--config` or in `LEASELOCK_CONFIG`.
             Some(_) => File::open(&path).map_err(OpenError::Unreadable),
             // Nobody has named this file, and `sudo` may have left `HOME` pointing at its caller's.
             // So `owned_file::open` refuses it unless it belongs to root or to us, and also if

@@ -36,7 +36,9 @@ pub(crate) struct Key {
     pub(crate) name: &'static str,
     /// How `leaselock config` describes the default. It is never parsed.
     pub(crate) default: &'static str,
-    /// Validates a value. The error says what is expected.
+    /// Validates a value. The error says what is expected. Keys that take any text accept
+    /// everything here, and so do the store and its options, which the library checks when it opens
+    /// the store.
     check: fn(&str) -> Result<(), String>,
 }
 
@@ -46,7 +48,8 @@ impl Key {
         format!("LEASELOCK_{}", self.name.replace('-', "_").to_ascii_uppercase())
     }
 
-    /// The option of the command line, without its dashes.
+    /// The option of the command line, without its dashes. `--store-option` is singular, because it
+    /// is repeated for each value.
     pub(super) fn option(&self) -> &'static str {
         if self.name == STORE_OPTIONS { "store-option" } else { self.name }
     }

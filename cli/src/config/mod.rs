@@ -170,6 +170,7 @@ impl Settings {
                 args.on_lost = self.on_lost();
                 self.apply_wait(&mut args.busy);
             }
+            // A candidate waits until it leads, so a configured wait does not apply.
             Command::Elect(args) => {
                 args.owner.owner = owner;
                 args.ttl = self.duration("ttl").unwrap_or(args.ttl);
@@ -181,8 +182,9 @@ impl Settings {
                 args.ttl = self.duration("ttl").unwrap_or(args.ttl);
                 self.apply_wait(&mut args.busy);
             }
-            // The configured TTL is meant for leases that are renewed all the time. Nothing renews
-            // this one, so it would expire in the middle of a step.
+            // We leave the TTL alone, which `acquire` demands on its command line. The configured
+            // one is meant for leases that are renewed all the time. Nothing renews this one, so it
+            // would expire in the middle of a step.
             Command::Acquire(args) => {
                 args.owner.owner = owner;
                 self.apply_wait(&mut args.busy);

@@ -77,6 +77,7 @@ pub(crate) async fn open_at(global: &GlobalArgs, url: &str) -> Result<Store, Cli
         Some(clock) => store.clock(clock),
         None => store,
     };
+    // `explain` adds the variable or the line of the file that has chosen this store.
     store.open().await.map_err(|error| global.store_settings.explain(error.into()))
 }
 

@@ -189,6 +189,7 @@ struct RequestRecorder;
 
 impl Recorder for RequestRecorder {
     fn register_counter(&self, key: &Key, _: &Metadata<'_>) -> Counter {
+        // Unlike a lock's name, these labels are fixed words of the library, and need no escapes.
         let labels = key.labels().map(|label| format!(",{}=\"{}\"", label.key(), label.value()));
         match key.name() {
             REQUESTS => Counter::from_arc(Arc::new(RequestCounter { labels: labels.collect() })),
@@ -219,5 +220,6 @@ impl CounterFn for RequestCounter {
         with_counters(|counters| counters.add(REQUESTS, &self.labels, value as f64));
     }
 
+    // The library only ever increments this counter.
     fn absolute(&self, _: u64) {}
 }

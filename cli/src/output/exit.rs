@@ -101,9 +101,11 @@ fn code_and_hint(kind: ErrorKind) -> (u8, Option<&'static str>) {
         ErrorKind::InvalidUrl => {
             (USAGE, Some("`leaselock config` shows the store, its options and their sources"))
         }
+        // `break` or `forget` has found another token than expected, or nothing to act on.
         ErrorKind::TokenMismatch { .. } | ErrorKind::NotHeld => {
             (REFUSED, Some("`leaselock show [--once] LOCK` shows the current holder"))
         }
+        // The name is in use by another primitive, for example a semaphore without `--limit`.
         ErrorKind::WrongKind => {
             (USAGE, Some("`leaselock show LOCK` shows its kind: lock, rwlock, semaphore, …"))
         }
@@ -117,6 +119,7 @@ fn code_and_hint(kind: ErrorKind) -> (u8, Option<&'static str>) {
             UNAVAILABLE,
             Some("try again later; if the store is slow, a longer --ttl allows slower requests"),
         ),
+        // A write got no clear response, and may or may not have been applied.
         ErrorKind::Unconfirmed => (UNAVAILABLE, Some("repeat the command to find out")),
         ErrorKind::MissingCredentials => (
             DENIED,
@@ -126,6 +129,7 @@ fn code_and_hint(kind: ErrorKind) -> (u8, Option<&'static str>) {
             (DENIED, Some("allow reading, writing and listing below the prefix"))
         }
         ErrorKind::StoreAbsent => (CONFIGURATION, Some("create it, or correct --store")),
+        // The store has failed the check of its conditional writes.
         ErrorKind::UnfitStore => (
             CONFIGURATION,
             Some("do not keep locks there: --no-check only hides that two holders are possible"),
@@ -136,6 +140,7 @@ fn code_and_hint(kind: ErrorKind) -> (u8, Option<&'static str>) {
                 "nothing was changed; `leaselock break LOCK --force` replaces the record (--once: of a key)",
             ),
         ),
+        // A symbolic link leads out of the directory of a `file://` store.
         ErrorKind::OutsideRoot => {
             (CONFIGURATION, Some("remove the link, or name the real directory in --store"))
         }

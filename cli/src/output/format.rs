@@ -85,8 +85,9 @@ pub(crate) fn owner(owner: &Owner) -> String {
     }
 }
 
-/// An estimate of the time until the lease expires. We prefer the library's, by the store's clock,
-/// because the other compares our wall clock with the holder's.
+/// An estimate of the time until the lease expires. We prefer the library's, which it has if it
+/// knows the store's time. The other compares our wall clock with the holder's, and so is off by
+/// their difference.
 pub(crate) fn time_left(holder: &HolderInfo) -> Duration {
     holder.remaining.unwrap_or_else(|| clock::ahead(holder.expires_at))
 }
@@ -118,6 +119,7 @@ fn holders_summary(info: &LockInfo) -> String {
         (_, [holder]) if holder.released_at.is_some() => {
             format!("{name} is kept {}: {} has finished", min_hold(holder), owner(&holder.owner))
         }
+        // An expired holder is named too, because it is in the way until someone has taken over.
         (LockState::Held | LockState::Expired, [holder, others @ ..]) => {
             let who = owner(&holder.owner);
             let age = duration(clock::age(holder.acquired_at));
@@ -126,6 +128,8 @@ fn holders_summary(info: &LockInfo) -> String {
             if !others.is_empty() {
                 format!("{name} is held by {who} and {} more for {age}", others.len())
             } else if holder.broken {
+                // An operator has ended this lease, and the entry stays until its holder has
+                // stopped or has expired. "Unless renewed" would be wrong.
                 format!("{name} is held by {who} for {age}, broken: waiting for it to stop")
             } else if holder.session.is_some() {
                 // This lease ends with its session, whose record we have not read.

@@ -97,6 +97,7 @@ pub(crate) fn shown_url(url: &str) -> String {
         Some((name, value)) => format!("{name}={}", shown_option(name, value)),
     });
     let options = options.collect::<Vec<_>>().join("&");
+    // An empty query splits into one empty option, which would appear as a hidden secret.
     if query.is_empty() { location } else { format!("{location}?{options}") }
 }
 

@@ -44,7 +44,8 @@ pub(crate) fn allow_thread() {
     MAY_START_THREAD.store(true, Ordering::Relaxed);
 }
 
-/// Writes `text`, or drops it if the reader is too far behind.
+/// Writes `text`, and waits for that only briefly. If the reader is too far behind, an older
+/// message is dropped, or without a writer, the rest of this one.
 pub(crate) fn write(text: String) {
     // It is too early for a thread, or none could be started, so nobody would empty the queue.
     if !ensure_writer() {
@@ -99,7 +100,8 @@ fn messages() -> MutexGuard<'static, VecDeque<String>> {
     MESSAGES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The main function of the writer.
+/// The main function of the writer. The loop ends only if a panic has poisoned the mutex. Later
+/// messages are then lost, but their senders still do not block.
 fn run_writer() {
     while let Ok(mut queue) = CHANGED.wait_while(messages(), |queue| queue.is_empty()) {
         let text = std::mem::take(&mut queue[0]);

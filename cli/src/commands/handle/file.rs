@@ -33,7 +33,7 @@ pub(super) struct Handle {
     pub(super) holder: HolderId,
     pub(super) token: FencingToken,
     pub(super) ttl: Duration,
-    /// The lock is certainly held until then, by the wall clock of this host.
+    /// The lease lasts until then, by the wall clock of this host, unless an operator breaks it.
     pub(super) expires_at: SystemTime,
 }
 
@@ -131,7 +131,7 @@ pub(super) fn fault_of_store(text: &str) -> Option<&'static str> {
             is_label(container) && account.is_some_and(is_label)
         }
         // For all other schemes the host is the name of a bucket, which may have dots. A `file://`
-        // URL has no host.
+        // URL has no host, and we accept it because a directory is sent no credentials.
         (_, user) => user.is_empty() && (host.is_empty() || host.split('.').all(is_label)),
     };
     // A bucket has neither a password nor a port, and `acquire` writes none for it.
@@ -170,7 +170,8 @@ impl<'a> TempHandleFile<'a> {
         }
 
         // Some mounts give every file to one user, or let every user write. `release` would refuse
-        // the handle there, so we try it out with a temporary file.
+        // the handle there, so we try it out with a temporary file. Any other failure to open that
+        // file says nothing about the mount, and we go on.
         let trial = create_beside(path).map_err(|error| io_error("write", path, &error))?;
         if let Err(OpenError::Untrusted(fault)) = owned_file::open(trial.path(), &[geteuid()]) {
             let message = format!("`release` would refuse {}: {fault}", shown(path));
@@ -222,7 +223,8 @@ fn already_exists_error(path: &Path) -> CliError {
         None => failure.hint(format!(
             "`leaselock release --handle {shown}` releases its lock, and deletes the file"
         )),
-        // `release` would refuse this file, so the hint must not suggest that.
+        // `release` would refuse this file, or at least the store that it names, so the hint must
+        // not suggest that command.
         Some(fault) => failure.detail(&fault).hint("delete it, or choose another file"),
     }
 }

@@ -40,6 +40,8 @@ pub(crate) async fn acquire(global: &GlobalArgs, args: &AcquireArgs) -> Result<u
         store = open::open(global) => store?,
     };
 
+    // Without automatic renewal, the library keeps the lease independent of this process, under no
+    // session and shared with no other task. `detach` refuses any other lease.
     let mut lock = store.lock(&args.lock).ttl(args.ttl).owner(args.owner.label()).auto_renew(false);
     if let Some(note) = &args.owner.note {
         lock = lock.note(note);
@@ -81,6 +83,9 @@ async fn detach(
         return Err(failure.hint("the lock was released"));
     }
 
+    // This comes last, because it consumes the guard that the release above needs. It sends no
+    // request, and fails if the lease has ended already. The caller then has a useless handle, but
+    // our exit code tells it not to start its work.
     guard.detach().await?;
     Ok(0)
 }
@@ -131,7 +136,8 @@ pub(crate) async fn renew(global: &GlobalArgs, args: &RenewArgs) -> Result<u8, C
         lock = lock.note(note);
     }
 
-    // Resuming is what renews the lease.
+    // Resuming is what renews the lease. It works even after the deadline, and fails with `Lost` if
+    // the lease was released, broken or taken over.
     let guard = lock.resume(holder).await?;
 
     let handle = handle_from_lease(&store, guard.detach().await?);
@@ -158,8 +164,9 @@ pub(crate) async fn release(global: &GlobalArgs, args: &HandleArgs) -> Result<u8
 
     let lost = match store.lock(&name).release_detached(holder).await {
         Ok(()) => None,
-        // The lease is gone for good. We still delete the file, which would make the next `acquire`
-        // fail, and report the loss afterwards.
+        // The lease was taken over or broken, or its record was deleted. One that has only expired,
+        // or was released before, is no error. We still delete the file, which would make the next
+        // `acquire` fail, and report the loss afterwards.
         Err(error) if error.kind() == ErrorKind::Lost => Some(error),
         // The lease may still be held, so we keep the file for another attempt.
         Err(error) => return Err(error.into()),

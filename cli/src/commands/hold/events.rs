@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 use crate::acquire::guard::AnyGuard;
 use crate::output::format;
 
-/// The program may start its work. `name` is that of the lock.
+/// The program may start its work. `name` is that of the lock. `previous` says how the last hold
+/// ended, so that the program can recover from work that was cut short.
 pub(super) fn held(guard: &AnyGuard, name: &str) -> Value {
     let tokens = guard.tokens(name);
     let mut event = json!({

@@ -36,7 +36,8 @@ mod events;
 mod line;
 mod pipes;
 
-/// The longest sleep between two looks at the clocks, because timers pause during suspend.
+/// The longest sleep between two looks at the clocks. Timers pause during suspend, so one long
+/// sleep could end long after its deadline.
 const MAX_SLEEP: Duration = Duration::from_secs(1);
 
 pub(crate) async fn hold(global: &GlobalArgs, args: HoldArgs) -> Result<u8, CliError> {
@@ -56,6 +57,7 @@ pub(crate) async fn hold(global: &GlobalArgs, args: HoldArgs) -> Result<u8, CliE
         ..RunArgs::default()
     };
     let locks = request::lock_names(&args);
+    // This refuses options that would be ignored, such as `--once` with several locks.
     request::check(&args, locks.len(), global.stores().len())?;
 
     let signals = Signals::listen()?;
@@ -122,9 +124,9 @@ impl Holder<'_> {
             };
 
             match outcome {
-                // This process was frozen after the acquisition, and the lease has run out. The
-                // program knows nothing of it yet, so we drop the guard and try again instead of
-                // reporting a loss.
+                // The lease has ended already, for example because this process was frozen after
+                // the acquisition. The program knows nothing of it yet, so we drop the guard and
+                // try again, with a new timeout, instead of reporting a loss.
                 Ok(AcquireOutcome::Acquired(guard)) if !guard.is_held() => {}
                 Ok(AcquireOutcome::Acquired(guard)) => {
                     // A provisional lease from a queue would leave the program only seconds.
@@ -137,9 +139,12 @@ impl Holder<'_> {
                     let Some(line) = self.serve(&guard).await else { return Ok(exit::LOST) };
 
                     let ended = self.end_hold(ManuallyDrop::into_inner(guard), line).await;
+                    // A quorum does not wait for the first check of its slower stores. Our exit
+                    // would cut that short, and the next run would begin it anew.
                     wait::finish_checks(&stores, &mut self.signals, quiet).await;
                     break ended;
                 }
+                // The work of `--once` has succeeded before, so there is nothing to hold.
                 Ok(AcquireOutcome::Done(done)) => {
                     self.pipes.send(events::done(&done));
                     break Ok(0);
@@ -169,7 +174,8 @@ impl Holder<'_> {
         let mut watch = guard.watch();
 
         // `reported` is the status as the program knows it. The program must not start its work
-        // under a lease that is lost already.
+        // under a lease that is lost already, so it then gets `lost` instead of `held`. No work has
+        // begun, so there is no last line to wait for.
         let mut reported = watch.status();
         if let LeasePhase::Lost(reason) = &reported.phase {
             self.report_loss(reason);
@@ -180,6 +186,7 @@ impl Holder<'_> {
         // sends `at_risk`.
         reported.phase = LeasePhase::Held;
 
+        // `AnyGuard::Run` is the right to run the work of a key of `--once`.
         let is_once = matches!(guard, AnyGuard::Run(_));
         // Fused, so that `wanted` is sent only once.
         let mut wanted = guard.wanted().fuse();
@@ -242,6 +249,8 @@ impl Holder<'_> {
                     // A loss is final, so no read could change the answer.
                     Some(Line::Confirm) if self.has_reported_loss => self.refuse_confirm(),
                     Some(Line::Confirm) => confirmation.set(guard.confirm().fuse()),
+                    // What is left is a line that we do not know, and in the second arm also
+                    // `finish` and `fail`. The program may still be working, so we keep the lock.
                     Some(_) if is_once => {
                         self.send_with_message("error", "expected `confirm`, `finish` or `fail`");
                     }
@@ -294,7 +303,8 @@ impl Holder<'_> {
     /// Sends the events that bring the program from the status `before` to `status`.
     fn report_change(&mut self, before: &LeaseStatus, status: &LeaseStatus) {
         if let LeasePhase::Lost(reason) = &status.phase {
-            // Nothing may follow `lost`, and a new deadline would mean nothing now.
+            // A loss is final. A `renewed` or `at_risk` with it would suggest that the lease goes
+            // on.
             return self.report_loss(reason);
         }
         // We compare the wall deadline because that is what the event carries. It can also move
@@ -439,7 +449,8 @@ fn last_line_deadline(guard: &AnyGuard, status: &LeaseStatus) -> Timestamp {
         (AnyGuard::Locks(_), _) | (_, LossReason::Broken { .. }) => {
             Timestamp::at(status.boot_deadline, status.wall_deadline)
         }
-        // The lease is over, so nobody is waiting for our release.
+        // A single lock that has expired, was taken over or has lost its record. A release would
+        // let nobody in sooner, so we exit at once.
         _ => Timestamp::now(),
     }
 }

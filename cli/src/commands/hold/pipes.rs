@@ -90,6 +90,9 @@ fn print_events(events: &mut mpsc::UnboundedReceiver<Value>) {
 }
 
 /// Parses and forwards lines until the input ends. Blank lines are skipped.
+///
+/// Nobody looks at the result. Any return closes the channel, so `next_line` reports an error like
+/// the end of the input.
 fn read_lines(lines: &mpsc::Sender<Line>) -> io::Result<()> {
     let mut input = BufReader::new(Input);
     loop {
