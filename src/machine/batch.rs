@@ -53,7 +53,7 @@ pub(super) struct BatchContents {
     /// The record after all mutations. It still lacks its new nonce.
     pub(super) record: Box<Record>,
     pub(super) mutations: Vec<(HolderId, Mutation)>,
-    /// No attempt of the write begins later.
+    /// The driver begins no retry of the write after this time.
     pub(super) deadline: BootTime,
     /// The rule by which a holder that this write replaces has expired.
     pub(super) takeover: Option<ExpiryRule>,
@@ -104,8 +104,8 @@ impl WriteBatch {
         }
     }
 
-    /// Notes that the last mutation has replaced an expired holder. Only the first takeover of a
-    /// batch is reported.
+    /// Notes that the last mutation has replaced an expired holder. This only feeds logs and
+    /// metrics, which get the first takeover of each batch.
     pub(super) fn on_takeover(&mut self, rule: ExpiryRule) {
         debug_assert!(!self.is_empty(), "a takeover is part of a mutation");
         if let Some(contents) = &mut self.contents {

@@ -212,7 +212,8 @@ impl Cleanup {
 
         // Holders use a listing of ticket objects for `LIST_LIFETIME`, and we allow as much again
         // for their write. A ticket that comes in even later ends with its provisional lease
-        // (hazard H46).
+        // (hazard H46). We measure up to the last response and not up to now, so that the watch
+        // ends with a look at the record.
         let had_ticket_object =
             matches!(self.origin, Origin::Acquisition { had_ticket_object: true, .. });
         if had_ticket_object && snapshot.last_seen().since(self.due) < LIST_LIFETIME * 2 {
@@ -240,10 +241,11 @@ impl Cleanup {
             return true;
         }
 
-        // A shutdown closes the session while its acquisitions are still leaving the queue. Others
-        // would find out that their tickets are dead, but only after a delay. So we remove them,
-        // for as long as the store answers. The entry of a lease is not worth that: its release has
-        // failed or it was lost, and it ends with the session.
+        // The session has ended for good. That happens in a shutdown, for example, while its
+        // acquisitions are still leaving the queue. Others would find out that their tickets are
+        // dead, but only after a delay. So we remove them, for as long as the store answers. The
+        // entry of a lease is not worth that: its release has failed or it was lost, and it ends
+        // with the session.
         let is_acquisition = matches!(self.origin, Origin::Acquisition { .. });
         is_acquisition && is_in_record && retry.failures() == 0
     }

@@ -41,7 +41,8 @@ pub(super) struct HandoffQueues {
     queues: Vec<HandoffQueue>,
     /// Until then we do not contend, so that other processes can get the lock.
     yield_until: BootTime,
-    /// How many tokens the last batch needed, as a guess for the next one.
+    /// How many tokens the last batch needed, as a guess for the next one. It is zero until a guard
+    /// has ended or an offer has come, so the very first hand-off takes a write to reserve tokens.
     tokens_needed: u64,
 }
 
@@ -131,7 +132,8 @@ impl HandoffQueues {
         if !request.can_hand_off() {
             return 0;
         }
-        // With a successor in sight, reserving now saves a write before the first hand-off.
+        // A successor is in sight if a task waits, or if other processes of this host share our
+        // queue. Reserving now then saves a write before the first hand-off.
         let expects_successor = self.has_waiters(&request.config)
             || cx.env.host_waiters(&request.config, cx.now.boot) > HostWaiters::None;
         if expects_successor { self.tokens_needed } else { 0 }
@@ -243,6 +245,8 @@ impl HandoffQueues {
             HandoffDecision::HandOff(_) => {
                 Some(Successor { recipient, batch, needs_tokens: false })
             }
+            // The batch may go on, but its tokens are used up. The machine reserves more by a
+            // renewal, and then asks again.
             HandoffDecision::Reserve(_) => Some(Successor { recipient, batch, needs_tokens: true }),
             HandoffDecision::Release => {
                 // The batch is over. Our next waiter knows of the release first, and would win
@@ -256,6 +260,8 @@ impl HandoffQueues {
         }
     }
 
+    /// `None` if nobody waits whom a hand-off could reach. Another process is `Overdue` once it
+    /// waits and this one has had its turn. Without that, our tasks could starve it.
     fn choose_recipient(
         &self,
         lease: &HeldLease,

@@ -135,6 +135,8 @@ impl InFlight {
     }
 
     /// When the request was sent that keeps acquisitions from sending their own, if there is one.
+    /// They give up if it takes too long. If several are in flight, we name the write before the
+    /// read and the read before the query, and the next one's turn comes when that has ended.
     ///
     /// The check of the store does not count. It can take longer than a caller's timeout, and a
     /// program with short timeouts would otherwise never get its first lock.
@@ -158,7 +160,8 @@ impl InFlight {
         self.read = ReadState::Pending(start);
     }
 
-    /// Returns when the read was sent, or `None` if its response must be discarded.
+    /// Returns when the read was sent, or `None` if its response must be discarded. `Idle` is
+    /// merely defensive, since each read is answered once.
     pub(super) fn on_read_finished(&mut self) -> Option<RequestStart> {
         match std::mem::take(&mut self.read) {
             ReadState::Pending(start) => Some(start),
@@ -184,7 +187,9 @@ impl InFlight {
         self.write.take()
     }
 
-    /// Remembers that a write over `expected` (`None` for a creation) may still be applied.
+    /// Remembers that a write over `expected` (`None` for a creation) may still be applied. One
+    /// slot is enough: an earlier ambiguous write either has the same precondition, or was settled
+    /// by the snapshot that showed another version.
     pub(super) fn on_write_ambiguous(&mut self, expected: Option<&Version>) {
         self.ambiguous_write = Some(match expected {
             Some(version) => Precondition::Matches(version.clone()),
@@ -195,7 +200,9 @@ impl InFlight {
     /// Forgets the ambiguous write once the store has shown that its precondition no longer holds.
     ///
     /// Either that write has been applied, in which case the record shows it, or another one came
-    /// first and the store will reject ours whenever it arrives.
+    /// first and the store will reject ours whenever it arrives. Forgetting it sooner would end
+    /// cleanups while their entries can still appear. Keeping it longer would make them rewrite the
+    /// record for nothing.
     pub(super) fn on_snapshot(&mut self, snapshot: &Snapshot) {
         let may_still_apply = match &self.ambiguous_write {
             Some(Precondition::Absent) => snapshot.has_version(None),

@@ -70,7 +70,8 @@ pub enum Wait {
 }
 
 impl Wait {
-    /// Returns `time`, or the deadline of the wait if that is earlier.
+    /// Returns `time`, or the deadline of the wait if that is earlier. A `Try` has no deadline: it
+    /// does not wait for a holder, but its requests get their full time.
     pub(crate) fn clamp_to_deadline(self, time: BootTime) -> BootTime {
         match self {
             Self::Until(deadline) => time.min(deadline),

@@ -392,9 +392,12 @@ impl RecordMachine {
             match self.acquirers.decide(index, &mut batch, &view, &mut self.outbox, cx) {
                 // It has changed its own state, and decides again at the same index.
                 Next::Retry => {}
+                // It is part of the write, or waits for that write or for a timer of its own.
+                // Neither needs a poll.
                 Next::Batched | Next::Sleep => index += 1,
                 Next::Blocked(until) => {
-                    // If the holder has died, we can take over at that time without another poll.
+                    // The lock is busy, so it needs the polls below. If the holder has died, we can
+                    // take over at `until` without waiting for one.
                     cx.wake_at(until);
                     first_blocked.get_or_insert(index);
                     index += 1;
@@ -421,6 +424,7 @@ impl RecordMachine {
         if let Some(write) = self.send_write(WriteSource::Acquirers, batch, cx) {
             return Some(write);
         }
+        // There is nothing to write. If no poll is due yet, this sets the timer for the next.
         if self.acquirers.poll_next_read(first_blocked, &self.snapshot, cx) {
             return self.send_read(ReadMode::IfChanged, cx);
         }
@@ -442,7 +446,9 @@ impl RecordMachine {
         // A proxy or a captive portal can answer 404 in place of the store. If we believed it, we
         // would drop a valid lease or skip the cleanup of a ticket. So when we have something in a
         // record that we know to have existed, we accept only a 404 that looks like the store's
-        // (hazard H30).
+        // (hazard H30). A lease implies that the record has existed. The write of an acquisition
+        // does not, since it may have been a creation that never arrived, so there we also ask for
+        // a version in the snapshot.
         let may_have_written = !self.cleanups.is_empty() || self.acquirers.may_be_in_record();
         let expect_present = !self.leases.is_empty()
             || self.updates.expect_record()
@@ -510,7 +516,8 @@ impl RecordMachine {
     /// How the driver should send a write of `source`, which is of no use after `deadline`.
     fn retry_policy(&self, source: WriteSource, deadline: BootTime) -> RetryPolicy {
         // A renewal gets the time that its lease allows. Otherwise a waiter with a short TTL could
-        // make the renewals of a holder with a long one time out on a slow store.
+        // make the renewals of a holder with a long one time out on a slow store. Cleanups without
+        // any lease fall back on the common timeout.
         let timeout_of_leases = match source {
             WriteSource::Leases => self.leases.request_timeouts().min(),
             WriteSource::Acquirers | WriteSource::Update => None,
@@ -719,8 +726,9 @@ impl RecordMachine {
         outcome: &WriteOutcome,
         cx: &Context<'_>,
     ) {
-        // A hint is only a courtesy. A waiter must neither fail nor count a lost race because of
-        // one.
+        // A hint, which tells the holder that somebody waits, is only a courtesy. A waiter must
+        // neither fail nor count a lost race because of one. No backoff is needed either, because
+        // the waiter does not repeat its hint for half a TTL, whatever became of it.
         if write.mutations.iter().all(|(_, mutation)| *mutation == Mutation::HintWaiting) {
             return;
         }
@@ -864,12 +872,17 @@ impl RecordMachine {
             self.acquirers.resolve(index, &self.name, record.as_deref(), &self.in_flight, cx)
         {
             match resolution {
+                // It needs another request or more time, which `poll_acquirers` sees to.
                 Resolution::Undecided => index += 1,
+                // Its entry is in the snapshot and fit for use. `grant` also answers the caller.
                 Resolution::Granted(own) => {
                     let lease = self.acquirers.grant(index, own, &mut self.outbox, cx);
                     self.leases.insert(lease);
                 }
+                // Its id is of no more use: the session of its ticket is no longer held, nobody
+                // picks up its ticket object, or its entry was broken before it had a guard.
                 Resolution::Restart => self.restart_with_new_id(index, cx),
+                // The caller's own session is no longer held, or a request hangs for too long.
                 Resolution::Failed(error) => self.finish_acquisition(index, Err(error), cx),
             }
         }
@@ -922,7 +935,7 @@ impl RecordMachine {
     }
 
     /// Decides what becomes of the lease at `index`, whose guard has ended. If something has to be
-    /// written first, the lease stays where it is, and we come back here afterwards.
+    /// written first, the lease stays where it is, and `advance` comes back here after that write.
     fn hand_off_or_release(&mut self, index: usize, cx: &Context<'_>) {
         let lease = self.leases.get_mut(index);
         // There is none if nobody waits, if the lease is at risk or otherwise unfit to pass on, or
@@ -958,6 +971,7 @@ impl RecordMachine {
             return;
         }
 
+        // A task is only chosen as the successor if one waits, so `pop_first` always finds it.
         if is_for_process {
             self.offer_lease(index, successor.batch, cx);
         } else if let Some(waiter) = self.handoff.pop_first(lease.config()) {
@@ -1050,7 +1064,8 @@ impl RecordMachine {
         self.release_unused(lease)
     }
 
-    /// Makes the offer's record our snapshot, and returns its lease, still without a guard.
+    /// Replaces our snapshot by the offer's record if that is safe, and returns the offer's lease,
+    /// still without a guard. `None` if it has no lease, and was only meant to save us a read.
     fn adopt_offer(
         &mut self,
         mut offer: HandoffOffer,
@@ -1083,6 +1098,7 @@ impl RecordMachine {
         }
 
         let OfferedLease { sent, batch } = offer.lease?;
+        // Only an exclusive lock is handed off, so the offered entry is the record's one holder.
         let entry = record.holders.first()?;
         Some((HeldLease::new(self.outbox.next_op(), Arc::clone(config), entry, sent), batch))
     }

@@ -108,7 +108,7 @@ impl Snapshot {
         self.record()?.holders.first()
     }
 
-    /// The record as it is shown to users.
+    /// The record as it is shown to users. A corrupt one is shown as absent.
     pub(crate) fn info(&self, name: &str) -> Box<LockInfo> {
         Box::new(match self.record() {
             Some(record) => {
@@ -316,6 +316,8 @@ impl Snapshot {
 
     /// Replaces corrupt content by `placeholder`, whose entries count as unchanged since we first
     /// saw the corrupt object. The version stays, so a write still replaces exactly that object.
+    /// This is how a session with a corrupt record can expire and be ended, where it would
+    /// otherwise keep its locks for ever.
     pub(crate) fn substitute(&mut self, placeholder: Record) {
         debug_assert!(self.corruption().is_some(), "a valid record is never replaced");
         self.observations = Observations::default();
@@ -369,7 +371,8 @@ impl Snapshot {
     }
 
     /// Puts back a record that was kept in compact form. We no longer know since when its entries
-    /// have been unchanged, so watching them starts again, which errs on the safe side.
+    /// have been unchanged, so watching them starts again, which errs on the safe side. It is good
+    /// enough to write over, but answers no caller, because `requested_after` stays unset.
     pub(super) fn restore(&mut self, record: Record, version: Version, now: BootTime, op: OpId) {
         self.observations.observe(&record, now);
         self.content = Content::Valid(record.into());

@@ -71,7 +71,8 @@ impl Updates {
     ) -> Option<UpdateRequest> {
         while let Some(&PendingUpdate { op, update, .. }) = self.queue.front() {
             // An update that writes nothing is answered from the snapshot alone, and no
-            // compare-and-swap would reveal that this was stale.
+            // compare-and-swap would reveal that this was stale. A caller that has just read the
+            // record itself turns `needs_fresh_read` off, to save the second read.
             let is_stale = update.needs_fresh_read && !snapshot.was_requested_after(op);
             // An unknown snapshot would look to the update like a record that does not exist.
             if snapshot.is_unknown() || is_stale {
@@ -99,6 +100,7 @@ impl Updates {
     /// Counts a conflict of the first update, which is then decided again. On a record that other
     /// processes change all the time, it eventually fails rather than keeping its caller for ever.
     pub(super) fn on_conflict(&mut self, name: &str, snapshot: &Snapshot, outbox: &mut Outbox) {
+        // Merely defensive: an update stays in the queue while its write is in flight.
         let Some(first) = self.queue.front_mut() else { return };
         first.conflicts += 1;
         if first.conflicts >= MAX_CONFLICTS {

@@ -9,7 +9,8 @@
 //! - A write may be tried on any snapshot, however old, because the compare-and-swap fails if the
 //!   record has changed. A reply without a write needs a snapshot that was requested after the
 //!   acquisition began. The exceptions are in a quorum: any snapshot proves that a token has been
-//!   used, and a pre-vote that finds the lock free is checked again by the vote.
+//!   used, a pre-vote that finds the lock free is checked again by the vote, and a vote may be
+//!   refused on the snapshot that its pre-vote has just used.
 //! - No guard is made here. Even the acquisition that takes a free lock only adds a mutation. It is
 //!   granted later, when its entry is in a record that the store has acknowledged.
 
@@ -50,7 +51,9 @@ const STORE_CHECK_TIME: Duration = Duration::from_secs(30);
 /// longer time saves reads, but waiters that have died then hold up the queue for longer.
 const MAX_ASSUMED_LIVENESS: Duration = Duration::from_secs(20);
 
-/// What an acquisition needs next.
+/// What an acquisition needs next. The machine follows `Read`, `Query` and `Finish` only while the
+/// batch is empty. Otherwise it writes the batch first, and lets the acquisition decide again on
+/// the outcome, so that no reply rests on a change that the store may yet refuse.
 pub(in crate::machine) enum Next {
     /// It has added a mutation to the batch.
     Batched,
@@ -91,7 +94,8 @@ pub(super) struct Decider<'a> {
 
 impl Decider<'_> {
     pub(super) fn decide(&mut self, cx: &mut Context<'_>) -> Next {
-        // An acquisition whose wait is over yields to nobody, since this is its last attempt.
+        // While it is the turn of others, we sleep, or we would take the lock before them. But an
+        // acquisition whose wait is over yields to nobody, since this is its last attempt.
         let is_last_attempt = self.acquire.poll_wait_is_over(cx);
         if !is_last_attempt && !cx.poll_deadline(self.silent_until()) {
             return Next::Sleep;
@@ -150,6 +154,8 @@ impl Decider<'_> {
     /// after a batch of our hand-offs, or of a process that is ahead of us on this host.
     fn silent_until(&self) -> BootTime {
         let mut until = self.acquire.waiter().behind_on_host_until().unwrap_or_default();
+        // The pause after a batch keeps the next batch from starting at once. An acquisition that
+        // cannot hand off starts none, and would be delayed for nothing.
         if self.acquire.request().can_hand_off() {
             until = until.max(self.view.handoff.yield_until());
         }
@@ -361,6 +367,8 @@ impl Decider<'_> {
         let is_possible =
             self.acquire.request().kind == Kind::Lock && cx.env.store().has_ticket_objects;
         // While this process holds the lock or is writing anyway, the ticket costs no extra race.
+        // Otherwise the waiter prefers an object if it has lost races or the holds are short,
+        // unless it has had one under this id already.
         let would_race = self.view.leases.is_empty() && self.batch.is_empty();
         if !(is_possible && would_race && self.acquire.waiter().prefers_ticket_object(record, cx)) {
             return false;
@@ -379,8 +387,8 @@ impl Decider<'_> {
         // Merely defensive: with an empty batch, only a record can make the lock busy.
         let Some(record) = snapshot.record() else { return self.read() };
 
-        // Our first write needs the check of the store. If that began only when the lock became
-        // free, it would delay the takeover of a dead holder.
+        // Our entry or ticket can only be written after the check of the store. If that began only
+        // when the lock became free, it would delay the takeover of a dead holder.
         if !cx.env.store().is_verified && self.has_time_for_check(cx) {
             return self.query(Query::CheckStore);
         }
@@ -397,7 +405,9 @@ impl Decider<'_> {
 
         // After a long wait without a ticket we say so in the record. Newcomers then leave the
         // released lock to us, where they might otherwise beat our next poll every time. There is
-        // nothing to write if the record shows a waiter already.
+        // nothing to write if the record shows a waiter already. A hint puts no id into the record
+        // and grants nothing, so it goes into the batch without `prepare_write` and `add_to_batch`.
+        // The short check of the store that the driver ensures before every write is enough for it.
         if waiter.should_send_hint(request, snapshot)
             && let Some(with_hint) = lock::set_waiter_hint(record, request.since.wall)
         {
@@ -439,6 +449,8 @@ impl Decider<'_> {
 
         // If the session's own record is corrupt, it expires by the TTL that its entries and
         // tickets state. We take the longest, so that we never end it before its owner has stopped.
+        // If the snapshot has none, because only the batch mentions the session, the longest
+        // possible TTL is safe.
         let of_entries = record.holders.iter().filter(|entry| entry.session == Some(session));
         let of_tickets = record.waiters.iter().filter(|ticket| ticket.session == session);
         let ttls = of_entries.map(|entry| entry.ttl).chain(of_tickets.map(|ticket| ticket.ttl));
@@ -494,6 +506,8 @@ impl Decider<'_> {
         // A ticket needs a session, by which others can tell when its owner has died.
         if self.acquire.waiter().wants_ticket() && self.acquire.session().is_none() {
             let ttl = request.config.ttl;
+            // The record that we were about to write has only the placeholder, so we have to decide
+            // again with the real session.
             if let Some(session) = cx.env.shared_session(ttl) {
                 self.acquire.on_session_opened(session);
                 return Some(Next::Retry);

@@ -211,6 +211,8 @@ impl Acquirers {
     ) -> HeldLease {
         let mut acquire = self.pending.remove(index);
         let (waiter, request) = acquire.waiter_mut();
+        // It may have been admitted between two polls, and so have missed its moment to list the
+        // ticket objects that its release should copy into the record.
         self.queueing.list_if_next(waiter, request, own.record, outbox, cx);
         self.queueing.on_granted();
         acquire.grant(own, outbox, cx)
@@ -374,6 +376,8 @@ impl Acquirers {
         }
     }
 
+    /// Takes an acknowledged write. It shows that the store works, so it ends the streak of
+    /// failures of every acquisition, including those that had no part in it.
     pub(super) fn on_write_applied(&mut self, write: &PendingWrite, outbox: &mut Outbox) {
         self.retry.reset();
         if let Some(rule) = write.takeover {
@@ -409,7 +413,9 @@ impl Acquirers {
 
         // Usually the winner holds the lock now, and we go on to poll. But those who try to get
         // into the queue retry at once, and could lose in the same rhythm for ever. So from their
-        // second conflict on they back off for a random time, and then read again.
+        // second conflict on they back off for a random time, and then read again. That includes a
+        // simple lock that has decided for a ticket, even if this write was an attempt at a free
+        // lock.
         let is_queueing = write.contains(Mutation::Queue)
             || self.pending.iter().any(|acquire| {
                 acquire.request().is_simple_lock() && acquire.waiter().wants_ticket()
@@ -516,6 +522,8 @@ impl Acquirers {
         }
     }
 
+    /// Keeps the listed ticket objects for the release of `id`. If that acquisition has ended or
+    /// changed its id meanwhile, they are dropped, and a later holder lists them again.
     pub(super) fn on_tickets_listed(&mut self, id: HolderId, tickets: ListedTickets) {
         if let Some(acquire) = self.pending.iter_mut().find(|acquire| acquire.id() == id) {
             let (waiter, _) = acquire.waiter_mut();

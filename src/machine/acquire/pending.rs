@@ -268,7 +268,8 @@ impl PendingAcquire {
         cx: &mut Context<'_>,
     ) -> Resolution<'r> {
         // The write in flight may add or renew this entry, so the snapshot is about to be out of
-        // date. Its outcome will bring us back here.
+        // date. Its outcome will bring us back here. We need not watch for a stall either, because
+        // the timeout of that write is no longer than our own.
         if in_flight.is_writing_for(self.id()) {
             return Resolution::Undecided;
         }
@@ -295,8 +296,7 @@ impl PendingAcquire {
             if own.record.break_of(self.id()).is_some() {
                 return Resolution::Restart;
             }
-            // If it is not, we stay undecided, and the next decision renews the entry or checks the
-            // store.
+            // If the entry is not ready, the next decision renews it or checks the store.
             if self.is_ready(own, cx) {
                 return Resolution::Granted(own);
             }
@@ -354,10 +354,12 @@ impl PendingAcquire {
     /// Returns whether we have waited too long behind a request in flight, and otherwise sets the
     /// timer.
     ///
-    /// Only one request is sent at a time, and its timeout was chosen for those who were there when
-    /// it began. With a long TTL that can be hours, which must not bind a caller with less
-    /// patience.
+    /// Acquisitions send nothing while a request is in flight, and its timeout was chosen for those
+    /// who were there when it began. With a long TTL that can be hours, which must not bind a
+    /// caller with less patience.
     fn poll_is_stalled(&self, in_flight: &InFlight, cx: &mut Context<'_>) -> bool {
+        // Nothing is in flight, or only the check of the store. That may outlast a caller's
+        // patience, or a program with short timeouts would never get its first lock.
         let Some(start) = in_flight.blocking_request() else { return false };
 
         let deadline = match self.request.wait {
@@ -367,8 +369,10 @@ impl PendingAcquire {
                 let allowance = self.request.config.request_allowance() * 5 / 4;
                 deadline.max(start.at.boot).plus(allowance)
             }
-            // We were there when the request was sent, so its timeout is no longer than our own,
-            // and its failure will reach us in time.
+            // We were there when the request was sent, so its timeout is normally no longer than
+            // our own, and ends the wait with a better error. In two cases we sit out a timeout
+            // that may be longer: a write for leases gets that of those leases, and a quorum's vote
+            // counts as older than every request.
             Wait::Try | Wait::Forever if self.started_op <= start.last_op => return false,
             // We came later, and bear the silence for as long as we would bear an outage.
             Wait::Try | Wait::Forever => {

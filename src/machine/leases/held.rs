@@ -343,8 +343,10 @@ impl HeldLease {
             ReleaseKind::Finish(completion) => {
                 once::finish(&record, self.entry, completion, now.wall)
             }
-            // The next holder skips abandoned holds when it asks how the last one ended. If earlier
-            // guards have worked under this entry, it must not be skipped.
+            // No work has used this guard, for example because its caller had gone when it was
+            // granted, so there is no minimum hold to serve. The next holder skips abandoned holds
+            // when it asks how the last one ended. If earlier guards have worked under this entry,
+            // it must not be skipped.
             ReleaseKind::Abandon if !self.was_handed_off() => {
                 Ok(lock::remove(&record, self.entry.id, EndReason::Abandoned, now.wall))
             }
@@ -365,9 +367,9 @@ impl HeldLease {
         (!rest.is_zero()).then_some(rest)
     }
 
-    /// The time after which no write for this lease begins: when the lease ends for its holder.
-    /// Others may then take the lock anyway, so further attempts would only keep the caller
-    /// waiting.
+    /// The time after which the driver does not retry a write for this lease, and a release is
+    /// given up: when the lease ends for its holder. Others may then take the lock anyway, so
+    /// further attempts would only keep the caller waiting.
     pub(super) fn write_deadline(&self, cx: &Context<'_>) -> BootTime {
         // A release keeps the deadline that it got first. The times below can move on, with each
         // renewal of the session or with the clock, and its caller could wait for ever.
@@ -461,7 +463,8 @@ impl HeldLease {
             // The count of renewals may now be one ahead of ours. Unless we allow for that, we
             // would take our own write for that of a clone, and give the lease up.
             WriteOutcome::Unknown(_) => self.entry.has_ambiguous_renewal = true,
-            // This write was never applied, or does not belong here.
+            // A failed write was never applied, so nothing has changed. The caller passes an
+            // applied one to `on_write_applied` instead.
             WriteOutcome::Failed(_) | WriteOutcome::Applied(_) => return,
         }
 
@@ -548,6 +551,9 @@ impl HeldLease {
                 // The count may be one ahead of ours if our last renewal timed out but was applied.
                 // `confirm` refuses any other difference, because that means a second process
                 // renews under our id, as happens when a virtual machine is cloned (hazard H22).
+                // `after_write` also forgets that a renewal is ambiguous. With an unchanged count
+                // we must not do that, because the renewal may still arrive, and would then look
+                // like a clone's.
                 let entry = &record.holders[index];
                 if entry.renewals != self.entry.renewals {
                     self.entry = self.entry.after_write(Some(entry));

@@ -135,7 +135,8 @@ impl Leases {
         self.leases.remove(index).finish(outcome, outbox);
     }
 
-    /// As [`remove`](Self::remove), for a lease whose entry may still be in the record.
+    /// As [`remove`](Self::remove), for a lease whose entry may still be in the record. Returns a
+    /// cleanup if the entry is under a session, which would keep it alive. Any other just expires.
     fn abandon(
         &mut self,
         index: usize,
@@ -196,6 +197,7 @@ impl Leases {
     ) -> Option<Cleanup> {
         let lease = &mut self.leases[index];
         match cx.env.loss(lease.guard()) {
+            // The lease is held, is overdue but may still be renewed, or is being released.
             None => {}
             // A broken holder still releases its entry when it has stopped (hazard H47).
             Some(reason @ LossReason::Broken { .. }) => lease.on_broken(reason, outbox),
@@ -256,7 +258,8 @@ impl Leases {
     }
 
     /// Takes an acknowledged write. Returns whether it has released a lease and left another holder
-    /// in the record, which is a sign that other processes want the lock too.
+    /// in the record, which we take as a sign that other processes want the lock too. That holder
+    /// may also be a task of ours, but a false sign only costs requests.
     pub(super) fn on_write_applied(
         &mut self,
         write: &PendingWrite,
@@ -311,8 +314,9 @@ impl Leases {
                 continue;
             }
 
-            // The release has not been tried yet, so it need not serve the backoff of another
-            // write.
+            // The guard has ended, but what failed was a renewal, one of its operations or a
+            // reservation of tokens. The release itself has not been tried yet, so it need not
+            // serve the backoff of that write.
             if mutation != Mutation::Release {
                 retry.cancel_backoff();
                 continue;
@@ -320,7 +324,8 @@ impl Leases {
 
             // Retrying will not cure an error such as a missing permission, so the caller gets it.
             // But while an earlier attempt may still be applied, we cannot say that the release has
-            // failed, and keep trying to find out.
+            // failed, and keep trying to find out. Those retries, like the ones after a transient
+            // error, go on until `advance` finds that the release has run out of time.
             let is_permanent = error.kind() != ErrorKind::Unavailable;
             let is_undecided = lease.release_may_be_applied() && in_flight.has_ambiguous_write();
             if is_permanent && !is_undecided {
@@ -362,7 +367,11 @@ impl Leases {
         for index in (0..self.leases.len()).rev() {
             match self.leases[index].on_snapshot(snapshot) {
                 EntryStatus::Valid => {}
+                // The guard is told, but the lease stays until it ends, so that we can remove the
+                // entry and waiters need not wait for its expiry.
                 EntryStatus::Broken(reason) => self.leases[index].on_broken(reason, outbox),
+                // It was released or taken over, is renewed by a clone, or the record is deleted or
+                // corrupt. There is no entry that we may remove, and so no cleanup.
                 EntryStatus::Gone(outcome) => self.remove(index, Ok(outcome), outbox),
             }
         }

@@ -127,7 +127,8 @@ impl Release {
         self.stage = Stage::Writing { may_be_applied, last_error: Some(error.clone()) };
     }
 
-    /// Answers the release, unless that has been done.
+    /// Answers the release, unless that has been done. For work that runs once, the release also
+    /// stores the result, so anything short of success is an error.
     pub(super) fn finish(self, outcome: Result<ReleaseOutcome>, outbox: &mut Outbox) {
         let Some(op) = self.op else { return };
         let outcome =

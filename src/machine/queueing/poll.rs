@@ -9,7 +9,8 @@
 //! - The record's history says how long earlier holders kept the lock. We aim polls at the times
 //!   when the current holder is therefore likely to release, and at when our place in the queue
 //!   comes up.
-//! - A rate limiter caps the reads of one waiter, however often the holder changes.
+//! - A rate limiter caps the reads of one waiter, however often the holder changes. Only a short
+//!   burst, when the turn of its ticket is due, is exempt.
 //!
 //! All of this only affects how soon a waiter notices a release. It can never make it acquire
 //! wrongly.

@@ -182,7 +182,9 @@ impl Waiter {
         // pausing after a session could not be opened.
         if !matches!(self.ticket, TicketPolicy::Allowed { from } if now >= from) {
             // The new holder may have been the one that used up our patience with the ticket
-            // object.
+            // object. We then decide again, so as to write the ticket ourselves now and not a poll
+            // later. We do so only when the holder has changed: if the ticket cannot be written, as
+            // when the queue is full, we would otherwise come back here in an endless loop.
             return was_overtaken && self.has_ticket_object() && self.writes_own_ticket();
         }
 
@@ -198,7 +200,8 @@ impl Waiter {
         }
 
         // While there is a queue, each release admits its head and the lock is never free. So after
-        // a while every waiter has to join it, or it would starve.
+        // a while every waiter has to join it, even without its caller's consent, or it would
+        // starve.
         let would_starve =
             queue_length > 0 && has_waited_long(request, snapshot, request.since.boot);
 
