@@ -53,16 +53,18 @@ impl DeadIf {
         let mut acquisition = start()?;
         let record = acquisition.record().clone();
 
-        // The reply comes first, so that we force nobody out once the acquisition is over. The
-        // questions never end by themselves.
+        // The reply comes first, so that we begin no further force-release once the acquisition is
+        // over. One that has begun runs to its end in the machine. The questions never end by
+        // themselves.
         let outcome = tokio::select! {
             biased;
             outcome = acquisition.reply() => outcome?,
             never = self.keep_asking(&record, waiter, wait), if wait != Wait::Try => match never {},
         };
 
-        // Any other wait has had its questions above. The second acquisition may find the lock busy
-        // too, and that is then the outcome.
+        // Any other wait has had its questions above. Unlike there, a failure to end a lease is an
+        // error, since this caller cannot get the lock by waiting. The second acquisition runs even
+        // if nobody was dead. It may find the lock busy too, and that is then the outcome.
         if wait == Wait::Try && matches!(outcome, AcquireOutcome::Busy(..)) {
             self.release_dead_holders(&record, waiter).await?;
             return start()?.reply().await;
@@ -104,9 +106,9 @@ impl DeadIf {
 
         for (entry, holder) in current.holders.iter().zip(snapshot.info(lock).holders) {
             // The owner that an entry names is not always the process that uses it: the lease may
-            // have been handed off, or the name cut short. Its death would then prove nothing, and
-            // we would evict a live holder (hazard H54). A minimum hold is meant to outlast its
-            // holder.
+            // have been handed to another process, or the name cut short. Its death would then
+            // prove nothing, and we would evict a live holder (hazard H54). A minimum hold is meant
+            // to outlast its holder.
             if !may_be_declared_dead(current, entry) {
                 tracing::info!(lock, "no question is asked: this lease only expires");
                 continue;

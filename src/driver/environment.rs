@@ -50,6 +50,7 @@ impl Environment for DriverEnv<'_> {
         // `None` tells the machine that the session has ended for good, or is not ours. We forget
         // our own sessions only after their end.
         let state = self.services.sessions.state(session)?;
+        // Writes that rely on the session may go on until the end of its validity.
         if state.is_held() {
             Some(state.write_deadline())
         } else if state.is_live() {

@@ -58,8 +58,9 @@ pub(super) fn start(record: &RecordHandle, action: Action, spawn: Spawn) {
     }
 }
 
-/// Stops a record whose task is dropped before its end, which happens when the runtime shuts down.
-/// The machine and its callers would otherwise wait forever for the response.
+/// Stops a record whose task is dropped before its end, which happens when the runtime shuts down,
+/// or if the machine panics at a response. The machine and its callers would otherwise wait forever
+/// for the response.
 struct StopOnDrop {
     record: Option<RecordHandle>,
 }
@@ -128,10 +129,15 @@ async fn perform(record: &RecordHandle, action: &Action) -> Option<Response> {
         Action::ListTickets(entry, seen, timeout) => {
             let listing = tickets::list_and_prune(record.store(), record.key(), &[], *timeout);
             let mut listed = Box::pin(listing).await;
-            // An object may outlast its waiter's turn, and must not give it a second (hazard H33).
+            // The machine lists these when it takes a contended lock, so that its release can admit
+            // their waiters. An object may outlast its waiter's turn. We leave out those whose ids
+            // the record has or may have had, or a release would grant the lock to somebody who no
+            // longer waits (hazard H33).
             listed.tickets.retain(|ticket| seen.is_new(ticket));
             Some(Response::Tickets(*entry, listed))
         }
+        // Our write has removed these dead waiters or holders from the record. A later holder would
+        // copy their objects back into the queue.
         Action::DeleteTickets(dead, timeout) => {
             Box::pin(tickets::list_and_prune(record.store(), record.key(), dead, *timeout)).await;
             None
@@ -153,7 +159,8 @@ async fn acquire_release_permit<'r>(
     action: &Action,
 ) -> Result<Option<SemaphorePermit<'r>>, NoPermit> {
     // Other requests must not wait behind such a mass of releases, or a renewal, even that of the
-    // session itself, could come too late.
+    // session itself, could come too late. The machine only tells us whether this record has such a
+    // release, so any other read or write of the same record meanwhile needs a permit too.
     if !record.is_releasing_under_session() {
         return Ok(None);
     }
@@ -168,7 +175,7 @@ async fn acquire_release_permit<'r>(
         _ => return Ok(None),
     };
     match clock::timeout(clock, timeout, record.services().release_permits.acquire()).await {
-        // The semaphore is never closed.
+        // The semaphore is never closed, so there is always a permit here.
         Ok(permit) => Ok(permit.ok()),
         Err(_elapsed) => Err(NoPermit),
     }
@@ -187,6 +194,8 @@ async fn send_read(
     // that comes from a proxy would make a held lock look deleted.
     let expect_present = expect_present || if_none_match.is_some();
 
+    // The store's first read also fetches the cached result of its check, which saves the first
+    // acquisition a round trip.
     let read = store.read(record.key(), if_none_match, expect_present, timeout);
     Response::Read(store.with_cache_prefetch(timeout, read).await.map(Box::new))
 }
@@ -205,17 +214,19 @@ async fn send_write(record: &RecordHandle, write: &Write) -> WriteOutcome {
         store.compare_and_swap(key, write.expected.as_ref(), &write.record, write.policy).await;
 
     // After any other outcome the write may not have happened. A deletion could then remove a
-    // session that is still open, and a wake-up would be for nothing.
+    // session that is still open, and a wake-up might be for nothing. If it has happened after all,
+    // the session's record merely stays, and waiters find the change by their ordinary polls.
     if matches!(outcome, WriteOutcome::Applied(_)) {
         if write.closes_session {
-            // No session's name is used twice, so the records would only pile up.
+            // No session's name is used twice, so the records would only pile up. The record of a
+            // lock has to stay, because it holds the counter of the tokens.
             store.delete(key, write.policy.request).await;
         } else if let Some(before) = &write.before
             && let Some(pipes) = WakePipes::for_record(store, key)
         {
-            // This makes waiters on this host poll at once. Nobody waits for a record that did not
-            // exist, so a creation wakes nobody, and a store that other processes cannot name has
-            // no pipes.
+            // This makes waiters on this host poll at once. `before` tells us whom to wake. Without
+            // it, the record was absent, so that nobody waited, or corrupt, and its waiters are
+            // left to their polls. A store that other processes cannot name has no pipes.
             pipes.notify_waiters(before, &write.record);
         }
     }
@@ -252,14 +263,21 @@ async fn answer(record: &RecordHandle, query: Query, timeout: Duration) -> Resul
             store.ensure_verified().await?;
             Ok(QueryResult::StoreChecked)
         }
+        // A holder or a result looks expired by our wall clock, and the store's time may prove it.
+        // If that time is unknown, the machine just has to wait longer, so this cannot fail.
         Query::StoreTime => Ok(QueryResult::StoreTime(store.fetch_time(timeout).await)),
+        // The record has to be created, and its tokens must start above those of any earlier record
+        // of this name.
         Query::InitialToken(store_time) => {
             Ok(QueryResult::InitialToken(initial_token(store, store_time, timeout).await?))
         }
+        // A waiter wants a ticket, which needs a session to keep it alive.
         Query::OpenSession(ttl, wait) => {
             sessions::ensure_shared(record.driver(), ttl, wait).await?;
             Ok(QueryResult::SessionOpened)
         }
+        // An entry or a ticket under another process's session is in our way. If that session has
+        // expired, the probe ends it, so that the machine may safely remove them.
         Query::Session { id, ttl, store_clock } => {
             let session = record.driver().session_record(id)?;
             let probe = SessionProbe { lock: record.name(), ttl, store_clock, timeout };

@@ -67,8 +67,8 @@ impl GuardList {
     /// Lets the records of the lost guards under `session` remove their entries (hazard H36).
     ///
     /// Such a guard has no timer, because it normally ends only with its session. A session that
-    /// allows a pause can outlive it, though, and would then keep its entry alive until the program
-    /// drops the guard.
+    /// allows a pause, and is continued by a renewal after its deadline, can outlive it, though,
+    /// and would then keep its entry alive until the program drops the guard.
     pub(super) fn withdraw_lost_guards(&self, session: &Arc<LeaseState>) {
         for guard in self.copy() {
             // A guard that has been dropped has told its record itself.
@@ -110,7 +110,9 @@ impl GuardList {
                 replies.push(reply);
             } else if state.acknowledge_break() {
                 // A broken guard is lost, and does not count. But its entry is still in the record,
-                // and waiters would have to wait for it to expire (hazard H47).
+                // and waiters would have to wait for it to expire (hazard H47). We need no outcome
+                // for the report. A shutdown still waits for this write, as for all that a record
+                // has left.
                 let release = GuardCommand::Release(ReleaseKind::Release, None);
                 backend.submit(release, Spawn::Background);
             }

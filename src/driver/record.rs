@@ -273,8 +273,10 @@ impl RecordHandle {
         let active = state.activate(&self.slot.name, now.boot)?;
         let mut locked = LockedRecord::new(self, active, now);
         let output = input(&mut locked);
-        // Advancing calls code of the user. If a panic there ended it, the record might be left
-        // without a deadline, and its lease would never be renewed (hazard H31).
+        // Unlike `input`, which must reach the machine only once and whose panic goes to our
+        // caller, advancing is safe to repeat. It calls code of the user. If a panic there ended
+        // it, the record might be left without a deadline, and its lease would never be renewed
+        // (hazard H31).
         let output = retry_on_panic(|| locked.advance()).map(|()| output);
         let LockedRecord { actions, deferred, .. } = locked;
 
@@ -698,7 +700,8 @@ impl LockedRecord<'_> {
                 tickets.keep_until_used(store, sessions, record.key(), &ticket, timeout, used);
             // The waiter may have no object that a holder could find. The machine has to know, so
             // that it writes the ticket into the record instead, or the waiter would be passed
-            // over.
+            // over. If only the deletion has failed, the ticket is used already, and the machine
+            // ignores this.
             if kept.await.is_err() {
                 let response = Response::TicketFailed(ticket.id);
                 record.drive(Spawn::Background, |locked| locked.handle_response(response));
@@ -729,6 +732,7 @@ impl LockedRecord<'_> {
             // would keep the record in memory.
             _ => false,
         };
+        // Equal ones leave nothing to change, as for a record that has no deadline and wants none.
         if is_early_enough || current == wanted {
             return;
         }
@@ -793,29 +797,44 @@ impl LockedRecord<'_> {
     fn deliver_notification(&mut self, event: &Event) {
         match event {
             Event::Renewed(guard, sent) => self.on_renewed(*guard, *sent),
+            // The lease goes on until its deadline. The guard only keeps the error, to explain a
+            // later loss.
             Event::RenewalFailed(guard, error) => {
                 if let Some(state) = self.bindings.guard(*guard) {
                     state.on_renewal_failed(error);
                 }
             }
+            // The entry has been broken, taken over or deleted, or has expired. A guard that was
+            // not told would go on trusting its lease until its own deadline.
             Event::Lost(guard, reason) => {
                 if let Some(state) = self.bindings.guard(*guard) {
                     state.end(reason.clone());
                 }
             }
+            // The machine has forgotten the guard, after a release, a hand-off, a loss or a detach.
+            // Its binding would otherwise stay forever.
             Event::Ended(guard) => self.bindings.remove_guard(*guard),
+            // Each new snapshot says since when somebody has waited, so that a holder can find out
+            // that it should make way.
             Event::WaitersSeen(since) => {
                 for state in self.bindings.guards() {
                     state.on_waiters_seen(*since);
                 }
             }
+            // This is the record of our session, and it lists broken entries under that session.
+            // Their guards never read their own records, so they learn of the break only from the
+            // session's state (hazard H48).
             Event::BreaksSeen(breaks) => {
                 for state in self.bindings.guards() {
                     state.on_breaks_seen(breaks);
                 }
             }
+            // This lets the task of `create_ticket` delete the object, which could otherwise get a
+            // turn for a waiter that no longer waits.
             Event::TicketUsed(id) => self.bindings.remove_ticket(*id),
             Event::TookOver(rule) => telemetry::report_takeover(self.record.name(), *rule),
+            // Acquisitions keep retrying, so their callers would see no sign of it. The machine
+            // reports each outage once.
             Event::Outage(error) => {
                 tracing::warn!(%error, "the store does not respond: trying again");
             }
@@ -830,8 +849,9 @@ impl LockedRecord<'_> {
         let Some(state) = self.bindings.guard(guard).cloned() else { return };
         state.extend(sent);
 
-        // A session that allows a pause may just have come back from one. Guards under it that
-        // allow none are lost, and the session would keep their entries alive (hazard H36). No
+        // A session that allows a pause may just have been continued by a renewal after its
+        // deadline. Guards under it that allow none were lost at that deadline. We wake their
+        // records to remove their entries, which the session would keep alive (hazard H36). No
         // other lease can outlive guards in that way, so other renewals skip the walk through all
         // guards.
         if state.allows_pause() && key::kind_of(self.record.key()) == Kind::Session {
@@ -841,7 +861,8 @@ impl LockedRecord<'_> {
     }
 
     fn deliver_reply(&mut self, op: OpId, reply: Result<Reply>) {
-        // The machine also starts operations of its own, which have no caller.
+        // The machine also starts operations of its own, such as the release of an offered lease
+        // that we cannot use. These have no caller.
         let Some(caller) = self.bindings.take_caller(op) else { return };
 
         match (caller, reply) {
@@ -849,14 +870,19 @@ impl LockedRecord<'_> {
                 let outcome = AcquireOutcome::Acquired(self.new_guard(op, grant));
                 self.defer(move || {
                     // If the caller has gone meanwhile, the guard comes back to us unused.
+                    // Abandoning it releases the lock, and notes in the history that nobody has
+                    // used it.
                     if let Err(Ok(unused)) = reply_to.send(Ok(outcome)) {
                         unused.abandon();
                     }
                 });
             }
+            // The caller may wait no longer, or this was a quorum's vote that did not succeed. That
+            // is no error here, because some callers go on with the snapshot.
             (Caller::Acquire(reply_to), Ok(Reply::Busy(snapshot, until))) => {
                 self.defer_reply(reply_to, Ok(AcquireOutcome::Busy(snapshot, until)));
             }
+            // The work of a `once` has a result already, so there is no lease to take.
             (Caller::Acquire(reply_to), Ok(Reply::Done(result))) => {
                 self.defer_reply(reply_to, Ok(AcquireOutcome::Done(result)));
             }
@@ -865,6 +891,8 @@ impl LockedRecord<'_> {
             // The guard only needs to know whether its operation has succeeded.
             (Caller::LeaseOp(reply_to), reply) => self.defer_reply(reply_to, reply.map(|_| ())),
 
+            // Unlike the other replies, that to a release is also logged, since it may have no
+            // caller.
             (Caller::Release(reply_to), Ok(Reply::Released(outcome))) => {
                 self.finish_release(reply_to, Ok(outcome));
             }
@@ -881,8 +909,8 @@ impl LockedRecord<'_> {
         }
     }
 
-    /// Logs a release that went wrong, and replies to its caller. A guard that was dropped has
-    /// none.
+    /// Logs a release that went wrong, and replies to its caller. The release of a dropped guard
+    /// has no caller, and the log is then the only sign of its failure.
     fn finish_release(&mut self, reply_to: ReleaseReply, outcome: Result<ReleaseOutcome>) {
         catch_panic(|| telemetry::report_release(self.record.name(), &outcome));
         if let Some(reply_to) = reply_to {
@@ -909,7 +937,8 @@ impl LockedRecord<'_> {
         let clock = Arc::clone(&record.store().clock);
         let mut state = LeaseState::new(name, request.id, token, self.now, &request.config, clock);
         // An entry under a session is valid for as long as that session. A guard that did not know
-        // would expire after one TTL, and would not notice the session's end.
+        // would expire after one TTL, and would not notice the session's end. The bindings do have
+        // the session, because `release_unused` keeps it while the machine uses it.
         if let Some(session) = session.and_then(|id| self.bindings.session(id)) {
             state = state.under_session(Arc::clone(&session.state), provisional_ttl);
         }
@@ -944,9 +973,9 @@ struct RecordBackend {
 }
 
 impl RecordBackend {
-    /// Whether this is the guard of a session, and an operator has broken that session. A broken
-    /// lock does not count: it has to be released, so that its waiters need not wait for the
-    /// expiry.
+    /// Whether this is the guard of a session, and an operator has broken that session, or the
+    /// shard worker to which it belongs. A broken lock does not count: it has to be released, so
+    /// that its waiters need not wait for the expiry.
     fn is_broken_session(&self, bindings: &Bindings) -> bool {
         self.kind == Kind::Session
             && bindings.guard(self.guard).is_some_and(|state| state.is_broken())
@@ -968,8 +997,8 @@ impl LeaseBackend for RecordBackend {
                 }
                 // Releasing a session frees all locks under it at once. After a break, the work
                 // under them may not have stopped yet, so we let the session expire instead (hazard
-                // H47). The machine gets no release, and a caller that waits finds its channel
-                // closed.
+                // H47). The machine gets no release, and renews a broken lease no more. A caller
+                // that waits finds its channel closed.
                 GuardCommand::Release(..) if self.is_broken_session(locked.bindings) => return,
                 GuardCommand::Release(kind, reply_to) => {
                     self.has_released.store(true, Ordering::Relaxed);
@@ -977,8 +1006,8 @@ impl LeaseBackend for RecordBackend {
                 }
             };
 
-            // Without an id, the machine no longer has the lease. Dropping the caller then closes
-            // its channel, which tells the guard so.
+            // Without an id, the machine no longer has the lease, which has been lost or released.
+            // Dropping the caller then closes its channel, which tells the guard so.
             if let Some(op) = op {
                 locked.bindings.add_caller(op, caller);
             }

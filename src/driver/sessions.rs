@@ -134,6 +134,7 @@ pub(crate) struct SessionProbe<'a> {
 /// Whether a probe has to read the session's record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Freshness {
+    /// For a caller that needs the session's current record, as a shard worker does.
     AlwaysRead,
     /// It sends no request if an earlier read still answers the question. Many locks may wait for
     /// one session, and would otherwise each read it.
@@ -161,13 +162,16 @@ impl SessionProbe<'_> {
                 // The end of a session is final, however old the snapshot is.
                 SessionStatus::Ended => return Ok(None),
                 SessionStatus::Open(Expiry::AliveUntil(until)) => {
-                    // Once the next renewal is due, only a read can tell whether it has come.
+                    // An old "alive" is safe, since it can only delay a takeover. But once the next
+                    // renewal is due, only a read can tell whether it has come. Without one we
+                    // would keep reporting the same `renewed_by`, which has passed.
                     let liveness = self.liveness(&cached, until);
                     if now.boot < liveness.renewed_by {
                         return Ok(Some(liveness));
                     }
                 }
                 // The session may well have been renewed since our snapshot, so we have to read it.
+                // And even if not, it has to be ended before anybody may take its locks.
                 SessionStatus::Open(Expiry::Expired(_)) => {}
             }
         }

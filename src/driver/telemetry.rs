@@ -20,7 +20,8 @@ pub(super) fn report_attempt(kind: Kind) {
     }
 }
 
-/// Counts an acquisition that has ended because the lock was busy.
+/// Counts an acquisition that has ended because the lock was busy. Sessions need not be left out
+/// here: each has a new name, so nobody else holds it.
 pub(super) fn report_if_busy(outcome: &AcquireOutcome) {
     if matches!(outcome, AcquireOutcome::Busy(..)) {
         metrics::counter!("leaselock_busy_total").increment(1);

@@ -3,7 +3,8 @@
 //! A waiter normally queues by writing a ticket into the lock's record. Where those writes would
 //! keep conflicting, it creates a *ticket object* instead: an empty object whose name is the
 //! ticket, and which a holder later copies into the record. These objects only affect the order of
-//! waiters, never who holds the lock, so no failure here is reported to a caller.
+//! waiters, never who holds the lock, so no failure here fails an acquisition. A waiter whose
+//! object could not be created writes its ticket into the record after all.
 
 use std::time::Duration;
 
@@ -58,6 +59,8 @@ impl TicketObjects {
         used: oneshot::Receiver<()>,
     ) -> Result<()> {
         let lifetime = async {
+            // A creation that has timed out may still be applied. We do not delete such an object,
+            // and leave it to `MAX_TICKET_AGE`.
             self.create(store, key, ticket, timeout).await?;
             let _ = used.await;
             delete(store, sessions, key, ticket, timeout).await

@@ -79,6 +79,8 @@ impl<R: Timed> Timer<R> {
         if let Some(from) = from {
             schedule.deadlines.remove(&(from, record.id()));
         }
+        // The task need not hear of a removal. At worst it wakes once for nothing, and it ends by
+        // itself at a clock check that finds no deadline.
         let Some(to) = to else { return NewTask::NotNeeded };
         schedule.deadlines.insert((to, record.id()), record.clone());
 

@@ -7,7 +7,7 @@
 //! one of its tickets is granted, so that a long queue does not wake up for each turn.
 //!
 //! A wake-up decides nothing, and only causes an early poll. But a lost one costs the whole delay
-//! between two polls, so two rules make sure that none is lost:
+//! between two polls, so two rules make sure that a waiter which listens misses no notification:
 //!
 //! 1. After a waiter has opened its pipes, it sends a request for the record before it sleeps. That
 //!    request shows every write whose notification came too early.
@@ -133,7 +133,8 @@ async fn forward_wakeups(
         files = reopened;
 
         polls = polls.saturating_add(1);
-        // The new pipes are open during the pause, so a notification is only delayed by it.
+        // From now on we pause between wake-ups, to limit the reads. The new pipes are open during
+        // the pause, so a notification is only delayed by it.
         if polls >= PROMPT_POLLS {
             tokio::select! {
                 () = subscriber.closed() => return,
@@ -168,7 +169,10 @@ impl WakePipes {
                 continue;
             }
             if notify(&pipe) == Err(Errno::NXIO) {
-                // Nobody has the pipe open, so its waiters were killed before they could remove it.
+                // Nobody has the pipe open, so its waiters were probably killed before they could
+                // remove it, and it would stay forever. If one is just about to open it,
+                // `open_pipe` makes it again. Any other failure only leaves the waiters to their
+                // polls.
                 self.remove_unused_pipes();
             }
         }
@@ -176,7 +180,9 @@ impl WakePipes {
 
     /// The shared pipe if the lock is free, since any waiter may take it. Otherwise the pipes of
     /// the processes whose tickets this write has granted. Any other write, such as a renewal,
-    /// wakes nobody, or each would cost every waiter a read.
+    /// wakes nobody, or each would cost every waiter a read. That includes a release which leaves
+    /// other holders and grants no ticket, as in a semaphore. Waiters find the room that it makes
+    /// by their ordinary polls.
     fn pipes_to_notify(&self, before: &Record, after: &Record) -> Vec<PathBuf> {
         if after.holders.is_empty() {
             return vec![self.shared.clone()];

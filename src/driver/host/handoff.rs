@@ -6,7 +6,9 @@
 //!
 //! **Invariant.** A process that offers a lease stays responsible for it. It reports the release
 //! only when another process has taken the lease, or when it has released the lease at the store
-//! itself. Otherwise the lock would stay taken until the lease expires (hazard H34).
+//! itself. Otherwise the lock would stay taken until the lease expires (hazard H34). If it can do
+//! neither, it reports an error or an unconfirmed release, at the latest when the lease has expired
+//! anyway.
 
 use std::sync::Arc;
 use std::thread;
@@ -59,14 +61,16 @@ impl HostHandoff for QueueHandoff {
         let now = locked.now();
 
         let machine = locked.machine();
-        // A queue only passes on leases with its own config, so other acquisitions cannot use it.
+        // Contenders are our acquisitions that are willing to wait for another process's lease. A
+        // queue only passes on leases with its own config. An acquisition with another would get a
+        // TTL and an owner that it has not asked for, so it goes to the store as usual.
         let contender = machine.contenders().find(|(_, config)| *config == member.config());
         let acquisition = contender.map(|(op, _)| op);
         let has_lease = machine.has_lease_for(member.config());
 
         member.end_turn_if_over(machine, acquisition, now);
         // If we have got the lease from the store while we wait in the queue, its first process is
-        // not doing its job. We remove the queue, or it would delay each later process too (hazard
+        // probably frozen. We remove the queue, or it would delay each later process too (hazard
         // H53). Otherwise a new acquisition goes back into the queue of our last turn, if we have
         // kept that open.
         if has_lease && member.is_waiting() {
@@ -102,16 +106,17 @@ impl HostHandoff for QueueHandoff {
         let record = locked.record().clone();
         let reply_to = match release.and_then(|op| locked.bindings().take_caller(op)) {
             Some(Caller::Release(reply_to)) => reply_to,
-            // Nobody waits if the machine has started the release itself.
+            // The machine has started the release itself, or has answered it already, when the
+            // lease was still meant for a task of this process.
             _ => None,
         };
 
         // The machine only makes an offer if the member has told it of other processes, so this is
-        // merely defensive.
+        // merely defensive. The lease would then expire.
         let Some(member) = QueueMember::find_in(locked.bindings()) else { return };
         let config = Arc::clone(member.config());
-        // A process that is known to wait will almost certainly take the lease, so it gets more
-        // time than one that only might come back.
+        // A process that is known to wait (`Waiting` or `Overdue`) will almost certainly take the
+        // lease, so it gets more time than one that only might come back.
         let offer_time = if member.waiters(&config, offer.at) >= HostWaiters::Waiting {
             OFFER_TIME_WITH_WAITER
         } else {
@@ -185,7 +190,8 @@ fn release_at_store(
 ) {
     match locked.machine().reclaim_offer(offer, config) {
         Some(release) => locked.bindings().add_caller(release, Caller::Release(reply_to)),
-        // The offer had no lease, so there is nothing left to release.
+        // The offer had only a snapshot. It is that of a later process, which has taken our lease
+        // and no longer has it, so there is nothing left to do.
         None => {
             if let Some(reply_to) = reply_to {
                 locked.defer_reply(reply_to, Ok(ReleaseOutcome::Released));
@@ -202,8 +208,9 @@ fn spin_until_taken(record: &RecordHandle, pending: &PendingOffer, deadline: Boo
     }
 }
 
-/// Waits until another process has taken our offer. From `reclaim_at` on, it tries to take the
-/// offer back, and to release its lease at the store.
+/// Waits until another process has taken our offer, which counts as our release: the entry stays,
+/// but that process is now responsible for it. From `reclaim_at` on, it tries to take the offer
+/// back, and to release its lease at the store.
 async fn await_pickup(
     record: &RecordHandle,
     config: &Arc<LeaseConfig>,
@@ -220,7 +227,8 @@ async fn await_pickup(
         }
 
         // The holder lock keeps another process from taking the lease while we release it. By the
-        // time we have it, the file may have the offer of a later process, and we release that.
+        // time we have it, the file may have the offer of a later process, and we release that. Its
+        // maker then finds it taken, and leaves the lease to us.
         if now >= reclaim_at
             && let Some(lock) = pending.try_lock()
         {

@@ -174,6 +174,8 @@ impl QueueMember {
     /// Ends our turn, and leaves `offer` to the next process. Returns `None` if the offer could not
     /// be published, in which case we are outside, and a lease in it is still the caller's.
     pub(super) fn end_turn_with_offer(&mut self, offer: &HandoffOffer) -> Option<PendingOffer> {
+        // This is defensive: `waiters` reports nobody unless we are first, so the machine makes no
+        // offer then. Without the holder lock we must not write the file.
         let QueueState::First(Turn { mut lock, .. }) = std::mem::take(&mut self.state) else {
             return None;
         };
@@ -199,7 +201,9 @@ impl QueueMember {
     }
 
     /// Removes the queue in which we wait, because we have got the lease from the store instead.
-    /// Its first process must be frozen, and would delay each later process too (hazard H53).
+    /// Its first process is probably frozen, and would delay each later process too (hazard H53).
+    /// If it was only slow, we lose nothing but speed: it cannot publish an offer in a removed
+    /// queue, and releases at the store.
     pub(super) fn remove_stalled_queue(&mut self) {
         debug_assert!(self.is_waiting(), "only a waiter can tell that a queue has stalled");
         if let QueueState::Waiting { remover, .. } = std::mem::take(&mut self.state) {
@@ -264,7 +268,8 @@ impl QueueMember {
 
         match (found, &self.state) {
             // We join the queue that we have found, unless it is ours, where we would lose our
-            // place. If we are in another, there are two for one lock, and this merges them.
+            // place. If we are in another, there are two for one lock, and this merges them. Even
+            // as the first we may leave ours, because with a seeker we have no lease to pass on.
             (Some(queue), _) if queue.id() != own_queue => self.state = join(handle, queue, now),
             // We lead the queue, so we keep its name up to date.
             (_, QueueState::First(turn)) => turn.lock.rename(&self.dir, newest),
@@ -290,7 +295,8 @@ impl QueueMember {
         }
     }
 
-    /// Notes whether we have the lease now, so that we can tell later that it has ended.
+    /// Notes whether we have the lease now, so that `end_turn_if_over` can tell later that it has
+    /// ended. Outside a turn there is nothing to end.
     pub(super) fn observe_lease(&mut self, machine: &RecordMachine) {
         if let QueueState::First(turn) = &mut self.state {
             turn.had_lease = machine.has_lease_for(&self.config);
@@ -323,6 +329,8 @@ impl QueueMember {
 impl HostState for QueueMember {
     fn waiters(&self, config: &LeaseConfig, now: BootTime) -> HostWaiters {
         // Only the first process can make an offer, and only of a lease with the queue's config.
+        // The next process would otherwise renew it with another TTL or owner than the entry has.
+        // With `None`, the machine hands off to our own tasks or releases at the store.
         let QueueState::First(turn) = &self.state else { return HostWaiters::None };
         if *self.config != *config {
             return HostWaiters::None;

@@ -16,9 +16,9 @@
 //!
 //! **Invariants.** Only the owner of the holder lock writes that file. The file offers a lease only
 //! after its last guard has ended, and no longer once a process has taken it. So no two processes
-//! ever use the lease at once. A process that has made an offer watches it until it is taken,
-//! because the next process may be suspended, or have been killed while a child still has its
-//! locks.
+//! ever use the lease at once. A process that has offered a lease watches the offer until it is
+//! taken or has expired, because the next process may be suspended, or have been killed while a
+//! child still has its locks.
 
 use std::fs::File;
 use std::io;
@@ -193,6 +193,7 @@ impl HostQueue {
             return None;
         }
 
+        // We keep `next` while we wait for `holder`, which is how the holder sees that we wait.
         let lock = |file| retry_on_intr(|| flock(file, FlockOperation::LockExclusive));
         lock(&self.next).ok()?;
         let locked = lock(&self.holder);
@@ -270,7 +271,8 @@ impl HolderLock {
         self.queue()?.id
     }
 
-    /// Whether another process waits for the holder lock.
+    /// Whether another process waits for the holder lock. In a forked child the answer is no,
+    /// because even the test would disturb its parent's locks.
     pub(super) fn has_waiter(&self) -> bool {
         let Some(queue) = self.queue() else { return false };
         // A waiter has the lock on `next`. If we get it ourselves, we must free it again, or nobody
@@ -327,7 +329,9 @@ impl HolderLock {
 
         let mut cache = queue.cached_record.lock();
         let length = match &*cache {
-            // The file has this very record already, because we took it from there or wrote it.
+            // The file has this very record already, because we took it from there or wrote it. No
+            // other process has replaced it since, because `take_offer` checks the cache at the
+            // start of each turn.
             Some(cached) if cached.version == offer.version => cached.length,
             _ => {
                 let record = offer.record.clone().ok_or(io::ErrorKind::NotFound)?;
@@ -385,7 +389,8 @@ impl HolderLock {
 }
 
 impl Drop for HolderLock {
-    /// The last process removes the queue, unless it has an offer that somebody may yet take.
+    /// The last process removes the queue, unless it has an offer that somebody may yet take. If
+    /// nobody ever does, `remove_abandoned` cleans up.
     fn drop(&mut self) {
         // The lock has been freed already, or we are a forked child, and it is our parent's.
         let Some(queue) = self.queue() else { return };
@@ -424,7 +429,9 @@ impl PendingOffer {
     }
 
     /// Takes the holder lock in order to reclaim the offer, unless another process has that lock.
-    /// This does not go through `next`, because the process that has it may be suspended.
+    /// This does not go through `next`, because the process that has it may be suspended. And
+    /// unlike `HostQueue::try_lock`, it accepts a removed queue: nobody else will take an offer
+    /// from there, so its lease would stay taken unless we reclaim it (hazard H34).
     pub(super) fn try_lock(&self) -> Option<HolderLock> {
         // Our files are shared with the queue that this process keeps open, and so are their locks.
         // Only a new opening excludes an acquisition of our own that has come back meanwhile.
