@@ -103,6 +103,7 @@ async fn add_hint_if_key(refusal: CliError, store: &Store, args: &BreakArgs) -> 
 
 /// Shows the holder on the terminal and asks. Returns the holder's token after a yes.
 async fn confirm(store: &Store, args: &BreakArgs) -> Result<Option<FencingToken>, CliError> {
+    // In a script we would hang, or take a line of its input for the answer.
     question::require_terminal()?;
     let namespace = Namespace::from_once_option(args.once);
     let info = lookup::inspect(store, &args.lock, namespace).await?;

@@ -47,7 +47,8 @@ pub(crate) async fn doctor(global: &GlobalArgs, args: &DoctorArgs) -> Result<u8,
 }
 
 /// The first failure, or else the first unclear finding. A failure comes first because it is
-/// final, and the user should not be told to try again.
+/// final, and the user should not be told to try again. Its error becomes our message and exit code.
+/// Among unclear findings any would do, but the first is the nearest to the cause.
 fn worst_finding(diagnosis: Diagnosis) -> Option<Finding> {
     let mut first_unclear = None;
     for finding in diagnosis.findings {
@@ -64,8 +65,8 @@ fn worst_finding(diagnosis: Diagnosis) -> Option<Finding> {
 /// The findings for people, between the store's URL and the overall verdict.
 fn report(url: &str, diagnosis: &Diagnosis) -> String {
     let mut lines = vec![url.to_owned()];
-    // After a failed step, the later ones are not tried. We only count those, since a line for each
-    // would bury the failure.
+    // If the store does not even accept a create or an update, the later steps are not tried. We
+    // only count those, since a line for each would bury the failure.
     let (skipped, tried): (Vec<_>, Vec<_>) =
         diagnosis.findings.iter().partition(|finding| finding.verdict == Verdict::NotTried);
     lines.extend(tried.into_iter().map(finding_line));

@@ -217,7 +217,8 @@ async fn open_store_of_handle(
     path: &Path,
 ) -> Result<Store, CliError> {
     if global.stores().is_empty() {
-        // A forged file must not make us send the user's credentials to a server of its choice.
+        // A forged file must not make us send the user's credentials to a server of its choice. A
+        // store in memory is refused too: we would open an empty one, and take the lease for lost.
         if let Some(fault) = file::fault_of_store(&handle.store) {
             let message = format!("refusing {}: {fault}", path.display());
             return Err(CliError::new(exit::CONFIGURATION, message)
