@@ -39,8 +39,8 @@ pub(crate) struct Tokens {
 }
 
 impl AnyGuard {
-    /// Whether the lease has not ended. It sends no request. For locks, this also means that the
-    /// deadline has not passed by our own clocks.
+    /// Whether work may rely on the lease, by our own clocks. It sends no request. The exception is
+    /// that overdue shards count as held, see below.
     pub(crate) fn is_held(&self) -> bool {
         match self {
             Self::Lock(guard) => guard.is_held(),

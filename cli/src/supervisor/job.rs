@@ -85,8 +85,8 @@ impl Job<'_> {
 
         // The lease may have been lost or run out since the acquisition. The watchdog would refuse
         // to start the child only once KILL is due, and with `--on-lost warn` not at all, so the
-        // child could start without the lock. For shards this notices only a loss, so a deadline
-        // that has merely passed is left to the watchdog.
+        // child could start without the lock. Shards that are overdue pass this check, and are
+        // left to the watchdog.
         if !guard.is_held() {
             return Err(watchdog::lost_before_start());
         }

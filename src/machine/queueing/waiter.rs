@@ -104,9 +104,11 @@ enum TicketObject {
 
 impl Waiter {
     pub(in crate::machine) fn new(request: &AcquireRequest) -> Self {
-        // Only a simple lock takes a ticket on its own initiative, and not if its caller does not
-        // wait: it would only have to remove the ticket again. Any other request, such as a
-        // quorum's member, queues only if its caller has asked for that.
+        // A caller may ask for the queue. Otherwise only a simple lock takes a ticket on its own
+        // initiative: one that is exclusive, not under the caller's session, and not in a quorum.
+        // A quorum's member must not, because the release that admitted it would choose its token.
+        // Under the caller's session a ticket would do no harm, but we leave that choice to the
+        // caller. And a caller that does not wait would only have to remove its ticket again.
         let ticket = if request.access.queue {
             TicketPolicy::Required
         } else if request.is_simple_lock() && request.wait != Wait::Try {
