@@ -137,5 +137,5 @@ pub enum HostWaiters {
     /// Another process waits.
     Waiting,
     /// Another process waits, and this one has had its turn. The other goes before our own tasks.
-    Overdue,
+    Next,
 }

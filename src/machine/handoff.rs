@@ -270,8 +270,8 @@ impl HandoffQueues {
     ) -> Option<Recipient> {
         let host_waiters = cx.env.host_waiters(lease.config(), cx.now.boot);
 
-        // Our own tasks go first, because that is cheapest, until another process is overdue.
-        if self.has_waiters(lease.config()) && host_waiters != HostWaiters::Overdue {
+        // Our own tasks go first, because that is cheapest, until another process is next.
+        if self.has_waiters(lease.config()) && host_waiters != HostWaiters::Next {
             return Some(Recipient::Task);
         }
 
@@ -282,7 +282,7 @@ impl HandoffQueues {
             // milliseconds is cheaper than a release and an acquire. A lease under our session
             // would first need a write to leave it, which a mere guess is not worth.
             HostWaiters::Recent => batch.was_handed_off() && lease.session().is_none(),
-            HostWaiters::Waiting | HostWaiters::Overdue => true,
+            HostWaiters::Waiting | HostWaiters::Next => true,
         };
         offers.then_some(Recipient::Process)
     }

@@ -179,11 +179,13 @@ impl QueueMember {
         let QueueState::First(Turn { mut lock, .. }) = std::mem::take(&mut self.state) else {
             return None;
         };
+        // An offer can be taken only once it is published, so a crash never offers half of one.
         lock.write_offer(offer).ok()?;
         let pending = lock.publish()?;
 
         // Without a permit we close the queue and stay outside. Our next acquisition then has to
-        // look for it again.
+        // look for it again. `unlock` returns no queue only in a forked child, whose files are its
+        // parent's, and `publish` has ruled that out already.
         if let Some(queue) = lock.unlock()
             && let Ok(permit) = IDLE_QUEUES.try_acquire()
         {
@@ -342,7 +344,7 @@ impl HostState for QueueMember {
         if !turn.lock.has_waiter() {
             HostWaiters::Recent
         } else if now.since(turn.since) >= MAX_TURN {
-            HostWaiters::Overdue
+            HostWaiters::Next
         } else {
             HostWaiters::Waiting
         }

@@ -355,7 +355,7 @@ impl Holder<'_> {
         if self.has_reported_loss { exit::LOST } else { 0 }
     }
 
-    /// Answers `finish`. The exit code is 0 exactly if the success is in the record.
+    /// Answers `finish`. The exit code is 0 only if the success is in the record.
     ///
     /// We try even after a loss, because the library still records the success unless another run
     /// came first, and that keeps the next caller from repeating the work.
@@ -363,6 +363,8 @@ impl Holder<'_> {
         let Recording { outcome, .. } = tokio::select! {
             biased;
             recording = run.record(result.as_ref().map_err(String::clone)) => recording,
+            // A signal ends our wait for a slow store, since the user must be able to stop us. Even
+            // the first one does. Only a quick duplicate of an earlier signal is ignored.
             signal = self.signals.repeated_termination_signal() => {
                 let name = &self.name;
                 let signal = signals::name(signal);

@@ -159,8 +159,8 @@ struct S3Url<'a> {
 
 impl<'a> S3Url<'a> {
     /// # Errors
-    /// It is an `https` URL of another provider than Amazon or Cloudflare. We could only guess
-    /// whether its host or its path has the bucket.
+    /// It is an `https` URL in none of the forms of Amazon and Cloudflare that we know. We could only
+    /// guess whether its host or its path has the bucket.
     fn parse(url: &'a Url) -> Result<Self> {
         let host = url.host_str().unwrap_or_default();
         // s3://BUCKET/PREFIX
