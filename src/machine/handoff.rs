@@ -260,7 +260,7 @@ impl HandoffQueues {
         }
     }
 
-    /// `None` if nobody waits whom a hand-off could reach. Another process is `Overdue` once it
+    /// `None` if nobody waits whom a hand-off could reach. Another process is `Next` once it
     /// waits and this one has had its turn. Without that, our tasks could starve it.
     fn choose_recipient(
         &self,

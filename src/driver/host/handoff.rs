@@ -115,7 +115,7 @@ impl HostHandoff for QueueHandoff {
         // merely defensive. The lease would then expire.
         let Some(member) = QueueMember::find_in(locked.bindings()) else { return };
         let config = Arc::clone(member.config());
-        // A process that is known to wait (`Waiting` or `Overdue`) will almost certainly take the
+        // A process that is known to wait (`Waiting` or `Next`) will almost certainly take the
         // lease, so it gets more time than one that only might come back.
         let offer_time = if member.waiters(&config, offer.at) >= HostWaiters::Waiting {
             OFFER_TIME_WITH_WAITER

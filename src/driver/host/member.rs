@@ -339,7 +339,7 @@ impl HostState for QueueMember {
         }
 
         // `Recent` lets the machine offer a lease in case another process comes back. With
-        // `Waiting` it offers the lease once our own tasks are served, and with `Overdue` before
+        // `Waiting` it offers the lease once our own tasks are served, and with `Next` before
         // them, or they could starve the other process.
         if !turn.lock.has_waiter() {
             HostWaiters::Recent
