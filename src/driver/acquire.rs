@@ -68,6 +68,7 @@ impl AcquireHandle {
 
 impl Drop for AcquireHandle {
     fn drop(&mut self) {
+        // The caller has had its reply, or the machine never got the request.
         let Some(op) = self.pending else { return };
         self.record.drive(Spawn::Background, |locked| locked.cancel_acquisition(op));
 

@@ -85,6 +85,8 @@ impl Bindings {
         self.callers.insert(op, caller);
     }
 
+    /// Removes whoever waits for `op`, so that it is answered only once. `None` if it has been
+    /// answered or cancelled, or if the machine has started the operation itself.
     pub(super) fn take_caller(&mut self, op: OpId) -> Option<Caller> {
         self.callers.remove(&op)
     }
@@ -113,16 +115,22 @@ impl Bindings {
         }
     }
 
+    /// Lets the machine's events about the acquisition `op`, such as a renewal or a loss, reach its
+    /// guard's `state`.
     pub(super) fn add_guard(&mut self, op: OpId, state: Arc<LeaseState>) {
         // Most records have one guard, and a plain `push` would allocate room for four.
         self.guards.reserve_exact(1);
         self.guards.push(BoundGuard { op, state });
     }
 
+    /// Unbinds a guard that the machine has forgotten. This neither ends nor releases its lease.
+    /// Other guards of the record, such as further readers, stay bound.
     pub(super) fn remove_guard(&mut self, op: OpId) {
         self.guards.retain(|guard| guard.op != op);
     }
 
+    /// The state of the guard that the acquisition `op` has created. `None` if there is none yet or
+    /// any more, or if we only release this lease for another process.
     pub(super) fn guard(&self, op: OpId) -> Option<&Arc<LeaseState>> {
         self.guards.iter().find(|guard| guard.op == op).map(|guard| &guard.state)
     }
@@ -140,11 +148,13 @@ impl Bindings {
         }
     }
 
+    /// Our handle of the session `id`. `None` unless this record keeps that session open.
     pub(super) fn session(&self, id: HolderId) -> Option<&Arc<SessionHandle>> {
         self.sessions.iter().find(|session| session.id == id)
     }
 
-    /// The session under which the guard `op` holds its lease, if any.
+    /// The session under which the guard `op` holds its lease. `None` if the lease has its own
+    /// renewals, or if the guard is no longer bound.
     pub(super) fn session_of_guard(&self, op: OpId) -> Option<&Arc<SessionHandle>> {
         let guard = self.guard(op)?;
         self.sessions.iter().find(|session| guard.is_under(&session.state))
@@ -167,6 +177,9 @@ impl Bindings {
         used
     }
 
+    /// Closes the channel of [`add_ticket`](Self::add_ticket), which makes the ticket's task delete
+    /// its object from the store. The objects of our other waiters stay, or they would lose their
+    /// places.
     pub(super) fn remove_ticket(&mut self, id: HolderId) {
         self.tickets.retain(|ticket| ticket.id != id);
     }
@@ -185,6 +198,8 @@ impl Bindings {
         &mut self.host
     }
 
+    /// The record's subscription to the pipes by which other processes of this host announce a
+    /// release.
     pub(super) fn wakeups(&mut self) -> &mut Subscription {
         &mut self.wakeups
     }
@@ -196,6 +211,8 @@ impl Bindings {
         }
     }
 
+    /// Gives up the token, if we have one. A shutdown stops waiting for this record when the caller
+    /// drops it.
     pub(super) fn take_shutdown_token(&mut self) -> Option<ShutdownToken> {
         self.shutdown_token.take()
     }
@@ -204,6 +221,8 @@ impl Bindings {
         self.deadline
     }
 
+    /// Only notes the deadline. The caller has to move the timer's entry too, which can only be
+    /// found again by this value.
     pub(super) fn set_deadline(&mut self, deadline: Option<BootTime>) {
         self.deadline = deadline;
     }
@@ -226,6 +245,7 @@ impl Bindings {
         Some(PackedBindings { guard: guard.clone(), session: Arc::clone(session) })
     }
 
+    /// Restores the bindings for the next input. All else was empty when they were packed.
     pub(super) fn unpack(packed: PackedBindings) -> Self {
         Self { guards: vec![packed.guard], sessions: vec![packed.session], ..Self::default() }
     }

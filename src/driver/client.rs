@@ -103,18 +103,22 @@ impl Client {
         sessions::open(&self.driver, options, wait).await
     }
 
-    /// Reads the record of this kind and name, for display.
+    /// Reads the record of this kind and name from the store, for display. It bypasses the machine
+    /// and writes nothing. An absent or corrupt record is no error, and is shown as such.
     pub(crate) async fn inspect(&self, kind: Kind, name: &str) -> Result<LockInfo> {
         let key = key::key_of(kind, &self.store.prefix, name)?;
         self.call(list::read(Arc::clone(&self.store), Ok((name.to_owned(), key)))).await
     }
 
-    /// Reads all records at the keys of this kind whose names start with `prefix`.
+    /// Reads all records at the keys of this kind whose names start with `prefix`. Locks,
+    /// read-write locks, semaphores and latches share their keys, so any of these kinds lists them
+    /// all. Records stay after a release, so free locks are listed too.
     pub(crate) fn list(&self, kind: Kind, prefix: &str) -> BoxStream<'static, Result<LockInfo>> {
         list::records(&self.services, kind, prefix)
     }
 
-    /// The names of all locks that start with `prefix`.
+    /// The names that start with `prefix` of all locks, read-write locks, semaphores and latches
+    /// that have a record, whether they are held or not. This reads no record.
     pub(crate) fn names(&self, prefix: &str) -> BoxStream<'static, Result<String>> {
         list::names(&self.services, prefix)
     }
@@ -158,6 +162,9 @@ impl Client {
         self.services.call_cancellable(work)
     }
 
+    /// Refuses new work once a shutdown has begun, since the shutdown might not release what that
+    /// work acquires.
+    ///
     /// # Errors
     /// A shutdown has begun.
     pub(crate) fn ensure_open(&self) -> Result<()> {
@@ -205,6 +212,8 @@ impl Client {
         report.await.unwrap_or_default()
     }
 
+    /// Releases all guards, and waits until the writes of this store are over, but for no longer
+    /// than [`SHUTDOWN_TIMEOUT`]. What has not been released by then is left to expire.
     async fn release_and_flush(&self) -> ShutdownReport {
         let mut report = ShutdownReport::default();
         let flushed = async {
@@ -238,6 +247,9 @@ pub(crate) struct LockTarget {
 }
 
 impl LockTarget {
+    /// The handle of this lock's machine, which all users of the name in this store share. This
+    /// sends no request.
+    ///
     /// # Errors
     /// The name is invalid.
     pub(crate) fn record(&self) -> Result<RecordHandle> {
@@ -278,6 +290,9 @@ impl LockTarget {
         Ok(outcome)
     }
 
+    /// Starts an acquisition that is no part of a quorum. Its id is random, because we recognise
+    /// our writes by it, and could otherwise take the entry of an earlier acquisition for this
+    /// one's.
     fn start_with_new_id(&self, config: Arc<LeaseConfig>, wait: Wait) -> Result<AcquireHandle> {
         let id = HolderId::from_random(self.client.store.rng.bits());
         self.start_acquire(id, config, Role::Single, wait)

@@ -66,6 +66,7 @@ struct StopOnDrop {
 }
 
 impl StopOnDrop {
+    /// The task has run to its end and owes the machine no response, so the record may go on.
     fn disarm(&mut self) {
         self.record = None;
     }
@@ -181,6 +182,8 @@ async fn acquire_release_permit<'r>(
     }
 }
 
+/// Reads the record once for the machine. A failure goes into the response, since the machine
+/// decides whether to try again.
 async fn send_read(
     record: &RecordHandle,
     if_none_match: Option<&Version>,
@@ -200,6 +203,8 @@ async fn send_read(
     Response::Read(store.with_cache_prefetch(timeout, read).await.map(Box::new))
 }
 
+/// Performs the machine's compare-and-swap. If it is applied, we also delete the record of a
+/// session that it has closed, or wake the waiters of this host that gain from it.
 async fn send_write(record: &RecordHandle, write: &Write) -> WriteOutcome {
     let store = record.store();
     let key = record.key();
@@ -254,6 +259,8 @@ async fn answer_unless_closing(
     }
 }
 
+/// Finds out what the machine needs to know beyond its own record. Some answers take writes, to a
+/// probe object or to the record of a session.
 async fn answer(record: &RecordHandle, query: Query, timeout: Duration) -> Result<QueryResult> {
     let store = record.store();
     match query {

@@ -39,7 +39,8 @@ struct ListedGuard {
 }
 
 impl GuardList {
-    /// Makes a guard, and lists it.
+    /// Makes a guard, and lists it, so that a shutdown or the closing of its session can release
+    /// it.
     pub(super) fn new_guard(
         &self,
         kind: Kind,

@@ -34,7 +34,9 @@ enum Message<T> {
     End,
 }
 
-/// Reads all records at the keys of this kind whose names start with `prefix`.
+/// Reads all records at the keys of this kind whose names start with `prefix`. Locks, read-write
+/// locks, semaphores and latches share their keys, so any of these kinds lists them all. Records
+/// stay after a release, so free locks are listed too.
 pub(super) fn records(
     services: &Arc<Services>,
     kind: Kind,
@@ -44,7 +46,8 @@ pub(super) fn records(
     listing(services, kind, prefix, move |listed| read(Arc::clone(&store), listed))
 }
 
-/// The names of all locks that start with `prefix`. This reads no record.
+/// The names that start with `prefix` of all locks, held or not. This reads no record, so it
+/// includes read-write locks, semaphores and latches, whose keys look the same.
 pub(super) fn names(services: &Arc<Services>, prefix: &str) -> BoxStream<'static, Result<String>> {
     listing(services, Kind::Lock, prefix, |listed| ready(listed.map(|(name, _key)| name)))
 }
@@ -131,6 +134,9 @@ fn listing<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
     until_end.boxed()
 }
 
+/// Lists the store, and keeps the objects whose keys are those of records of this kind, with a name
+/// that starts with `prefix`. The rest, such as the user's own objects and ticket objects, would
+/// otherwise show up as unreadable locks.
 fn names_and_keys(store: &RecordStore, kind: Kind, prefix: &str) -> BoxStream<'static, Listed> {
     // A store lists by whole segments of a path. For `jobs/night` we therefore list `jobs`, and
     // compare the rest of the prefix ourselves. For a prefix without a slash, we list everything.

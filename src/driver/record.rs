@@ -190,7 +190,9 @@ impl SlotState {
         }
     }
 
-    /// Packs the record, if neither its bindings nor its machine would lose anything by that.
+    /// Packs the record to save memory, if it is merely held by one guard under a session that has
+    /// many records. Each `pack` returns `None` if the compact form would lose something, such as a
+    /// deadline or a request in flight, and the record then stays as it is.
     fn pack_if_idle(&mut self) {
         if let Self::Active(active) = self
             && let Some(bindings) = active.bindings.pack()
@@ -325,8 +327,9 @@ impl RecordHandle {
         self.drive(Spawn::Background, |_| {});
     }
 
-    /// Whether the machine is releasing an entry that is held under a session. A packed record is
-    /// idle, so it is not.
+    /// Whether the machine is releasing an entry that is held under a session. Thousands of those
+    /// may be released at once, so their requests have to wait for a permit. A packed record is
+    /// idle and a stopped one sends nothing, so neither is releasing.
     pub(super) fn is_releasing_under_session(&self) -> bool {
         match &*self.slot.state.lock() {
             SlotState::Active(active) => active.machine.releases_under_session(),
@@ -377,7 +380,9 @@ impl RecordHandle {
         Ok(written.map(|(record, _sent)| Arc::unwrap_or_clone(record)))
     }
 
-    /// Reads the record through the machine, as an update that writes nothing.
+    /// Reads the record through the machine, as an update that writes nothing. Unless `update`
+    /// needs a fresh read, the machine may answer from its snapshot without a request. A corrupt
+    /// record is no error here, and shows in the snapshot.
     pub(crate) async fn read(&self, update: Update) -> Result<Snapshot> {
         Ok(self.update(update, |_, _| Ok(None)).await?.snapshot)
     }
@@ -560,7 +565,9 @@ impl<'a> LockedRecord<'a> {
         Some(op)
     }
 
-    /// Ends an acquisition, unless it has been answered already. The machine undoes its writes.
+    /// Ends an acquisition. The machine undoes its writes. If it has been answered already, no
+    /// caller is bound and nothing happens: a guard may be on its way, and whoever ends up with
+    /// that guard releases the lock.
     pub(super) fn cancel_acquisition(&mut self, op: OpId) {
         if let Some(Caller::Acquire(reply_to)) = self.bindings.take_caller(op) {
             self.with_machine(|machine, cx| machine.cancel(op, cx));
@@ -653,8 +660,10 @@ impl LockedRecord<'_> {
     fn update_wakeups(&mut self) -> bool {
         let record = self.record;
         let subscription = self.bindings.wakeups();
-        // The store may have no wake-ups at all. And once no acquisition polls for its turn, open
-        // pipes would only cause reads, and use up one of the process's few listeners.
+        // Wake-ups are off for a store in memory or of the user's own, which other processes cannot
+        // name, with a custom clock, and on the program's runtime, where listening would panic if
+        // it has no I/O driver. Waiters then only poll. And once no acquisition polls for its turn,
+        // open pipes would only cause reads, and use up one of the process's few listeners.
         if !record.services().has_wakeups() || !self.machine.is_polling() {
             subscription.end();
             return false;
@@ -843,8 +852,9 @@ impl LockedRecord<'_> {
         }
     }
 
-    /// Extends the lease of `guard`, if it has a guard, from the time at which the renewal was
-    /// `sent`.
+    /// Extends the lease of `guard` from the time at which the renewal was `sent`. The store may
+    /// have applied it at any moment after that, so a later start could outlast a takeover. A lease
+    /// for which no guard is bound has nobody to tell.
     fn on_renewed(&mut self, guard: OpId, sent: ClockReading) {
         let Some(state) = self.bindings.guard(guard).cloned() else { return };
         state.extend(sent);
@@ -860,6 +870,8 @@ impl LockedRecord<'_> {
         }
     }
 
+    /// Turns the machine's reply to `op` into what its caller expects, and sends that once the
+    /// record is unlocked. A grant becomes a guard here.
     fn deliver_reply(&mut self, op: OpId, reply: Result<Reply>) {
         // The machine also starts operations of its own, such as the release of an offered lease
         // that we cannot use. These have no caller.

@@ -32,7 +32,8 @@ pub(super) fn path() -> &'static Path {
     })
 }
 
-/// Whether the directory is safe to use. The first call creates it.
+/// Whether the directory is safe to use: we are on Linux, and it is private and on a local file
+/// system. The first call creates it, and the answer holds for the life of the process.
 pub(super) fn is_usable() -> bool {
     boot_id().is_some()
 }
@@ -77,6 +78,7 @@ fn is_private(folder: &Path) -> bool {
     metadata.is_dir() && metadata.uid() == user() && metadata.mode() & ACCESSIBLE_BY_OTHERS == 0
 }
 
+/// The effective user, who owns the files that this process creates.
 fn user() -> u32 {
     rustix::process::geteuid().as_raw()
 }

@@ -78,6 +78,8 @@ impl Services {
         }
     }
 
+    /// Whether our waiters listen at wake-up pipes. They do not for a store in memory or of the
+    /// user's own, with a custom clock, or on the program's runtime, which may have no I/O driver.
     pub(super) fn has_wakeups(&self) -> bool {
         self.features.has_wakeups
     }
@@ -122,6 +124,7 @@ impl Services {
         self.detached_tasks.spawn_inline(self.with_shutdown_token(task));
     }
 
+    /// Wraps `task`, so that a shutdown waits until it has finished or has been dropped.
     fn with_shutdown_token<F: Future<Output = ()>>(
         &self,
         task: F,
@@ -149,6 +152,8 @@ impl Services {
             // The caller may have stopped waiting.
             let _ = reply_to.send(work.await);
         });
+        // There is no reply if the work has panicked, or if the runtime has shut down and dropped
+        // the task.
         reply.await.unwrap_or_else(|_| Err(ended_early()))
     }
 
@@ -173,10 +178,15 @@ impl Services {
         self.call(work).await
     }
 
+    /// Makes `ensure_open` fail from now on, and wakes the tasks that watch `closing`. It releases
+    /// nothing and waits for nothing, and cannot be undone.
     pub(super) fn begin_shutdown(&self) {
         self.closing.send_replace(true);
     }
 
+    /// Refuses new work once a shutdown has begun. A lock that was acquired after the shutdown has
+    /// released the guards would stay taken when the program exits.
+    ///
     /// # Errors
     /// A shutdown has begun.
     pub(super) fn ensure_open(&self) -> Result<()> {
@@ -188,6 +198,7 @@ impl Services {
         self.closing.subscribe()
     }
 
+    /// Makes a shutdown wait until the token is dropped, or until the shutdown's own timeout.
     pub(super) fn shutdown_token(&self) -> ShutdownToken {
         ShutdownToken { _receiver: self.shutdown_tokens.subscribe() }
     }

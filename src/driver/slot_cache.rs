@@ -46,6 +46,7 @@ impl<S> SlotCache<S> {
         }
     }
 
+    /// The slot for this name. `None` if the name is new, or if its slot was evicted or removed.
     pub(super) fn get(&mut self, kind: Kind, name: &str) -> Option<Arc<S>> {
         self.namespace(kind).slots.get(name).cloned()
     }
@@ -100,6 +101,8 @@ impl<S> Namespace<S> {
         Self { slots: HashMap::new(), in_use: 0 }
     }
 
+    /// Drops all idle slots once there are too many. That only loses what their machines have
+    /// learned, so the next acquisition of such a name begins with a read.
     fn evict_if_full(&mut self) {
         // An eviction visits every slot. With a fixed threshold, a process that holds more locks
         // than that would pay this for each new name.

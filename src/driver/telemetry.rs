@@ -50,6 +50,7 @@ pub(super) fn report_acquired(
     }
 }
 
+/// Reports that we have replaced a holder whose lease had expired. `rule` says how we knew that.
 pub(super) fn report_takeover(lock: &str, rule: ExpiryRule) {
     tracing::info!(%lock, rule = rule.as_str(), "took over an expired lease");
     metrics::counter!("leaselock_takeovers_total", "rule" => rule.as_str()).increment(1);

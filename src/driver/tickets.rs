@@ -40,7 +40,9 @@ enum Permission {
 }
 
 impl TicketObjects {
-    /// False once the store has refused a request. Waiters then queue in the record only.
+    /// False for good once a creation or deletion has failed other than by an outage, usually
+    /// because the credentials do not allow it. Waiters then queue in the record only, instead of
+    /// each repeating a request that will be refused.
     pub(super) fn are_usable(&self) -> bool {
         *self.permission.lock() != Permission::Denied
     }
@@ -78,6 +80,8 @@ impl TicketObjects {
         result
     }
 
+    /// Creates the object for `ticket`. The first time, it also finds out whether we may delete
+    /// such objects, and creates nothing if that fails.
     async fn create(
         &self,
         store: &RecordStore,

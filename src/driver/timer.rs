@@ -165,6 +165,8 @@ impl<R: Clone> Schedule<R> {
         self.deadlines.keys().next().map(|(deadline, _)| *deadline)
     }
 
+    /// The records whose deadline is at or before `time`, earliest first. They stay in the
+    /// schedule, so that a wake-up which panics is repeated.
     fn due_by(&self, time: BootTime) -> Vec<R> {
         let due = self.deadlines.iter().take_while(|((deadline, _), _)| *deadline <= time);
         due.map(|(_, record)| record.clone()).collect()

@@ -54,6 +54,7 @@ pub(crate) trait RecordAccess: Sized {
     /// Reads the record from the store.
     async fn load(&self) -> Result<Snapshot>;
 
-    /// Writes `record` over the version of `expected`. Returns false if there is another version.
+    /// Writes `record` over the version of `expected`. Returns false if there is another version,
+    /// and the caller then has to load the record and decide again.
     async fn save(&self, expected: &Snapshot, record: &Record) -> Result<bool>;
 }

@@ -53,6 +53,7 @@ pub(super) struct Subscription {
 }
 
 impl Subscription {
+    /// Whether `begin` has been called since the last `end`, even if no pipe could be opened.
     pub(super) fn has_begun(&self) -> bool {
         self.alive.is_some()
     }
@@ -80,6 +81,8 @@ impl Subscription {
         Some(Listener { pipes, files, subscriber, permit })
     }
 
+    /// Makes the listener's task, if there is one, close its pipes and end. The next wait may then
+    /// begin a new subscription.
     pub(super) fn end(&mut self) {
         self.alive = None;
     }
@@ -116,6 +119,7 @@ async fn forward_wakeups(
 ) {
     let mut polls: u32 = 0;
     loop {
+        // This fails if a file is no pipe, or if the runtime cannot register it.
         let [Ok(shared), Ok(own)] = files.map(Receiver::from_file) else { return };
         tokio::select! {
             biased;
@@ -208,11 +212,14 @@ impl WakePipes {
         pipes
     }
 
+    /// The pipe that is notified when a ticket of the process `pid` is granted.
     fn pipe_of_process(&self, pid: u32) -> PathBuf {
         self.shared.with_extension(pid.to_string())
     }
 
-    /// Opens the shared pipe, and that of this process.
+    /// Opens the shared pipe and that of this process, and creates them if necessary. `None` if
+    /// either fails, as when we have no descriptors left or the directory is gone. The waiters then
+    /// only poll.
     fn open_for_listening(&self) -> Option<[File; 2]> {
         let own = self.pipe_of_process(std::process::id());
         Some([open_pipe(&self.shared, make_pipe)?, open_pipe(&own, make_pipe)?])
@@ -260,7 +267,8 @@ fn open_pipe(path: &Path, mut make: impl FnMut(&Path)) -> Option<File> {
     None
 }
 
-/// Makes a pipe, unless it exists. Only Linux has wake-up pipes.
+/// Makes a pipe that only this user can open. The usual error is that it exists already, and any
+/// other shows when the caller opens it. Only Linux has wake-up pipes.
 fn make_pipe(_path: &Path) {
     #[cfg(target_os = "linux")]
     let _ = rustix::fs::mkfifoat(rustix::fs::CWD, _path, Mode::RUSR | Mode::WUSR);

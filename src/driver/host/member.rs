@@ -105,7 +105,9 @@ impl QueueMember {
         })
     }
 
-    /// Takes the member out of a record's bindings, if they have one.
+    /// Takes the member out of a record's bindings, if they have one. The caller has to put it
+    /// back, or this process leaves its queue. No other type is stored there, so the downcast
+    /// succeeds.
     pub(super) fn take_from(bindings: &mut Bindings) -> Option<Box<Self>> {
         let state: Box<dyn Any> = bindings.host_state().take()?;
         state.downcast().ok()
@@ -121,6 +123,7 @@ impl QueueMember {
         &self.config
     }
 
+    /// Whether we are behind another process of this host, and a thread of ours waits for our turn.
     pub(super) fn is_waiting(&self) -> bool {
         matches!(self.state, QueueState::Waiting { .. })
     }
@@ -194,7 +197,8 @@ impl QueueMember {
         Some(pending)
     }
 
-    /// Joins the queue again that we have kept open since our last turn, if any.
+    /// Joins the queue again that we have kept open since our last turn. In any other state we have
+    /// a place already, which we would lose, or have no queue until `follow_record` finds one.
     pub(super) fn rejoin(&mut self, record: &RecordHandle, now: BootTime) {
         self.state = match std::mem::take(&mut self.state) {
             QueueState::BetweenTurns { queue, .. } => join(record, queue, now),
@@ -280,6 +284,9 @@ impl QueueMember {
         }
     }
 
+    /// Opens the queue that is named after the most recent holder that has one. Older ids count
+    /// too, because a queue is renamed only after its first process has seen the new holder. `None`
+    /// if no process of this host with our config has a queue under any of these ids.
     fn find_queue(&self, record: &Record) -> Option<HostQueue> {
         recent_holders(record).find_map(|holder| HostQueue::find(&self.dir, holder))
     }

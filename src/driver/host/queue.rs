@@ -141,11 +141,15 @@ impl HostQueue {
         }
     }
 
+    /// Opens both files, and takes no lock. `None` if one does not open, usually because there is
+    /// no such queue, or it has just been renamed or removed.
     fn open(folder: &Path) -> Option<Self> {
         let open = |name| File::options().read(true).write(true).open(folder.join(name)).ok();
         Some(Self::from_files(open("next")?, open("holder")?))
     }
 
+    /// Creates the two empty files of a new queue. `None` if the system refuses, as when the disk
+    /// is full or we have no descriptors left.
     fn create_files(folder: &Path) -> Option<Self> {
         let create = |name| File::create_new(folder.join(name)).ok();
         Some(Self::from_files(create("next")?, create("holder")?))
@@ -161,6 +165,8 @@ impl HostQueue {
         }
     }
 
+    /// Tells whether two openings are of the same queue. `None` if the system could not give us the
+    /// file's inode.
     pub(super) fn id(&self) -> Option<QueueId> {
         self.id
     }
@@ -175,6 +181,7 @@ impl HostQueue {
         let is_locked = try_flock(&self.holder);
         unlock(&self.next);
 
+        // Another process has its turn. The caller gets the queue back, so that it can wait in it.
         if !is_locked {
             return TryLock::Busy(self);
         }
@@ -210,7 +217,9 @@ impl HostQueue {
         if lock.queue()?.exists() { Some(lock) } else { None }
     }
 
-    /// A way to remove this queue while a thread is blocked in [`lock`](Self::lock).
+    /// A way to remove this queue while a thread is blocked in [`lock`](Self::lock). If the files
+    /// are not ours to use, it removes nothing, since the folder could be our parent's queue or one
+    /// of the program's own.
     pub(super) fn remover(&self) -> QueueRemover {
         let holder = if self.is_own() { Some(Arc::clone(&self.holder)) } else { None };
         QueueRemover { holder }
@@ -262,7 +271,9 @@ pub(super) struct HolderLock {
 }
 
 impl HolderLock {
-    /// The queue, if this process may use its files.
+    /// The queue, if this process may use its files. `None` after `unlock`, in a forked child, and
+    /// if the program has closed our descriptors. The other methods then do nothing, because they
+    /// would write without the lock, disturb the parent's locks, or damage a file of the program.
     fn queue(&self) -> Option<&HostQueue> {
         self.queue.as_ref().filter(|queue| queue.is_own())
     }
@@ -442,6 +453,8 @@ impl PendingOffer {
     }
 }
 
+/// The inode behind the descriptor now. `None` if the system cannot tell, as when the program has
+/// closed the descriptor.
 fn queue_id(holder: &File) -> Option<QueueId> {
     holder.metadata().ok().map(|file| QueueId(file.ino()))
 }
@@ -465,6 +478,10 @@ fn current_folder(holder: &File) -> Option<PathBuf> {
     std::fs::read_link(fd_path(holder)).ok()?.parent().map(Path::to_owned)
 }
 
+/// Removes a queue, without regard to its locks. Processes that have it open can tell from the
+/// moment that `holder` is unlinked, and it can no longer be opened once either file is gone, so
+/// the order is not needed for safety. Errors are ignored: another process may be removing it too,
+/// or it may be half-made, and what is left over can only cost hand-offs.
 fn remove_folder(folder: &Path) {
     for name in ["holder", "next"] {
         let _ = std::fs::remove_file(folder.join(name));
@@ -472,18 +489,22 @@ fn remove_folder(folder: &Path) {
     let _ = std::fs::remove_dir(folder);
 }
 
-/// Reads the header of the holder's file. That of a new, empty file says that there is no offer.
+/// Reads the header of the holder's file. A shorter file is padded with `NO_OFFER`, so a new, empty
+/// one says that there is no offer. `None` if the read fails.
 fn read_header(holder: &File) -> Option<Vec<u8>> {
     let mut header = vec![NO_OFFER; HEADER_SIZE.into()];
     let _length = holder.read_at(&mut header, 0).ok()?;
     Some(header)
 }
 
-/// Takes the kernel lock of `file` if it is free, and returns whether it was.
+/// Takes the kernel lock of `file` if it is free, and returns whether we have it. An error of the
+/// system counts as busy, so that nobody acts on a lock that it does not have.
 fn try_flock(file: &File) -> bool {
     retry_on_intr(|| flock(file, FlockOperation::NonBlockingLockExclusive)).is_ok()
 }
 
+/// Frees the kernel lock of `file`. We could do nothing about a failure, and the kernel frees the
+/// lock anyway when the last descriptor of this opening is closed.
 fn unlock(file: &File) {
     let _ = flock(file, FlockOperation::Unlock);
 }

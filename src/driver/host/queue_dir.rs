@@ -53,7 +53,8 @@ impl HostQueueDir {
         std::fs::symlink_metadata(runtime_dir::path()).is_ok_and(|folder| folder.nlink() != 2)
     }
 
-    /// All paths in the runtime directory, including the queues of other locks.
+    /// All paths in the runtime directory, including wake-up pipes and the queues of other locks.
+    /// What cannot be read is left out, which only puts off the removal of abandoned queues.
     pub(super) fn all_paths(&self) -> impl Iterator<Item = PathBuf> + use<> {
         let entries = std::fs::read_dir(self.folder).into_iter().flatten();
         entries.flatten().map(|entry| entry.path())
