@@ -19,6 +19,9 @@ use crate::output::format;
 use crate::output::question;
 use crate::output::stdout;
 
+/// Breaks the lock, or with `--once` the run of a key, and says what has happened. It asks first,
+/// unless `--expect-token` or `--force` has already said whom to break. It does not wait for the
+/// holder to stop, so the exit code 0 does not mean that the lock is free.
 pub(crate) async fn break_lock(global: &GlobalArgs, args: &BreakArgs) -> Result<u8, CliError> {
     let store = open::open(global).await?;
     let request = match args.expect_token {
@@ -101,7 +104,8 @@ async fn add_hint_if_key(refusal: CliError, store: &Store, args: &BreakArgs) -> 
     refusal
 }
 
-/// Shows the holder on the terminal and asks. Returns the holder's token after a yes.
+/// Shows the holder on the terminal and asks. Returns the holder's token after a yes, and `None`
+/// after any other answer.
 async fn confirm(store: &Store, args: &BreakArgs) -> Result<Option<FencingToken>, CliError> {
     // In a script we would hang, or take a line of its input for the answer.
     question::require_terminal()?;

@@ -14,6 +14,8 @@ use crate::output::stdout;
 /// other rows out of sight.
 const MAX_VALUE_WIDTH: usize = 60;
 
+/// Prints the table. `settings` has what the command line, the environment and the configuration
+/// files have set, already merged. `shown` gives a value without its secrets.
 pub(crate) fn show_config(global: &GlobalArgs, settings: &Settings) -> Result<u8, CliError> {
     let row = |cells: [&str; 3]| cells.map(format::printable);
     let mut rows = vec![row(["KEY", "VALUE", "FROM"])];
@@ -46,6 +48,7 @@ pub(crate) fn show_config(global: &GlobalArgs, settings: &Settings) -> Result<u8
 /// failure in the table, because the user needs the other rows all the same.
 fn describe_default(global: &GlobalArgs, key: &Key) -> (String, &'static str) {
     match key.name {
+        // Other commands would fail and not use the default directory, so we must not show it.
         STORE if global.require_store => ("none, but require-store demands one".into(), "default"),
         STORE => match open::default_store() {
             Ok((url, _)) => (url, "default: local to this user on this machine"),

@@ -17,6 +17,8 @@ use crate::output::stdout;
 /// How long `--meet` waits for the other `doctor`, which someone may have to start by hand.
 const MEETING_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// Runs the checks, which write scratch objects to the store, and prints their findings. With
+/// `--meet`, it checks together with a second `doctor` that was given the same name.
 pub(crate) async fn doctor(global: &GlobalArgs, args: &DoctorArgs) -> Result<u8, CliError> {
     let store = open::open(global).await?;
     let diagnosis = match &args.meet {
@@ -46,9 +48,10 @@ pub(crate) async fn doctor(global: &GlobalArgs, args: &DoctorArgs) -> Result<u8,
     }
 }
 
-/// The first failure, or else the first unclear finding. A failure comes first because it is
-/// final, and the user should not be told to try again. Its error becomes our message and exit code.
-/// Among unclear findings any would do, but the first is the nearest to the cause.
+/// The first failure, or else the first unclear finding. `None` means that the store is fit. A
+/// failure comes first because it is final, and the user should not be told to try again. Its error
+/// becomes our message and exit code. Among unclear findings any would do, but the first is the
+/// nearest to the cause.
 fn worst_finding(diagnosis: Diagnosis) -> Option<Finding> {
     let mut first_unclear = None;
     for finding in diagnosis.findings {
@@ -83,6 +86,8 @@ fn report(url: &str, diagnosis: &Diagnosis) -> String {
     lines.join("\n")
 }
 
+/// A check's mark, name, duration and what it saw. If it has found a problem, a second line says
+/// what that means for locks.
 fn finding_line(finding: &Finding) -> String {
     // ANSI colour codes.
     const RED: u8 = 31;

@@ -6,6 +6,8 @@ use crate::args::EscapeArgs;
 use crate::output::exit::{self, CliError};
 use crate::output::stdout;
 
+/// Prints the escaped text, so that a script can make a lock's name or a key from a path or an id
+/// that has forbidden characters. The text need not be UTF-8.
 pub(crate) fn escape(args: &EscapeArgs) -> Result<u8, CliError> {
     // The library can escape the empty text too. But here it most likely comes from a variable that
     // is not set, and all such callers would share one valid key.

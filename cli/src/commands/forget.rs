@@ -15,6 +15,8 @@ use crate::output::format;
 use crate::output::question;
 use crate::output::stdout;
 
+/// Erases the success, and says whose it was. It asks first, unless `--expect-token` or `--force`
+/// has already said which success may go.
 pub(crate) async fn forget(global: &GlobalArgs, args: &ForgetArgs) -> Result<u8, CliError> {
     let once = open::open(global).await?.once(&args.key);
     let request = match args.expect_token {
@@ -52,7 +54,9 @@ pub(crate) async fn forget(global: &GlobalArgs, args: &ForgetArgs) -> Result<u8,
     Ok(0)
 }
 
-/// Shows the success on the terminal and asks. Returns its token after a yes.
+/// Shows the success on the terminal and asks. Returns its token after a yes, and `None` after any
+/// other answer. It fails without a terminal, where the question would hang a script or eat its
+/// input, and if there is no success, whose token a yes could stand for.
 async fn confirm(once: &Once) -> Result<Option<FencingToken>, CliError> {
     question::require_terminal()?;
     let info = once.inspect().await?;
@@ -75,9 +79,12 @@ async fn confirm(once: &Once) -> Result<Option<FencingToken>, CliError> {
 /// What the operator can do about a key that has no success to forget.
 fn hint_without_success(info: &LockInfo) -> &'static str {
     match info.state {
+        // The work is running now, so the operator probably wants to stop it, which `forget` never
+        // does.
         LockState::Held => {
             "nothing was changed; `leaselock break --once KEY` stops a run that hangs"
         }
+        // `forget` cannot edit a record that it cannot parse.
         LockState::Unreadable => "`leaselock break --once KEY --force` replaces the record",
         // The key is absent, free or expired, so its name may be mistyped.
         _ => "`leaselock ls --once` lists the keys",

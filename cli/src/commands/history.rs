@@ -15,6 +15,8 @@ use crate::output::exit::{self, CliError};
 use crate::output::format;
 use crate::output::stdout;
 
+/// Prints the history of a lock. If there is no lock of this name but a key of `--once`,
+/// `lookup::find` returns that key instead.
 pub(crate) async fn history(global: &GlobalArgs, args: &HistoryArgs) -> Result<u8, CliError> {
     let store = open::open(global).await?;
     let namespace = Namespace::from_once_option(args.once);
@@ -68,6 +70,8 @@ fn table(info: &LockInfo) -> String {
     lines.join("\n")
 }
 
+/// The last column: the owner, and in parentheses `details`, which are a current holder's note, or
+/// who has ended a past hold and why. Without any, we leave out the empty `()`.
 fn holder(owner: &Owner, details: &str) -> String {
     let owner = format::owner(owner);
     if details.is_empty() { owner } else { format!("{owner} ({details})") }
@@ -78,6 +82,8 @@ fn row(from: SystemTime, held: Duration, ended: &str, token: FencingToken, holde
     columns([&from, &format::duration(held), ended, &token.to_string(), holder])
 }
 
+/// One line of the table. Any client of the store can write notes and reasons, so `printable`
+/// replaces their control characters, which could otherwise take over the reader's terminal.
 fn columns([from, held, ended, token, holder]: [&str; 5]) -> String {
     format::printable(&format!("{from:<20}  {held:<8}  {ended:<9}  {token:<16}  {holder}"))
 }

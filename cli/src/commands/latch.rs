@@ -13,6 +13,8 @@ use crate::output::format::{field, printable, time_and_age};
 use crate::output::stdout;
 use crate::sys::signals::Signals;
 
+/// Runs one subcommand of `latch`. `arrive` counts a member and returns without waiting, while
+/// `wait` waits for the latch to open without counting as a member.
 pub(crate) async fn latch(global: &GlobalArgs, command: &LatchCommand) -> Result<u8, CliError> {
     let store = open::open(global).await?;
     match command {
@@ -33,6 +35,8 @@ pub(crate) async fn latch(global: &GlobalArgs, command: &LatchCommand) -> Result
     }
 }
 
+/// Arrives at the latch of this round, and waits for the other parties. The timeout begins after
+/// the arrival, but a signal can interrupt either step.
 pub(crate) async fn barrier(global: &GlobalArgs, command: &BarrierCommand) -> Result<u8, CliError> {
     let BarrierCommand::Wait { name, parties, member, round, wait, json } = command;
     let latch = open::open(global).await?.barrier(name, *parties).round(*round);
@@ -72,7 +76,8 @@ async fn wait_for(
     }
 }
 
-/// Prints the object for `--json`, or else a line, unless `--quiet` is set.
+/// Says how many members have arrived. `--quiet` suppresses only the line for people, because a
+/// script that has asked for `--json` needs its object all the same.
 fn print_progress(global: &GlobalArgs, info: &LatchInfo, json: bool) -> Result<(), CliError> {
     let LatchInfo { name, arrived, needed, .. } = info;
     if json {

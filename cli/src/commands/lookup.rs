@@ -23,7 +23,9 @@ impl Namespace {
     }
 }
 
-/// Reads the record of `name` in exactly this namespace.
+/// Reads the record of `name` in exactly this namespace. A record that is missing or unreadable is
+/// no error, but has the state `Absent` or `Unreadable`. `Locks` also finds read-write locks and
+/// semaphores, which are stored under the same names.
 pub(super) async fn inspect(
     store: &Store,
     name: &str,
@@ -52,7 +54,8 @@ pub(super) async fn find(
 
     // We ignore an error, so that a user who may read only locks still gets the lock.
     let Ok(key) = store.once(name).inspect().await else { return Ok(info) };
-    // If neither exists, we answer for the lock, which is what the user has asked about.
+    // Only the key exists, so "absent" would hide the very job that the user is looking for. If
+    // neither exists, we answer for the lock, which is what the user has asked about.
     if info.state == LockState::Absent && key.state != LockState::Absent {
         return Ok(key);
     }

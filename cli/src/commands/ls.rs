@@ -25,6 +25,8 @@ use crate::output::stdout::{self, Delivery};
 
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 
+/// Prints the table once, or with `--watch` repeatedly. If anything could not be read, the exit
+/// code is that of the last error, so that a script does not take the listing for complete.
 pub(crate) async fn ls(global: &GlobalArgs, args: &LsArgs) -> Result<u8, CliError> {
     let store = open::open(global).await?;
     if args.watch {
@@ -66,6 +68,8 @@ pub(crate) async fn ls(global: &GlobalArgs, args: &LsArgs) -> Result<u8, CliErro
     }
 
     listing.hide_spinner();
+    // An empty output would suggest an empty store, or the wrong one. The note is for people, so
+    // `--json` and `--quiet` go without it.
     if listing.has_only_idle_keys() && !args.json && !global.quiet {
         format::print_status("no locks, but keys of `run --once`: add --once to list them");
     }
@@ -136,6 +140,7 @@ struct Listing<'a> {
     records_read: u64,
     /// How many of those we have left out because they are idle keys.
     idle_keys: u64,
+    /// Whether the listing has yielded an error.
     has_failed: bool,
     quiet: bool,
     spinner: Spinner,
@@ -143,6 +148,8 @@ struct Listing<'a> {
 }
 
 impl<'a> Listing<'a> {
+    /// Starts with the locks, or with `--once` goes straight to the keys. `Store::list` also yields
+    /// read-write locks, semaphores and latches, which are stored together with plain locks.
     fn new(global: &GlobalArgs, args: &'a LsArgs, store: &'a Store) -> Self {
         let namespace = Namespace::from_once_option(args.once);
         let records = match namespace {
@@ -209,7 +216,9 @@ impl<'a> Listing<'a> {
         self.namespace == Namespace::Keys && is_idle && !self.args.once
     }
 
-    /// Whether the output is empty although the store is not, which would puzzle the user.
+    /// Whether the output is empty although the store is not, because every record was a hidden
+    /// idle key. Without the first test, a store that really is empty would get the hint about keys
+    /// too.
     fn has_only_idle_keys(&self) -> bool {
         self.idle_keys > 0 && self.idle_keys == self.records_read
     }
@@ -223,7 +232,9 @@ impl<'a> Listing<'a> {
     }
 }
 
-/// Whether the lock matches `--stale` and `--holder`, as far as they are given.
+/// Whether the lock matches `--stale` and `--holder`, as far as they are given. `--stale` keeps the
+/// locks whose leases have expired without a release, as after a crash. `--holder` looks for its
+/// text in `label (host, pid 123)` of every holder, so it never matches a free lock.
 fn passes_filters(args: &LsArgs, info: &LockInfo) -> bool {
     if args.stale && info.state != LockState::Expired {
         return false;
@@ -232,7 +243,8 @@ fn passes_filters(args: &LsArgs, info: &LockInfo) -> bool {
     info.holders.iter().any(|holder| format::owner(&holder.owner).contains(text.as_str()))
 }
 
-/// Puts JSON on a single line.
+/// Puts the library's indented JSON on a single line, so that a script can read one record from
+/// each line of `--json`.
 fn compact(json: &str) -> Result<String, CliError> {
     serde_json::from_str::<serde_json::Value>(json)
         .map(|value| value.to_string())
@@ -283,6 +295,8 @@ fn details(info: &LockInfo) -> String {
     let mut parts = vec![kind.as_str().to_owned()];
     // Such as "2 of 3 permits" or "shared". A plain lock has this only under `--min-hold`.
     parts.extend(format::usage(info));
+    // A broken holder stays in the record until it has stopped or expired. Without this word, the
+    // operator would think that the break has had no effect.
     if info.holders.iter().any(|holder| holder.broken) {
         parts.push("broken".to_owned());
     }
@@ -290,6 +304,8 @@ fn details(info: &LockInfo) -> String {
     if holders > 1 {
         parts.push(format!("{holders} hold it"));
     }
+    // Only waiters with a ticket are in the record. Others may be polling, so we do not print a 0,
+    // which would claim that nobody waits.
     if waiters > 0 {
         parts.push(format!("{waiters} in the queue"));
     }

@@ -6,6 +6,8 @@ use crate::args::{Cli, CompletionsArgs, ManualArgs};
 use crate::output::exit::{self, CliError};
 use crate::output::stdout;
 
+/// Prints the script that lets the given shell complete our arguments. We generate it into a
+/// buffer, because `generate` panics if a write fails, as it does on a closed pipe.
 pub(crate) fn completions(args: &CompletionsArgs) -> Result<u8, CliError> {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut Cli::command(), "leaselock", &mut script);

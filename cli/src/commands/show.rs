@@ -13,6 +13,9 @@ use crate::output::exit::CliError;
 use crate::output::format::{self, field, time_and_age};
 use crate::output::stdout;
 
+/// Prints the record. If there is no lock of this name but a key of `--once`, `lookup::find`
+/// returns that key instead. A lock that is absent or unreadable is shown as such, and the exit
+/// code is still 0.
 pub(crate) async fn show(global: &GlobalArgs, args: &ShowArgs) -> Result<u8, CliError> {
     let store = open::open(global).await?;
     let namespace = Namespace::from_once_option(args.once);
@@ -22,7 +25,9 @@ pub(crate) async fn show(global: &GlobalArgs, args: &ShowArgs) -> Result<u8, Cli
     Ok(0)
 }
 
-/// The whole record, for people.
+/// The whole record, for people. A part that the record lacks gets no line, or a simple lock would
+/// be shown with a screen of empty fields. `problem` says why a record is unreadable, and `done` is
+/// the success of a key.
 pub(super) fn lines(info: &LockInfo, namespace: Namespace) -> Vec<String> {
     // A record that is absent or unreadable has no kind, so we name the one that was asked for.
     let kind = info.kind.unwrap_or(match namespace {
@@ -65,6 +70,8 @@ pub(super) fn lines(info: &LockInfo, namespace: Namespace) -> Vec<String> {
     lines
 }
 
+/// The block about one holder. It ends with the time that is left of the lease, unless this entry
+/// alone cannot tell that.
 fn holder_lines(holder: &HolderInfo, kind: Kind) -> Vec<String> {
     let mut lines = vec![field("holder", &format::owner(&holder.owner))];
 
@@ -78,6 +85,8 @@ fn holder_lines(holder: &HolderInfo, kind: Kind) -> Vec<String> {
     if let Some(note) = &holder.owner.note {
         lines.push(field("  note", &format::printable(note)));
     }
+    // An operator has broken this lease. Without the line, the holder would look healthy, and the
+    // break as if it had failed.
     if holder.broken {
         lines.push(field(
             "  broken",
@@ -133,7 +142,8 @@ fn waiter_line(position: usize, waiter: &WaiterInfo, kind: Kind) -> String {
     )
 }
 
-/// The success of a key of `--once`.
+/// The success of a key of `--once`. Its retention is how long it keeps the work from running
+/// again. Without one, that lasts until someone uses `forget`.
 fn done_lines(done: &Completed) -> Vec<String> {
     let kept = done.retention.map_or_else(|| "forever".to_owned(), format::exact_duration);
     // A success is recorded even if its result could not be stored, and then says why.
@@ -150,6 +160,9 @@ fn done_lines(done: &Completed) -> Vec<String> {
     ]
 }
 
+/// One line of the history: when the hold began, its token, its owner, its length and how it ended.
+/// `by` names someone else who has ended it, as with a break, and `reason` is the text that they or
+/// the holder gave. A plain release has neither.
 fn past_holder_line(past: &PastHolder) -> String {
     let mut text = format!(
         "  {}  {}  {} for {}, {}",

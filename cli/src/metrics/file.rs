@@ -69,6 +69,8 @@ fn parse(text: &str) -> Option<Samples> {
     text.lines().filter(|line| !line.is_empty() && !is_header(line)).map(sample).collect()
 }
 
+/// The whole text of the file: a line for each series, and a header before the first of each
+/// metric. The exporter would refuse a file in which a metric has a second header.
 fn format(samples: &Samples) -> String {
     let mut text = String::new();
     let mut previous_name = "";

@@ -64,7 +64,9 @@ struct RunningStopwatch {
 type FinishRequest = Sender<()>;
 
 /// Begins to count, with `lock` as the label of all series. It starts a thread, so call it after
-/// the fork of the watchdog.
+/// the fork of the watchdog. Without `--metrics` it leaves [`COUNTERS`] empty, which turns all
+/// other functions here off. If the thread cannot start, we only warn, because metrics must not
+/// keep the work from running.
 pub(crate) fn start(global: &GlobalArgs, lock: &str) {
     let Some(path) = global.metrics.as_ref().map(PathBuf::from) else { return };
     // These three must be escaped in a label, or the exporter could not parse the file.
@@ -86,7 +88,8 @@ pub(crate) fn start(global: &GlobalArgs, lock: &str) {
     }
 }
 
-/// Adds one to a counter.
+/// Adds one to a counter in memory, from where the writer takes it to the file. A count before
+/// [`start`] or after [`finish`] is dropped.
 pub(crate) fn count(name: &str) {
     with_counters(|counters| counters.add(name, "", 1.0));
 }
@@ -114,6 +117,8 @@ pub(crate) fn finish() {
 pub(crate) struct Stopwatch(());
 
 impl Stopwatch {
+    /// Starts to count seconds for the metric `name`. There is only one slot, so a second stopwatch
+    /// would end the first, and dropping either would stop the counting.
     pub(crate) fn start(name: &'static str) -> Self {
         with_counters(|counters| counters.lap(Some(name)));
         Self(())
@@ -126,19 +131,24 @@ impl Drop for Stopwatch {
     }
 }
 
-/// Does nothing without `--metrics`.
+/// Runs `call` with the counters locked. Returns `None` and does nothing without `--metrics`,
+/// before [`start`] and after [`finish`]. We ignore poisoning, because one panic must not make
+/// every later count panic too, which includes those of the requests that renew the lease.
 fn with_counters<T>(call: impl FnOnce(&mut Counters) -> T) -> Option<T> {
     COUNTERS.lock().unwrap_or_else(PoisonError::into_inner).as_mut().map(call)
 }
 
 impl Counters {
-    /// `labels` are those after `lock`, each with a leading comma.
+    /// Adds `value` to the series of `name` for our lock, which starts at 0 if it is new. `labels`
+    /// are those after `lock`, each with a leading comma.
     fn add(&mut self, name: &str, labels: &str, value: f64) {
         let series = format!("{name}{{lock=\"{}\"{labels}}}", self.lock);
         *self.totals.entry(series).or_default() += value;
     }
 
-    /// Adds the time of the running stopwatch to its metric, and measures `next` from now on.
+    /// Adds the time of the running stopwatch, if there is one, to its metric. It then measures
+    /// `next` from now on, or nothing if that is `None`. The boot clock includes suspend, and does
+    /// not jump when someone sets the time.
     fn lap(&mut self, next: Option<&'static str>) {
         let now = Timestamp::now();
         if let Some(RunningStopwatch { metric, counted_until }) = self.stopwatch {
@@ -180,6 +190,8 @@ fn run_writer(path: &Path, finish_requests: &Receiver<FinishRequest>) {
         if finish_request.is_some() {
             return;
         }
+        // A timeout gives `None`, and leads to an ordinary update. We keep a request until we
+        // return, because dropping it tells `finish` that the process may exit.
         finish_request = finish_requests.recv_timeout(UPDATE_INTERVAL).ok();
     }
 }
@@ -188,6 +200,9 @@ fn run_writer(path: &Path, finish_requests: &Receiver<FinishRequest>) {
 struct RequestRecorder;
 
 impl Recorder for RequestRecorder {
+    /// The library asks for a counter when it counts something. For [`REQUESTS`] it gets one that
+    /// adds to our totals, with the library's labels. Its other counters are about leases, of which
+    /// one lock may need several, so they would contradict ours and get one that does nothing.
     fn register_counter(&self, key: &Key, _: &Metadata<'_>) -> Counter {
         // Unlike a lock's name, these labels are fixed words of the library, and need no escapes.
         let labels = key.labels().map(|label| format!(",{}=\"{}\"", label.key(), label.value()));

@@ -38,6 +38,7 @@ pub(super) struct Handle {
 }
 
 impl Handle {
+    /// The content of the handle file, which is also what `--json` prints.
     pub(super) fn to_json(&self) -> Value {
         json!({
             "name": self.name,
@@ -80,6 +81,8 @@ impl Handle {
         Ok(handle)
     }
 
+    /// The reverse of `to_json`. The error names the field that is missing or wrong. It checks only
+    /// the form: whether the lease still exists is for the store to say.
     fn parse(text: &str) -> Result<Self, String> {
         let value: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
         let part = |name: &str| value.get(name).ok_or_else(|| format!("{name} is missing"));
@@ -100,7 +103,8 @@ impl Handle {
         })
     }
 
-    /// Replaces the file after a renewal. If that fails, the old file is still intact.
+    /// Replaces the file after a renewal. If that fails, the old file is still intact. The text
+    /// goes to `PATH.new` first, which is then renamed. Only its owner can read the new file.
     pub(super) fn replace(&self, path: &Path) -> Result<(), CliError> {
         let mut temporary = path.as_os_str().to_owned();
         temporary.push(".new");
@@ -165,6 +169,8 @@ impl<'a> TempHandleFile<'a> {
         match fs::symlink_metadata(path) {
             // That includes a link to nothing, which would make `write` fail after the wait.
             Ok(_) => return Err(already_exists_error(path)),
+            // The path is free. A missing directory gives this error too, but fails the trial
+            // below.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(io_error("write", path, &error)),
         }
@@ -195,6 +201,8 @@ impl<'a> TempHandleFile<'a> {
 
         match file.persist_noclobber(self.path) {
             Ok(_) => Ok(()),
+            // Most likely another `acquire` has used the same path since `prepare`. Its file may be
+            // the only handle of its lease, so we do not replace it.
             Err(failed) if failed.error.kind() == io::ErrorKind::AlreadyExists => {
                 Err(already_exists_error(self.path))
             }
@@ -229,7 +237,9 @@ fn already_exists_error(path: &Path) -> CliError {
     }
 }
 
-/// Deletes a handle file. A failure does no harm to the lock, so we ignore it.
+/// Deletes a handle file whose lease has ended, or is about to be released. A failure does no harm
+/// to the lock, so we ignore it. The next `acquire` with this path then refuses the file, and says
+/// how to get rid of it.
 pub(super) fn remove(path: &Path) {
     let _ = fs::remove_file(path);
 }
@@ -238,6 +248,8 @@ fn io_error(what: &str, path: &Path, error: &io::Error) -> CliError {
     CliError::new(exit::CONFIGURATION, format!("cannot {what} {}: {error}", shown(path)))
 }
 
+/// A path for a message, with its control characters replaced so that they cannot act on the
+/// terminal.
 fn shown(path: &Path) -> String {
     format::printable(&path.display().to_string())
 }

@@ -41,11 +41,14 @@ pub(crate) async fn acquire(global: &GlobalArgs, args: &AcquireArgs) -> Result<u
     };
 
     // Without automatic renewal, the library keeps the lease independent of this process, under no
-    // session and shared with no other task. `detach` refuses any other lease.
+    // session and shared with no other task. `detach` refuses any other lease. The label is that of
+    // `--owner`, the environment or the configuration, or else the user's name.
     let mut lock = store.lock(&args.lock).ttl(args.ttl).owner(args.owner.label()).auto_renew(false);
     if let Some(note) = &args.owner.note {
         lock = lock.note(note);
     }
+    // `--dead-if` is a shell command that can declare the current holder dead. We then take over
+    // without waiting for its lease to expire.
     if let Some(command) = &args.owner.dead_if {
         lock = lock.dead_if(dead_if::callback(command));
     }
@@ -195,7 +198,8 @@ struct LeaseLocation {
     holder: HolderId,
 }
 
-/// Finds the lease that the arguments or the handle file name, and opens its store.
+/// Finds the lease that the arguments or the handle file name, and opens its store. It does not
+/// check that the lease still exists.
 async fn locate_lease(global: &GlobalArgs, args: &HandleArgs) -> Result<LeaseLocation, CliError> {
     if let Some(path) = &args.handle {
         let handle = Handle::read(path)?;
@@ -242,6 +246,9 @@ async fn open_store_of_handle(
     Ok(store)
 }
 
+/// The handle of a lease that `acquire` has not detached yet. It has to be made from the guard,
+/// because we deliver it while we can still release. `Store::url` has no credentials or options, so
+/// none get into the file.
 fn handle_from_guard(store: &Store, guard: &LockGuard, ttl: Duration) -> Handle {
     Handle {
         name: guard.name().to_owned(),
@@ -253,6 +260,8 @@ fn handle_from_guard(store: &Store, guard: &LockGuard, ttl: Duration) -> Handle 
     }
 }
 
+/// The handle after `renew`, with the new deadline. As in [`handle_from_guard`], the URL has no
+/// credentials or options.
 fn handle_from_lease(store: &Store, lease: DetachedLease) -> Handle {
     let DetachedLease { name, holder, token, ttl, deadline, .. } = lease;
     Handle { name, store: store.url().to_owned(), holder, token, ttl, expires_at: deadline }

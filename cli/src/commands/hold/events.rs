@@ -38,13 +38,16 @@ pub(super) fn done(done: &Completed) -> Value {
         "result": done.result,
         "result_missing": done.result.is_none(),
     });
+    // The work has succeeded, but its result could not be stored, for example because it was too
+    // large. The message tells the program why it gets none.
     if let Some(why) = &done.result_missing {
         event["message"] = why.as_str().into();
     }
     event
 }
 
-/// The wait has ended without the lock.
+/// The wait has ended without the lock. `owner` is the first holder, or `null` if the record that
+/// we saw last had none, for example because the free lock was left to another waiter.
 pub(super) fn busy(info: &LockInfo) -> Value {
     json!({
         "event": "busy",

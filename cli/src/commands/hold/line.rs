@@ -59,7 +59,9 @@ impl Line {
     }
 }
 
-/// Splits a line into its leading letters and the rest, both without surrounding white space.
+/// Splits a line into its leading letters and the rest, both without surrounding white space. No
+/// space is needed between them, so `finish{}` still counts as a success. A line of letters alone
+/// has an empty rest.
 fn split_word(line: &[u8]) -> (&[u8], &[u8]) {
     let text = line.trim_ascii();
     let end = text.iter().position(|byte| !byte.is_ascii_alphabetic()).unwrap_or(text.len());
@@ -67,6 +69,8 @@ fn split_word(line: &[u8]) -> (&[u8], &[u8]) {
     (word, rest.trim_ascii())
 }
 
+/// Parses the JSON after `finish`. An error does not undo the success: its text is recorded in
+/// place of the result, which is better than giving later callers a wrong value.
 fn parse_result(json: &[u8]) -> WorkResult {
     let value =
         serde_json::from_slice(json).map_err(|error| format!("the result is not JSON: {error}"))?;

@@ -40,6 +40,8 @@ mod pipes;
 /// sleep could end long after its deadline.
 const MAX_SLEEP: Duration = Duration::from_secs(1);
 
+/// Runs the whole command, and returns its exit code. `hold` has a part of the options of `run`, so
+/// we fill in a `RunArgs`, and share its checks and its acquisition.
 pub(crate) async fn hold(global: &GlobalArgs, args: HoldArgs) -> Result<u8, CliError> {
     let reports_deadlines = args.deadlines;
     let args = RunArgs {
@@ -70,6 +72,7 @@ pub(crate) async fn hold(global: &GlobalArgs, args: HoldArgs) -> Result<u8, CliE
     let mut holder =
         Holder { global, name, reports_deadlines, signals, pipes, has_reported_loss: false };
     let ended = holder.run(&args, &locks).await;
+    // Also after an error, or the exit could cut off a last event such as `unrecorded`.
     holder.pipes.close().await;
     ended
 }
@@ -223,7 +226,8 @@ impl Holder<'_> {
                 // Ctrl-C and service managers signal the program too, and it needs the lock while
                 // it cleans up. So we give up only at the second request to end. `asks_to_end`
                 // leaves out signals such as HUP, which may be routine for the program and must not
-                // cost it the lock.
+                // cost it the lock. Despite its name, this future also completes at the first
+                // signal. It skips only a quick duplicate of the previous one.
                 signal = self.signals.repeated_termination_signal() => {
                     let name = signals::name(signal);
                     if was_asked_to_end && signals::asks_to_end(signal) {
@@ -273,6 +277,7 @@ impl Holder<'_> {
         match (guard, line) {
             (guard, LastLine::Release(reason)) => Ok(self.release(guard, reason).await),
             (AnyGuard::Run(run), LastLine::Finish(result)) => self.finish(run, &result).await,
+            // For any other guard, `serve` answers `finish` with an error and goes on.
             (_, LastLine::Finish(_)) => unreachable!("only a run accepts `finish`"),
         }
     }
@@ -283,15 +288,20 @@ impl Holder<'_> {
             // The lease may have ended since the read, and `confirmed` must never follow `lost`.
             _ if self.has_reported_loss => self.refuse_confirm(),
             Ok(()) => self.pipes.send(json!({ "event": "confirmed" })),
+            // Typically the store has not answered. That is no loss, so the hold goes on, and the
+            // program may ask again.
             Err(error) => self.send_with_message("unconfirmed", &format!("{error:#}")),
         }
     }
 
-    /// Answers `confirm` after a loss.
+    /// Answers `confirm` after a loss. The program has been sent `lost` already, but it may be
+    /// blocked until its line is answered.
     fn refuse_confirm(&self) {
         self.send_with_message("unconfirmed", "the lease was lost");
     }
 
+    /// Sends `held`, on which the program starts its work. Only with `--deadlines` does it say when
+    /// the lease ends, because only then do `renewed` events keep that time up to date.
     fn report_held(&self, guard: &AnyGuard, status: &LeaseStatus) {
         let mut event = events::held(guard, &self.name);
         if self.reports_deadlines {
@@ -334,7 +344,8 @@ impl Holder<'_> {
         let released = tokio::select! {
             biased;
             released = guard.release(reason) => released,
-            // The work has stopped, so it is safe to let an impatient user skip a slow store.
+            // The work has stopped, so it is safe to let an impatient user skip a slow store. Even
+            // the first signal does that. Only a quick duplicate of an earlier one is ignored.
             _ = self.signals.repeated_termination_signal() => Ok(ReleaseOutcome::Unconfirmed),
         };
 
@@ -403,6 +414,8 @@ impl Holder<'_> {
         failure
     }
 
+    /// Sends `lost` for a loss that the library has found, after which the program must stop its
+    /// work. The caller makes sure that none was sent before.
     fn report_loss(&mut self, reason: &LossReason) {
         self.send_lost(reason.as_str(), &format!("the lease was lost: {reason}"));
     }
@@ -417,7 +430,9 @@ impl Holder<'_> {
         }
     }
 
-    /// Sends the event `lost`. It also prints a line, even with `-q`, to explain the exit code.
+    /// Sends the event `lost`, and counts it for `--metrics`. It also prints a line, even with
+    /// `-q`, to explain the exit code. The message may quote an error of the store, so we hide its
+    /// secrets.
     fn send_lost(&mut self, reason: &str, message: &str) {
         let message = redact::redact(message);
         self.has_reported_loss = true;

@@ -70,6 +70,7 @@ impl Pipes {
     }
 
     /// Waits until the queued events are printed, but not for long. The exit would lose them.
+    /// Dropping the sender is what lets the printer end after the last one.
     pub(super) async fn close(self) {
         drop(self.events);
         clock::timeout(EXIT_TIMEOUT, self.printer_ended).await;
@@ -122,6 +123,8 @@ fn read_lines(lines: &mpsc::Sender<Line>) -> io::Result<()> {
 struct Input;
 
 impl Read for Input {
+    /// Blocks until stdin has something or stdout is closed. For the latter it returns 0, like the
+    /// end of the input, but only once nothing is left to read.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let stdin = io::stdin();
         let stdout = io::stdout();
