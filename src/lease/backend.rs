@@ -82,6 +82,7 @@ pub enum ReleaseKind {
 }
 
 impl ReleaseKind {
+    /// A release whose entry in the history says why the hold ended, such as a job that failed.
     pub(crate) fn explained(explanation: Explanation) -> Self {
         Self::Explained(Box::new(explanation))
     }

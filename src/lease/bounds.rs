@@ -11,7 +11,8 @@ use crate::types::error::{Error, ErrorKind, Result};
 /// The resolution of durations in a record, and the shortest value of most options.
 pub(super) const MILLISECOND: Duration = Duration::from_millis(1);
 
-/// Fails unless the duration `value` is in the `allowed` range.
+/// Fails unless the duration `value` is in the `allowed` range. The error names only the bound that
+/// it violates.
 pub(super) fn check_duration(
     what: &str,
     value: Duration,
@@ -29,7 +30,8 @@ pub(super) fn check_duration(
     Err(invalid_options(format!("{what} is {value:?}, but must be {bound}")))
 }
 
-/// Fails if `text` is given and has more than `max_bytes` bytes.
+/// Fails if `text` is given and has more than `max_bytes` bytes. We count bytes and not characters,
+/// because the format of a record does.
 pub(super) fn check_length(what: &str, text: Option<&str>, max_bytes: usize) -> Result<()> {
     let bytes = text.map_or(0, str::len);
     if bytes <= max_bytes {

@@ -86,14 +86,15 @@ impl LockGuard {
         self.state.token
     }
 
-    /// The id of this acquisition.
+    /// The id of this acquisition. After a hand-off, the record still shows the id of the earlier
+    /// holder whose entry we have inherited: see [`LeaseWatch::holders`].
     pub fn id(&self) -> HolderId {
         self.state.id
     }
 
     /// Whether the lock is held now, by the clocks of this process and without a request. After the
-    /// first false, it stays false, except with [`allow_pause`](Self::allow_pause). Does not
-    /// allocate.
+    /// first false, it stays false, except with [`allow_pause`](Self::allow_pause) or
+    /// [`LeaseWatch::allow_late_renewals`]. Does not allocate.
     pub fn is_held(&self) -> bool {
         self.state.is_held()
     }
@@ -108,7 +109,8 @@ impl LockGuard {
         if self.is_held() { Ok(()) } else { Err(not_held_error(self.state.status().phase)) }
     }
 
-    /// The time for which the lock is certainly held without another renewal; zero after its loss.
+    /// The time for which the lock is certainly held without another renewal or heartbeat. A
+    /// maximum hold shortens it too. It is zero after a loss or a release, and during a pause.
     pub fn remaining(&self) -> Duration {
         self.state.remaining()
     }
@@ -201,7 +203,8 @@ impl LockGuard {
         self.watch().at_risk()
     }
 
-    /// Follows the lease: every renewal, the warning, the end.
+    /// Follows the lease: every renewal, the warning, the end. The watch reports changes from now
+    /// on, and does not keep the lock held.
     pub fn watch(&self) -> LeaseWatch {
         LeaseWatch::new(&self.state)
     }
@@ -248,13 +251,16 @@ impl LockGuard {
         Ok(())
     }
 
-    /// Reports progress: see [`Lock::heartbeat_every`](crate::Lock::heartbeat_every).
+    /// Reports progress: see [`Lock::heartbeat_every`](crate::Lock::heartbeat_every). This restarts
+    /// that interval, and sends no request. It has no effect without that option, and a heartbeat
+    /// that comes too late does not save the lease.
     pub fn heartbeat(&self) {
         self.state.heartbeat();
     }
 
     /// Renews the lease now, with one write. Use it without automatic renewal, if the program's
-    /// threads freeze between calls.
+    /// threads freeze between calls. The guard of a shard refuses this with `InvalidOptions`,
+    /// because it is renewed with its worker.
     ///
     /// # Errors
     /// [`Lost`](crate::ErrorKind::Lost) when the lease is lost. After any other error, the lease
@@ -266,7 +272,8 @@ impl LockGuard {
         self.execute(LeaseOp::Renew(None)).await
     }
 
-    /// Sets the lock's payload, which others can read. The write also renews the lease.
+    /// Sets the lock's payload, which others can read. The write also renews the lease. The guard
+    /// of a shard has no payload, and refuses this with `InvalidOptions`.
     ///
     /// # Errors
     /// As [`renew`](Self::renew).
@@ -350,7 +357,9 @@ impl LockGuard {
         }
     }
 
-    /// Runs `work` as [`run`](Self::run) does, and then releases the lock.
+    /// Runs `work` as [`run`](Self::run) does, and then releases the lock. If the lease ends first,
+    /// we return that error, and dropping the guard does whatever release is still needed. If the
+    /// store refuses the release, that error replaces the output of the finished work.
     pub(crate) async fn run_and_release<T>(self, work: impl AsyncFnOnce(&Self) -> T) -> Result<T> {
         let output = self.run(work(&self)).await?;
 
@@ -389,8 +398,10 @@ impl LockGuard {
         self.release_as(ReleaseKind::explained(Explanation::released(reason.into()))).await
     }
 
-    /// Releases a lock that no work has used. The next holder learns how the hold before this one
-    /// ended.
+    /// Releases a lock that no work has used, as when its caller has gone, or when a quorum or
+    /// `lock_all` got only some of its locks. The next holder then learns how the hold before this
+    /// one ended. An ordinary release would hide from it that the last real holder has crashed. The
+    /// release starts even if the future is dropped.
     pub(crate) fn abandon(self) -> impl Future<Output = Result<ReleaseOutcome>> + Send + use<> {
         self.release_as(ReleaseKind::Abandon)
     }

@@ -109,7 +109,9 @@ pub struct LeaseConfig {
 }
 
 impl LockOptions {
-    /// The TTL that the user has given, as it would be in the record.
+    /// The TTL that the user has given, as it would be in the record. `None` if the user has given
+    /// none. The default is not filled in here, because a lock under a session, or a lease that is
+    /// resumed, then takes the TTL of that session or entry.
     pub(crate) fn rounded_ttl(&self) -> Option<Duration> {
         self.ttl.map(round_to_milliseconds)
     }
@@ -156,7 +158,9 @@ impl LockOptions {
         })
     }
 
-    /// Checks the maximum hold, the minimum hold and the heartbeat interval.
+    /// Checks the maximum hold, the minimum hold and the heartbeat interval. A limit that is not
+    /// set needs no check. The maximum hold and the heartbeat interval have no upper bound, because
+    /// only this process enforces them.
     fn check_hold_limits(&self) -> Result<()> {
         // With a maximum of zero, the lease would be lost as soon as it was acquired.
         if let Some(max) = self.max_hold {
@@ -229,7 +233,9 @@ impl LockOptions {
     }
 
     /// Whether the acquisition has to write its entry itself, because that write carries its
-    /// payload or identity, or because nothing may renew the lease automatically.
+    /// payload or identity, or because nothing may renew the lease automatically. An entry that
+    /// comes from a hand-off or from a ticket is written for somebody else or by somebody else, so
+    /// these options would be silently ignored.
     fn needs_own_entry(&self) -> bool {
         self.manual_renewal || self.payload.is_some() || self.identity.is_some()
     }
@@ -242,7 +248,9 @@ impl LeaseConfig {
         Some(until_renewal(interval, rng))
     }
 
-    /// The time that we plan for one request under this lease: see [`request_allowance`].
+    /// The time that we plan for one request to a healthy store: 5 s, or a sixth of the TTL if that
+    /// is less. It is the time that the last attempt of a wait still gets, and for which we wait
+    /// for a slow member of a quorum.
     pub(crate) fn request_allowance(&self) -> Duration {
         request_allowance(self.ttl)
     }
@@ -254,7 +262,8 @@ pub(crate) fn until_renewal(interval: Duration, rng: &dyn Randomness) -> Duratio
     interval / 10 * 9 + rng.up_to(interval / 5)
 }
 
-/// The longest delay that [`until_renewal`] can draw.
+/// The longest delay that [`until_renewal`] can draw. The sum saturates, so that an absurd interval
+/// is refused by the check of the options and does not panic.
 fn with_most_jitter(interval: Duration) -> Duration {
     interval.saturating_add(interval / 10)
 }

@@ -69,13 +69,15 @@ impl PollPolicy {
         }
     }
 
-    /// Sets the shortest pause: from 1 ms to the longest pause.
+    /// Sets the shortest pause: from 1 ms to the longest pause. A value outside these bounds is
+    /// refused by the acquisition that uses the policy.
     #[must_use]
     pub const fn shortest(self, pause: Duration) -> Self {
         Self { shortest: pause, ..self }
     }
 
-    /// Sets the longest pause: up to 1 h.
+    /// Sets the longest pause: from the shortest pause to 1 h. A value outside these bounds is
+    /// refused by the acquisition that uses the policy.
     #[must_use]
     pub const fn longest(self, pause: Duration) -> Self {
         Self { longest: pause, ..self }

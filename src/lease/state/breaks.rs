@@ -54,7 +54,8 @@ impl Breaks {
         self.known.get_or_insert_default().entries.entry(id).or_insert(broken);
     }
 
-    /// The break of the entry `id` under this session, if we have seen one.
+    /// The break of the entry `id` under this session, if we have seen one. The lease of that entry
+    /// asks at each refresh, and is lost if there is one.
     pub(super) fn broken_entry(&self, id: HolderId) -> Option<&BrokenEntry> {
         self.known.as_ref()?.entries.get(&id)
     }

@@ -37,16 +37,20 @@ impl Deadline {
         self.length.saturating_sub(now.since(self.start))
     }
 
+    /// Whether either clock has reached the deadline. If we waited for both, a frozen or reset
+    /// clock would let the holder work on after a takeover.
     pub(super) fn has_passed(self, now: ClockReading) -> bool {
         self.remaining(now).is_zero()
     }
 
-    /// The deadline by the monotonic clock alone.
+    /// The deadline by the monotonic clock alone. It is for those who need a point in time, such as
+    /// the timeout of a write or a supervisor. The wall clock may end the period earlier.
     pub(super) fn boot(self) -> BootTime {
         self.start.boot.plus(self.length)
     }
 
-    /// The deadline by the wall clock alone.
+    /// The deadline by the wall clock alone. A supervisor watches it beside [`boot`](Self::boot),
+    /// to notice a virtual machine that was frozen.
     pub(super) fn wall(self) -> WallTime {
         self.start.wall.plus(self.length)
     }

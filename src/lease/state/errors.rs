@@ -6,7 +6,8 @@ use crate::lease::state::loss::LossReason;
 use crate::lease::state::phase::LeasePhase;
 use crate::types::error::{Error, ErrorKind};
 
-/// The error for a lease that was lost for this reason.
+/// The error for a lease that was lost for this reason. The reason is attached as a value too, so
+/// that [`Error::loss_reason`] can return it.
 pub(crate) fn lost(reason: &LossReason) -> Error {
     Error::new(ErrorKind::Lost, format!("the lease is lost: {reason}")).with_detail(reason.clone())
 }

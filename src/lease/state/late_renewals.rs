@@ -67,6 +67,8 @@ impl LateRenewals {
         allowance.timeout = allowance.timeout.max(timeout);
     }
 
+    /// Whether the end of the validity only makes the lease overdue. Otherwise it is lost then.
+    /// This stays true after the timeout, which `has_timed_out` reports.
     pub(super) fn is_allowed(&self) -> bool {
         self.allowance.is_some()
     }

@@ -181,7 +181,9 @@ impl LeaseState {
         Self { entry, previous, ..self }
     }
 
-    /// Makes this a composite lease, which is held while `needed` of its members are.
+    /// Makes this a composite lease, which is held while `needed` of its members are. This is the
+    /// lease of a quorum lock, and its members are the leases at the single stores. If too few of
+    /// them are still live, it has ended by the time we return it.
     pub(crate) fn with_members(mut self, needed: usize, members: Vec<Arc<Self>>) -> Self {
         debug_assert!(matches!(self.basis, Basis::OwnRenewals), "a lease has one basis");
         self.basis = Basis::Members(Box::new(Mutex::new(Members::new(needed, members))));
@@ -446,12 +448,16 @@ impl LeaseState {
         }
     }
 
-    /// When the holder stops trusting the lease, unless it or its session is renewed.
+    /// When the holder stops trusting the lease, unless it or its session is renewed. That is 0.9 ×
+    /// TTL after the last acknowledged write was sent, and so before any contender may take over.
     fn validity_deadline(&self, inner: &LeaseInner) -> Deadline {
         Deadline::for_holder(self.valid_from(inner), self.config.ttl)
     }
 
-    /// All deadlines of this lease. There is at least one, and the earliest counts.
+    /// All deadlines of this lease. There is at least one, and the earliest counts. The validity
+    /// always has one. The provisional lease has one only until its first renewal, and the limits
+    /// of the work only if the user has set them and, for the maximum hold, `lock_all` has not
+    /// suspended it.
     fn deadlines(&self, inner: &LeaseInner) -> impl Iterator<Item = Deadline> {
         let deadlines = [
             Some(self.validity_deadline(inner)),
@@ -462,7 +468,9 @@ impl LeaseState {
         deadlines.into_iter().flatten()
     }
 
-    /// The time until the earliest deadline.
+    /// The time until the earliest deadline, or zero if that has passed. This ignores the phase, so
+    /// a lease that was released may still have time left. The validity always has a deadline, so
+    /// the default is never used.
     fn time_left(&self, inner: &LeaseInner, now: ClockReading) -> Duration {
         self.deadlines(inner).map(|deadline| deadline.remaining(now)).min().unwrap_or_default()
     }
@@ -481,7 +489,8 @@ impl LeaseState {
     }
 
     /// The end of the lease's validity by the monotonic clock, which is the deadline for writes
-    /// that rely on the lease. It is asked of sessions, and ignores the other three deadlines.
+    /// that rely on the lease. It is asked of sessions, and ignores the other three deadlines. A
+    /// shard worker also uses it after a break, to limit its wait for the guards of its shards.
     pub(crate) fn write_deadline(&self) -> BootTime {
         self.validity_deadline(&self.inner.lock()).boot()
     }
@@ -509,13 +518,15 @@ impl LeaseState {
         self.inner.lock().phase.loss().cloned()
     }
 
-    /// The time since the hold began.
+    /// The time since the hold began. It goes on growing after the lease has ended. `lock_all`
+    /// delays the maximum hold by it, once it has all its locks.
     pub(crate) fn held_for(&self) -> Duration {
         let now = self.clock.now();
         self.inner.lock().work_limits.held_for(now)
     }
 
-    /// How the hold before this one ended, if the record showed it.
+    /// How the hold before this one ended, if the record showed it. `None` for a first holder and
+    /// after a hand-off, and for a quorum if none of its live members knows of an earlier hold.
     pub(crate) fn previous(&self) -> Option<SharedHistoryEntry> {
         // A lease with an entry has this from its record, unless no earlier hold was known. A
         // composite lease has no record, so it has to ask its members instead.
@@ -552,7 +563,9 @@ impl LeaseState {
         }
     }
 
-    /// A copy of the state as of the last [refresh](Self::refresh).
+    /// A copy of the state as of the last [refresh](Self::refresh). Its deadlines are the earliest
+    /// of all that apply. The caller has to refresh first, or the phase may be `Held` after the
+    /// deadline.
     pub(crate) fn status(&self) -> LeaseStatus {
         // This takes the mutex itself, so it has to come first.
         let wanted_since = self.wanted_since();
@@ -629,12 +642,15 @@ impl LeaseState {
         })
     }
 
-    /// Remembers why a renewal failed, to explain the loss if no later one succeeds in time.
+    /// Remembers why a renewal failed, to explain the loss if no later one succeeds in time. The
+    /// lease goes on until its deadline, and the watchers are not woken.
     pub(crate) fn on_renewal_failed(&self, error: &Error) {
         self.inner.lock().renewals.on_failed(error);
     }
 
-    /// Records since when another process has waited, according to the latest record.
+    /// Records since when another process has waited, according to the latest record. `None` means
+    /// that it shows no waiter, and erases an earlier time. A change wakes the watchers, which is
+    /// how `LockGuard::wanted` completes.
     pub(crate) fn on_waiters_seen(&self, since: Option<WallTime>) {
         self.inner.modify(|inner| {
             // Every version of the record is reported here, and most are no reason to wake
@@ -645,7 +661,9 @@ impl LeaseState {
         });
     }
 
-    /// Records that the work has made progress.
+    /// Records that the work has made progress, which restarts the heartbeat interval if the user
+    /// has set one. It does not revive a lease that has ended. Watchers are not woken, so they see
+    /// the later deadline only at the next change, or when they ask.
     pub(crate) fn heartbeat(&self) {
         // A heartbeat that comes too late must end the lease, and not hide the missed deadline.
         self.refresh();
@@ -763,12 +781,14 @@ impl LeaseState {
         self.modify_if_live(|inner, _| inner.breaks.set_fatal_entry(id));
     }
 
-    /// Whether the lease was lost because an operator broke it, as of the last refresh.
+    /// Whether the lease was lost because an operator broke it, as of the last refresh. Unlike
+    /// after other losses, its holder may then still write, in order to release the entry.
     pub(crate) fn is_broken(&self) -> bool {
         self.inner.lock().phase.is_broken()
     }
 
-    /// Whether work may still rely on the entry to keep others out.
+    /// Whether work may still rely on the entry to keep others out. A quorum asks this of its
+    /// members before it gives up their entries.
     ///
     /// That includes a broken lease whose holder has not stopped yet. If we removed its entry, the
     /// next holder would start while the old one is still working (hazard H47).
@@ -807,7 +827,9 @@ impl LeaseState {
         });
     }
 
-    /// Lets the lease last as long as its session does, even while that is overdue.
+    /// Lets the lease last as long as its session does, even while that is overdue. This is for the
+    /// entry of a shard worker and for the guards of its shards. If the user lets the worker pause,
+    /// they would otherwise be lost at the deadline, although the session comes back.
     ///
     /// Unlike [`allow_late_renewals`](Self::allow_late_renewals), this leaves the session alone. If
     /// nobody allows the session to be overdue, both still end at the deadline.
@@ -816,12 +838,16 @@ impl LeaseState {
     }
 
     /// Whether late renewals are allowed, which includes
-    /// [`pause_with_session`](Self::pause_with_session).
+    /// [`pause_with_session`](Self::pause_with_session). The driver asks this when it has renewed a
+    /// session. Only one that allows a pause can outlive guards under it, whose entries then have
+    /// to be removed.
     pub(crate) fn allows_pause(&self) -> bool {
         self.inner.lock().late_renewals.is_allowed()
     }
 
-    /// Whether the validity has run out, and the lease waits for a late renewal.
+    /// Whether the validity has run out, and the lease waits for a late renewal. Work has to be
+    /// suspended meanwhile, because another process may have the lock. This is false for a lease
+    /// that allows no late renewals or has ended, so false does not mean that it is held.
     pub(crate) fn is_overdue(&self) -> bool {
         self.is_overdue_locked(&self.inner.lock())
     }
@@ -841,7 +867,8 @@ impl LeaseState {
 
 // The session and the members.
 impl LeaseState {
-    /// The session under which this lease is held.
+    /// The session under which this lease is held. `None` if it renews its own entry, as a session
+    /// itself does, or is the composite lease of a quorum.
     pub(super) fn session(&self) -> Option<&Self> {
         match &self.basis {
             Basis::Session(session) => Some(session),
@@ -849,11 +876,14 @@ impl LeaseState {
         }
     }
 
-    /// Whether this lease is held under that very session.
+    /// Whether this lease is held under that very session. This is how we find the locks to release
+    /// when a session is closed, and those to clean up after its pause.
     pub(crate) fn is_under(&self, session: &Arc<Self>) -> bool {
         matches!(&self.basis, Basis::Session(own) if Arc::ptr_eq(own, session))
     }
 
+    /// The leases at the single stores, if this is the composite lease of a quorum. Every other
+    /// lease has none, and gets its validity from its own renewals or its session's.
     fn members(&self) -> Option<&Mutex<Members<Arc<Self>>>> {
         match &self.basis {
             Basis::Members(members) => Some(members),
@@ -861,8 +891,9 @@ impl LeaseState {
         }
     }
 
-    /// Adds a member to a composite lease. This does not revive a lease that has ended. Other
-    /// leases have no members, and are only refreshed.
+    /// Adds a member that a quorum has acquired late, so that the composite lease can survive the
+    /// loss of one more. This does not revive a lease that has ended. Other leases have no members,
+    /// and are only refreshed.
     pub(crate) fn add_member(&self, member: Arc<Self>) {
         if let Some(members) = self.members() {
             // The other members may be overdue during a pause. Without the same allowance, the new
@@ -890,7 +921,9 @@ impl LeaseState {
         });
     }
 
-    /// Visits this lease, and then all the leases on which it depends.
+    /// Visits this lease, and then all the leases on which it depends. Those are its session, or
+    /// the members that were live at the last refresh. A lease that renews its own entry depends on
+    /// none.
     fn visit_with_dependencies(&self, visit: &mut dyn FnMut(&Self)) {
         visit(self);
 

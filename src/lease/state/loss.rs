@@ -86,7 +86,8 @@ impl LossReason {
     }
 }
 
-/// Formats an optional detail for the end of a message.
+/// Formats an optional detail for the end of a message. Without a detail it is empty, so that the
+/// message does not end in a colon.
 fn after_colon(text: &Option<String>) -> String {
     text.as_ref().map(|text| format!(": {text}")).unwrap_or_default()
 }

@@ -61,6 +61,9 @@ impl<M> Members<M> {
         Self { needed, live: members, validities }
     }
 
+    /// Adds a member that was acquired after the composite lease began, such as at a store that was
+    /// slow or down. It counts from the next check on. `needed` stays the same, so the lease can
+    /// then survive the loss of one more member.
     pub(super) fn add(&mut self, member: M) {
         self.live.push(member);
     }

@@ -42,18 +42,23 @@ impl Renewals {
         Self { valid_from, count: 0, provisional_ttl: None, last_failure: None }
     }
 
-    /// Continues from an entry that was last written at `valid_from`, after `count` renewals.
+    /// Continues from an entry that was last written at `valid_from`, after `count` renewals. This
+    /// replaces the time at which the state was made, which is after the store's response, and
+    /// would let the holder trust its lease for too long.
     pub(super) fn adopt_entry(&mut self, valid_from: ClockReading, count: u64) {
         self.valid_from = valid_from;
         self.count = count;
     }
 
-    /// Makes the lease provisional until its first renewal, if `ttl` is given.
+    /// Makes the lease provisional until its first renewal, if `ttl` is given. With `None`, the
+    /// entry has no short TTL, and lasts as long as its session.
     pub(super) fn set_provisional_ttl(&mut self, ttl: Option<Duration>) {
         self.provisional_ttl = ttl;
     }
 
-    /// Records that the store has acknowledged a renewal that was sent at `sent`.
+    /// Records that the store has acknowledged a renewal that was sent at `sent`. The validity
+    /// starts again from there, and an earlier failure is forgotten, so that it is not blamed for a
+    /// later expiry.
     pub(super) fn on_acknowledged(&mut self, sent: ClockReading) {
         self.valid_from = sent;
         self.count += 1;
@@ -89,16 +94,20 @@ impl Renewals {
         self.valid_from = valid_from;
     }
 
+    /// The time from which the lease's own validity is measured. Under a session, regular renewals
+    /// do not move it, because they are the session's.
     pub(super) fn valid_from(&self) -> ClockReading {
         self.valid_from
     }
 
-    /// The time since the last acknowledged write was sent.
+    /// The time since the last acknowledged write was sent, by whichever of the two clocks has
+    /// moved further.
     pub(super) fn age(&self, now: ClockReading) -> Duration {
         now.since(self.valid_from)
     }
 
-    /// The number of acknowledged renewals.
+    /// The number of acknowledged renewals, including those that the entry had before we adopted
+    /// it. It only informs watchers.
     pub(super) fn count(&self) -> u64 {
         self.count
     }

@@ -41,12 +41,14 @@ impl LeaseWatch {
     }
 
     /// Follows several leases as one, which ends with the first of them. There must be at least
-    /// one.
+    /// one. This is the watch of `lock_all`, whose work needs all of its locks. Without any lease,
+    /// `status` and `changed` would panic.
     pub(crate) fn first_to_end(watches: impl Iterator<Item = Self>) -> Self {
         Self { leases: watches.flat_map(|watch| watch.leases).collect() }
     }
 
-    /// The current status. This checks the clocks, and sends no request.
+    /// The current status. This checks the clocks, and sends no request. Of several leases, it has
+    /// the worst phase and the earliest deadline.
     pub fn status(&self) -> LeaseStatus {
         for state in self.states() {
             state.refresh();
@@ -86,8 +88,8 @@ impl LeaseWatch {
     }
 
     /// Whether a lease is renewed in the record of a [session](crate::Session) instead of its own.
-    /// Such renewals do not show that the lock's record was deleted or replaced, but
-    /// [`confirm`](crate::LockGuard::confirm) does.
+    /// Of several leases, one is enough. Such renewals do not show that the lock's record was
+    /// deleted or replaced, but [`confirm`](crate::LockGuard::confirm) does.
     pub fn is_under_session(&self) -> bool {
         self.states().any(|state| state.session().is_some())
     }
@@ -169,21 +171,26 @@ impl LeaseWatch {
         }
     }
 
-    /// Whether all leases are held right now.
+    /// Whether all leases are held right now, by the clocks and without a request. The work needs
+    /// all of them, so one that has ended or is overdue makes this false.
     pub(crate) fn is_held(&self) -> bool {
         self.states().all(LeaseState::is_held)
     }
 
-    /// Since when another process has waited for any of the leases.
+    /// Since when another process has waited for any of the leases, which is the time of the one
+    /// that has waited longest. `None` if the records last showed no waiter. This sends no request.
     pub(crate) fn wanted_since(&self) -> Option<SystemTime> {
         self.states().filter_map(LeaseState::wanted_since).min()
     }
 
+    /// The states of the watched leases, without a refresh. Once `changed` has reported an end,
+    /// only the leases that had ended are left.
     pub(crate) fn states(&self) -> impl Iterator<Item = &LeaseState> {
         self.leases.iter().map(|lease| &*lease.state)
     }
 
-    /// The combined status of all leases, as of their last refresh.
+    /// The combined status of all leases, as of their last refresh. It has the worst phase and the
+    /// earliest deadline among them, because the work needs them all.
     fn last_status(&self) -> LeaseStatus {
         let statuses = self.states().map(LeaseState::status);
         statuses.reduce(LeaseStatus::combine).expect("a watch has at least one lease")
@@ -245,7 +252,8 @@ struct SeenChanges {
 }
 
 impl SeenChanges {
-    /// All changes so far.
+    /// All changes so far. A watch that has seen these waits for the next change. A lease without a
+    /// session gets 0 for the session's count, which is never read.
     fn current(state: &LeaseState) -> Self {
         let session = state.session().map_or(0, LeaseState::changes);
         Self { own: state.changes(), session }

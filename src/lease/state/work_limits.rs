@@ -28,21 +28,28 @@ impl WorkLimits {
         Self { hold_start: now, max_hold_delay: Duration::ZERO, last_heartbeat: now }
     }
 
-    /// Measures the hold from `start`, which is before the guard was made.
+    /// Measures the hold from `start`, which is before the guard was made. That is when the
+    /// acquiring write was sent, since the lock may have been taken from then on. The heartbeat
+    /// interval is not backdated, because the work could send none before it had its guard.
     pub(super) fn backdate_hold(&mut self, start: ClockReading) {
         self.hold_start = start;
     }
 
     /// Lets the maximum hold begin `delay` after the start of the hold. `Duration::MAX` suspends
-    /// it.
+    /// it. `lock_all` suspends it while it waits for its other locks, and then replaces the delay
+    /// by the time that this took. Otherwise the wait would use up the time that is meant for the
+    /// work.
     pub(super) fn delay_max_hold(&mut self, delay: Duration) {
         self.max_hold_delay = delay;
     }
 
+    /// Restarts the heartbeat interval. The caller has to check for a missed deadline first,
+    /// because this erases it.
     pub(super) fn on_heartbeat(&mut self, now: ClockReading) {
         self.last_heartbeat = now;
     }
 
+    /// The time since the hold began, including any delay of the maximum hold.
     pub(super) fn held_for(&self, now: ClockReading) -> Duration {
         now.since(self.hold_start)
     }
