@@ -49,6 +49,7 @@ impl Timestamp {
         now
     }
 
+    /// What the clocks show with the error that a test has asked for in `LEASELOCK_TEST_CLOCK`.
     #[cfg(feature = "test-clock")]
     fn skewed(self, skew: skewed::Skew) -> Self {
         // This stands for an unreadable clock, and scaling it could overflow.
@@ -58,12 +59,14 @@ impl Timestamp {
         Self { boot: skew.boot(self.boot), wall: skew.wall(self.wall, self.boot) }
     }
 
-    /// Converts a deadline of the library.
+    /// Converts the deadline of a lease, which the library reports on the same two clocks.
     pub(crate) fn at(boot: Duration, wall: SystemTime) -> Self {
         Self { boot, wall: since_epoch(wall) }
     }
 
-    /// Whether either clock has reached this time.
+    /// Whether either clock has reached this time. If we required both, a wall clock that was set
+    /// back, or a boot clock that stood still in a frozen virtual machine, would let the child
+    /// outlive its lease. The price is that a wall clock which jumps ahead ends a lease early.
     pub(crate) fn reached(self, now: Self) -> bool {
         now.boot >= self.boot || now.wall >= self.wall
     }
@@ -79,10 +82,14 @@ impl Timestamp {
         Self::now().boot.saturating_sub(self.boot)
     }
 
+    /// Later by `time` on both clocks. It saturates, so `NEVER` stays `NEVER`, and a huge duration
+    /// from the user does not panic.
     pub(crate) fn plus(self, time: Duration) -> Self {
         Self { boot: self.boot.saturating_add(time), wall: self.wall.saturating_add(time) }
     }
 
+    /// Earlier by `time` on both clocks. It stops at zero, which is a deadline that has been
+    /// reached.
     pub(crate) fn minus(self, time: Duration) -> Self {
         Self { boot: self.boot.saturating_sub(time), wall: self.wall.saturating_sub(time) }
     }

@@ -25,7 +25,9 @@ pub(super) struct ChildEnvironment {
 impl ChildEnvironment {
     /// Names the locks and their fencing tokens. A single lock or shard gets `LEASELOCK_TOKEN`, and
     /// several get lines of `NAME=TOKEN` in `LEASELOCK_TOKENS`. Each lock counts its own tokens, so
-    /// a child that used one token for all of them would fence with the wrong number.
+    /// a child that used one token for all of them would fence with the wrong number. For the same
+    /// reason `LEASELOCK_HOLDER`, the id of our entry, is set only for a single lock, and never for
+    /// shards.
     pub(super) fn set_locks(&mut self, locks: &[String], tokens: &Tokens) {
         let only_token = tokens.one().map(|token| token.to_string());
         let all_tokens = match only_token {
@@ -39,7 +41,8 @@ impl ChildEnvironment {
     }
 
     /// Names the stores with their options, so that a `leaselock` in the child locks in the same
-    /// place. The URL alone could lead to another endpoint.
+    /// place. The URL alone could lead to another endpoint. Secrets are left out, so the child
+    /// needs credentials of its own. The stores of a quorum get one line each.
     pub(super) fn set_stores(&mut self, global: &GlobalArgs, stores: &[Store]) {
         let given_urls = global.stores();
         let mut addresses = Vec::new();
@@ -51,6 +54,9 @@ impl ChildEnvironment {
         self.set("LEASELOCK_STORE", addresses.join("\n"));
     }
 
+    /// Names the file in which the child can read the state of its lease. `None` means that it
+    /// could not be created. The variable is then removed, or the child might read an outer run's
+    /// file and trust the wrong lease.
     pub(super) fn set_status_file(&mut self, path: Option<&Path>) {
         self.set_or_remove("LEASELOCK_STATUS_FILE", path);
     }
@@ -61,7 +67,8 @@ impl ChildEnvironment {
         self.set(nested::HELD, nested::held_with(tokens));
     }
 
-    /// Only a request to a semaphore has permits.
+    /// Says how many permits of a semaphore the child holds. Other kinds of lock have none, and the
+    /// variable is then removed.
     pub(super) fn set_permits(&mut self, request: &AcquireRequest) {
         let permits = request.permits().map(|permits| permits.to_string());
         self.set_or_remove("LEASELOCK_PERMITS", permits);
@@ -85,6 +92,8 @@ impl ChildEnvironment {
         self.set_or_remove("LEASELOCK_PREVIOUS_OWNER", owner);
     }
 
+    /// Tells the child of a shard worker which shards to work on, one number a line. For any other
+    /// guard the variable is removed.
     pub(super) fn set_shards(&mut self, guard: &AnyGuard) {
         self.set_or_remove("LEASELOCK_SHARDS", guard.shards());
     }
@@ -97,6 +106,8 @@ impl ChildEnvironment {
         self.set_or_remove(name, Some(value));
     }
 
+    /// Notes that the child gets `value`, or for `None` that it must not inherit the variable. Our
+    /// own environment stays as it is: the changes are applied in the child, just before its exec.
     fn set_or_remove(&mut self, name: &str, value: Option<impl Into<OsString>>) {
         self.changes.push((name.to_owned(), value.map(Into::into)));
     }

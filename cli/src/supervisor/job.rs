@@ -136,7 +136,9 @@ impl Job<'_> {
         }))
     }
 
-    /// Most commands never read the file, so a failure is a warning and the child runs without it.
+    /// Writes the file in which the child can read the state of its lease, or returns `None` if no
+    /// temporary directory is writable. Most commands never read the file, so that is only a
+    /// warning, and the child runs without it.
     fn create_status_file(
         &self,
         tokens: &Tokens,
@@ -154,6 +156,8 @@ impl Job<'_> {
         }
     }
 
+    /// The `LEASELOCK_*` variables to set or remove for the child, which tell it its locks, tokens
+    /// and stores. It inherits all other variables from us.
     fn environment(
         &self,
         stores: &[Store],

@@ -187,6 +187,8 @@ impl<'a> Supervisor<'a> {
         outcome
     }
 
+    /// Notes the child's pid, which is also its process group. We need it to move the terminal, and
+    /// to end the child if the watchdog dies. Its exec may still fail.
     fn on_child_forked(&mut self, pid: Pid) {
         self.child = Some(pid);
         self.terminal.on_child_forked(pid);
@@ -206,6 +208,8 @@ impl<'a> Supervisor<'a> {
         }
     }
 
+    /// Passes a signal that this process has received on to the child. Even TERM does not end us:
+    /// we go on renewing until the child has ended, so that it can clean up under the lock.
     fn on_signal(&mut self, event: SignalEvent) {
         match event {
             // A CONT is meant for the child only if job control has stopped it. Any other would
@@ -216,6 +220,9 @@ impl<'a> Supervisor<'a> {
                 }
             }
             SignalEvent::Forward(signal) => {
+                // The child's handler of TSTP, TTIN or TTOU may stop it. Unless we note that, we
+                // would drop the next CONT above, and the child would stay stopped with the lock
+                // held.
                 if JOB_CONTROL.contains(&signal) {
                     self.terminal.on_job_control_forwarded();
                 }
@@ -287,7 +294,8 @@ impl<'a> Supervisor<'a> {
         self.update_status_file(status);
     }
 
-    /// The watchdog has stopped the child until a late renewal succeeds.
+    /// The watchdog has stopped the child until a late renewal succeeds. We take the terminal
+    /// meanwhile, because a stopped child would not react to ^C.
     fn on_paused(&mut self) {
         self.terminal.borrow_during_pause();
         let max_pause = humantime::format_duration(self.config.policy.max_pause());
@@ -296,6 +304,7 @@ impl<'a> Supervisor<'a> {
         ));
     }
 
+    /// A late renewal has succeeded, and the watchdog has continued the paused child.
     fn on_resumed(&mut self) {
         // Usually the renewal has done this. But we may have heard of the pause only after it.
         self.terminal.return_after_pause();
@@ -362,7 +371,8 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    /// There is no file if it could not be created. The child then runs without one.
+    /// Shows the child the state of the lease and the times of its TERM and KILL. There is no file
+    /// if it could not be created, and the child then runs without one.
     fn update_status_file(&mut self, status: &LeaseStatus) {
         if let Some(file) = &mut self.status_file {
             file.update(status, self.deadlines);

@@ -63,6 +63,8 @@ impl Report {
         self.outcome = outcome;
     }
 
+    /// Notes the fencing tokens of the latest acquisition. A single lock or shard fills `token`,
+    /// several fill `tokens`, and the other field is cleared.
     pub(crate) fn set_tokens(&mut self, tokens: &Tokens) {
         self.token = tokens.one().map(FencingToken::get);
         self.tokens = tokens.to_json();
@@ -76,6 +78,8 @@ impl Report {
         self.held += time;
     }
 
+    /// Writes the report to stderr as one line of JSON. `exit_code` is that of `leaselock`, which
+    /// differs from the child's after a lost lease, for example.
     pub(crate) fn print(&self, exit_code: u8) {
         stderr::write(format!("{}\n", self.to_json(exit_code)));
     }

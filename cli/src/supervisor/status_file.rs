@@ -48,7 +48,8 @@ impl StatusDirectory {
     }
 
     /// Deletes the file and its directory. We try every candidate, because the watchdog does not
-    /// know which one the supervisor has used.
+    /// know which one the supervisor has used. The directory goes last, because it has to be empty,
+    /// also of a temporary file that an interrupted write has left.
     pub(crate) fn remove(&self) {
         for directory in &self.candidates {
             // Most of these paths do not exist, so errors are expected.
@@ -138,6 +139,9 @@ impl StatusFile {
         }
     }
 
+    /// The JSON that the child reads, whose keys `leaselock run --help` promises to scripts. The
+    /// `boot_*` times are seconds on the boot clock, which all processes of the host share and
+    /// nobody can set.
     fn contents(&self, status: &LeaseStatus, deadlines: SignalDeadlines) -> Value {
         let rfc3339 = |time| humantime::format_rfc3339_millis(time).to_string();
         let mut contents = json!({
@@ -179,6 +183,8 @@ struct WriterThread {
 }
 
 impl WriterThread {
+    /// Starts the thread. This fails if the system refuses one, as at the user's limit of
+    /// processes.
     fn start(directory: &StatusDirectory, path: &Path) -> io::Result<Self> {
         let (updates, queued_updates) = channel();
         let (running, done) = channel();
@@ -198,12 +204,15 @@ impl WriterThread {
         Ok(Self { updates, done })
     }
 
+    /// Queues a new version of the file, without waiting for the disk.
     fn send(&self, contents: Value) {
         // An error means that a write has failed. The thread reports that and deletes the file.
         let _ = self.updates.send(contents);
     }
 
-    /// Waits until the file is deleted, unless the file system hangs.
+    /// Closes the channel, so that the thread writes what is queued and deletes the file. It blocks
+    /// until that is done, but at most for `DELETION_TIMEOUT`, because the release of the lock
+    /// comes next.
     fn finish(self) {
         drop(self.updates);
         let _ = self.done.recv_timeout(DELETION_TIMEOUT);
@@ -214,6 +223,8 @@ fn file_in(directory: &Path) -> PathBuf {
     directory.join("status.json")
 }
 
+/// Where a new version is written before it is renamed to `file`. The name is fixed, so that
+/// `StatusDirectory::remove` finds it after a crash.
 fn temporary_path(file: &Path) -> PathBuf {
     file.with_extension("json.new")
 }
@@ -229,6 +240,7 @@ fn boot_seconds(time: Timestamp) -> Option<f64> {
     (time != Timestamp::NEVER).then_some(time.boot.as_secs_f64())
 }
 
+/// The file's `state`. With `at_risk`, a renewal is late, but the lease has not ended.
 fn state_name(phase: &LeasePhase) -> &'static str {
     match phase {
         LeasePhase::Held => "held",

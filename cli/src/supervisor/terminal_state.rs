@@ -56,6 +56,9 @@ impl TerminalState {
         self.terminal.exists()
     }
 
+    /// Whether the child gets the terminal from its start. It does if we are in the foreground,
+    /// stdin is a terminal, and stdout is no pipe. Otherwise it would take the keyboard from the
+    /// shell, or from a program such as `less` in our pipeline.
     pub(super) fn child_starts_in_foreground(&self) -> bool {
         self.terminal.should_go_to_child()
     }
@@ -139,7 +142,9 @@ impl TerminalState {
         }
     }
 
-    /// Gives the terminal back, if the child had it before the pause.
+    /// Gives the terminal back, if the child had it before the pause. This is called at every
+    /// renewal too. Without the check, each would take the terminal from a program such as `less`
+    /// in our pipeline.
     pub(super) fn return_after_pause(&mut self) {
         if self.is_borrowed {
             self.is_borrowed = false;
@@ -156,6 +161,7 @@ impl TerminalState {
         }
     }
 
+    /// Brings the child to the foreground, if it has been forked and our own group is there now.
     fn give_to_child(&self) {
         // After `bg`, the shell has the terminal, and we must not take it away from the prompt.
         if let Some(group) = self.child_group

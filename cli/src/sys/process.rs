@@ -64,6 +64,7 @@ pub(crate) fn rename(name: &CStr) {
     arguments[..length].copy_from_slice(&name.to_bytes()[..length]);
 }
 
+/// Other systems keep the name, so `pkill leaselock` matches the watchdog too.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn rename(_name: &CStr) {}
 
@@ -157,6 +158,8 @@ pub(crate) fn is_child_alive(child: Pid) -> bool {
 }
 
 /// Returns a change of `child`, or of any child for `None`, if there is one. It does not block.
+/// `options` say which changes count, and with `WNOWAIT` the child is not reaped. The error ECHILD
+/// means that we have no such child.
 fn waitid(child: Option<Pid>, options: libc::c_int) -> nix::Result<Option<(Pid, ChildStatus)>> {
     // SAFETY: siginfo_t is plain data, for which all zeros is a valid value.
     let mut info: libc::siginfo_t = unsafe { std::mem::zeroed() };
@@ -201,7 +204,8 @@ pub(crate) fn is_ignored(signal: i32) -> bool {
     result == 0 && action.sa_sigaction == libc::SIG_IGN
 }
 
-/// Removes the handler of `signal`, which tokio has no way to do.
+/// Removes the handler of `signal`, which tokio has no way to do. We need that to die of INT after
+/// a ^C, since the handler would swallow the signal that we send ourselves.
 pub(crate) fn restore_default_action(signal: Signal) {
     // SAFETY: the default action runs no code of this process.
     let before = unsafe { nix::sys::signal::signal(signal, nix::sys::signal::SigHandler::SigDfl) };

@@ -94,11 +94,14 @@ impl ProcessInfo {
         })
     }
 
+    /// A key by which to remember this process. With the pid alone, a later process could be taken
+    /// for one that has had its TERM, or that we have paused.
     pub(crate) fn identity(&self) -> ProcessIdentity {
         ProcessIdentity { pid: self.pid, start_time: self.start_time }
     }
 
-    /// Whether it is the watchdog of some `leaselock run`, going by its name alone.
+    /// Whether it is the watchdog of some `leaselock run`, going by its name alone. Callers leave
+    /// it to such a process to continue its own tree, which depends on another lease.
     pub(crate) fn is_watchdog(&self) -> bool {
         self.name.as_bytes() == WATCHDOG_NAME.to_bytes()
     }
@@ -165,6 +168,7 @@ struct StatLine<'a> {
 }
 
 impl<'a> StatLine<'a> {
+    /// Returns `None` if the line has no name in parentheses, as when it is empty.
     fn split(line: &'a str) -> Option<Self> {
         // The name may contain spaces and parentheses itself, so it ends at the last parenthesis.
         let (pid_and_name, rest) = line.rsplit_once(") ")?;
@@ -172,6 +176,8 @@ impl<'a> StatLine<'a> {
         Some(Self { pid, name, rest: rest.split_ascii_whitespace().collect() })
     }
 
+    /// The field with this number in proc_pid_stat(5), which must be `STATE` or a later one. `None`
+    /// if the line is too short, since old kernels have fewer fields.
     fn field(&self, number: usize) -> Option<&'a str> {
         self.rest.get(number - field::STATE).copied()
     }
@@ -194,7 +200,9 @@ pub(crate) fn is_proc_of_this_namespace() -> bool {
     pids_in("Pid:") == Some(vec![&own_pid]) && pids_in("NSpid:").is_none_or(|pids| pids.len() == 1)
 }
 
-/// Whether a process has the same user and group ids as we do. False if we cannot see that.
+/// Whether a process has the same user and group ids as we do. False if we cannot see that. If the
+/// child's differ, as after `sudo`, Linux has forgotten its request for a TERM at the death of the
+/// watchdog, and the supervisor has to send one.
 pub(crate) fn has_our_credentials(pid: i32) -> bool {
     let credentials = |pid: i32| {
         let status = read(&format!("/proc/{pid}/status"))?;
@@ -206,7 +214,9 @@ pub(crate) fn has_our_credentials(pid: i32) -> bool {
     credentials(getpid().as_raw()) == Some(theirs)
 }
 
-/// Whether a process has a handler for `signal`. False if we cannot see that.
+/// Whether a process has a handler for `signal`. False if we cannot see that. The watchdog asks
+/// before it forwards TSTP, TTIN or TTOU, which would stop a child without a handler while it holds
+/// the lock.
 pub(crate) fn catches_signal(pid: i32, signal: i32) -> bool {
     let status = read(&format!("/proc/{pid}/status")).unwrap_or_default();
     let Some(mask) = status.lines().find_map(|line| line.strip_prefix("SigCgt:")) else {
@@ -216,7 +226,8 @@ pub(crate) fn catches_signal(pid: i32, signal: i32) -> bool {
     u64::from_str_radix(mask.trim(), 16).is_ok_and(|mask| (mask >> (signal - 1)) & 1 == 1)
 }
 
-/// The children that a process has started or adopted, including zombies.
+/// The children that a process has started or adopted, including zombies. The list is also empty if
+/// the process is gone or hidden, or if there is no `/proc`.
 pub(crate) fn children(parent: i32) -> Vec<i32> {
     static KERNEL_LISTS_CHILDREN: OnceLock<bool> = OnceLock::new();
     let kernel_lists_children =
@@ -236,7 +247,8 @@ pub(crate) fn children(parent: i32) -> Vec<i32> {
     lists.split(' ').filter_map(|pid| pid.parse().ok()).collect()
 }
 
-/// The addresses at which the kernel has put our command line. The range is never empty.
+/// The addresses at which the kernel has put our command line. The range is never empty. The
+/// watchdog overwrites them to change its name. `None` if `/proc` is missing or does not tell.
 #[cfg(target_os = "linux")]
 pub(super) fn own_arguments() -> Option<std::ops::Range<usize>> {
     let text = read("/proc/self/stat")?;
@@ -249,6 +261,7 @@ pub(super) fn own_arguments() -> Option<std::ops::Range<usize>> {
 }
 
 /// Reads a file of `/proc`. Names of processes need not be UTF-8, so invalid bytes are replaced.
+/// `None` usually means that the process is gone or hidden, or that there is no `/proc`.
 pub(crate) fn read(path: &str) -> Option<String> {
     // These files report a size of zero, so `fs::read` would ask for it in vain and then begin with
     // 32 bytes. `take` skips that question, and most files fit into our buffer at once.
@@ -257,7 +270,8 @@ pub(crate) fn read(path: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// The entries of a directory whose names are numbers, which are pids or ids of threads.
+/// The entries of a directory whose names are numbers, which are pids or ids of threads. A
+/// directory that cannot be read, such as that of a process which has just ended, has none.
 fn numbered_entries(directory: &str) -> impl Iterator<Item = i32> + use<> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())

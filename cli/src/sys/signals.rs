@@ -100,13 +100,17 @@ pub(crate) struct Signals {
 }
 
 impl Signals {
-    /// Installs the handlers. Call it before other threads exist, because they inherit the mask.
+    /// Installs the handlers, for the rest of this process's life. A termination signal then no
+    /// longer kills us, and has an effect only when the caller waits for it. Call this before other
+    /// threads exist, because it unblocks all signals, and they inherit the mask.
     pub(crate) fn listen() -> Result<Self, CliError> {
         Self::install_handlers().map_err(|error| {
             CliError::new(exit::INTERNAL, format!("cannot handle signals: {error}"))
         })
     }
 
+    /// Fails if CHLD or CONT cannot be caught. Any other signal is skipped if it cannot be caught,
+    /// or if our parent has made us ignore it.
     fn install_handlers() -> io::Result<Self> {
         // We inherit the mask of our parent, and would never receive a signal that it has blocked.
         SigSet::empty().thread_set_mask()?;
@@ -157,11 +161,11 @@ impl Signals {
         signal
     }
 
-    /// Waits for a termination signal that is not a mere duplicate of the previous one, which means
-    /// that its sender does not want to wait any longer. If there was none before, any will do.
-    ///
-    /// Use it to interrupt a clean-up. A duplicate of the signal that started the clean-up would
-    /// otherwise abort it, and leave the lock taken.
+    /// Waits for a termination signal by which the user gives up on a clean-up. Despite the name,
+    /// the very first termination signal of this process counts. A later one counts only if
+    /// `SIGNAL_DEBOUNCE` has passed since the last that any method here returned, and is dropped as
+    /// a duplicate otherwise. A duplicate of the signal that started the clean-up would abort it,
+    /// and leave the lock taken.
     ///
     /// # Cancel safety
     /// Only duplicates are lost if the future is dropped.
@@ -180,7 +184,9 @@ impl Signals {
     }
 
     /// Consumes the termination signals that have arrived, so that they end no later wait. They
-    /// still count for [`asked_to_end`](Self::asked_to_end).
+    /// still count for [`asked_to_end`](Self::asked_to_end). The supervisor calls this when the
+    /// child has ended, since a signal that was meant for the child would otherwise abort the
+    /// release.
     pub(crate) fn discard_pending(&mut self) {
         while self.termination_signal().now_or_never().is_some() {}
     }
@@ -210,7 +216,8 @@ impl Signals {
         .await
     }
 
-    /// Every wait for a signal goes through here, which is why the reaping is here too.
+    /// Returns a termination signal that has arrived, and notes whether it asks the job to end or
+    /// is INT. Every wait for a signal goes through here, which is why the reaping is here too.
     fn poll_termination(&mut self, cx: &mut Context<'_>) -> Poll<i32> {
         // Only the supervisor adopts orphans. Other commands have none to reap.
         if let Some(watchdog) = self.watchdog {
@@ -252,6 +259,8 @@ impl SignalSet {
         set
     }
 
+    /// Catches these signals from now on, in place of their default action. A number that is
+    /// skipped below never comes out of `poll`.
     fn add(&mut self, numbers: impl IntoIterator<Item = i32>) {
         for number in numbers {
             // Our parent wants this signal ignored, as `nohup` does with HUP. With a handler, we

@@ -22,7 +22,8 @@ pub(crate) struct Terminal {
 }
 
 impl Terminal {
-    /// Opens the controlling terminal, which need not be any of the standard streams.
+    /// Opens the controlling terminal, which need not be any of the standard streams. The open
+    /// fails if there is none, as under cron, which is no error.
     pub(crate) fn find() -> Self {
         Self { device: File::options().read(true).write(true).open("/dev/tty").ok() }
     }
@@ -31,7 +32,8 @@ impl Terminal {
         self.device.is_some()
     }
 
-    /// Whether our own process group has the terminal.
+    /// Whether our own process group has the terminal. It has not if the job is in the background,
+    /// if we have given the terminal to the child, or if there is none.
     pub(crate) fn is_ours(&self) -> bool {
         self.belongs_to(getpgrp())
     }
@@ -46,7 +48,8 @@ impl Terminal {
         std::io::stdin().is_terminal() && self.is_ours() && !stdout_is_piped()
     }
 
-    /// Brings `group` to the foreground.
+    /// Brings `group` to the foreground. It does not check who has the terminal now, so the caller
+    /// must, or it could take it from the shell. Without a terminal it does nothing.
     pub(crate) fn give(&self, group: Pid) {
         if let Some(device) = &self.device {
             // We may be in the background, where this call would stop us with TTOU. An error means
@@ -65,6 +68,8 @@ impl Terminal {
         had_terminal
     }
 
+    /// Whether `group` is in the foreground. False if there is no terminal, or if it cannot be
+    /// asked, as after a hang-up.
     fn belongs_to(&self, group: Pid) -> bool {
         self.device.as_ref().is_some_and(|device| tcgetpgrp(device.as_fd()) == Ok(group))
     }
@@ -79,7 +84,8 @@ fn stdout_is_piped() -> bool {
 }
 
 /// Sends a signal to the job that the user's shell knows, as the terminal would have done if the
-/// child's group had not been in the foreground.
+/// child's group had not been in the foreground. That includes this process: INT without a handler
+/// kills us here, and TSTP normally stops us until `fg` or `bg`.
 pub(crate) fn signal_own_group(signal: Signal) {
     // This cannot fail, since our own group always exists.
     let _ = killpg(getpgrp(), signal);

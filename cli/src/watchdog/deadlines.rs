@@ -38,7 +38,8 @@ pub(crate) struct SignalDeadlines {
 }
 
 impl SignalDeadlines {
-    /// When the child gets its first signal.
+    /// When the child gets its first signal. That is normally TERM, but KILL with `--on-lost kill`,
+    /// and never with `warn`. If `may_pause` is set, the child is paused at this time instead.
     pub(crate) fn first(self) -> Timestamp {
         self.term.earlier(self.kill)
     }
@@ -137,6 +138,9 @@ impl StopPolicy {
         self.without_excluded_signals(now, scheduled.kill.earlier(now.plus(grace)))
     }
 
+    /// The deadlines for a lease that runs out at `lease_deadline`. KILL comes a margin before it,
+    /// so that the child is dead before another process can have the lock, and TERM a grace period
+    /// before KILL.
     fn before(&self, lease_deadline: Timestamp) -> SignalDeadlines {
         let kill = lease_deadline.minus(self.margin);
         self.without_excluded_signals(kill.minus(self.grace), kill)

@@ -121,7 +121,9 @@ struct PendingTerm {
 }
 
 impl Enforcer {
-    /// Begins to watch a child that has just been started.
+    /// Begins to watch `child`, and assumes that it runs and has had no signal. That is true in the
+    /// watchdog, which has just started it. `after_watchdog_died` builds on this for a child that
+    /// has run for a while, and corrects those assumptions.
     pub(super) fn new(
         policy: StopPolicy,
         tree: ProcessTree,
@@ -290,6 +292,8 @@ impl Enforcer {
         }
     }
 
+    /// Leaves `Running` if the child has ended or its first deadline has come. Until then, it only
+    /// looks for processes that we could not stop at that deadline, to warn the user early.
     fn step_running(&mut self, now: Timestamp) {
         if let Some(exit) = self.child_exit {
             // This comes before the deadlines. The child has finished under the lock, so its
@@ -311,6 +315,8 @@ impl Enforcer {
         }
     }
 
+    /// Continues the tree after a renewal, or ends it if we can no longer wait for one. Otherwise
+    /// the pause goes on.
     fn step_paused(&mut self, waited: Duration, last_step: Timestamp, now: Timestamp) {
         // The deadlines are in the future again, so the store has acknowledged a renewal.
         if !self.deadlines.first().reached(now) {
@@ -404,6 +410,8 @@ impl Enforcer {
         }
     }
 
+    /// Whether the tree is bound for KILL, which no renewal can undo. A TERM that we have merely
+    /// forwarded does not count.
     fn is_ending(&self) -> bool {
         matches!(self.phase, Phase::Ending | Phase::Killed { .. })
     }
@@ -466,6 +474,8 @@ impl Enforcer {
         self.tree.pause()
     }
 
+    /// Sends CONT to the processes that a pause has stopped or that were marked for it. It notes
+    /// the time, so that `keep_resumed` continues those that stop again in reaction.
     fn resume(&mut self, now: Timestamp) {
         debug_assert!(self.may_run(now), "the tree must not continue without a lease");
         self.tree.resume();
@@ -528,7 +538,9 @@ impl Enforcer {
         self.begin_ending(now, now.plus(self.policy.grace()));
     }
 
-    /// Begins to end the tree in the way that `--on-lost` prescribes.
+    /// Begins to end the tree in the way that `--on-lost` prescribes: with `term`, TERM now and
+    /// KILL after the grace period, and with `kill`, KILL at once. KILL never comes later than its
+    /// current deadline, so the grace cannot outlast the lease.
     fn end_within_lease(&mut self, now: Timestamp) {
         self.begin_ending(now, self.policy.stop_now(self.deadlines, now).kill);
     }
@@ -572,11 +584,15 @@ impl Enforcer {
         self.pending_term = Some(PendingTerm { at, processes: self.tree.without_nested_runs() });
     }
 
+    /// Sends TERM to the child alone, and notes that, so that it gets no second one of our own
+    /// accord. The child must not have been reaped.
     fn send_term_to_child(&mut self, now: Timestamp) {
         self.on_term_sent_to_child(now);
         self.signal_child(SIGTERM);
     }
 
+    /// Notes that the child has had a TERM, from us or from Linux at the watchdog's death. We would
+    /// otherwise send it another, which could cut its clean-up short.
     fn on_term_sent_to_child(&mut self, now: Timestamp) {
         self.child_term_at = Some(now);
         // The child is among the processes of `pending_term`, and must be skipped there.
@@ -629,6 +645,8 @@ impl Enforcer {
         self.signal_or_warn(self.child.as_raw(), signal);
     }
 
+    /// Signals the child's whole process group, as a terminal would. Descendants that have left the
+    /// group, such as daemons, get nothing.
     fn signal_child_group(&mut self, signal: i32) {
         self.signal_or_warn(-self.child.as_raw(), signal);
     }

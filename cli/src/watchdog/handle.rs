@@ -30,7 +30,9 @@ impl WatchdogHandle {
         self.pid
     }
 
-    /// Does nothing if the watchdog is dead, which the receiver of [`events`](Self::events) shows.
+    /// Writes a message to the watchdog, which does not acknowledge it. This blocks while the pipe
+    /// is full. It does nothing if the watchdog is dead, which the receiver of
+    /// [`events`](Self::events) shows.
     pub(crate) fn send(&self, message: &ToWatchdog) {
         protocol::send(&self.to_watchdog, message);
     }
@@ -41,11 +43,15 @@ impl WatchdogHandle {
         Receiver::new(&self.from_watchdog)
     }
 
+    /// Whether the watchdog has not ended, by asking the kernel. A stopped one counts as alive. It
+    /// neither blocks nor reaps.
     pub(crate) fn is_alive(&self) -> bool {
         process::is_child_alive(self.pid)
     }
 
-    /// Ends the watchdog and waits for that. Afterwards, its children belong to this process.
+    /// Ends the watchdog with KILL, so that it frees no lock, and blocks until it is gone. On
+    /// Linux, any children that it had then belong to this process. The supervisor calls this
+    /// before it exits, and also to reap a watchdog that has died by itself.
     pub(crate) fn kill_and_reap(&self) {
         // A watchdog that died earlier may have been reaped, and its pid given to another process.
         if self.is_alive() {

@@ -215,6 +215,8 @@ impl Watchdog {
         Ok(Enforcer::new(policy, tree, child, deadlines))
     }
 
+    /// Tells the supervisor. If that is dead, the event is lost silently, and `serve` learns of the
+    /// death from the other pipe.
     fn send(&self, event: &FromWatchdog) {
         protocol::send(&self.to_supervisor, event);
     }

@@ -54,7 +54,8 @@ pub(crate) struct ProcessTree {
 }
 
 impl ProcessTree {
-    /// Makes this process adopt orphans from now on.
+    /// Makes this process adopt orphans from now on, where the system can, which is only on Linux.
+    /// `unrelated_children` are children of ours that the tree neither signals nor waits for.
     pub(crate) fn new(unrelated_children: Vec<i32>) -> Self {
         let adopts_orphans = process::adopt_orphans();
         // Without adoption, a walk would miss every orphan. With the `/proc` of another pid
@@ -107,6 +108,8 @@ impl ProcessTree {
         self.group.is_some()
     }
 
+    /// Signals the child's process group, which misses descendants that have left it. Once the
+    /// group has been found empty we send nothing, because its id may be a stranger's by now.
     pub(super) fn signal_group(&self, signal: Signal) {
         if let Some(group) = self.group {
             // An error means that the group has ended, or runs as another user.
@@ -249,7 +252,9 @@ impl ProcessTree {
         found_all && !some_may_run
     }
 
-    /// Our children that belong to the tree, including zombies.
+    /// Our children that belong to the tree, including zombies. Without the filter, a supervisor
+    /// that has taken over from a dead watchdog would kill processes that have nothing to do with
+    /// the user's command.
     fn roots(&self) -> Vec<i32> {
         let mut children = procfs::children(getpid().as_raw());
         children.retain(|child| !self.unrelated_children.contains(child));

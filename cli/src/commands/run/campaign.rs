@@ -117,6 +117,8 @@ struct Campaign<'a> {
 }
 
 impl Campaign<'_> {
+    /// Runs terms for as long as another is wanted, cleans up at the stores, and returns the exit
+    /// code or the error of the last term.
     async fn run(mut self) -> Result<u8, CliError> {
         let last_term = loop {
             let term = self.run_term().await;
@@ -165,6 +167,7 @@ impl Campaign<'_> {
         last_term.map(TermEnd::exit_code)
     }
 
+    /// Whether to wait for the lock and start the child again after `term`.
     fn wants_another_term(&self, term: &Result<TermEnd, CliError>) -> bool {
         // A request to end may coincide with a loss of the lease, and must not be forgotten over
         // it. The terminal sends ^C to the child alone, but the user means this process too.

@@ -29,7 +29,9 @@ use crate::watchdog::{self, Role, Watchdog};
 
 mod campaign;
 
-/// Call it before any thread or runtime exists, because it forks.
+/// Runs the child once under the lock, or with `--shards` once for each set of shards, and returns
+/// the exit code. Call it before any thread or runtime exists, because it forks. It returns in the
+/// watchdog too, if the supervisor has crashed.
 pub(crate) fn run(global: &GlobalArgs, args: &RunArgs) -> Result<u8, CliError> {
     run_job(JobKind::Run, global, args)
 }
@@ -164,6 +166,8 @@ async fn run_watchdog(
     Ok(0)
 }
 
+/// The watchdog could not be forked or set up, for example because the host is out of processes or
+/// file descriptors. No child has been started.
 fn watchdog_error(error: io::Error) -> CliError {
     CliError::new(exit::INTERNAL, format!("cannot start the watchdog: {error}"))
 }
