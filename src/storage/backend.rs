@@ -37,8 +37,10 @@ pub(super) enum Delivery {
 }
 
 impl Backend {
-    /// Whether an error can hide an applied write. If a write that was applied were reported as
-    /// failed, it would leave an entry in the record that nobody releases.
+    /// Whether an error can hide an applied write, which is so wherever a network may be involved.
+    /// If a write that was applied were reported as failed, it would leave an entry in the record
+    /// that nobody releases. Memory and local disks see each write once, so a rejection there
+    /// proves that this write was not applied.
     pub(super) fn delivery(&self) -> Delivery {
         if self.is_local() { Delivery::AtMostOnce } else { Delivery::MayDuplicate }
     }
@@ -79,6 +81,7 @@ pub(super) struct OpenedStore {
     pub(super) objects: Arc<dyn ObjectStore>,
     pub(super) backend: Backend,
     pub(super) prefix: Path,
+    /// `None` for memory and for the caller's own store, which we cannot compare with others.
     pub(super) identity: Option<StoreIdentity>,
 }
 

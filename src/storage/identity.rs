@@ -25,11 +25,14 @@ pub(crate) struct StoreIdentity {
 }
 
 impl StoreIdentity {
+    /// Keeps only digests of `address`, which says where the store is, and of `access`. That is the
+    /// settings and the profile for a bucket, and the device and the inode for a directory.
     pub(super) fn new(address: impl Hash, access: impl Hash) -> Self {
         Self { address: digest(address), access: digest(access) }
     }
 }
 
+/// A hash that is equal in all processes of one build. It is not cryptographic.
 fn digest(value: impl Hash) -> u64 {
     // Unlike the hasher of a `HashMap`, this one has fixed keys, so that processes agree. Another
     // release of Rust may hash differently. Its processes then miss our hand-offs and wake-ups,

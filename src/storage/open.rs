@@ -75,8 +75,10 @@ pub(crate) fn object_store(
 
 /// A store on the caller's own [`ObjectStore`], with the clock and the randomness of `store`.
 ///
-/// It is for the users' objects on another server than their locks. It therefore has to pass its
-/// own check, even if the user has vouched for `store`.
+/// It is for `Store::objects_on`, where the users' objects are on another server than their locks.
+/// That the user has vouched for `store` says nothing about this server, which might ignore
+/// conditions and accept a former holder's write. So it always has to pass its own check. The
+/// prefix of `store` does not apply either.
 pub(crate) fn with_object_store(store: &RecordStore, objects: Arc<dyn ObjectStore>) -> RecordStore {
     let options = OpenOptions {
         clock: Arc::clone(&store.clock),
@@ -86,7 +88,8 @@ pub(crate) fn with_object_store(store: &RecordStore, objects: Arc<dyn ObjectStor
     assemble(OpenedStore::custom(objects, Path::default()), options)
 }
 
-/// A store whose `clock` tells the time but cannot sleep, for use without a runtime.
+/// A store whose `clock` tells the time but cannot sleep, for the leases of `lease_store`, which
+/// need no runtime. We apply no timeouts to its requests.
 ///
 /// The check of conditional writes needs timers, so the caller has to vouch for them. Whether the
 /// store keeps metadata is still checked before the first fenced write, because an object's fencing
@@ -188,6 +191,11 @@ fn unsupported(url: &Url, scheme: &ObjectStoreScheme) -> Error {
     invalid_url(url.as_str(), &format!("leaselock was built without {missing}"))
 }
 
+/// Makes a new and empty store in this process. To open the same URL again gives another one, whose
+/// locks do not exclude those of the first.
+///
+/// # Errors
+/// There is a store option, or the URL's path is not a valid prefix.
 fn open_memory(url: &Url, options: &OpenOptions) -> Result<OpenedStore> {
     reject_remaining_options(options, "memory:// has no options")?;
     Ok(OpenedStore {
@@ -199,6 +207,11 @@ fn open_memory(url: &Url, options: &OpenOptions) -> Result<OpenedStore> {
     })
 }
 
+/// Opens the directory of a `file://` URL. A missing one is only created with the option
+/// `create=true`, which we take out of `options`.
+///
+/// # Errors
+/// There is another option, or the directory is missing or cannot hold locks.
 fn open_directory(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
     // A missing directory may be a share that is not mounted. If we created it unasked, it would
     // hold locks that exclude the processes of this host only.
@@ -259,7 +272,11 @@ fn unusable_directory(root: &std::path::Path, error: object_store::Error) -> Err
     }
 }
 
-/// The prefix from the URL, followed by the prefix from the options.
+/// The prefix from the URL, followed by the prefix from the options, if there is one. All keys of
+/// the store are below it, so processes only share locks if it is equal.
+///
+/// # Errors
+/// The prefix from the options has an empty segment, a `.` or `..`, or a control character.
 fn full_prefix(from_url: &Path, options: &OpenOptions) -> Result<Path> {
     let below = Path::parse(options.prefix.as_deref().unwrap_or_default()).map_err(|error| {
         Error::new(ErrorKind::InvalidUrl, "the prefix is not a valid path").caused_by(error)
@@ -268,7 +285,8 @@ fn full_prefix(from_url: &Path, options: &OpenOptions) -> Result<Path> {
 }
 
 /// Refuses any store option that the caller has not consumed, with a message that begins with
-/// `complaint`. To ignore it would hide a typing error, or an option meant for another store.
+/// `complaint`. To ignore it would hide a typing error, or an option meant for another store. The
+/// message names only the first, and never shows a value, which may be a secret.
 fn reject_remaining_options(options: &OpenOptions, complaint: &str) -> Result<()> {
     let Some((name, value)) = options.store_options.first_key_value() else { return Ok(()) };
     let message = format!("{complaint}: remove {}", option_name(name, value));

@@ -36,6 +36,8 @@ impl Default for OpenOptions {
 }
 
 /// Credentials that the program provides itself, for each kind of store. They override all others.
+/// With `None`, they are looked for in the options, the environment and the provider's usual
+/// places.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OwnCredentials {
     #[cfg(feature = "aws-base")]

@@ -8,7 +8,8 @@ use url::Url;
 
 use crate::types::error::{Error, ErrorKind, Result};
 
-/// The prefix that `path`, a part of the path of `url`, stands for.
+/// The prefix that `path`, a part of the path of `url`, stands for. Percent escapes are decoded,
+/// and a slash at either end is dropped, so that `/locks` and `/locks/` lead to the same records.
 ///
 /// # Errors
 /// It is not a valid path of objects. The message quotes `url`, which must be free of secrets.
@@ -43,8 +44,9 @@ pub(super) fn remove_secrets(url: &mut Url) {
     }
 }
 
-/// How a message refers to an option. A name without a value is not shown, because it may be a
-/// secret whose name was forgotten.
+/// How a message refers to an option: by its name in quotes, and never by its value. A name without
+/// a value is not shown either, because in `s3://bucket?SECRET` the "name" is a secret whose real
+/// name was forgotten, and the message would put it into a log.
 pub(super) fn option_name(name: &str, value: &str) -> String {
     if value.is_empty() { "the one without a value".to_owned() } else { format!("{name:?}") }
 }
@@ -54,7 +56,8 @@ pub(super) fn invalid_url(url: &str, fault: &str) -> Error {
     Error::new(ErrorKind::InvalidUrl, format!("the store URL {url:?} cannot be used: {fault}"))
 }
 
-/// The text of a URL up to its query or fragment.
+/// The text of a URL up to its query or fragment, or all of it if it has neither. This drops the
+/// options, but not a password before the host, so only [`redacted`] is safe to print.
 pub(super) fn before_query(text: &str) -> &str {
     text.split(['?', '#']).next().unwrap_or_default()
 }

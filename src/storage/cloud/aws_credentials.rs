@@ -155,7 +155,9 @@ impl CredentialSources {
         Ok(builder)
     }
 
-    /// Reads the chosen profile, or else the default one. A profile that does not exist is empty.
+    /// Reads the profile that the option or `AWS_PROFILE` names, or else the default one. Each call
+    /// reads the files again, so that a later fetch sees what a login tool has changed. A profile
+    /// that does not exist is empty, and no error.
     async fn load_profile(&self) -> reqsign_core::Result<aws::Profile> {
         aws::SharedConfig::new().load(&self.context).await
     }
@@ -286,12 +288,15 @@ fn effective_variables(
     variables
 }
 
+/// The error for a profile or client settings with which the store cannot be opened. Its kind is
+/// `InvalidUrl`, which also covers a store's options.
 fn invalid_settings(error: impl Into<BoxError>) -> Error {
     Error::new(ErrorKind::InvalidUrl, "the settings in ~/.aws or in AWS_… variables are invalid")
         .caused_by(error)
 }
 
-/// The text of an error with its causes and its context.
+/// The text of an error with its causes and its *context*, which is the notes that `reqsign`
+/// attaches to an error beside its message.
 fn with_context(error: &reqsign_core::Error) -> String {
     let mut text = with_causes(error);
     // reqsign's own hints would send the user to settings that we do not have.
@@ -306,6 +311,9 @@ fn with_context(error: &reqsign_core::Error) -> String {
 struct System;
 
 impl FileRead for System {
+    /// Reads a file for `reqsign`, such as `~/.aws/config` or a token. It blocks on purpose: these
+    /// files are small, and `add_profile`, which cannot await, would skip the profile if the read
+    /// were not ready at once.
     async fn file_read(&self, path: &str) -> reqsign_core::Result<Vec<u8>> {
         std::fs::read(path).map_err(|error| {
             let message = format!("the file {path} cannot be read");
@@ -315,6 +323,9 @@ impl FileRead for System {
 }
 
 impl CommandExecute for System {
+    /// Runs a profile's `credential_process`, which prints credentials. A failing exit code is no
+    /// error here, but a part of the output that `reqsign` judges. If this future is dropped, the
+    /// program runs on.
     async fn command_execute<'a>(
         &'a self,
         program: &'a str,
@@ -383,6 +394,9 @@ struct Http {
 }
 
 impl HttpSend for Http {
+    /// Sends the request once, and receives the whole body. A status such as 403 is no error here,
+    /// since `reqsign` judges it. Our message names only the host, which tells the user which
+    /// source of credentials is down.
     async fn http_send(
         &self,
         request: http::Request<Bytes>,
@@ -419,6 +433,8 @@ impl CryptoProvider for System {
     }
 }
 
+/// Turns a digest of `ring` into the array that `reqsign` expects. Each algorithm has a fixed
+/// length, so the error is merely defensive.
 fn to_array<const N: usize>(digest: &[u8]) -> reqsign_core::Result<[u8; N]> {
     let failed = |_| reqsign_core::Error::unexpected("a digest has an unexpected length");
     digest.try_into().map_err(failed)

@@ -30,14 +30,18 @@ const CREDENTIAL_HELP: &str = "set AZURE_STORAGE_ACCOUNT_NAME, and one of \
 /// # Errors
 /// The URL or a setting is invalid, or they could mean two places.
 pub(in crate::storage) fn open(url: &Url, options: &OpenOptions) -> Result<OpenedStore> {
+    // The settings are the environment's variables, overridden by the options.
     let settings = Settings::load(&VARIABLES, &options.store_options)?;
     let builder = configured_builder!(MicrosoftAzureBuilder, settings);
     let (builder, address) = location::azure::locate(url, builder, &settings)?;
+    // This adds our HTTP connector, and credentials that survive an outage of their source. Those
+    // are only fetched for the first request, so missing ones are usually no error here.
     let built = build_store!(builder, options.credentials.azure, CREDENTIAL_HELP, options.clock);
     Ok(OpenedStore {
         objects: finish(built, CREDENTIAL_HELP, &settings)?,
         // Azure gives each write a new ETag, whatever its body.
         backend: Backend::Cloud { has_digest_etags: false },
+        // The identity tells whether two opened stores are the same. Only AWS has profiles.
         identity: Some(address.identity(&settings, None)),
         prefix: address.prefix,
     })

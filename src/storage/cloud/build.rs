@@ -138,14 +138,16 @@ fn without_values<K>(error: &dyn StdError, settings: &Settings<K>) -> String {
     text
 }
 
-/// The client has no timeout for requests, because the transport gives each its own, which follows
-/// the TTL and the store's latency.
+/// Our defaults for the HTTP client, which the user's settings may override. It has no timeout for
+/// requests, because the transport gives each its own, which follows the TTL and the store's
+/// latency. The fixed 30 seconds of `object_store` would cut off a request that may take longer.
 pub(super) fn client_options() -> ClientOptions {
     ClientOptions::new().with_timeout_disabled().with_connect_timeout(CONNECT_TIMEOUT)
 }
 
-/// `object_store` would retry for three minutes, which is far longer than a lease, and report only
-/// the last attempt. We retry ourselves, and read back in between.
+/// Turns off the retries of `object_store`. It would retry for three minutes, which is far longer
+/// than a lease, and report only the last attempt. A retry that meets its own first write would
+/// then look like a lost race. We retry ourselves, and read back in between.
 pub(super) fn no_retries() -> RetryConfig {
     RetryConfig { max_retries: 0, retry_timeout: Duration::ZERO, ..RetryConfig::default() }
 }

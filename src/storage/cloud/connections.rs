@@ -57,6 +57,8 @@ impl Pool {
         Ok(Self { client: new_client(options, certificates)?, is_stale: Arc::default() })
     }
 
+    /// Makes the next request replace this pool. All clones share the flag. Requests in flight keep
+    /// their clone, and are not interrupted.
     fn mark_stale(&self) {
         self.is_stale.store(true, Ordering::Relaxed);
     }
@@ -71,6 +73,10 @@ pub(super) enum Certificates {
 }
 
 impl Connections {
+    /// Makes the first pool, which connects only when a request is sent.
+    ///
+    /// # Errors
+    /// The options make no HTTP client, or the certificates cannot be loaded.
     pub(super) fn new(options: ClientOptions, clock: Arc<dyn Clock>) -> object_store::Result<Self> {
         // Unless plain HTTP is allowed, every request needs the certificates, so we load them at
         // once. A wrong guess only costs time: `send` loads them when it meets the first HTTPS
@@ -105,7 +111,8 @@ impl Connections {
         }
     }
 
-    /// Makes the next request use a new pool, and so a new connection.
+    /// Makes the next request use a new pool, and so a new connection. Requests in flight finish on
+    /// the old one.
     pub(super) fn replace(&self) {
         self.current.lock().mark_stale();
     }
@@ -187,6 +194,8 @@ struct TimeoutWatch<'a> {
 }
 
 impl TimeoutWatch<'_> {
+    /// Notes that the request has a result. Otherwise dropping the watch would take every slow
+    /// response for a timeout, and throw away healthy connections.
     fn disarm(&mut self) {
         self.in_flight_since = None;
     }
@@ -248,7 +257,8 @@ pub(super) fn new_client(
     }
 }
 
-/// Whether the connection was closed before the whole response had come.
+/// Whether the connection was closed before the whole response had come. The connector repeats such
+/// a request at once, since another connection is likely to work.
 ///
 /// `object_store` says `Request` if the HTTP library has found the connection closed, and
 /// `Interrupted` for a reset, a broken pipe or an early end. The server may have got the request.

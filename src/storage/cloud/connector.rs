@@ -63,6 +63,8 @@ impl StoreConnector {
     }
 }
 
+/// `object_store` calls this while it builds a store. Despite the name, no connection is made
+/// before the first request. It fails if the options make no HTTP client, as with a bad proxy URL.
 impl HttpConnector for StoreConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         Ok(HttpClient::new(ObservingClient {
@@ -94,6 +96,8 @@ struct ObservingClient {
     usual_for_writes: Arc<UsualShape>,
 }
 
+/// Sends a request to the store, and repeats it at once if its connection was closed under it. The
+/// result is that of the last send.
 #[async_trait]
 impl HttpService for ObservingClient {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
@@ -205,6 +209,8 @@ impl ObservingClient {
     }
 
     /// Adds to the `error` of a failed connection what is needed to explain it to a person.
+    /// `responded_before` also decides whether an unknown host or a bad certificate is retried as
+    /// an outage, or fails the caller as a wrong URL.
     fn no_connection(&self, uri: &http::Uri, error: HttpError) -> NoConnection {
         // The addresses go into messages, and may have a password before an `@`.
         let without_user = |text: &str| text.rsplit('@').next().unwrap_or_default().to_owned();
@@ -219,7 +225,10 @@ impl ObservingClient {
     }
 }
 
-/// The proxy that variables such as `HTTPS_PROXY` choose for `uri`, by the client's own rules.
+/// The host and port of the proxy that variables such as `HTTPS_PROXY` choose for `uri`, by the
+/// client's own rules. `None` means a direct connection: no such variable is set, or `NO_PROXY`
+/// lists the host. It only serves an error message, which would otherwise blame the store for a
+/// proxy that is down.
 fn proxy_from_environment(uri: &http::Uri) -> Option<String> {
     let proxy = Matcher::from_env().intercept(uri)?;
     proxy.uri().authority().map(ToString::to_string)
@@ -236,12 +245,14 @@ fn was_never_sent(error: &HttpError) -> bool {
 }
 
 /// Whether this header carries the id by which a provider's support finds a request, such as
-/// `x-amz-request-id`, `x-ms-request-id` or `x-guploader-uploadid`. Login pages have none.
+/// `x-amz-request-id`, `x-ms-request-id` or `x-guploader-uploadid`. A store sends it whatever the
+/// object, and login pages have none, so `observe` takes it as a sign of a genuine response.
 fn is_request_id(name: &HeaderName) -> bool {
     ["request-id", "uploadid"].iter().any(|suffix| name.as_str().ends_with(suffix))
 }
 
-/// The `Date` of a response, if it tells the store's current time.
+/// The `Date` of a response, if it tells the store's current time. With `None`, which is also the
+/// result for a missing or malformed header, the response is used but tells us no time.
 ///
 /// A response with an `Age` has come from a cache, and its date is that of an earlier request. It
 /// would break the upper bound of the store's time, from which new tokens start, so that a token
@@ -267,6 +278,8 @@ impl CredentialConnector {
     }
 }
 
+/// This only keeps the options, and cannot fail. Each request makes its own HTTP client from them,
+/// so bad options show at the first fetch of credentials.
 impl HttpConnector for CredentialConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let client = CredentialClient { options: options.clone(), clock: Arc::clone(&self.clock) };

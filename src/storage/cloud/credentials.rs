@@ -115,8 +115,9 @@ impl<C: Send + Sync + 'static> CachedCredentials<C> {
         latest.insert(fetch.boxed().shared()).clone()
     }
 
-    /// Whether the last credentials are recent enough to count as valid. That only decides how long
-    /// we wait for new ones.
+    /// Whether the last credentials are recent enough to count as valid. It is false before the
+    /// source's first success, and [`VALID_FOR`] after its last. That only decides how long we wait
+    /// for new ones: for [`REFRESH_TIMEOUT`] if true, and otherwise until the fetch ends.
     fn has_valid_credentials(&self) -> bool {
         let now = self.clock.now().boot;
         self.last.lock().as_ref().is_some_and(|last| now.since(last.returned_at) < VALID_FOR)
@@ -127,6 +128,8 @@ impl<C: Send + Sync + 'static> CachedCredentials<C> {
 impl<C: std::fmt::Debug + Send + Sync + 'static> CredentialProvider for CachedCredentials<C> {
     type Credential = C;
 
+    /// Called before each request to the store. It returns the source's credentials, or the last
+    /// ones if the source fails or is slow, and so fails only if there never were any.
     async fn get_credential(&self) -> object_store::Result<Arc<C>> {
         let reason = match self.ask_source().await {
             Ok(credentials) => {
@@ -162,7 +165,8 @@ fn describe(error: &object_store::Error) -> String {
     }
 }
 
-/// Wraps an error so that it can pass through `object_store`.
+/// Wraps an error so that it can pass through `object_store`. If `source` is an error of ours with
+/// a hint, the transport finds it again among the causes, and reports it with its own kind.
 pub(super) fn credential_error(source: impl Into<BoxError>) -> object_store::Error {
     object_store::Error::Generic { store: "credentials", source: source.into() }
 }

@@ -86,14 +86,17 @@ impl StoreAddress {
     }
 }
 
-/// The first segment of the URL's path, and the rest with its leading slash.
+/// The first segment of the URL's path, and the rest with its leading slash. In a URL whose host is
+/// the server, these are the bucket and the prefix: `/lake/a/b` gives `lake` and `/a/b`. A part
+/// that is missing is empty, and [`StoreAddress::new`] refuses an empty bucket.
 #[cfg(any(feature = "aws-base", feature = "azure-base"))]
 fn split_path(url: &Url) -> (&str, &str) {
     let path = url.path().strip_prefix('/').unwrap_or_default();
     path.split_at(path.find('/').unwrap_or(path.len()))
 }
 
-/// Parses an `endpoint`. The error is about the store at `url`.
+/// Parses an `endpoint`. The error is about the store at `url`, and does not quote the endpoint,
+/// which may contain a password.
 fn parse_endpoint(url: &Url, endpoint: &str) -> Result<Url> {
     let hint = "use an address such as https://store.example:9000";
     Url::parse(endpoint).map_err(|_| refusal(url, "its endpoint is not an address", hint))
@@ -129,6 +132,8 @@ fn ends_with_bucket(endpoint: &Url, bucket: &str) -> bool {
     endpoint.path().trim_end_matches('/').rsplit('/').next() == Some(bucket)
 }
 
+/// The error for an endpoint that names the bucket already. The builder would add it again, and the
+/// records would end up in a folder of that name, where other processes do not look.
 fn bucket_twice(url: &Url) -> Error {
     let fault = "its endpoint contains the bucket, so each request would name the bucket twice";
     refusal(url, fault, "remove the bucket from the endpoint")

@@ -66,7 +66,8 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
 }
 
 /// Removes the option `aws_profile` and returns its value. `object_store` does not know profiles,
-/// so the option would be refused as unknown. Like all options, it may be written in any case.
+/// so the option would be refused as unknown. Like all options, it may be written in any case. With
+/// `None`, there is no such option, and `AWS_PROFILE` may still name a profile.
 fn take_profile_option(options: &mut OpenOptions) -> Option<String> {
     let mut names = options.store_options.keys();
     let name = names.find(|name| name.eq_ignore_ascii_case("aws_profile"))?.clone();

@@ -24,7 +24,10 @@ pub(super) struct Variables {
 }
 
 impl Variables {
-    /// The name under which `object_store` may know a variable, if it belongs to this provider.
+    /// The name under which `object_store` may know a variable, such as `aws_region` for
+    /// `AWS_REGION`. It is `None` for a variable that does not belong to this provider. Otherwise
+    /// an unrelated one such as `TOKEN` or `ENDPOINT` would be taken for the short name of a
+    /// setting.
     fn setting_name(&self, variable: &str) -> Option<String> {
         // Synonyms come first, because some of them have the prefix too, and would otherwise get a
         // name that `object_store` does not know.
@@ -67,6 +70,11 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
         Ok(settings)
     }
 
+    /// Adds the provider's variables of this process that `object_store` knows, and skips all
+    /// others.
+    ///
+    /// # Errors
+    /// One of them has an invalid value.
     fn add_environment(&mut self, variables: &Variables) -> Result<()> {
         // Sorted, so that all processes choose the same one of two variables for one setting. The
         // later name wins.
@@ -93,6 +101,11 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
         Ok(())
     }
 
+    /// Adds the options, each of which replaces the variable for the same setting, even if it is
+    /// empty.
+    ///
+    /// # Errors
+    /// An option is unknown or invalid, or two names of one setting choose different servers.
     fn add_options(&mut self, options: &BTreeMap<String, String>) -> Result<()> {
         // For each setting that chooses the server, the option that has set it, and its value.
         let mut locations = BTreeMap::new();
@@ -121,6 +134,8 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
         Ok(())
     }
 
+    /// Stores the value under the canonical name, which is what `key.as_ref()` gives. It thus
+    /// replaces an earlier value that was set under any name of this setting.
     fn insert(&mut self, key: K, value: String) {
         let name = key.as_ref().to_owned();
         self.by_name.insert(name.clone(), Setting { name, key, value });
@@ -129,35 +144,42 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
 
 // All these methods take canonical names.
 impl<K> Settings<K> {
-    /// All settings, in the order of their names.
+    /// All settings, in the order of their names. The store's identity hashes them in this order,
+    /// so it has to be the same in every process.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Setting<K>> {
         self.by_name.values()
     }
 
+    /// The value from an option or else from a variable, or `None` if it is unset or empty. The
+    /// defaults of `object_store` and the profiles of AWS do not show here.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         self.by_name.get(name).map(|setting| setting.value.as_str())
     }
 
+    /// Whether an option or a variable has given this a value, even one that means "off".
     #[cfg(feature = "aws-base")]
     pub(super) fn contains(&self, name: &str) -> bool {
         self.by_name.contains_key(name)
     }
 
-    /// Whether a switch is on, in any spelling that `object_store` accepts.
+    /// Whether a switch is on, in any spelling that `object_store` accepts. With fewer spellings,
+    /// we would disagree with the builder, and for example refuse plain HTTP that it allows. A
+    /// switch that is unset counts as off, as does a value that is neither on nor off.
     pub(super) fn is_on(&self, name: &str) -> bool {
         let Some(value) = self.get(name) else { return false };
         ["1", "true", "on", "yes", "y"].iter().any(|on| value.eq_ignore_ascii_case(on))
     }
 
     /// Whether an option has set this, and not only the environment. That includes an empty option,
-    /// for which `get` returns nothing.
+    /// for which `get` returns nothing. An option is meant for this very store, so it may name
+    /// another server than the URL does. A variable may be left over from other work, and may not.
     #[cfg(any(feature = "aws-base", feature = "azure-base"))]
     pub(super) fn is_option(&self, name: &str) -> bool {
         self.option_names.contains(name)
     }
 
-    /// Removes a setting if it has come from the environment. An option stays, because the user has
-    /// chosen it for this very store.
+    /// Removes a setting if it has come from the environment, which itself is not changed. An
+    /// option stays, because the user has chosen it for this very store.
     #[cfg(feature = "aws-base")]
     pub(super) fn remove_variable(&mut self, name: &str) {
         if !self.is_option(name) {
@@ -166,6 +188,9 @@ impl<K> Settings<K> {
     }
 }
 
+/// The error for an option that `object_store` does not know. To ignore a mistyped endpoint would
+/// send the requests to another server. `value` is never shown: if it is empty, `option_name` hides
+/// the name too, which may then be a secret.
 fn unknown_option(name: &str, value: &str) -> Error {
     Error::new(ErrorKind::InvalidUrl, format!("unknown store option: {}", option_name(name, value)))
         .with_hint("use the name of the provider's variable, such as aws_region")
@@ -225,7 +250,7 @@ const LOCATION_KEYS: [&str; 4] =
 /// Settings whose values name a file that is read when the store is opened.
 const FILES: [&str; 2] = ["google_service_account", "google_application_credentials"];
 
-/// Why the file at `path` cannot be read, or `None` if it can.
+/// Why the key file at `path` cannot be opened, or `None` if it can. Its content is not checked.
 fn why_unreadable(path: &str) -> Option<String> {
     let error = std::fs::File::open(path).err()?;
 
@@ -279,8 +304,9 @@ fn why_malformed(name: &str, value: &str) -> Option<String> {
     None
 }
 
-/// Whether this is an HTTP or HTTPS address. That it parses is not enough: `localhost:9000` does,
-/// with the scheme `localhost` and no host.
+/// Whether this is an HTTP or HTTPS address, as an endpoint has to be, or `object_store` could
+/// panic at the first request. That it parses is not enough: `localhost:9000` does, with the scheme
+/// `localhost` and no host.
 pub(super) fn is_http(address: &str) -> bool {
     let url = url::Url::parse(address);
     url.is_ok_and(|url| matches!(url.scheme(), "http" | "https") && url.has_host())

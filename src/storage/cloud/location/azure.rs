@@ -77,13 +77,18 @@ pub(in crate::storage::cloud) fn locate(
     Ok((builder.with_url(url.as_str()), address))
 }
 
-/// Whether the host of the URL is that of an account. Otherwise it is the container. In the `abfss`
-/// form, the container stands before the `@`, where other URLs have a user.
+/// Whether the host of the URL is that of an account, as in the `https` form and the `abfss` form,
+/// whose container stands before the `@`, where other URLs have a user. Otherwise the host is the
+/// container, and the settings choose the account and the server. Only `abfs` and `abfss` URLs
+/// still have a user here: opening refuses or removes it in the others.
 fn names_account(url: &Url) -> bool {
     url.scheme() == "https" || !url.username().is_empty()
 }
 
 /// The name of the container, and the part of the URL's path that is the prefix.
+///
+/// # Errors
+/// The container's name has a percent sign.
 fn container_and_path<'a>(
     url: &'a Url,
     settings: &'a Settings<AzureConfigKey>,

@@ -56,7 +56,9 @@ pub(in crate::storage::cloud) fn locate(
     Ok((builder.with_bucket_name(&address.bucket), address))
 }
 
-/// The JSON of the service account's key, from its file or else from the setting that holds it.
+/// The JSON of the service account's key, from its file or else from the setting that holds it. It
+/// is `None` if neither is set, as with the credentials of `gcloud` or of the host, and the server
+/// is then Google's.
 ///
 /// A file that cannot be read is no error here: `Settings::load` has refused one that does not
 /// open, and the builder reports any other fault when it reads the file itself.

@@ -158,9 +158,11 @@ struct S3Url<'a> {
 }
 
 impl<'a> S3Url<'a> {
+    /// Splits the URL into the bucket, the prefix, and what its host says about the server.
+    ///
     /// # Errors
-    /// It is an `https` URL in none of the forms of Amazon and Cloudflare that we know. We could only
-    /// guess whether its host or its path has the bucket.
+    /// It is an `https` URL in none of the forms of Amazon and Cloudflare that we know. We could
+    /// only guess whether its host or its path has the bucket.
     fn parse(url: &'a Url) -> Result<Self> {
         let host = url.host_str().unwrap_or_default();
         // s3://BUCKET/PREFIX
@@ -208,7 +210,8 @@ impl<'a> S3Url<'a> {
 }
 
 /// Whether the host is `ACCOUNT[.JURISDICTION].r2.cloudflarestorage.com`, so that the bucket is in
-/// the path.
+/// the path. A URL with any other host of Cloudflare's is refused. If we took such a host for an
+/// account, the first segment of the prefix would be taken for the bucket.
 fn is_cloudflare_account(host: &str) -> bool {
     let Some(labels) = host.strip_suffix(".r2.cloudflarestorage.com") else { return false };
     match labels.split_once('.') {
@@ -230,6 +233,7 @@ struct AmazonHost<'a> {
 
 impl<'a> AmazonHost<'a> {
     /// Reads the host from its end, because a bucket's name may contain dots, and even `s3`.
+    /// Returns `None` for a host that is not Amazon's, or has another form.
     fn parse(host: &'a str) -> Option<Self> {
         let labels: Vec<_> = host.strip_suffix(".amazonaws.com")?.split('.').collect();
         let (bucket_labels, region) = match &labels[..] {
@@ -293,7 +297,9 @@ fn host_has_bucket(
     Ok(style == Style::VirtualHosted)
 }
 
-/// The server behind an endpoint. It leaves out `bucket_in_host`, so that both styles agree.
+/// The server behind an endpoint. It leaves out `bucket_in_host`, which is the bucket if the
+/// endpoint's host begins with it. Otherwise the two styles of one store would count as two stores,
+/// each with a vote in a quorum.
 fn server(endpoint: &Url, bucket_in_host: Option<&str>) -> String {
     // A bucket at Amazon is the same through every host, and also without an endpoint.
     if endpoint.domain().and_then(AmazonHost::parse).is_some() {
@@ -306,15 +312,16 @@ fn server(endpoint: &Url, bucket_in_host: Option<&str>) -> String {
 
 /// Whether a bucket's name can go into a host. Capitals would be lost there, and a wildcard
 /// certificate does not cover a name with dots. Requests would go to another bucket, or fail in
-/// their handshake.
+/// their handshake. For such a name, `locate` puts the bucket into the path instead.
 fn is_host_label(bucket: &str) -> bool {
     bucket
         .chars()
         .all(|letter| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '-')
 }
 
-/// Refuses Google's endpoint for S3, which accepts `If-Match` and ignores it. We search the whole
-/// host, because it may have a bucket in front.
+/// Refuses Google's endpoint for S3, which accepts `If-Match` and ignores it, so that two
+/// contenders could both win a lock. We search the whole host, because it may have a bucket in
+/// front. Any other server passes here, and is left to the check of its conditional writes.
 fn reject_google(endpoint: &Url) -> Result<()> {
     if !endpoint.domain().is_some_and(|host| host.contains("storage.googleapis.com")) {
         return Ok(());
