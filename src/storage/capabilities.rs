@@ -49,7 +49,8 @@ pub(super) struct Capabilities {
 }
 
 impl Capabilities {
-    /// For a store that has to pass the checks.
+    /// For a store that has to pass the checks. That is any store that is reached over a network or
+    /// supplied by the caller, unless the user has turned the check off.
     pub(super) fn unverified(backend: &Backend) -> Self {
         // A cached result is only valid for the server that earned it, and we cannot see which
         // server is behind the caller's own store.
@@ -72,7 +73,8 @@ impl Capabilities {
         Self { knowledge: Mutex::new(knowledge), ..Self::default() }
     }
 
-    /// Whether a write that admits a holder may be sent without a check.
+    /// Whether a write that admits a holder may be sent without a check. If it is false, the store
+    /// may be one that ignores conditions, and such a write could give a lock two holders.
     pub(super) fn is_verified(&self) -> bool {
         self.knowledge.lock().is_verified()
     }
@@ -85,12 +87,16 @@ impl Capabilities {
         knowledge.keeps_metadata && knowledge.is_verified()
     }
 
-    /// Whether a task is reading the cache or running a check, while writes wait for it.
+    /// Whether a task is reading the cache or running a check, while writes wait for it. A check
+    /// that the user has asked for, and the metadata check, do not take the turn, and so do not
+    /// count.
     pub(super) fn is_being_checked(&self) -> bool {
         self.check_turn.try_lock().is_err()
     }
 
     /// The store's quirks. Until a check or the cache has shown any, we assume that it has none.
+    /// Conditions are then sent with ETags as the store gave them. A trusted store stays at that
+    /// unless the user has it diagnosed.
     pub(super) fn dialect(&self) -> Dialect {
         self.knowledge.lock().dialect.unwrap_or_default()
     }
@@ -361,6 +367,9 @@ enum CheckState {
 }
 
 impl Knowledge {
+    /// Whether a new holder may be admitted. A fresh cached pass counts, or every short program
+    /// would have to run the full check. `Contradicted` does not, since that pass no longer
+    /// describes the bucket.
     fn is_verified(&self) -> bool {
         matches!(self.state, CheckState::Cached { .. } | CheckState::Verified)
     }
@@ -371,6 +380,8 @@ impl Knowledge {
         self.is_verified() || self.dialect.is_some()
     }
 
+    /// Takes in a pass that the cache has recorded for this server. A fresh one lets us admit
+    /// holders without a check of our own, and a stale one only allows the other writes.
     fn on_cache_hit(&mut self, hit: CacheHit) {
         // Another task may have learned more while the read was in flight. Above all, a slow read
         // must not restore our trust in a result that a write has contradicted meanwhile.

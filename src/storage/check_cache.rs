@@ -81,6 +81,9 @@ pub(super) struct MalformedCheck;
 impl FromStr for CachedCheck {
     type Err = MalformedCheck;
 
+    /// Parses the part of a line before its tab. We accept exactly four fields: to guess at a
+    /// damaged line, or at one of another version, could skip the check, while a refusal only
+    /// repeats it.
     fn from_str(text: &str) -> Result<Self, MalformedCheck> {
         fn parse<T: FromStr>(field: &str) -> Result<T, MalformedCheck> {
             field.parse().map_err(|_| MalformedCheck)
@@ -114,6 +117,9 @@ pub(super) enum CacheHit {
 }
 
 /// Reads the cache. Any failure is a miss, since the caller can always check the store itself.
+/// `None` therefore stands for a failed read, an absent cache, no line for our origin, and a line
+/// that we cannot parse. A line of another origin must not count, because that server may honour
+/// conditions while ours does not.
 pub(super) async fn look_up(transport: &Transport, timeout: Duration) -> Option<CacheHit> {
     let object = transport.get(&key(transport), None, MAX_BYTES, timeout).await.ok()?;
 
@@ -201,11 +207,14 @@ pub(super) fn origin(transport: &Transport, object: &FetchedObject) -> String {
     format!("{scheme}://{host}{folder} {:?}{weak}", response.server)
 }
 
+/// Where the cache is: `.leaselock/checked-1` below the store's prefix, so each prefix has its own.
 fn key(transport: &Transport) -> Path {
     transport.scratch_folder().join(OBJECT_NAME)
 }
 
-/// The store's time if a response has shown it, because all hosts agree on that. Otherwise ours.
+/// The time by which a result is dated, and its age is judged. We prefer the store's, on which all
+/// hosts agree, so that one host's wrong clock cannot make results expire early or late. A
+/// directory, or a response without a trustworthy date, leaves only ours.
 fn current_time(transport: &Transport, store_time: Option<StoreTimeBounds>) -> WallTime {
     match store_time {
         Some(bounds) => bounds.at_least,
@@ -232,7 +241,9 @@ fn lines(text: &str) -> impl Iterator<Item = Line<'_>> {
     pairs.map(|(check, origin)| Line { check, origin })
 }
 
-/// The `old` text without the line of `origin`, and with `check` as its new first line.
+/// The `old` text without the line of `origin`, and with `check`, if there is one, as its new first
+/// line. The lines of other origins stay, or their processes would have to check again. The newest
+/// come first, so the limit on lines drops the oldest.
 fn replace_line(old: &str, origin: &str, check: Option<CachedCheck>) -> String {
     let check = check.map(|check| check.to_string());
     let ours = check.as_deref().map(|check| Line { check, origin });

@@ -94,6 +94,9 @@ impl StoreClock {
         self.monitor.observe(date, resolution, asked.boot, transport.now())
     }
 
+    /// The time of the caller's own store, which shows it only in the `Last-Modified` of objects.
+    /// `None` if the probe fails, for example without the right to write, or while we distrust the
+    /// store's dates. A contender then has to watch the lease for its whole TTL.
     async fn fetch_by_probe(
         &self,
         transport: &Transport,
@@ -135,6 +138,9 @@ pub(super) fn margin(backend: &Backend) -> Duration {
     }
 }
 
+/// The time that the file system gives to a new temporary file. On a share, that is the clock that
+/// dates the records too, and not ours. `None` if the file cannot be made in time, as in a
+/// read-only directory.
 async fn directory_time(
     transport: &Transport,
     directory: &DirectoryStore,

@@ -30,6 +30,8 @@ pub(super) fn decode(prefix: &Path, key: &Path, body: &[u8]) -> Result<Record, R
     // the field out, so that it does not outlive the sessions for which it was written.
     if let Some(writers_parts) = record.name_parts.take() {
         let our_parts = name_parts(prefix, key);
+        // We would not find the writer's sessions, take them for ended, and acquire beside a live
+        // holder.
         if writers_parts != our_parts {
             return Err(RecordError::other_prefix(writers_parts, our_parts));
         }
@@ -88,7 +90,8 @@ pub(crate) fn check_counter(key: &Path, counter: FencingToken) -> Result<()> {
 }
 
 /// How many parts of `key`, between slashes, lie below `prefix`. Our keys always lie below it, so
-/// the zero is only a fallback.
+/// the zero is only a fallback. Two processes that count differently for one key have different
+/// prefixes, and would look for each other's sessions in the wrong folder.
 fn name_parts(prefix: &Path, key: &Path) -> u64 {
     key.prefix_match(prefix).map_or(0, |below| below.count() as u64)
 }

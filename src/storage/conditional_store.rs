@@ -104,6 +104,8 @@ fn failed(source: BoxError) -> Error {
     Error::Generic { store: "ConditionalStore", source }
 }
 
+/// Refuses an operation that the four methods of the trait cannot provide, and that locks do not
+/// need. The transport takes this error as permanent, and as proof that nothing was written.
 fn unsupported<T>(operation: &str) -> Result<T> {
     Err(Error::NotImplemented {
         operation: operation.to_owned(),
@@ -111,12 +113,16 @@ fn unsupported<T>(operation: &str) -> Result<T> {
     })
 }
 
+/// Describes an object as `object_store` does. The user's version goes into the ETag, which is
+/// where `put_opts` and conditional reads look for it, and the version number stays empty.
 fn meta(location: Path, size: usize, e_tag: Option<String>, written: SystemTime) -> ObjectMeta {
     ObjectMeta { location, last_modified: written.into(), size: size as u64, e_tag, version: None }
 }
 
 #[async_trait]
 impl<S: ConditionalStore> ObjectStore for Adapter<S> {
+    /// Turns a creation or a conditional update into the user's `write`, and its `None` into the
+    /// error for a failed condition.
     async fn put_opts(
         &self,
         location: &Path,
@@ -151,6 +157,8 @@ impl<S: ConditionalStore> ObjectStore for Adapter<S> {
         Ok(PutResult { e_tag: Some(e_tag), version: None, extensions: Default::default() })
     }
 
+    /// Reads the whole object from the user's store, even for a poll that then ends in "not
+    /// modified".
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
         // The library reads whole objects only. Any other caller would take the whole body for its
         // range.
@@ -177,6 +185,8 @@ impl<S: ConditionalStore> ObjectStore for Adapter<S> {
         })
     }
 
+    /// Deletes the objects one after the other as the stream is polled, and yields each path or its
+    /// error. `object_store` deletes single objects through this too.
     fn delete_stream(
         &self,
         locations: BoxStream<'static, Result<Path>>,
@@ -192,6 +202,8 @@ impl<S: ConditionalStore> ObjectStore for Adapter<S> {
         locations.and_then(delete).boxed()
     }
 
+    /// Lists the objects below the folder `prefix`, or all if there is none. The user's `list` runs
+    /// when the stream is first polled.
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
         let store = Arc::clone(&self.store);
         let prefix = prefix.cloned().unwrap_or_default();

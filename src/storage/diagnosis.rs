@@ -65,6 +65,8 @@ impl<'a> CheckedStore<'a> {
 
 #[async_trait]
 impl Subject<Error> for CheckedStore<'_> {
+    /// Sends one write of a scratch object, without a retry or a pause, since the check has to see
+    /// what became of each attempt.
     async fn write(
         &self,
         key: &Path,
@@ -82,6 +84,8 @@ impl Subject<Error> for CheckedStore<'_> {
         }
     }
 
+    /// Reads a scratch object, and notes the origin of the first that arrives. A body above the
+    /// limit is returned as empty, and the server's name is empty unless this is a cloud store.
     async fn read(&self, key: &Path, if_none_match: Option<String>) -> Answer<Object, Error> {
         let read = self.transport.get(key, if_none_match, MAX_BODY_BYTES, CHECK_REQUEST_TIMEOUT);
         let object = read.await.map_err(|error| to_check_failure(error, key))?;
@@ -92,6 +96,8 @@ impl Subject<Error> for CheckedStore<'_> {
         Ok(Object { meta, attributes, body: body.unwrap_or_default(), server })
     }
 
+    /// Tries to delete a scratch object. A failure is ignored, because locks need no right to
+    /// delete.
     async fn remove(&self, key: &Path) {
         // A scratch object that stays does no harm, so it is not worth the whole timeout.
         let timeout = self.transport.read_attempt_timeout(CHECK_REQUEST_TIMEOUT);
@@ -102,6 +108,8 @@ impl Subject<Error> for CheckedStore<'_> {
         self.transport.list(folder).try_collect().await
     }
 
+    /// This host's monotonic and wall clocks. They come from the transport, so that a check runs in
+    /// a simulation's virtual time.
     fn now(&self) -> (Duration, SystemTime) {
         let now = self.transport.clock().now();
         (now.boot.since_origin(), now.wall.into())

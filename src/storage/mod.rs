@@ -236,6 +236,8 @@ impl RecordStore {
     ) -> WriteOutcome {
         let body = match codec::encode(&self.prefix, key, record) {
             Ok(body) => body,
+            // The record is too large or otherwise unreadable, or its tokens are used up. Nothing
+            // was sent, so the failure is certain.
             Err(error) => return WriteOutcome::Failed(error),
         };
         let write =
@@ -298,14 +300,16 @@ impl RecordStore {
         self.transport.delete_best_effort(key, timeout).await;
     }
 
-    /// Lists all objects below `folder`. An error is the last item.
+    /// Lists all objects below `folder`, also those in its subfolders and those that are no
+    /// records. The stream ends after its first error.
     pub(crate) fn list(&self, folder: &Path) -> BoxStream<'static, Result<ObjectMeta>> {
         self.transport.list(folder)
     }
 
     // The user's own objects.
 
-    /// Reads a whole object with its fence metadata. See [`objects::read`].
+    /// Reads one of the user's fenced objects, and separates its content from the fencing token and
+    /// write ids in its metadata. `None` if it is absent. Outages are retried as `policy` allows.
     pub(crate) async fn read_object(
         &self,
         path: &Path,
@@ -314,7 +318,10 @@ impl RecordStore {
         objects::read(&self.transport, path, policy).await
     }
 
-    /// Writes an object if it still has the `expected` version. See [`ObjectWrite`].
+    /// Writes one of the user's fenced objects if it still has the `expected` version, or is absent
+    /// if that is `None`. It does not compare fencing tokens: the caller has done that for this
+    /// version. `may_pad` allows blanks after the content on stores such as S3, where an equal body
+    /// would keep its ETag and so let a former holder's write succeed. See [`ObjectWrite`].
     pub(crate) async fn compare_and_swap_object(
         &self,
         path: &Path,
@@ -329,7 +336,9 @@ impl RecordStore {
 
     // Ticket objects, by which waiters join the queue of a lock without writing its record.
 
-    /// See [`tickets::create`].
+    /// Asks for a place in the queue of the lock at `lock`, by creating an empty object whose name
+    /// encodes `ticket`. A holder later copies it into the record. `Ok` only means that the object
+    /// exists or may yet appear, and an error that it never will. See [`tickets::create`].
     pub(crate) async fn create_ticket(
         &self,
         lock: &Path,
@@ -339,7 +348,8 @@ impl RecordStore {
         tickets::create(&self.transport, lock, ticket, timeout).await
     }
 
-    /// See [`tickets::delete`].
+    /// Deletes the object of `ticket`, so that no later listing offers it again. A copy in the
+    /// record stays. An absent object is no error. See [`tickets::delete`].
     pub(crate) async fn delete_ticket(
         &self,
         lock: &Path,
@@ -349,44 +359,60 @@ impl RecordStore {
         tickets::delete(&self.transport, lock, ticket, timeout).await
     }
 
-    /// See [`tickets::list`].
+    /// The tickets that waiters have left as objects for the lock at `lock`, the oldest first and
+    /// at most one page of them. The record's own queue is not read. See [`tickets::list`].
     pub(crate) async fn list_tickets(&self, lock: &Path, timeout: Duration) -> Result<Vec<Ticket>> {
         tickets::list(&self.transport, lock, timeout).await
     }
 
     // The check of whether the store honours conditional writes. `Capabilities` has the details.
 
-    /// Whether a write that admits a holder may be sent without a check of the store.
+    /// Whether a write that admits a holder may be sent without a check of the store. That is so if
+    /// this process or, by the cached result, another has seen it pass, and from the start for a
+    /// local store or one for which the user vouches. A store that ignores conditions would give a
+    /// lock two holders.
     pub(crate) fn is_verified(&self) -> bool {
         self.capabilities.is_verified()
     }
 
-    /// Whether a fenced object may be written without a check of the store.
+    /// Whether a fenced object may be written without a check of the store. Besides honouring
+    /// conditions, it must be known to keep metadata, which holds the fencing token.
     pub(crate) fn is_verified_for_objects(&self) -> bool {
         self.capabilities.is_verified_for_objects()
     }
 
-    /// Whether a check for which writes wait is running.
+    /// Whether a check for which writes wait is running. A quorum uses this to tell a member that
+    /// is slow because of its check from one that does not answer.
     pub(crate) fn is_being_checked(&self) -> bool {
         self.capabilities.is_being_checked()
     }
 
     /// Checks the store, unless that has been done. Call it before a write that admits a holder.
+    ///
+    /// The check lets writers race on scratch objects, with hundreds of requests, because a store
+    /// that ignores conditions would give a lock two holders. A failure is not remembered, so the
+    /// next call checks again.
     pub(crate) async fn ensure_verified(&self) -> Result<()> {
         self.capabilities.ensure_verified(&self.transport).await
     }
 
     /// Runs the short check, unless that has been done. Call it before any other write of a record.
+    ///
+    /// It takes some 10 requests, so that a renewal need not wait for the full check, and finds out
+    /// in which form the store wants its conditions. A cached pass of any age stands in for it.
     pub(crate) async fn ensure_basic_check(&self) -> Result<()> {
         self.capabilities.ensure_basic_check(&self.transport).await
     }
 
-    /// As [`ensure_verified`](Self::ensure_verified), but the store must also keep metadata.
+    /// As [`ensure_verified`](Self::ensure_verified), but the store must also keep metadata. A
+    /// fenced object has its token there, and without it a former holder could overwrite the
+    /// object.
     pub(crate) async fn ensure_verified_for_objects(&self) -> Result<()> {
         self.capabilities.ensure_verified_for_objects(&self.transport).await
     }
 
-    /// Awaits `read`. The first time, it fetches the cached result of the check concurrently.
+    /// Awaits `read`. The first time, it fetches the cached result of the check concurrently. That
+    /// saves the first acquisition a round trip. A verified store skips the fetch.
     pub(crate) fn with_cache_prefetch<T>(
         &self,
         timeout: Duration,
@@ -396,19 +422,25 @@ impl RecordStore {
         self.capabilities.with_cache_prefetch(&self.transport, timeout, read)
     }
 
-    /// Checks the store whatever is known about it already, and remembers the result.
+    /// Checks the store whatever is known about it already, and remembers the result. A pass with
+    /// races verifies the store for this process, and through the cache for others. A failure
+    /// removes the cached result, but a process that has verified the store goes on using it.
     pub(crate) async fn diagnose(&self, depth: Depth) -> Diagnosis {
         self.capabilities.diagnose(&self.transport, depth).await
     }
 
-    /// Waits at most `timeout` for another process with the same `name`, and races against it.
+    /// Waits at most `timeout` for another process with the same `name`, and races against it. Both
+    /// write to the same scratch objects, which exposes a store whose conditions only exclude the
+    /// clients of one host, mount or region from each other. The result is not remembered.
     pub(crate) async fn diagnose_together(&self, name: &str, timeout: Duration) -> Diagnosis {
         diagnosis::run_together(&self.transport, name, timeout).await
     }
 
     // The store's time. `StoreClock` has the details.
 
-    /// By how much an age that was measured by the store's clock may be too large.
+    /// By how much an age that was measured by the store's clock may be too large. Dates are
+    /// rounded down, and may come from different hosts of the store. A contender waits this much
+    /// longer, or it could take over a live lease.
     pub(crate) fn time_margin(&self) -> Duration {
         clock::margin(self.transport.backend())
     }
@@ -434,14 +466,18 @@ impl RecordStore {
         self.store_clock.fetch(&self.transport, timeout).await
     }
 
-    /// Finds the store's time by writing a scratch object. See [`clock::probe`].
+    /// Finds the store's time by writing a scratch object, reading its `Last-Modified` and deleting
+    /// it. This is the last resort for the first token of a new record, and works on any backend.
+    /// The result is not compared with earlier dates, so no lease may be ended by it. See
+    /// [`clock::probe`].
     pub(crate) async fn probe_time(&self, timeout: Duration) -> Result<StoreTimeBounds> {
         clock::probe(&self.transport, timeout).await
     }
 
     // Latencies and delays. `Transport` has the details.
 
-    /// How long to wait for one response to a read that the caller retries: at most `timeout`.
+    /// How long to wait for one response to a read that the caller retries: at most `timeout`. It
+    /// follows the store's latency, so that a lost packet does not use up all of the caller's time.
     pub(crate) fn read_attempt_timeout(&self, timeout: Duration) -> Duration {
         self.transport.read_attempt_timeout(timeout)
     }
@@ -456,12 +492,14 @@ impl RecordStore {
         self.transport.average_write_time()
     }
 
-    /// The delays between the attempts of a request that failed.
+    /// A new series of growing, random delays between the attempts of a request that failed. The
+    /// first may be longer on a slow store, which would only throttle a quick retry.
     pub(crate) fn backoff(&self) -> Backoff {
         self.transport.backoff()
     }
 
-    /// Sleeps between two requests. It returns at once if the clock cannot sleep.
+    /// Sleeps between two requests. It returns at once for a store that was opened for use without
+    /// a runtime, whose clock only tells the time, because that sleep would never end.
     pub(crate) async fn pause_until(&self, resume: BootTime) {
         self.transport.pause_until(resume).await;
     }

@@ -77,12 +77,15 @@ impl FencedObject {
         })
     }
 
-    /// The id of the write that made this version.
+    /// The id of the write that made this version. A writer whose response was lost recognises its
+    /// own write by it. `None` if another tool wrote the object, without fence metadata.
     pub(crate) fn last_write(&self) -> Option<WriteId> {
         self.fence_metadata.as_ref().and_then(FenceMetadata::last_write)
     }
 }
 
+/// Whether this is one of the metadata entries that fenced writes add, such as the token. The
+/// user's own metadata, and headers such as the content type, are not.
 fn is_fence_metadata(attribute: &Attribute) -> bool {
     matches!(attribute, Attribute::Metadata(name) if FenceMetadata::owns(name))
 }
@@ -121,6 +124,8 @@ pub(super) async fn read(
     Retries::new(transport, policy).read(read, |kind| kind == ErrorKind::Unavailable).await
 }
 
+/// One read of a whole object, without retries after an error, which callers add by their own
+/// rules. `None` if there is no object.
 async fn read_once(
     transport: &Transport,
     path: &Path,
@@ -196,7 +201,8 @@ impl ObjectWrite<'_> {
         }
     }
 
-    /// The user's attributes together with the fence metadata.
+    /// The user's attributes together with the fence metadata. Ours is inserted last, so an
+    /// attribute of the user's with the same name cannot replace the token.
     fn attributes(&self) -> Attributes {
         let mut attributes = self.new.attributes.clone();
         for (name, value) in self.new.fence_metadata.encode() {

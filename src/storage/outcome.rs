@@ -39,10 +39,12 @@ pub struct Read {
 }
 
 impl Read {
+    /// The record still has the version that the reader named, so the reader keeps its own copy.
     pub(super) fn unchanged(received: BootTime, now: Option<StoreTimeBounds>) -> Self {
         Self { is_unchanged: true, received, now, ..Self::default() }
     }
 
+    /// There is no object at the key: it was never written, or has been deleted.
     pub(super) fn absent(received: BootTime, now: Option<StoreTimeBounds>) -> Self {
         Self { received, now, ..Self::default() }
     }

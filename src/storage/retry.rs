@@ -163,6 +163,8 @@ impl<'a> Retries<'a> {
                 Err(error) => error,
             };
 
+            // The caller expects this kind of error to repeat, so a retry would only delay the
+            // report.
             if !can_retry(error.kind()) {
                 return Err(error);
             }
@@ -200,12 +202,15 @@ enum NextAttempt {
     Forbidden,
 }
 
-/// Gives up on learning the outcome of a write.
+/// Gives up on learning the outcome of a write. It is counted in the metric of ambiguous writes,
+/// and the caller has to assume that it may still be applied.
 fn unknown<T>(error: Error) -> WriteOutcome<T> {
     count_ambiguous_write("unknown");
     WriteOutcome::Unknown(error)
 }
 
+/// Counts an unacknowledged write by what became of it: "won" if a read-back found it, "lost" if
+/// the object has changed otherwise, and "unknown" if we gave up. Only the metric depends on it.
 fn count_ambiguous_write(resolution: &'static str) {
     metrics::counter!("leaselock_ambiguous_writes_total", "resolved" => resolution).increment(1);
 }

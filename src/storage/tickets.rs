@@ -47,7 +47,9 @@ pub(super) async fn create(
     }
 }
 
-/// Deletes the object of a ticket. An absent object is no error.
+/// Deletes the object of a ticket. An absent object is no error. A holder may have deleted it after
+/// copying it, or its creation may never have arrived. The driver also calls this before its first
+/// creation, to find out whether it may delete at all.
 ///
 /// # Errors
 /// The object may still exist.
@@ -88,11 +90,14 @@ pub(super) async fn list(
     }
 
     // The store's clock decides, so that a waiter whose own clock is behind cannot jump the queue.
-    // It may have whole seconds only, so the waiters' clocks and then their ids break ties.
+    // It may have whole seconds only, so the waiters' clocks and then their ids break ties. A
+    // `ConditionalStore` lists no times at all, so there the waiters' clocks decide.
     tickets.sort_by_key(|(created, ticket)| (*created, ticket.since, ticket.id));
     Ok(tickets.into_iter().map(|(_, ticket)| ticket).collect())
 }
 
+/// The key of a ticket's object: below `.leaselock/queue/`, in the folder of this lock. The name
+/// carries the whole ticket, so a listing is enough to learn it, without a read of each object.
 fn ticket_key(transport: &Transport, lock: &Path, ticket: &Ticket) -> Path {
     key::ticket_folder(transport.prefix(), lock).join(ticket.object_name())
 }

@@ -46,6 +46,9 @@ impl StoreTimeBounds {
     /// The protocol assumes that the rates of two clocks differ by 13 % at most. So the lower bound
     /// advances an eighth slower than our clock, and the upper bound a seventh faster. At our own
     /// rate, the lower bound could get ahead of the store's time, and leases would end early.
+    ///
+    /// Bounds that are too old have grown wide, and would miss that the store's clock was set, so
+    /// the caller asks the store again.
     pub fn extrapolate_to(self, now: BootTime) -> Option<Self> {
         let elapsed = now.since(self.at);
         if elapsed >= MAX_EXTRAPOLATION {
@@ -131,6 +134,8 @@ impl DateMonitor {
 }
 
 impl OffsetRange {
+    /// The offsets between the store's clock and ours that one date allows. Unlike times, offsets
+    /// stay nearly constant, so those of dates from different moments can be compared.
     fn from_bounds(bounds: StoreTimeBounds) -> Self {
         let our_time = micros(bounds.at.since_origin());
         // All these times were truncated to microseconds. Without one to spare on each side, that

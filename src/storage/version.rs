@@ -17,6 +17,7 @@ pub struct Version {
 }
 
 impl Version {
+    /// The version of an object that was read.
     pub(super) fn from_meta(meta: &ObjectMeta) -> Self {
         Self { e_tag: meta.e_tag.clone(), version: meta.version.clone() }
     }
@@ -26,28 +27,36 @@ impl Version {
         Self { e_tag: Some(e_tag.to_owned()), version: None }
     }
 
+    /// The version that an acknowledged write has created. It is empty if the response named none.
     pub(super) fn from_put_result(result: PutResult) -> Self {
         Self { e_tag: result.e_tag, version: result.version }
     }
 
+    /// The ETag, for the `If-None-Match` of a poll. `None` if the store gave none, and a poll then
+    /// downloads the whole record.
     pub(super) fn e_tag(&self) -> Option<&str> {
         self.e_tag.as_deref()
     }
 
     /// Whether the store gave neither an ETag nor a number, so that no condition can name this
-    /// write.
+    /// write. The transport then reports the write as unclear, because its writer could never renew
+    /// or release what it wrote.
     pub(super) fn is_empty(&self) -> bool {
         self.e_tag.is_none() && self.version.is_none()
     }
 
-    /// Whether the write went to a bucket that keeps old versions. Google's always seem to.
+    /// Whether the write went to a bucket that keeps old versions. Google's always seem to. Some
+    /// servers ignore conditions once versioning is on, so a cached check of the store only counts
+    /// while this agrees with it (hazard H52).
     pub(super) fn shows_versioning(&self) -> bool {
         // S3 calls the version "null" if versioning is off. If that counted, such a write would
         // contradict a cached check of the unversioned bucket, and cause a needless new check.
         self.version.as_ref().is_some_and(|version| version != "null")
     }
 
-    /// Whether the ETag is weak. No `If-Match` matches such an ETag (RFC 9110, 13.1.1).
+    /// Whether the ETag is weak. No `If-Match` matches such an ETag (RFC 9110, 13.1.1). A proxy may
+    /// weaken the ETags of a good server, so the check cache keeps the results for such responses
+    /// apart.
     pub(super) fn is_weak(&self) -> bool {
         self.e_tag.as_ref().is_some_and(|e_tag| e_tag.starts_with("W/"))
     }
@@ -77,6 +86,8 @@ enum Part {
     Missing,
 }
 
+/// Compares the ETags, or the numbers, of two versions. Two absent values are `Missing` and not
+/// `Equal`, or any two writes of a store without numbers would seem to share one.
 fn compare(ours: &Option<String>, theirs: &Option<String>) -> Part {
     match (ours, theirs) {
         (Some(ours), Some(theirs)) if ours == theirs => Part::Equal,

@@ -234,12 +234,16 @@ impl RequestError {
         }
     }
 
+    /// Whether the store has refused the write's condition, with 412 or 409, or with 404 for a
+    /// deleted object. That usually means a lost race. The attempt that got this answer was not
+    /// applied, but it may have been the duplicate of one that was.
     pub(in crate::storage) fn is_precondition_failure(&self) -> bool {
         matches!(self, Self::PreconditionFailed(_))
     }
 
     /// Whether the store has answered 429 or 503, which asks for fewer requests.
-    /// `classify_by_exchange` makes both indeterminate, so no other variant can be one.
+    /// `classify_by_exchange` makes both indeterminate, so no other variant can be one. The writer
+    /// then begins to space out its writes of that object.
     pub(in crate::storage) fn is_throttled(&self) -> bool {
         matches!(self, Self::Indeterminate(cause) if mentions(&**cause, hints::THROTTLED))
     }
@@ -259,6 +263,7 @@ impl RequestError {
     pub(in crate::storage) fn is_transient(&self) -> bool {
         match self {
             Self::NotApplied { kind, .. } => *kind == Unavailable,
+            // The same credentials would be denied again, and retries would only delay the report.
             Self::Denied { .. } => false,
             // An unclear response may be clear the next time. A failed condition counts too: two
             // writes that race can both be refused with 409. 304 and 404 are no failures, and
@@ -322,16 +327,22 @@ impl RequestError {
     }
 }
 
-/// The kind that the cause of `error` calls for if we recognise it, and otherwise `fallback`.
+/// The kind that the cause of `error` calls for if we recognise it, and otherwise `fallback`. An
+/// expired token, for example, comes with status 400, and would otherwise be retried like an
+/// outage.
 fn explained_kind(error: &(dyn StdError + 'static), fallback: ErrorKind) -> ErrorKind {
     hints::explain(error).map_or(fallback, |explanation| explanation.kind())
 }
 
+/// Whether `error`, or any cause behind it, is an `E`. `object_store` and the HTTP client wrap our
+/// own errors in theirs, so the outermost type would not show it.
 fn is_caused_by<E: StdError + 'static>(error: &(dyn StdError + 'static)) -> bool {
     chain(error).any(|cause| cause.is::<E>())
 }
 
 /// Whether the text of `error`, or of one of its causes, contains one of the `phrases`.
+/// `object_store` has no types for the error codes of stores, so only the text tells, say, a
+/// missing bucket from a missing object.
 fn mentions(error: &(dyn StdError + 'static), phrases: &[&str]) -> bool {
     chain(error).any(|cause| hints::contains_any(&cause.to_string(), phrases))
 }

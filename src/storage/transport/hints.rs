@@ -57,7 +57,8 @@ pub(crate) fn is_full(error: &Error) -> bool {
     is_full_disk || error.detail::<StoreFull>().is_some()
 }
 
-/// Explains one link in a chain of causes, if it has a type that we know.
+/// Explains one link in a chain of causes, if it has a type that we know. With `None`, the search
+/// goes on to the next cause, and at last to the text.
 fn explain_by_type(cause: &(dyn StdError + 'static)) -> Option<Error> {
     if let Some(error) = cause.downcast_ref::<NoConnection>() {
         return Some(explain_no_connection(error));
@@ -373,7 +374,8 @@ const KNOWN_RESPONSES: &[KnownResponse] = &[
     },
 ];
 
-/// Explains an error whose `text` quotes the response of a store.
+/// Explains an error whose `text` quotes the response of a store. `None` if it has none of the
+/// known phrases, and the error then keeps its general message and its kind.
 fn explain_response(text: &str) -> Option<Error> {
     let known = KNOWN_RESPONSES.iter().find(|known| contains_any(text, known.phrases))?;
 
@@ -398,11 +400,14 @@ fn explain_response(text: &str) -> Option<Error> {
     Some(explanation)
 }
 
+/// Whether the `text` of an error has one of the `phrases`, with the same case. This is how we
+/// recognise the causes for which the HTTP client and `object_store` have no types.
 pub(super) fn contains_any(text: &str, phrases: &[&str]) -> bool {
     phrases.iter().any(|phrase| text.contains(phrase))
 }
 
-/// The part of `text` between the first `start` and the next `end`.
+/// The part of `text` between the first `start` and the next `end`. It takes an element out of the
+/// XML that an error quotes. `None` if either is missing, as in a response that is not XML.
 fn between<'a>(text: &'a str, start: &str, end: &str) -> Option<&'a str> {
     let (_, rest) = text.split_once(start)?;
     rest.split_once(end).map(|(inside, _)| inside)

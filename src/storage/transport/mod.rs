@@ -97,7 +97,8 @@ pub(super) struct FetchedObject {
 
 impl FetchedObject {
     /// Whether the response looks as if something other than the store had sent it. Only cloud
-    /// stores have a response to judge, so other backends are never suspect.
+    /// stores have a response to judge, so other backends are never suspect. If such a body does
+    /// not parse, the reader reports a failed read instead of a corrupt record.
     pub(super) fn is_suspect(&self) -> bool {
         self.response.as_ref().is_some_and(|response| !response.looks_authentic())
     }
@@ -114,10 +115,13 @@ enum RequestKind {
 }
 
 impl RequestKind {
+    /// Whether the request counts towards the latency of reads. All others, deletions too, count as
+    /// writes, which are often slower and would make reads late to notice a lost packet.
     fn is_read(self) -> bool {
         matches!(self, Self::Get | Self::Poll)
     }
 
+    /// The label `kind` of the metric `leaselock_store_requests_total`.
     fn metric_label(self) -> &'static str {
         match self {
             Self::Get => "get",
@@ -156,6 +160,9 @@ impl Transport {
         &self.backend
     }
 
+    /// Whether a request may reach the store twice, as it may on any backend but memory and a local
+    /// disk. A refusal may then be that of a duplicate, and does not prove that the write had no
+    /// effect.
     pub(super) fn delivery(&self) -> Delivery {
         self.delivery
     }
@@ -354,7 +361,9 @@ impl Transport {
         Ok(FetchedObject { meta, attributes, body, response, now })
     }
 
-    /// Whether a listing shows the object at `key`, or fails so that we cannot rule it out.
+    /// Whether a listing shows the object at `key`, or fails so that we cannot rule it out. `true`
+    /// makes the caller distrust MinIO's 404 and fail the read, instead of taking a held lock for
+    /// absent.
     async fn may_be_listed(&self, key: &Path, timeout: Duration) -> bool {
         // The folder may be large, so we start just before the key. A listing leaves out its offset
         // itself, and the key without its last character sorts before the key.
@@ -490,6 +499,8 @@ impl Transport {
     }
 
     /// How long to wait for one response to a read that the caller retries: at most `available`.
+    /// Unlike `attempt_timeout`, this cuts the wait short even if little time would be left,
+    /// because the caller's next attempt has time of its own.
     pub(super) fn read_attempt_timeout(&self, available: Duration) -> Duration {
         available.min(self.read_rtt.lock().timeout())
     }
@@ -512,7 +523,8 @@ impl Transport {
         Backoff::new(RETRYING.at_least(self.average_read_time()), Arc::clone(&self.rng))
     }
 
-    /// Sleeps between two requests. Without timers we skip the pause, because it would never end.
+    /// Sleeps between two requests. A store that was opened for use without a runtime has no
+    /// timers, and there we skip the pause, because it would never end.
     pub(super) async fn pause_until(&self, resume: BootTime) {
         if self.timers == Timers::Fire {
             self.clock.sleep_until(resume).await;

@@ -77,7 +77,9 @@ impl Pacer {
         }
     }
 
-    /// Takes in that another process has written the object.
+    /// Takes in that another process has written the object. Our next write then goes without a
+    /// pause, which would only delay the processes that take turns with us. An object that is not
+    /// paced has no pause to drop.
     pub(in crate::storage) fn on_foreign_write(&self, key: &Path) {
         if let Some(pace) = self.paces.lock().get_mut(key) {
             pace.on_foreign_write();
@@ -105,6 +107,8 @@ struct Pace {
 }
 
 impl Pace {
+    /// The pace of an object that has just been throttled for the first time. It imposes no pause
+    /// yet: that takes an accepted write, and then a throttled one whose gap we can measure.
     fn new() -> Self {
         Self {
             last_accepted: None,
@@ -117,6 +121,8 @@ impl Pace {
         }
     }
 
+    /// One interval after we sent our last accepted write. An earlier write would risk being
+    /// throttled.
     fn earliest_write(&self) -> BootTime {
         match self.last_accepted {
             Some(last_accepted) => last_accepted.plus(self.interval),
@@ -126,6 +132,8 @@ impl Pace {
         }
     }
 
+    /// Whether the interval has shrunk to zero, without a throttled write that set it anew. The
+    /// pacer then forgets the object.
     fn has_decayed(&self) -> bool {
         self.decay_steps == DECAY_STEPS
     }
@@ -152,6 +160,8 @@ impl Pace {
         self.throttled_gap = None;
     }
 
+    /// Takes in that the store has accepted the write that was `sent` then. Only here does the
+    /// interval change.
     fn on_accepted(&mut self, sent: BootTime) {
         // Only a gap between two writes of ours, with no other in between, shows a rate.
         if let Some(previous) = self.last_accepted {

@@ -25,7 +25,8 @@ pub(super) struct RttEstimator {
 }
 
 impl RttEstimator {
-    /// How long to wait for the next response.
+    /// How long to wait for the next response. Without the minimum it would be zero at first, and
+    /// on a quick store so short that any hiccup would fail a request.
     pub(super) fn timeout(&self) -> Duration {
         self.timeout.max(MIN_TIMEOUT)
     }
@@ -35,6 +36,8 @@ impl RttEstimator {
         self.average.unwrap_or_default()
     }
 
+    /// Takes in that the store has answered after `latency`. A slow response raises the timeout at
+    /// once, to `MARGIN` times as long, and quick ones lower it gradually.
     pub(super) fn on_response(&mut self, latency: Duration) {
         // The timeout falls by an eighth at most. Otherwise one quick response from a store that
         // is mostly slow would make the following requests time out.
