@@ -55,6 +55,8 @@ async fn is_gone(command: String, holder: HolderInfo) -> bool {
     match output_and_code(&command, &holder).await {
         Ok(answer) => matches!(&answer[..], b"gone\n0" | b"gone\n\n0"),
         Err(error) => {
+            // Without an answer the holder counts as alive, and we wait for its release or expiry.
+            // The message tells the user why the option has no effect.
             format::print_status(&format!("cannot run --dead-if: {error}"));
             false
         }
@@ -67,6 +69,7 @@ async fn output_and_code(command: &str, holder: &HolderInfo) -> io::Result<Vec<u
     shell.args(["-c", WRAPPER, "sh", command]).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut group = ProcessGroup { leader: shell.process_group(0).spawn()? };
 
+    // We have just asked for both pipes, so these two errors are only defensive.
     let input = group.leader.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?;
     let output = group.leader.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
     let mut input = Sender::from_owned_fd(OwnedFd::from(input))?;

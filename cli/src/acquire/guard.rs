@@ -88,7 +88,9 @@ impl AnyGuard {
         }
     }
 
-    /// `name` is that of the lock, or of the group of shards. Several locks know their own names.
+    /// The fencing token of each lock, to be passed on to the work. `name` is that of the lock, or
+    /// of the group of shards, whose shard 3 is called `name/3`. Several locks know their own
+    /// names.
     pub(crate) fn tokens(&self, name: &str) -> Tokens {
         let guard = match self {
             Self::Lock(guard) => guard,
@@ -107,8 +109,10 @@ impl AnyGuard {
         Tokens { by_name, holder: Some(guard.id().to_string()) }
     }
 
-    /// The history entry of the previous holder, which tells whether it released or crashed. Of
-    /// several locks, one that was not released wins. Shards have no such entry of their own.
+    /// The history entry of the previous holder, which tells whether it released or crashed, and so
+    /// whether the work may have to clean up after it. Of several locks, one that expired or was
+    /// broken wins. `None` for the first holder of a lock, after a hand-off within this host, and
+    /// for shards, which have no such entry of their own.
     pub(crate) fn previous(&self) -> Option<PastHolder> {
         match self {
             Self::Lock(guard) => guard.previous(),
@@ -130,7 +134,9 @@ impl AnyGuard {
         }
     }
 
-    /// Reads the record, and fails unless it still names us as a holder.
+    /// Reads the record, and fails unless it still names us as a holder. This proves that we hold
+    /// the lock whatever the clocks say. The error `Lost` means that we do not. After any other
+    /// error, it is unknown.
     pub(crate) async fn confirm(&self) -> leaselock::Result<()> {
         match self {
             Self::Lock(guard) => guard.confirm().await,
@@ -184,6 +190,7 @@ impl AnyGuard {
             (Self::Lock(guard), Some(reason)) => guard.release_with_reason(reason).await,
             (Self::Locks(guard), None) => guard.release().await,
             (Self::Locks(guard), Some(reason)) => guard.release_with_reason(reason).await,
+            // A failed run needs a reason for its record, so we supply one if the caller has none.
             (Self::Run(run), reason) => {
                 run.fail(reason.unwrap_or_else(|| "no reason was given".to_owned())).await
             }
@@ -208,7 +215,8 @@ impl Tokens {
         }
     }
 
-    /// `NAME=TOKEN` for each lock.
+    /// `NAME=TOKEN` for each lock. The child gets these lines in its environment, where a nested
+    /// command looks for the locks that it must not wait for.
     pub(crate) fn lines(&self) -> Vec<String> {
         self.by_name.iter().map(|(name, token)| format!("{name}={token}")).collect()
     }

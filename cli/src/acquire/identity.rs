@@ -73,6 +73,8 @@ impl IdentityLock {
     /// # Cancel safety
     /// Cancel safe. The file may stay locked, and locking it again succeeds.
     pub(crate) async fn acquire(&self) {
+        // Without a file, only the socket keeps runs apart. Outside Linux nothing does then, and we
+        // return at once.
         if let Some(file) = &self.file {
             while flock(file, FlockOperation::NonBlockingLockExclusive).is_err() {
                 clock::sleep(RETRY_INTERVAL).await;

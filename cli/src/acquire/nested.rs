@@ -21,7 +21,9 @@ use crate::sys::procfs::{self, ProcessInfo};
 /// The variable that has a line `NAME=TOKEN` for each lock of the outer commands.
 pub(crate) const HELD: &str = "LEASELOCK_HELD";
 
-/// The value of [`HELD`] for our child: the outer locks, followed by our own.
+/// The value of [`HELD`] for our child: the outer locks, followed by our own. We keep the outer
+/// ones, so that a command that is nested more deeply still notices when it would wait for the
+/// outermost. The variable is unset if no command is above us.
 pub(crate) fn held_with(tokens: &Tokens) -> OsString {
     let outer = env::var(HELD).unwrap_or_default();
     let outer = outer.lines().map(str::to_owned);
@@ -66,6 +68,7 @@ impl SelfDeadlock {
         }
 
         // An entry at a minority of a quorum's stores does not keep us from winning the others.
+        // For any other request, one blocked record is enough, since it needs all of its locks.
         if deadlocks.len() < needed_to_block {
             return None;
         }
@@ -82,6 +85,7 @@ impl SelfDeadlock {
         self.info
     }
 
+    /// Tells the user why we do not wait for this lock.
     pub(crate) fn message(&self) -> String {
         let name = &self.info.name;
         let outer = "the `leaselock` that this command runs under";
@@ -126,13 +130,17 @@ fn held_by_ancestors() -> String {
     lines
 }
 
-/// Parses `NAME=TOKEN`. A token has no `=`, so we split at the last one.
+/// Parses `NAME=TOKEN`. A token has no `=`, so we split at the last one. Returns `None` for
+/// anything else, such as an empty line or a token of 0. Such a line is skipped, which at worst
+/// leaves a deadlock unnoticed.
 fn parse_line(line: &str) -> Option<(&str, FencingToken)> {
     let (name, token) = line.rsplit_once('=')?;
     Some((name, FencingToken::new(token.parse().ok()?)?))
 }
 
-/// How the locks in `held`, those of outer commands, block `request` in the record `info`.
+/// How the locks in `held`, those of outer commands, block `request` in the record `info`. `None`
+/// means that they do not: the lock is free, or only others are in the way, and waiting for them
+/// can succeed.
 fn find_blocker(
     request: &AcquireRequest,
     info: &LockInfo,

@@ -65,7 +65,8 @@ pub(crate) struct Records {
     pub(crate) needed_to_block: usize,
 }
 
-/// The names of the locks, sorted and without duplicates.
+/// The names of the locks, sorted and without duplicates. So `run a a` is a request for one lock,
+/// and may use the options that several locks do not support.
 pub(crate) fn lock_names(args: &RunArgs) -> Vec<String> {
     args.locks.iter().cloned().collect::<BTreeSet<_>>().into_iter().collect()
 }
@@ -235,6 +236,8 @@ impl AcquireRequest {
         }
     }
 
+    /// The names of what we acquire, for messages and to recognise the locks of an outer command.
+    /// For `--once` that is the key. For a worker it is the group, and not its shards.
     pub(crate) fn names(&self) -> Vec<&str> {
         match self {
             Self::Lock(lock) | Self::FairLock(lock) => vec![lock.name()],
@@ -247,7 +250,8 @@ impl AcquireRequest {
         }
     }
 
-    /// Reads the records of all locks of this request.
+    /// Reads the records of all locks of this request. It takes no lock. A failed read fails the
+    /// whole call, except that a quorum leaves out single stores that do not answer.
     pub(crate) async fn records(&self) -> leaselock::Result<Records> {
         let record = match self {
             Self::Lock(lock) | Self::FairLock(lock) => lock.inspect().await?,
@@ -271,7 +275,8 @@ impl AcquireRequest {
         Ok(Records { records: vec![record], needed_to_block: 1 })
     }
 
-    /// The number of permits, if this is a request to a semaphore.
+    /// The number of permits, if this is a request to a semaphore. The child gets it in
+    /// `LEASELOCK_PERMITS`. All other requests have no permits, and give `None`.
     pub(crate) fn permits(&self) -> Option<u32> {
         match self {
             Self::Permits(_, permits) => Some(*permits),
@@ -339,7 +344,8 @@ impl AcquireRequest {
         Ok(AcquireOutcome::Acquired(guard))
     }
 
-    /// One line about the holder that blocks this request.
+    /// One line about the holder that blocks this request. It reads the records anew on each call,
+    /// and is only for display.
     pub(crate) async fn summary(&self) -> leaselock::Result<String> {
         match self {
             Self::Quorum(lock) => Ok(format::quorum_summary(&lock.inspect().await?)),
@@ -352,6 +358,7 @@ impl AcquireRequest {
                         return Ok(format::lock_summary(&info));
                     }
                 }
+                // Each lock was free or ours when we read it, so there is no holder to name.
                 Ok(format!("{} were free a moment ago", self.names().join(", ")))
             }
             _ => {
@@ -364,7 +371,8 @@ impl AcquireRequest {
 }
 
 /// The file name of the child's program. As the default note, it tells an operator what hangs. The
-/// arguments stay out of the store, because they may contain secrets.
+/// arguments stay out of the store, because they may contain secrets. `None` if there is no child,
+/// as for `hold`, or if its path ends in no name, such as `..`. The holder then has no note.
 fn program_name(args: &RunArgs) -> Option<String> {
     /// In characters. The name then fits into the 1024 bytes of a note even if each takes four, so
     /// a long name cannot make the acquisition fail.
@@ -374,9 +382,10 @@ fn program_name(args: &RunArgs) -> Option<String> {
     Some(name.chars().take(MAX_LENGTH).collect())
 }
 
-/// While we acquire several locks we may hold some of them, and those are not what blocks us. The
-/// message would name this very process as the one that it waits for. An expired entry counts,
-/// because it is in our way until we have taken it over.
+/// Whether a lock is in our way, for the message of a waiter. While we acquire several locks we may
+/// hold some of them, and those are not what blocks us. The message would name this very process as
+/// the one that it waits for. An expired entry counts, because it is in our way until we have taken
+/// it over.
 fn is_held_by_another_process(info: &LockInfo) -> bool {
     matches!(info.state, LockState::Held | LockState::Expired)
         && !info.holders.iter().any(|holder| format::is_this_process(&holder.owner))

@@ -54,12 +54,16 @@ impl ShardSet {
         &self.watch
     }
 
-    /// Completes when the child should work on other shards.
+    /// Completes when the child should work on other shards. That is when a shard is new or
+    /// revoked, or the worker has left its group. It counts from when the set was made, so a late
+    /// caller misses no change.
     pub(crate) fn changed(&self) -> BoxFuture<'static, ()> {
         Box::pin(self.changed.clone())
     }
 
-    /// Confirms one of the shards, which also shows that the worker is in the group's record.
+    /// Confirms one of the shards, which also shows that the worker is in the group's record. One
+    /// is enough for that, because all shards are held under the worker's lease. It reads from the
+    /// store, and fails with `Lost` if the shard is no longer ours.
     pub(crate) async fn confirm(&self) -> leaselock::Result<()> {
         self.first.confirm().await
     }
@@ -80,6 +84,8 @@ impl ShardGroup {
         self.shards.name()
     }
 
+    /// Reads the group's record, whose holders are the workers, for the messages of a worker that
+    /// has no shard yet. It does not join the group.
     pub(crate) async fn inspect(&self) -> leaselock::Result<LockInfo> {
         self.members.inspect().await
     }

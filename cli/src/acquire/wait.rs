@@ -94,6 +94,7 @@ fn print_busy(info: &LockInfo, started: Timestamp, timeout: Option<Duration>) {
             let waited = format::exact_duration(timeout);
             format::print_status(&format!("gave up after {waited}: {summary}"));
         }
+        // We have not waited for a timeout to pass, so we only say who has the lock.
         _ => format::print_status(&summary),
     }
 }
@@ -135,9 +136,10 @@ async fn acquire_unless_deadlocked(
 
 /// Releases what is still held, undoes acquisitions that are in flight, and ends sessions.
 ///
-/// All of that would also expire by itself, so we stop after `timeout`, or at a further termination
-/// signal. One within a second of the last counts as a duplicate, and does not cut the cleanup
-/// short. Do not call this while work may still go on under a lock.
+/// All of that would also expire by itself, so we stop after `timeout`, or at a termination signal.
+/// That may be the first one that we get. But one within a second of an earlier one counts as its
+/// duplicate, and does not cut the cleanup short. Do not call this while work may still go on under
+/// a lock. The stores refuse all acquisitions afterwards.
 pub(crate) async fn shut_down(stores: &[Store], signals: &mut Signals, timeout: Duration) {
     tokio::select! {
         biased;
@@ -152,6 +154,7 @@ pub(crate) async fn shut_down(stores: &[Store], signals: &mut Signals, timeout: 
 /// store was done, each would begin its check anew. This only saves time, so we do not wait if the
 /// user has asked us to end.
 pub(crate) async fn finish_checks(stores: &[Store], signals: &mut Signals, quiet: bool) {
+    // Usually no check is running, and the message below would then be false.
     if signals.asked_to_end() || !stores.iter().any(Store::is_being_checked) {
         return;
     }
@@ -165,6 +168,8 @@ pub(crate) async fn finish_checks(stores: &[Store], signals: &mut Signals, quiet
     }
 }
 
+/// Waits until no store is being checked, whether the checks pass or fail. We poll, because the
+/// library has no notification for that. Asking sends no request. The caller must bound the wait.
 async fn wait_for_checks(stores: &[Store]) {
     while stores.iter().any(Store::is_being_checked) {
         pause(TICK).await;
@@ -217,6 +222,7 @@ async fn spin(request: &AcquireRequest, started: Timestamp) {
     let mut next = pin!(summary_after(Duration::ZERO));
     let waited = || format::duration(started.elapsed());
     while spinner.draw(&format!("{} waiting: {message}", waited())) {
+        // `None` means that the next frame is due before the new text, so it shows the old one.
         if let Some(new) = clock::timeout(TICK, &mut next).await {
             message = new;
             next.set(summary_after(SPINNER_REFRESH));
@@ -242,6 +248,8 @@ async fn summary(request: &AcquireRequest) -> String {
     }
 }
 
+/// The names of the request's locks for a message, with commas between them and without control
+/// characters.
 fn names(request: &AcquireRequest) -> String {
     format::printable(&request.names().join(", "))
 }

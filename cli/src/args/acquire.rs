@@ -33,12 +33,15 @@ pub(crate) struct BusyArgs {
 }
 
 impl BusyArgs {
-    /// How long to wait: zero does not wait, and `None` waits forever.
+    /// How long to wait: zero does not wait, and `None` waits forever. `config::configure` has
+    /// already merged `LEASELOCK_WAIT` and the configuration file into `wait`, so `None` means that
+    /// no source sets a limit. `--no-wait` wins over all of them.
     pub(crate) fn timeout(&self) -> Option<Duration> {
         if self.no_wait { Some(Duration::ZERO) } else { self.wait }
     }
 
-    /// The exit code for a busy lock.
+    /// The exit code for a busy lock or a wait that has timed out: that of `-E`, or else 75. With
+    /// `-E`, a script can choose one that its own command never returns.
     pub(crate) fn exit_code(&self) -> u8 {
         self.conflict_exit_code.unwrap_or(exit::BUSY)
     }
@@ -68,7 +71,11 @@ pub(crate) struct OwnerArgs {
 }
 
 impl OwnerArgs {
-    /// The name under which others see this holder.
+    /// The name under which others see this holder, for example in `leaselock ls`.
+    /// `config::configure` has already merged `--owner`, `LEASELOCK_OWNER` and the configuration
+    /// file into `owner`, in that order of precedence. If none of them sets it, it is the name of
+    /// the current user. It is only a description: two holders with the same label still exclude
+    /// each other.
     pub(crate) fn label(&self) -> String {
         self.owner.clone().unwrap_or_else(format::user)
     }

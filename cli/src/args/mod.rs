@@ -52,6 +52,7 @@ pub(crate) fn parse() -> Result<(Cli, ArgMatches), clap::Error> {
     let only_run = clap::Command::new("leaselock").subcommand(run).subcommand_required(true);
     let matches = match GlobalArgs::augment_args(only_run).try_get_matches() {
         Ok(matches) => matches,
+        // Another subcommand, `--version`, a request for help, or a real mistake.
         Err(_) => Cli::command().try_get_matches()?,
     };
     Ok((Cli::from_arg_matches(&matches)?, matches))

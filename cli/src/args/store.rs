@@ -26,6 +26,8 @@ pub(crate) struct StoreOption {
 }
 
 impl StoreSettings {
+    /// Adds an option that has won in the configuration. That has one for each name, so we need not
+    /// look for duplicates.
     pub(crate) fn add_option(&mut self, option: StoreOption) {
         self.options.push(option);
     }
@@ -88,7 +90,9 @@ impl StoreSettings {
         address.into()
     }
 
-    /// Adds the source of the store's URL to a failure of that store.
+    /// Adds the source of the store's URL to a failure of that store. The user may not know that a
+    /// variable or a file has chosen it. There is nothing to add if they have typed `--store`, or
+    /// if it is the default store.
     pub(crate) fn explain(&self, failure: CliError) -> CliError {
         match &self.url_origin {
             Some(origin) => failure.detail(&format!("the store is set by {origin}")),
@@ -97,7 +101,10 @@ impl StoreSettings {
     }
 }
 
-/// The prefixes of the options that belong to other providers than that of `url`.
+/// The prefixes of the options that belong to other providers than that of `url`. A prefix is the
+/// part of the name before its first `_`, such as `aws` in `aws_region`. A configured option with
+/// one of them is kept from this store, so that it neither refuses the option nor gets another
+/// provider's secret. Local stores have no provider.
 fn foreign_prefixes(url: &str) -> &'static [&'static str] {
     match url.split("://").next().unwrap_or_default() {
         "s3" | "s3a" => &["google", "azure"],

@@ -10,11 +10,14 @@ pub(crate) const DEFAULT_TTL: &str = "30s";
 pub(crate) const TTL: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_secs(24 * 60 * 60);
 
+/// Parses a duration with units, such as `30s` or `1h30m`, for options, variables and the
+/// configuration file alike. It checks no range.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     humantime::parse_duration(text).map_err(|error| format!("{error} (such as 30s, 5m, 1h30m)"))
 }
 
-/// The pause between two listings. It has a minimum, because each listing costs requests.
+/// The pause between two listings of `ls --watch`. It has a minimum, because each listing costs a
+/// request for every lock, and a tiny pause would flood the store. The value is a judgment call.
 pub(super) fn interval(text: &str) -> Result<Duration, String> {
     let interval = duration(text)?;
     if interval < Duration::from_millis(500) {
@@ -32,10 +35,13 @@ pub(super) fn not_empty(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
+/// Parses the id that `leaselock acquire` has printed, by which `renew` and `release` find its
+/// entry.
 pub(super) fn holder(text: &str) -> Result<HolderId, String> {
     text.parse().map_err(|error: leaselock::Error| error.to_string())
 }
 
+/// Parses `--expect-token`: the fencing token that `leaselock show` prints for a holder.
 pub(super) fn token(text: &str) -> Result<FencingToken, String> {
     text.parse().map_err(|_| "not a fencing token: a whole number is expected".to_owned())
 }

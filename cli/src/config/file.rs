@@ -38,6 +38,9 @@ struct Contents {
 
 impl Contents {
     /// Whether any value, even in a profile that is not chosen, has a part that we would hide.
+    /// Those parts are the user in a store's URL and the options that look like credentials.
+    /// Whoever can read the file sees all of its profiles, so they all count for the warning about
+    /// its mode.
     fn has_secrets(&self) -> bool {
         let mut all = self.top_level.iter().chain(self.profiles.values().flatten());
         all.any(|setting| setting.shown() != setting.text)
@@ -53,6 +56,8 @@ pub(super) fn settings(global: &GlobalArgs) -> Result<Vec<Setting>, CliError> {
     let mut contents = Contents::default();
     if let Some(file) = ConfigFile::read(global)? {
         contents = file.parse()?;
+        // A file without secrets may well be public, so it gets no warning. We only warn, because
+        // the settings are valid all the same.
         if file.is_readable_by_others && !global.quiet && contents.has_secrets() {
             let name = &file.name;
             format::print_status(&format!("warning: other users can read the secrets in {name}"));
@@ -63,6 +68,8 @@ pub(super) fn settings(global: &GlobalArgs) -> Result<Vec<Setting>, CliError> {
     let Contents { top_level: mut settings, mut profiles } = contents;
     // An empty name chooses no profile, so `--profile ''` can undo the variable.
     if let Some(name) = global.profile.as_ref().filter(|name| !name.is_empty()) {
+        // Without the profile that the user has asked for, we might lock in another store. That is
+        // an error even if there is no file at all.
         let Some(profile) = profiles.remove(name) else {
             let hint = format!("--profile and LEASELOCK_PROFILE accept {:?}", profiles.keys());
             let message = format!("there is no profile {name:?}");
@@ -73,8 +80,9 @@ pub(super) fn settings(global: &GlobalArgs) -> Result<Vec<Setting>, CliError> {
     Ok(settings)
 }
 
-/// The path of the user's own file. A relative `HOME` gives none, because it would lead into the
-/// current directory, whose files may come from anyone.
+/// The path of the user's own file, below `XDG_CONFIG_HOME` or `~/.config`. It need not exist.
+/// `None` if the home is unknown, and we then read no file. A relative `HOME` gives none either,
+/// because it would lead into the current directory, whose files may come from anyone.
 fn user_path() -> Option<PathBuf> {
     let base = etcetera::choose_base_strategy().ok()?;
     Some(base.config_dir().join("leaselock/leaselock.toml")).filter(|path| path.is_absolute())
@@ -186,6 +194,8 @@ impl ConfigFile {
         Ok(settings)
     }
 
+    /// Validates `text` as the value of `key`. The setting, or else the error, names the line of
+    /// `at`, so that the user can find it.
     fn setting(&self, key: &Key, text: &str, at: &Value<'_>) -> Result<Setting, CliError> {
         key.setting(text, Origin::File(self.location(at.span())))
             .map_err(|expected| self.error_at(at.span(), &format!("{} = {expected}", key.name)))
@@ -202,12 +212,15 @@ impl ConfigFile {
         }
     }
 
-    /// The URL of a store. We refuse an empty one, which would silently mean the default store.
+    /// The URL of a store. We refuse an empty one, which would silently mean the default store. A
+    /// value that is no string, such as an empty list or a number, gets the same error.
     fn url<'a>(&self, value: &'a Value<'_>) -> Result<&'a str, CliError> {
         let url = value.get_ref().as_str().filter(|url| !url.trim().is_empty());
         url.ok_or_else(|| self.error_at(value.span(), "store is a URL or a list of URLs"))
     }
 
+    /// `value` as a table. If it is none, as in `profile = "ci"`, the error shows `example` as the
+    /// right way to write it.
     fn table<'a>(&self, value: &'a Value<'_>, example: &str) -> Result<&'a DeTable<'a>, CliError> {
         let wrong =
             || self.error_at(value.span(), &format!("a table such as {example} is expected"));
@@ -218,7 +231,8 @@ impl ConfigFile {
         CliError::new(exit::CONFIGURATION, format!("{}: {message}", self.location(at)))
     }
 
-    /// `PATH:LINE` for a range of bytes in the file.
+    /// `PATH:LINE` for a range of bytes in the file. The line is that of the first byte, counted
+    /// from 1.
     fn location(&self, at: Range<usize>) -> String {
         let line = self.text.bytes().take(at.start).filter(|byte| *byte == b'\n').count() + 1;
         format!("{}:{line}", self.name)

@@ -43,7 +43,7 @@ pub(crate) struct Key {
 }
 
 impl Key {
-    /// The name of the environment variable.
+    /// The name of the environment variable: `LEASELOCK_KILL_GRACE` for `kill-grace`.
     pub(super) fn variable(&self) -> String {
         format!("LEASELOCK_{}", self.name.replace('-', "_").to_ascii_uppercase())
     }
@@ -73,6 +73,8 @@ impl Key {
                 let option = Some(name.to_ascii_lowercase());
                 Ok(Setting { key: self.name, option, text: value.to_owned(), origin })
             }
+            // There is no `=`, or no name before it. The text may be a bare secret, so we do not
+            // quote it.
             _ => Err("KEY=VALUE is expected".to_owned()),
         }
     }
@@ -91,6 +93,8 @@ pub(crate) struct Setting {
 
 impl Setting {
     /// `ttl`, or `store-options.aws_region`. Of two settings with the same name, only one applies.
+    /// So a store option needs its own name in it, or setting the region would discard the
+    /// credentials.
     pub(super) fn name(&self) -> String {
         match &self.option {
             Some(option) => format!("{}.{option}", self.key),
@@ -119,6 +123,8 @@ pub(crate) enum Origin {
 }
 
 impl Origin {
+    /// Whether the user has typed it on the command line. Such a store option goes to every store,
+    /// whatever its provider, and errors need not say where such a store comes from.
     pub(super) fn is_option(&self) -> bool {
         matches!(self, Self::Option(_))
     }
@@ -133,6 +139,8 @@ impl fmt::Display for Origin {
     }
 }
 
+/// Parses the value of a switch such as `no-check`, in any case of letters. Other text is an error
+/// and not "off", or a typing error in `require-store` would silently turn that protection off.
 pub(super) fn parse_switch(text: &str) -> Result<bool, String> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Ok(true),
@@ -141,15 +149,19 @@ pub(super) fn parse_switch(text: &str) -> Result<bool, String> {
     }
 }
 
+/// Parses what happens to the child after a loss of the lease. It takes the same words as
+/// `--on-lost`, in lower case only.
 pub(super) fn parse_on_lost(text: &str) -> Result<OnLost, String> {
     OnLost::from_str(text, false).map_err(|_| "one of term, kill, warn is expected".to_owned())
 }
 
+/// Accepts a duration with a unit, such as `30s` or `1h30m`. It checks no range.
 fn check_duration(text: &str) -> Result<(), String> {
     args::duration(text).map(drop)
 }
 
-/// The library would refuse such a TTL too, but could not say which file or variable has set it.
+/// Accepts a duration from 1 s to 24 h. The library would refuse any other TTL too, but could not
+/// say which file or variable has set it.
 fn check_ttl(text: &str) -> Result<(), String> {
     let ttl = args::duration(text)?;
     if args::TTL.contains(&ttl) { Ok(()) } else { Err("1s to 24h is expected".to_owned()) }

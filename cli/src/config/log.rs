@@ -19,6 +19,8 @@ pub(crate) fn start(global: &GlobalArgs) {
     let filter = match (std::env::var("LEASELOCK_LOG"), global.verbose) {
         // An empty variable counts as unset. As a filter, it would override `-v`.
         (Ok(filter), _) if !filter.is_empty() => filter,
+        // Without the variable, each `-v` adds a level, and three or more also show the store's
+        // client. With none, there is no log.
         (_, 0) => return,
         (_, 1) => "leaselock=info".to_owned(),
         (_, 2) => "leaselock=debug".to_owned(),
@@ -30,6 +32,7 @@ pub(crate) fn start(global: &GlobalArgs) {
         Err(error) => return format::print_status(&format!("ignoring LEASELOCK_LOG: {error}")),
     };
     let layer = tracing_subscriber::fmt::layer()
+        // In a file or a pipe, the escape sequences of colours would be noise.
         .with_ansi(io::stderr().is_terminal())
         .with_writer(|| RedactedStderr)
         // The layer would report its own errors with `eprintln!`, which panics if stderr is closed.
@@ -41,12 +44,15 @@ pub(crate) fn start(global: &GlobalArgs) {
 struct RedactedStderr;
 
 impl Write for RedactedStderr {
-    // The layer passes a whole event in each call, so no URL is split between two of them.
+    // The layer passes a whole event in each call, so no URL is split between two of them. We
+    // always report success, because `stderr::write` drops what a slow reader does not take, rather
+    // than block a thread that renews a lease.
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         stderr::write(redact::redact(&String::from_utf8_lossy(event)));
         Ok(event.len())
     }
 
+    // We buffer nothing here. `main` waits for the queue of stderr before the exit.
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }

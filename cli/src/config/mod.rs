@@ -115,12 +115,15 @@ fn from_options(given: &ArgMatches) -> Result<Vec<Setting>, CliError> {
     Ok(settings)
 }
 
+/// The items of a value that has one a line: the URLs of stores, or store options. Indentation and
+/// blank lines, as in a block of YAML, are dropped, or they would count as further, invalid items.
 fn lines(text: &str) -> impl Iterator<Item = &str> {
     text.lines().map(str::trim).filter(|line| !line.is_empty())
 }
 
 impl Settings {
-    /// All settings with their names, sorted by name.
+    /// All settings with their names, sorted by name. `leaselock config` lists them. Keys that are
+    /// left at their default are missing.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &Setting)> {
         self.by_name.iter().map(|(name, setting)| (name.as_str(), setting))
     }
@@ -131,6 +134,9 @@ impl Settings {
         self.apply_to_command(&mut cli.command);
     }
 
+    /// Sets the options that all commands have: the stores and their options, the switches and the
+    /// file of metrics. Without a setting, the list of stores is empty, which means the default
+    /// store.
     fn apply_to_global(&self, global: &mut GlobalArgs) {
         global.store = lines(self.text(STORE).unwrap_or_default()).map(str::to_owned).collect();
         // Errors name the source of the URL, unless the user has just typed it. They may not know
@@ -197,6 +203,7 @@ impl Settings {
         }
     }
 
+    /// Sets how long to wait for a busy lock, which is forever if no source has set `wait`.
     /// `--no-wait` wins over a configured wait. With both set, a busy lock would be reported as a
     /// wait that has timed out.
     fn apply_wait(&self, busy: &mut BusyArgs) {
@@ -209,14 +216,19 @@ impl Settings {
         Some(&self.by_name.get(key)?.text)
     }
 
+    /// Whether the switch `key` is set to `true`, `yes`, `on` or `1`. One that no source sets is
+    /// off.
     fn is_on(&self, key: &str) -> bool {
         self.text(key).map(keys::parse_switch) == Some(Ok(true))
     }
 
+    /// `None` if no source sets `key`, in which case its default applies.
     fn duration(&self, key: &str) -> Option<Duration> {
         args::duration(self.text(key)?).ok()
     }
 
+    /// What happens to the child after a loss of the lease. If no source says, it gets TERM, then
+    /// KILL.
     fn on_lost(&self) -> OnLost {
         self.text("on-lost").and_then(|text| keys::parse_on_lost(text).ok()).unwrap_or_default()
     }

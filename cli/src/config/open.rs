@@ -63,7 +63,8 @@ pub(crate) async fn open_all(global: &GlobalArgs) -> Result<Vec<Store>, CliError
     Ok(stores)
 }
 
-/// Opens the store at `url`, with the configured store options.
+/// Opens the store at `url`, with the configured store options. It also lets later messages start a
+/// thread, so do not call it before the fork of the watchdog.
 pub(crate) async fn open_at(global: &GlobalArgs, url: &str) -> Result<Store, CliError> {
     // From now on we may hold a lease, so a blocked stderr must not block us. If there is a
     // watchdog, it has been forked by now. That matters because the thread which then writes our
@@ -74,6 +75,7 @@ pub(crate) async fn open_at(global: &GlobalArgs, url: &str) -> Result<Store, Cli
         .check_preconditions(!global.no_check);
     #[cfg(feature = "test-clock")]
     let store = match crate::clock::skewed::library_clock() {
+        // A test has asked for a skewed clock. Otherwise the library keeps the system's.
         Some(clock) => store.clock(clock),
         None => store,
     };
@@ -102,6 +104,7 @@ pub(crate) fn default_store() -> Result<(String, PathBuf), CliError> {
     Ok((file_url(&directory)?, directory))
 }
 
+/// The error for a user who has set no store, when the default store is unusable because of `why`.
 fn no_default_error(why: &str) -> CliError {
     CliError::new(exit::CONFIGURATION, format!("no store is set, and there is no default: {why}"))
         .hint("set --store or LEASELOCK_STORE, for example to file:///DIRECTORY")
@@ -110,6 +113,7 @@ fn no_default_error(why: &str) -> CliError {
 /// The `file://` URL of an absolute path. Without escapes, a `?`, `#` or `%` in the path would make
 /// it the URL of another directory.
 fn file_url(path: &Path) -> Result<String, CliError> {
+    // Such a path is refused, because replacing its invalid bytes would name another directory.
     let path = path.to_str().ok_or_else(|| {
         CliError::new(exit::CONFIGURATION, format!("{} is not UTF-8", path.display()))
             .hint("choose a store with --store")

@@ -34,8 +34,9 @@ pub(crate) const NOT_EXECUTABLE: u8 = 126;
 /// The child's program does not exist. Shells use the same code.
 pub(crate) const NOT_FOUND: u8 = 127;
 
-/// The exit code that a shell reports for a process that died of `signal`. No real signal is large
-/// enough for the fallback.
+/// The exit code that a shell reports for a process that died of `signal`, such as 143 for TERM. We
+/// use it for a child that was killed, and when a signal has ended our own wait. No real signal is
+/// large enough for the fallback.
 pub(crate) fn for_signal(signal: i32) -> u8 {
     u8::try_from(128 + signal).unwrap_or(u8::MAX)
 }
@@ -97,6 +98,7 @@ impl From<Error> for CliError {
 fn code_and_hint(kind: ErrorKind) -> (u8, Option<&'static str>) {
     match kind {
         ErrorKind::InvalidName => (USAGE, Some("a lock's name is a path such as etl/nightly")),
+        // A duration is out of range, or two options contradict each other. The message says which.
         ErrorKind::InvalidOptions => (USAGE, None),
         ErrorKind::InvalidUrl => {
             (USAGE, Some("`leaselock config` shows the store, its options and their sources"))
@@ -109,12 +111,15 @@ fn code_and_hint(kind: ErrorKind) -> (u8, Option<&'static str>) {
         ErrorKind::WrongKind => {
             (USAGE, Some("`leaselock show LOCK` shows its kind: lock, rwlock, semaphore, …"))
         }
+        // The record has another `--limit`, `--needed` or `--parties` than this command.
         ErrorKind::LimitMismatch { .. } => (
             USAGE,
             Some("use the same number in every command with this semaphore, latch or barrier"),
         ),
+        // The key of `--once` has succeeded for another request, so that success is not ours.
         ErrorKind::FingerprintMismatch => (OTHER_REQUEST, None),
         ErrorKind::Lost => (LOST, None),
+        // The store did not respond, or only with errors, until the library gave up retrying.
         ErrorKind::Unavailable => (
             UNAVAILABLE,
             Some("try again later; if the store is slow, a longer --ttl allows slower requests"),
@@ -128,12 +133,15 @@ fn code_and_hint(kind: ErrorKind) -> (u8, Option<&'static str>) {
         ErrorKind::PermissionDenied => {
             (DENIED, Some("allow reading, writing and listing below the prefix"))
         }
+        // The bucket, container or directory does not exist.
         ErrorKind::StoreAbsent => (CONFIGURATION, Some("create it, or correct --store")),
         // The store has failed the check of its conditional writes.
         ErrorKind::UnfitStore => (
             CONFIGURATION,
             Some("do not keep locks there: --no-check only hides that two holders are possible"),
         ),
+        // The record is corrupt, too large or from a newer version. It counts as held, so waiting
+        // would not help.
         ErrorKind::UnreadableRecord => (
             CONFIGURATION,
             Some(

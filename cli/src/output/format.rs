@@ -23,7 +23,9 @@ pub(crate) fn print_status(text: &str) {
     stderr::write(format!("leaselock: {text}\n"));
 }
 
-/// A duration rounded down to two units at most, such as `3m 20s`. Less than a second is `0s`.
+/// A duration rounded down to two units at most, such as `3m 20s`. Less than a second is `0s`. The
+/// longer it is, the less its small units matter: from an hour on we drop the seconds, and from a
+/// day on the minutes.
 pub(crate) fn duration(time: Duration) -> String {
     let seconds = time.as_secs();
     let rounded = match seconds {
@@ -47,7 +49,9 @@ pub(crate) fn exact_duration(time: Duration) -> String {
     }
 }
 
-/// Says why the entry of a holder that has released is still in the record.
+/// Says why the entry of a holder that has released is still in the record. `--min-hold` keeps the
+/// lock busy after a quick job, so that another host does not run it again. Call it only for such
+/// an entry, whose expiry is the end of that time.
 pub(crate) fn min_hold(holder: &HolderInfo) -> String {
     format!(
         "busy by --min-hold until about {}",
@@ -61,12 +65,14 @@ pub(crate) fn time_and_age(time: SystemTime) -> String {
     format!("{} ({ago} ago)", humantime::format_rfc3339_seconds(time))
 }
 
-/// A line of `show`: a name and its value.
+/// A line of `show`: a name and its value. The name is padded, so that the values form a column.
 pub(crate) fn field(name: &str, value: &str) -> String {
     format!("{name:<12}{value}")
 }
 
-/// `label (host, pid 123)`, without the parts that are unknown. The result is [`printable`].
+/// `label (host, pid 123)`, without the parts that are unknown. The result is [`printable`]. The
+/// record has no pid if the lease may have been handed off to another process of its host, and the
+/// label or the host may be empty. Leaving them out avoids a stray comma or empty parentheses.
 pub(crate) fn owner(owner: &Owner) -> String {
     let mut process = owner.host.clone();
     if let Some(pid) = owner.pid {
@@ -103,6 +109,8 @@ pub(crate) fn lock_summary(info: &LockInfo) -> String {
     }
 
     let count = info.waiters.len();
+    // A waiter without a ticket has no position, and only learns how many have one. An empty queue
+    // is not worth a mention.
     if let Some(position) = own_position(&info.waiters) {
         text.push_str(&format!("; number {position} of {count} in the queue"));
     } else if count > 0 {
@@ -167,6 +175,7 @@ pub(crate) fn quorum_summary(info: &QuorumInfo) -> String {
 /// How much of a semaphore is held, in which mode a read-write lock is held, or that only
 /// `--min-hold` keeps a lock busy. `None` if there is nothing to add to the lock's state.
 pub(crate) fn usage(info: &LockInfo) -> Option<String> {
+    // There is no kind without a readable record.
     match (info.kind?, info.limit, info.holders.as_slice()) {
         (Kind::Semaphore, Some(limit), holders) => {
             let held: u32 = holders.iter().map(|holder| holder.permits).sum();
@@ -176,11 +185,14 @@ pub(crate) fn usage(info: &LockInfo) -> Option<String> {
         // An exclusive holder is alone, so the first holder tells the mode of all.
         (Kind::RwLock, _, [one, ..]) if one.mode == Mode::Exclusive => Some("exclusive".to_owned()),
         (Kind::RwLock, _, [_, ..]) => Some("shared".to_owned()),
+        // A plain lock or a key of `--once`, or a read-write lock that nobody holds.
         _ => None,
     }
 }
 
-/// The position of this process in a queue, counted from 1.
+/// The position of this process in a queue, counted from 1. `None` if it has no ticket in the
+/// record, for example because it only polls. We go by pid and host name, so it is only good for
+/// display.
 fn own_position(waiters: &[WaiterInfo]) -> Option<usize> {
     Some(waiters.iter().position(|waiter| is_this_process(&waiter.owner))? + 1)
 }
@@ -207,12 +219,14 @@ pub(crate) fn cut(mut line: String, columns: u16) -> String {
     line
 }
 
-/// Whether `NO_COLOR` is unset or empty (see no-color.org).
+/// Whether `NO_COLOR` is unset or empty (see no-color.org). The caller still has to check that it
+/// writes to a terminal.
 pub(crate) fn wants_colour() -> bool {
     std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
-/// The name of the current user.
+/// The name of the current user, as the default label of a holder. It is only for display, so we
+/// may trust the environment. An empty variable counts as unset, since it would name nobody.
 pub(crate) fn user() -> String {
     for variable in ["USER", "LOGNAME"] {
         if let Ok(name) = std::env::var(variable)
@@ -225,11 +239,13 @@ pub(crate) fn user() -> String {
     // The user database comes last, because it may be remote (LDAP) and slow.
     match User::from_uid(getuid()) {
         Ok(Some(user)) => user.name,
+        // Containers often run under a uid that has no entry. That must not fail the command.
         _ => format!("uid {}", getuid()),
     }
 }
 
-/// `user@host`, or `user` if the host is unknown.
+/// `user@host`, or `user` if the host is unknown. `break` and `forget` write it into the history,
+/// to show who did it.
 pub(crate) fn user_at_host() -> String {
     match gethostname() {
         Ok(host) => format!("{}@{}", user(), host.to_string_lossy()),

@@ -15,7 +15,9 @@ pub(crate) fn require_terminal() -> Result<(), CliError> {
         .hint("pass the token with --expect-token (see `leaselock show`), or --force"))
 }
 
-/// Shows `facts`, asks, and blocks until the answer. Anything but `y` or `yes` means no.
+/// Shows `facts`, asks, and blocks until the answer. Anything but `y` or `yes` means no. That
+/// includes the end of the input, so a slip changes nothing. After a no we say so here, and the
+/// caller only has to stop.
 pub(crate) fn ask(facts: &[String], question: &str) -> Result<bool, CliError> {
     // We bypass the queue of `output::stderr`, which may drop text. Nobody should answer a question
     // that they have not seen.

@@ -10,7 +10,9 @@ pub(crate) fn redact(text: &str) -> String {
     text.split_inclusive(is_separator).map(redact_word).collect()
 }
 
-/// Redacts one word, which may end with its separator.
+/// Redacts one word, which may end with its separator. A URL loses its user and password, and `?…`
+/// replaces its query and fragment. Closing quotes and parentheses stay, and so does any other
+/// word.
 fn redact_word(word: &str) -> String {
     let (body, punctuation) = word.split_at(word.trim_end_matches(is_url_end).len());
     let (scheme, rest) = match body.find("://") {
@@ -38,7 +40,9 @@ fn redact_word(word: &str) -> String {
     format!("{scheme}{location}{query}{punctuation}")
 }
 
-/// Whether `c`, at the end of a word, belongs to the sentence around the URL.
+/// Whether `c`, at the end of a word, belongs to the sentence around the URL. We set such
+/// characters aside and put them back, or the closing quote of `'s3://b?key=x'` would vanish with
+/// the query.
 fn is_url_end(c: char) -> bool {
     is_separator(c) || matches!(c, '\'' | '(' | ')')
 }
@@ -70,7 +74,8 @@ pub(crate) fn is_secret(option: &str) -> bool {
     suspect && !name.ends_with("_id")
 }
 
-/// The value of a store option without secrets.
+/// The value of a store option, or `(hidden)` if its name suggests a secret. A value with an `@` is
+/// hidden too, because a harmless option such as an endpoint may be `http://user:password@host`.
 pub(crate) fn shown_option<'a>(name: &str, value: &'a str) -> &'a str {
     if is_secret(name) || has_user(value) { HIDDEN } else { value }
 }
@@ -88,6 +93,7 @@ pub(crate) fn shown_url(url: &str) -> String {
         Some((user, host)) if !is_container(scheme, user) => {
             format!("{scheme}://{HIDDEN}@{host}{path}")
         }
+        // There is no `@` before the path, or only a container before it, so nothing to hide.
         _ => format!("{scheme}://{location}"),
     };
 
@@ -102,13 +108,15 @@ pub(crate) fn shown_url(url: &str) -> String {
 }
 
 /// Whether the part before the `@` is a container, as in `abfs://container@account`, and not a
-/// user. With a colon it has a password.
+/// user. With a colon it has a password. Only these two schemes of Azure have that form. The
+/// container is no secret, and hiding it would keep the user from seeing which store is meant.
 fn is_container(scheme: &str, user: &str) -> bool {
     matches!(scheme, "abfs" | "abfss") && !user.contains(':')
 }
 
 /// Whether an endpoint has a user, and perhaps a password, before its host. Within the query of a
-/// URL, the `@` may be escaped as `%40`.
+/// URL, the `@` may be escaped as `%40`. We do not parse the value, so any `@` counts, even in a
+/// mail address. That only hides too much.
 fn has_user(value: &str) -> bool {
     value.contains('@') || value.to_ascii_lowercase().contains("%40")
 }

@@ -29,7 +29,9 @@ pub(crate) struct Spinner {
 
 impl Spinner {
     /// Whether stderr is a terminal that we may draw on. A dumb one would print the escape
-    /// sequences. If we are in the background, we would overwrite the shell's prompt.
+    /// sequences. If we are in the background, we would overwrite the shell's prompt. Without
+    /// `TERM` we do not know that it understands them, and in a file or a pipe each frame would
+    /// stay in the log.
     pub(crate) fn is_possible() -> bool {
         std::env::var_os("TERM").is_some_and(|name| name != "dumb")
             && io::stderr().is_terminal()
@@ -39,6 +41,8 @@ impl Spinner {
     }
 
     /// Draws the next frame with `text`. Returns false, and draws nothing, if that is not possible.
+    /// The user may have moved us to the background since the last frame, so we ask each time. The
+    /// caller then stops spinning.
     pub(crate) fn draw(&mut self, text: &str) -> bool {
         if !Self::is_possible() {
             return false;
@@ -46,7 +50,8 @@ impl Spinner {
         self.frames += 1;
         let line = format!("{} {text}", FRAMES[self.frames % FRAMES.len()]);
 
-        // If the line wrapped, the next frame would erase only its last row.
+        // If the line wrapped, the next frame would erase only its last row. A width of 0 means
+        // unknown, for which `cut` assumes 80 columns.
         let line = format::cut(line, tcgetwinsize(io::stderr()).map_or(0, |size| size.ws_col));
 
         // We move the cursor back, because at the right edge the terminal would print ^C on a new

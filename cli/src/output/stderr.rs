@@ -73,7 +73,10 @@ pub(crate) fn flush() {
     wait_until_written(messages(), EXIT_TIMEOUT);
 }
 
-/// Starts the writer if that is allowed and has not been tried. Returns whether there is one.
+/// Starts the writer if that is allowed and has not been tried. Returns whether there is one. It is
+/// not allowed before [`allow_thread`], because a forked watchdog would lack the thread and might
+/// inherit its locks. If the system refuses a thread, we do not try again, and all messages are
+/// written directly.
 fn ensure_writer() -> bool {
     static HAS_WRITER: OnceLock<bool> = OnceLock::new();
 
@@ -83,12 +86,16 @@ fn ensure_writer() -> bool {
     *HAS_WRITER.get_or_init(|| std::thread::Builder::new().spawn(run_writer).is_ok())
 }
 
+/// Waits until the queue is empty, with the mutex unlocked meanwhile. After `timeout` we go on
+/// regardless, and the rest stays queued, so a stalled reader delays us no longer than that.
 fn wait_until_written(messages: MutexGuard<'_, VecDeque<String>>, timeout: Duration) {
     let _messages = CHANGED.wait_timeout_while(messages, timeout, |queue| !queue.is_empty());
 }
 
 /// Runs `call` with TTOU blocked. The terminal sends that signal to a background process that
-/// changes its settings, or writes to it under `stty tostop`. It would stop our renewals too.
+/// changes its settings, or writes to it under `stty tostop`. It would stop our renewals too. While
+/// it is blocked, the terminal lets the call through instead. Only this thread's mask changes, and
+/// only for the call.
 pub(crate) fn without_stopping<T>(call: impl FnOnce() -> nix::Result<T>) -> nix::Result<T> {
     let before = SigSet::from(Signal::SIGTTOU).thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
     let result = call();
@@ -96,6 +103,8 @@ pub(crate) fn without_stopping<T>(call: impl FnOnce() -> nix::Result<T>) -> nix:
     result
 }
 
+/// Locks the queue. We ignore poisoning, because a panic in another thread must not make every
+/// later message panic too.
 fn messages() -> MutexGuard<'static, VecDeque<String>> {
     MESSAGES.lock().unwrap_or_else(PoisonError::into_inner)
 }
