@@ -102,6 +102,8 @@ impl Cleanups {
         self.cleanups.iter().any(|cleanup| cleanup.status == Status::Pending)
     }
 
+    /// The timeouts that the callers behind these cleanups had chosen. The machine gives a request
+    /// the shortest of all that may have to wait for it.
     pub(super) fn request_timeouts(&self) -> impl Iterator<Item = Duration> {
         self.cleanups.iter().map(|cleanup| cleanup.config.request_timeout)
     }
@@ -164,7 +166,9 @@ impl Cleanups {
 }
 
 impl Cleanup {
-    /// For an acquisition that has ended without a guard.
+    /// For an acquisition that has ended without a guard. The removal is due at once. `session` is
+    /// that of its ticket or entry, if it had one. A waiter's hint holds the time at which it began
+    /// to wait, so that is the value to look for.
     pub(super) fn for_acquisition(
         request: &AcquireRequest,
         session: Option<HolderId>,
@@ -181,7 +185,8 @@ impl Cleanup {
         Self { id: request.id, config, session, due: now, origin, status: Status::Pending }
     }
 
-    /// For the entry `id` of a lease that has ended, while its `session` goes on.
+    /// For the entry `id` of a lease that has ended, while its `session` goes on. The session would
+    /// keep that entry alive, so we remove it at `due`.
     pub(super) fn for_lease(
         id: HolderId,
         config: Arc<LeaseConfig>,
@@ -192,6 +197,8 @@ impl Cleanup {
         Self { id, config, session, due, origin: Origin::Lease, status: Status::Pending }
     }
 
+    /// The status that follows from the snapshot, whatever it was before. So a cleanup that is
+    /// watching becomes pending again if its ticket turns up in the record.
     fn poll_status(
         &self,
         snapshot: &Snapshot,

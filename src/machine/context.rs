@@ -58,6 +58,9 @@ impl<'a> Context<'a> {
         self.timeout = Some(self.timeout.map_or(time, |timeout| timeout.min(time)));
     }
 
+    /// Forgets the wake-ups that were asked for so far. Each `poll_action` begins with this and
+    /// asks again for those that still matter, or a time that has passed would wake the driver for
+    /// nothing.
     pub(super) fn clear_timeout(&mut self) {
         self.timeout = None;
     }
@@ -67,7 +70,8 @@ impl<'a> Context<'a> {
         self.now.boot.plus(delay)
     }
 
-    /// Whether this process may trust the session now. An overdue session does not count.
+    /// Whether this process may trust the session now. An overdue session does not count. Nor does
+    /// one that has ended, or one of another process.
     pub(super) fn is_session_held(&self, session: HolderId) -> bool {
         self.env.session_end(session).is_some_and(|end| self.now.boot < end)
     }

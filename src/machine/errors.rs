@@ -11,6 +11,8 @@ pub(crate) fn is_transient(error: &Error) -> bool {
     error.kind() == ErrorKind::Unavailable && !is_full(error)
 }
 
+/// The error after a long run of lost compare-and-swaps. It is `Unavailable`, and so counts as
+/// transient, because another attempt may find the record quiet.
 pub(crate) fn too_many_conflicts(name: &str) -> Error {
     let message = format!("other processes kept changing the record of {name:?}");
     Error::new(ErrorKind::Unavailable, message)
@@ -21,11 +23,14 @@ pub(crate) fn wrong_kind(name: &str, wanted: Kind, found: Kind) -> Error {
     Error::new(ErrorKind::WrongKind, message)
 }
 
+/// The caller has asked for a semaphore with `limit` permits, but its record says `stored`.
 pub(crate) fn limit_mismatch(name: &str, limit: u32, stored: u32) -> Error {
     let message = format!("the semaphore {name:?} has {stored} permits, not {limit}");
     Error::new(ErrorKind::LimitMismatch { stored }, message)
 }
 
+/// The object is corrupt, or in a format that this version does not know. It may describe a live
+/// holder, which is why we do not overwrite it.
 pub(crate) fn unreadable(name: &str, error: RecordError) -> Error {
     let message = format!("the record of {name:?} cannot be understood; it is left untouched");
     Error::new(ErrorKind::UnreadableRecord, message).caused_by(error)

@@ -94,6 +94,7 @@ impl HandoffQueues {
         &self.queues[index].config
     }
 
+    /// How many fencing tokens to reserve for the coming hand-offs, judging by the last batch.
     pub(super) fn tokens_needed(&self) -> u64 {
         self.tokens_needed
     }
@@ -103,6 +104,8 @@ impl HandoffQueues {
         self.yield_until
     }
 
+    /// Whether a task of this process waits in memory for a lease with this config. Acquisitions
+    /// that contend at the store are not counted.
     pub(super) fn has_waiters(&self, config: &Arc<LeaseConfig>) -> bool {
         self.index_of(config).is_some()
     }
@@ -147,6 +150,8 @@ impl HandoffQueues {
         self.queues.iter().position(has_waiters)
     }
 
+    /// Puts an acquisition at the end of the queue for its config, which is created if nobody waits
+    /// with that config. If its wait has a deadline, the queue's timer must not be later than that.
     pub(super) fn enqueue(&mut self, op: OpId, request: AcquireRequest) {
         let index = match self.index_of(&request.config) {
             Some(index) => index,
@@ -164,6 +169,9 @@ impl HandoffQueues {
         queue.waiters.push_back(LocalWaiter { op, request });
     }
 
+    /// Drops the waiter `op` without a reply, because its caller has gone. It is in no queue if it
+    /// has been answered already. `earliest_deadline` may now be too early, which only costs a
+    /// wake-up.
     pub(super) fn cancel(&mut self, op: OpId) {
         for queue in &mut self.queues {
             if let Ok(index) = queue.waiters.binary_search_by_key(&op, |waiter| waiter.op) {
@@ -172,6 +180,8 @@ impl HandoffQueues {
         }
     }
 
+    /// Takes out the task that has waited longest with this config, to give it a lease. `None` if
+    /// there is none. A queue that this empties stays until `remove_empty_queues`.
     pub(super) fn pop_first(&mut self, config: &Arc<LeaseConfig>) -> Option<LocalWaiter> {
         let index = self.index_of(config)?;
         self.queues[index].waiters.pop_front()
@@ -224,6 +234,9 @@ impl HandoffQueues {
         }
     }
 
+    /// Drops the queues whose last waiter has left. That is a step of its own, so that indexes stay
+    /// valid while the machine goes through the queues. Without it, `is_empty` would go on
+    /// reporting waiters.
     pub(super) fn remove_empty_queues(&mut self) {
         self.queues.retain(|queue| !queue.waiters.is_empty());
     }
@@ -308,7 +321,9 @@ impl HandoffQueues {
 }
 
 impl HandoffQueue {
-    /// Takes out the waiters that are `chosen`, and keeps the others in their order.
+    /// Takes out the waiters that are `chosen`, and keeps the others in their order. It also
+    /// computes `earliest_deadline` anew from those who stay. With the deadline of one that has
+    /// left, we would search the queue again after every input.
     fn take(&mut self, chosen: impl Fn(&AcquireRequest) -> bool) -> VecDeque<LocalWaiter> {
         let waiters = std::mem::take(&mut self.waiters);
         let (taken, kept) = waiters.into_iter().partition(|waiter| chosen(&waiter.request));

@@ -34,6 +34,8 @@ struct EncodedRecord {
 }
 
 impl IdleMachine {
+    /// Packs a machine. The largest token is kept even if the record is not, so that tokens do not
+    /// fall if the record is deleted meanwhile. `last_op` keeps new ids from repeating the guard's.
     pub(super) fn new(lease: HeldLease, snapshot: &Snapshot, last_op: OpId) -> Self {
         let record = EncodedRecord::from_snapshot(snapshot);
         Self { lease, record, max_token: snapshot.max_token(), last_op }

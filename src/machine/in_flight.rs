@@ -106,6 +106,8 @@ enum Precondition {
 }
 
 impl InFlight {
+    /// Whether a read has no response yet. A superseded one counts too: responses carry no id, so
+    /// we would take its stale response for that of a second read.
     pub(super) fn is_reading(&self) -> bool {
         !matches!(self.read, ReadState::Idle)
     }
@@ -114,7 +116,9 @@ impl InFlight {
         self.write.is_some()
     }
 
-    /// Whether the write in flight changes the entry or the ticket of `id`.
+    /// Whether the write in flight changes the entry or the ticket of `id`. The snapshot is then
+    /// about to be out of date for `id`, so its owner waits for the outcome before it concludes
+    /// anything.
     pub(super) fn is_writing_for(&self, id: HolderId) -> bool {
         self.write.as_ref().is_some_and(|write| write.mutation_for(id).is_some())
     }
@@ -170,19 +174,23 @@ impl InFlight {
     }
 
     /// Marks the read in flight as stale, because we are about to know a newer record than it may
-    /// return.
+    /// return. With no read in flight, or one that is marked already, there is nothing to do.
     pub(super) fn supersede_read(&mut self) {
         if let ReadState::Pending(start) = self.read {
             self.read = ReadState::Superseded(start);
         }
     }
 
+    /// Notes the write. A read that is still in flight may now return the record from before it, so
+    /// that read's response will be discarded.
     pub(super) fn on_write_sent(&mut self, write: PendingWrite) {
         debug_assert!(!self.is_writing(), "only one write may be in flight");
         self.supersede_read();
         self.write = Some(Box::new(write));
     }
 
+    /// Returns the write that has been answered, which frees the way for the next. `None` would be
+    /// a response without a write, which the driver never gives.
     pub(super) fn on_write_finished(&mut self) -> Option<Box<PendingWrite>> {
         self.write.take()
     }
@@ -219,6 +227,7 @@ impl InFlight {
         self.query = Some(Box::new(query));
     }
 
+    /// Returns the query that has been answered. As with writes, there always is one.
     pub(super) fn on_query_finished(&mut self) -> Option<PendingQuery> {
         self.query.take().map(|query| *query)
     }

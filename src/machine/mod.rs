@@ -353,6 +353,8 @@ impl RecordMachine {
         None
     }
 
+    /// The next request of an update, or else of the acquisitions. They only get a turn once no
+    /// update is left, since an update always has a read or a write to send until it is answered.
     fn poll_updates_and_acquirers(&mut self, cx: &mut Context<'_>) -> Option<Action> {
         // A write would make us discard the response to the read in flight, and a second read is
         // not allowed. Unlike a renewal, updates and acquisitions can afford to wait for that
@@ -502,6 +504,8 @@ impl RecordMachine {
         Some(Action::Write(write))
     }
 
+    /// Begins a query, whose answer or failure goes to `requester`. The caller has made sure that
+    /// no other query is in flight.
     fn send_query(&mut self, requester: Requester, query: Query, cx: &Context<'_>) -> Action {
         let start = self.request_start(cx);
         self.in_flight.on_query_sent(PendingQuery { start, requester, query });
@@ -509,6 +513,8 @@ impl RecordMachine {
         Action::Query(query, self.read_timeout(cx))
     }
 
+    /// Dates a request that is sent now: by the clocks, from which a lease is measured, and by the
+    /// newest operation, so that its response answers no caller who has come later.
     fn request_start(&self, cx: &Context<'_>) -> RequestStart {
         RequestStart { at: cx.now, last_op: self.outbox.last_op() }
     }
@@ -571,6 +577,7 @@ impl RecordMachine {
         }
     }
 
+    /// Makes the record that was read the new snapshot, or lets each part fail those who needed it.
     fn on_read_finished(&mut self, read: Result<Box<Read>>, cx: &Context<'_>) {
         // We discard a read that a write or an offer has overtaken. It may show an older record,
         // without our entry, and a holder would conclude that it had lost its lease.
@@ -593,6 +600,8 @@ impl RecordMachine {
         self.on_acquirers_request_failed(&error, SentFor::AllUpTo(start.last_op), cx);
     }
 
+    /// Passes the outcome of the write in flight to the part that has made it. An applied write
+    /// becomes the snapshot, and so does the record that was read back after a conflict.
     fn on_write_finished(&mut self, outcome: WriteOutcome, cx: &Context<'_>) {
         // Merely defensive: the driver answers each write once.
         let Some(write) = self.in_flight.on_write_finished() else { return };
@@ -664,6 +673,8 @@ impl RecordMachine {
         self.acquirers.on_snapshot(&self.snapshot, previous_read, &self.in_flight, outbox, cx);
     }
 
+    /// Takes the outcome of a write of renewals, releases and cleanups. Cleanups are not told,
+    /// because they see in the next snapshot whether their ids have gone.
     fn on_leases_write_finished(
         &mut self,
         write: &PendingWrite,
@@ -720,6 +731,8 @@ impl RecordMachine {
         self.cleanups.extend(cleanups);
     }
 
+    /// Takes the outcome of a write of entries, tickets and hints. Even an applied write grants
+    /// nothing here: `resolve_acquisitions` does that, when it finds the entry in the new snapshot.
     fn on_acquirers_write_finished(
         &mut self,
         write: &PendingWrite,
@@ -765,6 +778,8 @@ impl RecordMachine {
         }
     }
 
+    /// Stores the answer to a query where the next decision will find it. Whoever has asked is not
+    /// resumed from here, but decides again in the next `poll_action`.
     fn on_query_finished(&mut self, result: Result<QueryResult>, cx: &Context<'_>) {
         // Merely defensive: the driver answers each query once.
         let Some(query) = self.in_flight.on_query_finished() else { return };
@@ -783,6 +798,7 @@ impl RecordMachine {
         }
     }
 
+    /// Backs off after a failed query, and fails the acquisitions that cannot go on without it.
     fn on_query_failed(&mut self, failed: PendingQuery, error: &Error, cx: &Context<'_>) {
         let op = match failed.requester {
             Requester::Acquire(op) => op,
@@ -917,7 +933,8 @@ impl RecordMachine {
     }
 
     /// Whether a lease of ours, or one that we are contending for, will be handed off to waiters
-    /// with this config.
+    /// with this config. A lease whose release is failing does not count, since its waiters could
+    /// be stuck behind its retries for a whole TTL.
     fn has_predecessor(&self, config: &Arc<LeaseConfig>) -> bool {
         self.leases.will_hand_off_to(config, &self.lease_retry)
             || self.acquirers.index_for_handoff(config).is_some()
@@ -1103,6 +1120,8 @@ impl RecordMachine {
         Some((HeldLease::new(self.outbox.next_op(), Arc::clone(config), entry, sent), batch))
     }
 
+    /// Releases at the store a lease that came with an offer and has no guard. Nobody else would,
+    /// and the lock would stay taken until it expires. Returns the id of that release.
     fn release_unused(&mut self, lease: HeldLease) -> Option<OpId> {
         let guard = lease.guard();
         self.leases.insert(lease);
@@ -1149,6 +1168,7 @@ impl RecordMachine {
     }
 
     /// Whether an acquisition is polling for its turn, and would gain from being woken early.
+    /// Without a record in the snapshot, nobody is known to be in its way.
     pub(crate) fn is_polling(&self) -> bool {
         self.snapshot.record().is_some_and(|record| self.acquirers.is_polling(record))
     }
@@ -1165,7 +1185,8 @@ impl RecordMachine {
         record.wanted_since.is_some() || !ids.all(is_ours)
     }
 
-    /// The oldest holder in another process.
+    /// The oldest holder in another process. `None` if the snapshot shows no holders but our own,
+    /// or has no record.
     pub(crate) fn remote_holder(&self) -> Option<HolderId> {
         self.leases.remote_holder(&self.snapshot)
     }

@@ -26,6 +26,8 @@ impl Outbox {
         self.last_op
     }
 
+    /// The newest id that has been issued. A request remembers it, to tell which operations are
+    /// older than itself and may be answered from its response.
     pub(super) fn last_op(&self) -> OpId {
         self.last_op
     }
@@ -34,6 +36,7 @@ impl Outbox {
         self.events.push(event);
     }
 
+    /// Queues the result of `op` for its caller. Each operation must get one reply at most.
     pub(super) fn reply(&mut self, op: OpId, reply: Result<Reply>) {
         debug_assert!(op <= self.last_op, "only an operation that exists can get a reply");
         self.emit(Event::Reply(op, reply));
@@ -43,10 +46,14 @@ impl Outbox {
         std::mem::take(&mut self.events)
     }
 
+    /// Queues a creation, listing or deletion of ticket objects. It does not touch the record, so
+    /// it goes out even while a write is in flight.
     pub(super) fn push_background_action(&mut self, action: Action) {
         self.background_actions.push(action);
     }
 
+    /// Takes the newest background action. They may overlap at the store, so nothing relies on
+    /// their order.
     pub(super) fn pop_background_action(&mut self) -> Option<Action> {
         self.background_actions.pop()
     }

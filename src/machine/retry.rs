@@ -33,6 +33,8 @@ impl RetryState {
         *self = Self::default();
     }
 
+    /// The failed requests since the last reset. A conflict is not counted here, unless the caller
+    /// reports a run of them as a failure.
     pub(super) fn failures(&self) -> u32 {
         self.failures
     }
@@ -57,7 +59,8 @@ impl RetryState {
         self.back_off(delay, cx)
     }
 
-    /// Counts a conflict, and returns how many there have been in a row.
+    /// Counts a conflict, and returns how many there have been in a row. It begins no backoff. The
+    /// caller decides by the count whether to pause.
     pub(super) fn on_conflict(&mut self) -> u32 {
         self.conflicts += 1;
         self.conflicts

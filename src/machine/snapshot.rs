@@ -142,10 +142,14 @@ impl Snapshot {
         }
     }
 
+    /// When the object was last written, by the store's clock. `None` if there is no object, or if
+    /// this version comes from our own write and has not been read in full since.
     pub(crate) fn last_modified(&self) -> Option<WallTime> {
         self.last_modified
     }
 
+    /// What we last learned of the store's clock, from a read or a query. `None` if that told no
+    /// time, and the store's clock can then prove no expiry.
     pub(crate) fn store_time(&self) -> Option<StoreTimeBounds> {
         self.store_time
     }
@@ -160,16 +164,21 @@ impl Snapshot {
         self.last_seen
     }
 
-    /// Since when we have seen this entry unchanged.
+    /// Since when we have seen this entry unchanged. Our wait for its expiry counts from then.
+    /// `None` if we have not observed this entry.
     pub(crate) fn unchanged_since(&self, entry: &HolderEntry) -> Option<BootTime> {
         self.observations.since(entry)
     }
 
+    /// Whether this version comes from a write of ours, or from an offer of another process of this
+    /// host, and has not been read in full since. We then lack its `Last-Modified` time.
     pub(super) fn is_written_by_us(&self) -> bool {
         self.written_by_us
     }
 
-    /// Whether the store has told the machine nothing about the record yet.
+    /// Whether the store has told the machine nothing about the record yet. That is also so after
+    /// `forget`. An unknown snapshot has no record, just like one of an absent object, so ask this
+    /// before you conclude that the record does not exist.
     pub(crate) fn is_unknown(&self) -> bool {
         self.received_after.is_none()
     }
@@ -193,6 +202,8 @@ impl Snapshot {
         self.max_token
     }
 
+    /// Whether we know where the tokens of a new record start. Until then we must not create the
+    /// record of a lock, or it could repeat the tokens of one that was deleted (hazard H9).
     pub(super) fn has_initial_token(&self) -> bool {
         self.initial_token.is_some()
     }
@@ -285,7 +296,9 @@ impl Snapshot {
         }
     }
 
-    /// The snapshot after the store has applied our write of `record`.
+    /// The snapshot after the store has applied our write of `record`. A write's response tells
+    /// neither `Last-Modified` nor a new time of the store, so the first becomes unknown and we
+    /// keep what we knew of the second.
     pub(super) fn after_write(self, record: Arc<Record>, version: Version, now: BootTime) -> Self {
         Self {
             written_by_us: true,
@@ -325,7 +338,9 @@ impl Snapshot {
         self.content = Content::Valid(placeholder.into());
     }
 
-    /// Records where this snapshot stands among the operations.
+    /// Records where this snapshot stands among the operations. The two ids are the newest
+    /// operations when its request was sent and when its response arrived. `requested_after` is
+    /// `None` if no request of ours has fetched it, and it then answers no caller.
     pub(super) fn set_position(&mut self, requested_after: Option<OpId>, received_after: OpId) {
         debug_assert!(requested_after <= Some(received_after), "a response follows its request");
         self.requested_after = requested_after;
@@ -338,7 +353,9 @@ impl Snapshot {
         self.received_after = Some(OpId::LAST);
     }
 
-    /// Takes the result of a query for the store's time.
+    /// Takes the result of a query for the store's time. `None` means that the time could not be
+    /// found out. We note the attempt in any case, so that `needs_store_time` does not ask for the
+    /// same query again.
     pub(crate) fn on_store_time(&mut self, time: Option<StoreTimeBounds>) {
         self.store_time = time;
         self.has_queried_store_time = true;

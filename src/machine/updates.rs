@@ -44,15 +44,21 @@ impl Updates {
         self.queue.is_empty()
     }
 
+    /// The timeouts of all updates, including those that only wait. The machine gives a request the
+    /// shortest, because they all have to sit it out.
     pub(super) fn request_timeouts(&self) -> impl Iterator<Item = Duration> {
         self.queue.iter().map(|pending| pending.update.request_timeout)
     }
 
-    /// Whether the caller of an update knows that the record has existed.
+    /// Whether the caller of an update knows that the record has existed. A read then believes a
+    /// 404 only if it looks like the store's. One from a proxy would make the update decide on a
+    /// record that seems to be gone.
     pub(super) fn expect_record(&self) -> bool {
         self.queue.iter().any(|pending| pending.update.expect_present)
     }
 
+    /// Queues an update behind the others. The ids must rise, because `on_read_failed` stops at the
+    /// first update that is newer than the read.
     pub(super) fn push(&mut self, op: OpId, update: Update) {
         debug_assert!(
             self.queue.back().is_none_or(|last| last.op < op),
@@ -123,7 +129,8 @@ impl Updates {
     }
 
     /// Answers the first update. `written` says when its write was sent, or `None` if it needed
-    /// none.
+    /// none. An `Err` fails it instead. The check for an empty queue is merely defensive, since
+    /// every caller has an update in progress.
     pub(super) fn finish_first(
         &mut self,
         written: Result<Option<ClockReading>>,

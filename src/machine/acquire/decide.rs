@@ -93,6 +93,7 @@ pub(super) struct Decider<'a> {
 }
 
 impl Decider<'_> {
+    /// The next step of this acquisition. If that is a write, it has been added to the batch.
     pub(super) fn decide(&mut self, cx: &mut Context<'_>) -> Next {
         // While it is the turn of others, we sleep, or we would take the lock before them. But an
         // acquisition whose wait is over yields to nobody, since this is its last attempt.
@@ -534,6 +535,9 @@ impl Decider<'_> {
         None
     }
 
+    /// Makes `record`, which has our entry or ticket or moves the queue, part of the next write.
+    /// From here on we assume that our id may be in the record, so that giving up leads to a
+    /// cleanup.
     fn add_to_batch(&mut self, record: Box<Record>, mutation: Mutation, cx: &Context<'_>) -> Next {
         self.acquire.on_id_sent(cx.now);
 
@@ -585,6 +589,7 @@ impl Decider<'_> {
         Next::Read(if has_read { ReadMode::IfChanged } else { ReadMode::Full })
     }
 
+    /// Asks for `query` in the name of this acquisition, which decides again when it is answered.
     fn query(&self, query: Query) -> Next {
         Next::Query(self.acquire.op(), query)
     }

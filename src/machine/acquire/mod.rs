@@ -101,14 +101,20 @@ impl Acquirers {
         self.pending.iter().any(|acquire| acquire.id() == id)
     }
 
+    /// Whether one of them has, or is about to write, a ticket or an entry under `session`. Closing
+    /// that session would fail or restart it.
     pub(super) fn uses_session(&self, session: HolderId) -> bool {
         self.pending.iter().any(|acquire| acquire.session() == Some(session))
     }
 
+    /// Whether one of them has sent its id in a write or a ticket object, so that the record may
+    /// contain it even if the snapshot does not.
     pub(super) fn may_be_in_record(&self) -> bool {
         self.pending.iter().any(PendingAcquire::may_be_in_record)
     }
 
+    /// The timeout that each one's options allow a request. The machine takes the shortest, because
+    /// they all wait behind the same request.
     pub(super) fn request_timeouts(&self) -> impl Iterator<Item = Duration> {
         self.pending.iter().map(|acquire| acquire.request().config.request_timeout)
     }
@@ -159,6 +165,9 @@ impl Acquirers {
         self.queueing.is_contended(now)
     }
 
+    /// Notes a sign that other processes want the lock. For a while, acquisitions then take a
+    /// ticket as soon as they find it busy, if their options allow that, and list the ticket
+    /// objects of others.
     pub(super) fn on_contention(&mut self, now: BootTime) {
         self.queueing.on_contention(now);
     }
@@ -316,7 +325,9 @@ impl Acquirers {
         self.queueing.poll_next_read(&pollers, record, snapshot, cx)
     }
 
-    /// Makes all acquisitions read the record before they decide again.
+    /// Makes all acquisitions read the record before they decide again. We do that by drawing a new
+    /// operation id: only a response to a request that is sent from now on is newer, so a read that
+    /// is already in flight does not count.
     pub(super) fn require_read(&mut self, outbox: &mut Outbox) {
         self.must_read_after = Some(outbox.next_op());
     }
@@ -326,6 +337,8 @@ impl Acquirers {
         self.must_read_after = None;
     }
 
+    /// Notes that releases on this host wake us from now on. One that came just before has woken
+    /// nobody, so `poll_next_read` asks for one more read.
     pub(super) fn on_wakeups_enabled(&mut self, outbox: &mut Outbox) {
         self.wakeups_enabled_at = Some(outbox.next_op());
     }
@@ -430,7 +443,9 @@ impl Acquirers {
         }
     }
 
-    /// See [`RetryState::disable_batching_after`].
+    /// Returns `true` if `error` may be the fault of just one of several acquisitions in `write`,
+    /// such as one with an oversized payload. Each then writes alone, and the caller should fail
+    /// nobody yet. See [`RetryState::disable_batching_after`].
     pub(super) fn disable_batching_after(&mut self, write: &PendingWrite, error: &Error) -> bool {
         self.retry.disable_batching_after(write, error)
     }
@@ -489,10 +504,14 @@ impl Acquirers {
         }
     }
 
+    /// Keeps what we know of sessions from expiring before the decision that waits for this query
+    /// has gone on. On a slow store we might otherwise look up the same sessions in turn for ever.
     pub(super) fn on_query_sent(&mut self) {
         self.sessions.on_query_sent();
     }
 
+    /// Keeps the answer about the session `id` for the next decisions. `None` means that it has
+    /// ended, so that its entries and tickets may be removed.
     pub(super) fn on_session_checked(&mut self, id: HolderId, liveness: Option<SessionLiveness>) {
         self.sessions.insert(id, liveness);
     }
@@ -508,6 +527,8 @@ impl Acquirers {
     }
 
     /// Lets the acquisition at `index` poll for half a TTL before it tries again to get a ticket.
+    /// This follows a failure to open the session that a ticket needs. Trying again at once would
+    /// repeat that failure in a loop.
     pub(super) fn postpone_ticket(&mut self, index: usize, cx: &Context<'_>) {
         let (waiter, request) = self.pending[index].waiter_mut();
         waiter.postpone_ticket(cx.after(request.config.ttl / 2));
@@ -533,6 +554,7 @@ impl Acquirers {
 }
 
 impl SentFor<'_> {
+    /// Whether the failed request was sent on behalf of `acquire`.
     fn includes(self, acquire: &PendingAcquire) -> bool {
         match self {
             Self::AllUpTo(last_op) => acquire.op() <= last_op,
@@ -544,6 +566,7 @@ impl SentFor<'_> {
 }
 
 /// Whether there is such a `point` among the operations, and the snapshot was requested before it.
+/// `None` means that nobody has asked for a newer snapshot, so any will do.
 fn is_older_than(snapshot: &Snapshot, point: Option<OpId>) -> bool {
     point.is_some_and(|point| !snapshot.was_requested_after(point))
 }

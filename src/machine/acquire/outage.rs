@@ -27,6 +27,8 @@ pub(in crate::machine) struct FailureStreak {
 }
 
 impl FailureStreak {
+    /// An outage that began at `since`. No failure is counted yet: `on_failure` does that, also for
+    /// the first.
     pub(super) fn starting_at(since: BootTime) -> Self {
         Self { since, failures: 0 }
     }

@@ -144,6 +144,8 @@ impl PendingAcquire {
         (&mut self.waiter, &self.request)
     }
 
+    /// Whether our current id has gone out in a write or a ticket object, even one that seems to
+    /// have failed. It then needs a cleanup if the acquisition ends without a guard.
     pub(super) fn may_be_in_record(&self) -> bool {
         matches!(self.presence, Presence::MaybeInRecord { .. })
     }
@@ -165,6 +167,8 @@ impl PendingAcquire {
         self.request.is_simple_lock() && !self.request.config.queue_on_contention
     }
 
+    /// Adopts the session that this process shares for its tickets. From now on the acquisition
+    /// keeps it open, and starts again under a new id if that session is no longer held.
     pub(super) fn on_session_opened(&mut self, session: HolderId) {
         debug_assert!(self.session.is_none(), "a ticket never changes its session");
         self.session = Some(session);
@@ -174,6 +178,8 @@ impl PendingAcquire {
         self.assumed_alive_during
     }
 
+    /// Notes that we have skipped the read of a session during the turn of `holder`. We do that
+    /// only once in each turn, or we could wait for ever behind waiters that have died.
     pub(super) fn on_assumed_alive(&mut self, holder: HolderId) {
         self.assumed_alive_during = Some(holder);
     }
@@ -202,11 +208,14 @@ impl PendingAcquire {
         *streak
     }
 
-    /// Notes that the store has been failing since `since`, unless it has been for longer.
+    /// Notes that the store has been failing since `since`, as another acquisition has found out.
+    /// A streak that has begun already keeps its own start and count.
     pub(super) fn on_outage(&mut self, since: BootTime) {
         self.failures.get_or_insert(FailureStreak::starting_at(since));
     }
 
+    /// Ends the streak of failures, so that separate outages during a long wait do not add up to an
+    /// error. A conflict counts as an answer too, since it shows that the store works.
     pub(super) fn on_store_answered(&mut self) {
         self.failures = None;
     }
@@ -310,7 +319,8 @@ impl PendingAcquire {
     }
 
     /// Our entry in `record`, with the time from which its lease is measured. An id that was never
-    /// sent has neither.
+    /// sent has neither. The answer is also `None` while the record lacks our entry, as when we
+    /// only have a ticket.
     fn entry_in<'r>(&self, record: Option<&'r Record>) -> Option<OwnEntryInRecord<'r>> {
         let Presence::MaybeInRecord { sent } = self.presence else { return None };
         let record = record?;

@@ -29,10 +29,15 @@ struct CachedSession {
 }
 
 impl SessionCache {
+    /// Remembers what we have found out about the session `id`, where `None` means that it has
+    /// ended. The protocol only asks about a session that is missing here, so there is no older
+    /// result to replace.
     pub(super) fn insert(&mut self, id: HolderId, liveness: Option<SessionLiveness>) {
         self.sessions.push(CachedSession { id, liveness });
     }
 
+    /// Notes that the decision will go on after a query of any kind, so that the next
+    /// `begin_decision` keeps the results that it has collected so far.
     pub(super) fn on_query_sent(&mut self) {
         self.is_mid_decision = true;
     }

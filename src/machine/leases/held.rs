@@ -192,18 +192,24 @@ impl HeldLease {
     }
 
     /// Whether nothing will happen to it until its guard asks for something. The machine may then
-    /// be packed into a form that has no timer and makes no requests.
+    /// be packed into a form that has no timer and makes no requests. A lease without `renews_in`
+    /// is one under a session, one with manual renewals, or one whose renewals were stopped or
+    /// broken.
     pub(super) fn is_idle(&self) -> bool {
         !self.is_releasing() && !self.has_ops() && self.renews_in.is_none()
     }
 
     // Operations of the guard
 
+    /// Queues an operation of the guard. Its caller is answered under `id` when it is complete or
+    /// has failed, at the latest when the lease ends.
     pub(super) fn submit(&mut self, id: OpId, op: LeaseOp) {
         debug_assert!(!self.is_releasing(), "a guard that has ended asks for nothing");
         self.ops.push(PendingOp { id, op, failures: 0 });
     }
 
+    /// Notes that the guard has ended, which stops automatic renewals. Nothing is written yet: the
+    /// machine first chooses between a hand-off and a release at the store.
     pub(super) fn begin_release(&mut self, op: OpId, kind: ReleaseKind) {
         debug_assert!(!self.is_releasing(), "a guard ends only once");
         self.release = Some(Box::new(Release::new(op, kind)));
@@ -356,6 +362,8 @@ impl HeldLease {
         }
     }
 
+    /// Our entry in `record`. `None` if it is no longer there, in which case there is nothing to
+    /// amend.
     fn entry_in<'r>(&self, record: &'r mut Record) -> Option<&'r mut HolderEntry> {
         record.holders.iter_mut().find(|entry| entry.id == self.entry.id)
     }
@@ -410,7 +418,9 @@ impl HeldLease {
         cx.poll_deadline(deadline)
     }
 
-    /// Whether the store may have applied a write of our release.
+    /// Whether the store may have applied a write of our release. That is so after an unknown
+    /// outcome or a conflict. We must then not tell the caller for certain that the release has
+    /// failed.
     pub(super) fn release_may_be_applied(&self) -> bool {
         self.release.as_ref().is_some_and(|release| release.may_be_applied())
     }
@@ -658,6 +668,8 @@ impl HeldLease {
 
     // Ticket objects
 
+    /// Keeps the ticket objects of other waiters, for our release to copy into the record's queue.
+    /// They are ignored if this lease has no listing that was sent for it.
     pub(super) fn on_tickets_listed(&mut self, tickets: ListedTickets) {
         self.listing.on_listed(tickets);
     }
@@ -699,6 +711,8 @@ impl HeldLease {
         })
     }
 
+    /// Whether an earlier guard has held this entry before the current one. A break drops the
+    /// batch, so from then on the answer is `false` in any case.
     fn was_handed_off(&self) -> bool {
         self.batch.as_ref().is_some_and(|batch| batch.was_handed_off())
     }
@@ -756,19 +770,25 @@ impl HeldLease {
         self.ops.iter().any(|pending| pending.op != LeaseOp::Confirm)
     }
 
-    /// Takes over the duty to answer the release, unless that has been done.
+    /// Takes over the duty to answer the release, unless that has been done. `None` also if the
+    /// guard has not ended. Whoever gets the id has to reply to it, since `finish` no longer will.
     pub(in crate::machine) fn take_release_op(&mut self) -> Option<OpId> {
         self.release.as_mut()?.take_op()
     }
 
-    /// Decides against a hand-off, if the guard has ended.
+    /// Decides against a hand-off, if the guard has ended. The next write then removes the entry. A
+    /// lease whose guard is still in use is left alone: a break calls this too, and its entry must
+    /// stay until the work has stopped.
     pub(in crate::machine) fn release_at_store(&mut self) {
         if let Some(release) = &mut self.release {
             release.write_to_store();
         }
     }
 
-    /// Puts a renewal before the hand-off, which reserves `tokens` more fencing tokens.
+    /// Puts a renewal before the hand-off, which reserves `tokens` more fencing tokens. With
+    /// `leaves_session`, it also gives the entry a lease of its own, since another process could
+    /// not renew our session. This is only called once the guard has ended, so the release is
+    /// always there.
     pub(in crate::machine) fn reserve_tokens(&mut self, tokens: u64, leaves_session: bool) {
         if let Some(release) = &mut self.release {
             release.reserve_tokens(tokens, leaves_session);

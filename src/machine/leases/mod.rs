@@ -65,23 +65,30 @@ impl Leases {
         self.leases.iter().any(|lease| lease.id() == id)
     }
 
+    /// Whether one of our entries is kept alive by `session`. Closing that session would end it.
     pub(super) fn uses_session(&self, session: HolderId) -> bool {
         self.leases.iter().any(|lease| lease.session() == Some(session))
     }
 
+    /// The timeout that each lease's options allow a request. The machine takes the shortest.
     pub(super) fn request_timeouts(&self) -> impl Iterator<Item = Duration> {
         self.leases.iter().map(|lease| lease.config().request_timeout)
     }
 
-    /// Whether a guard waits for one of its operations.
+    /// Whether a guard waits for one of its operations. The machine then lets updates and
+    /// acquisitions have the next turn, so that a guard which renews in a loop cannot starve them.
     pub(super) fn has_ops(&self) -> bool {
         self.leases.iter().any(HeldLease::has_ops)
     }
 
+    /// Whether a guard has ended and its lease is still here. A shutdown waits for that, or the
+    /// lock would stay taken until it expires.
     pub(super) fn is_releasing(&self) -> bool {
         self.leases.iter().any(HeldLease::is_releasing)
     }
 
+    /// Whether an entry under a session is being released. Thousands of those may end at once, so
+    /// the driver limits how many of their requests it sends at a time.
     pub(super) fn is_releasing_under_session(&self) -> bool {
         self.leases.iter().any(|lease| lease.session().is_some() && lease.is_releasing())
     }
@@ -95,7 +102,8 @@ impl Leases {
         }
     }
 
-    /// The oldest holder in the snapshot that is not one of ours.
+    /// The oldest holder in the snapshot that is not one of ours. `None` if all holders are ours,
+    /// or if the snapshot has no record.
     pub(super) fn remote_holder(&self, snapshot: &Snapshot) -> Option<HolderId> {
         let mut holders = snapshot.record()?.holders.iter().map(|entry| entry.id);
         holders.find(|id| !self.contains(*id))
@@ -114,6 +122,7 @@ impl Leases {
         self.leases.iter().any(|lease| lease.hands_off_to(config) && !is_failing(lease))
     }
 
+    /// Adds a lease, which is from now on renewed and checked against each snapshot.
     pub(super) fn insert(&mut self, lease: HeldLease) {
         debug_assert!(
             self.leases.iter().all(|other| other.guard() != lease.guard()),
@@ -177,7 +186,9 @@ impl Leases {
         Some(id)
     }
 
-    /// Forgets the lease of `guard` without a write, so that its entry stays in the record.
+    /// Forgets the lease of `guard` without a write, so that its entry stays in the record. Another
+    /// process can then resume it. Nothing happens if the lease is gone already, or if its release
+    /// has begun, which then goes on.
     pub(super) fn detach(&mut self, guard: OpId, outbox: &mut Outbox) {
         if let Some(index) = self.index_of(guard) {
             self.remove(index, Ok(ReleaseOutcome::Unconfirmed), outbox);
@@ -335,6 +346,8 @@ impl Leases {
         cleanups
     }
 
+    /// Fails the guards' operations that depended on the read which was sent at `start`. No lease
+    /// ends here: each is valid until its deadline, whether or not we can read the record.
     pub(super) fn on_read_failed(
         &mut self,
         start: RequestStart,
@@ -377,6 +390,9 @@ impl Leases {
         }
     }
 
+    /// Gives the listed ticket objects to the lease of the entry `id`, whose release copies them
+    /// into the record's queue. If that lease has gone, they are dropped, and a later holder lists
+    /// them again.
     pub(super) fn on_tickets_listed(&mut self, id: HolderId, tickets: ListedTickets) {
         if let Some(lease) = self.leases.iter_mut().find(|lease| lease.id() == id) {
             lease.on_tickets_listed(tickets);

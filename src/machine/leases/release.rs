@@ -50,6 +50,7 @@ enum Stage {
 }
 
 impl Release {
+    /// A release that has yet to choose between a hand-off and a write. `op` gets its outcome.
     pub(super) fn new(op: OpId, kind: ReleaseKind) -> Self {
         Self { op: Some(op), kind, stage: Stage::Vacated, deadline: None }
     }
@@ -58,10 +59,12 @@ impl Release {
         &self.kind
     }
 
+    /// When we give the release up. `None` until the machine has first checked it for that.
     pub(super) fn deadline(&self) -> Option<BootTime> {
         self.deadline
     }
 
+    /// Whether we have yet to choose between a hand-off and a release at the store.
     pub(super) fn is_vacated(&self) -> bool {
         matches!(self.stage, Stage::Vacated)
     }
@@ -71,7 +74,8 @@ impl Release {
         matches!(self.stage, Stage::Writing { may_be_applied: true, .. })
     }
 
-    /// What the next write has to do for this release.
+    /// What the next write has to do for this release. `None` while we are choosing, since a
+    /// hand-off needs no write at all.
     pub(super) fn mutation(&self) -> Option<Mutation> {
         match self.stage {
             Stage::Vacated => None,
@@ -82,15 +86,22 @@ impl Release {
         }
     }
 
+    /// Fixes when we give the release up. The lease calls this again and again, but after the first
+    /// time it passes the value that is stored here, so the deadline never moves.
     pub(super) fn set_deadline(&mut self, deadline: BootTime) {
         self.deadline = Some(deadline);
     }
 
-    /// Takes over the duty to answer the release, unless that has been done.
+    /// Takes over the duty to answer the release, unless that has been done. The new owner of the
+    /// id has to reply, because `finish` then stays silent. A hand-off uses this to let the old
+    /// guard's caller go on early, or to leave the answer to the driver.
     pub(super) fn take_op(&mut self) -> Option<OpId> {
         self.op.take()
     }
 
+    /// Puts off the hand-off until a renewal has reserved `tokens` more fencing tokens. With
+    /// `leaves_session`, that renewal also gives the entry a lease of its own, because another
+    /// process could not renew our session.
     pub(super) fn reserve_tokens(&mut self, tokens: u64, leaves_session: bool) {
         debug_assert!(self.is_vacated(), "only a lease that may be handed off needs tokens");
         self.stage = Stage::ReservingTokens { tokens, leaves_session };

@@ -23,10 +23,13 @@ pub(super) struct Contention {
 }
 
 impl Contention {
+    /// Whether the last sign is less than [`CONTENTION_MEMORY`] old. Without any sign it is not.
     pub(super) fn is_recent(&self, now: BootTime) -> bool {
         now < self.until
     }
 
+    /// Notes a sign of other processes: repeated lost races, being overtaken while we wait, a
+    /// release that leaves another holder, or a failed write of a lease.
     pub(super) fn on_sign(&mut self, now: BootTime) {
         self.until = now.plus(CONTENTION_MEMORY);
     }
@@ -35,6 +38,7 @@ impl Contention {
     ///
     /// A process that acquires again right after each release never loses a race against waiters
     /// with ticket objects, since those do not write the record. It would starve them unnoticed.
+    /// `is_blind` means that it writes over a version of our own, without having read the record.
     pub(super) fn on_acquire(&mut self, is_blind: bool, now: BootTime) -> bool {
         // The count runs from 1 to N and starts again. An acquisition that has read first resets
         // it.

@@ -12,10 +12,14 @@ pub(in crate::machine) enum Listing {
 }
 
 impl Listing {
+    /// Whether the listing has been sent and has no response yet. Only then can it be worth holding
+    /// a release back for it.
     pub(in crate::machine) fn is_in_flight(&self) -> bool {
         matches!(self, Self::InFlight)
     }
 
+    /// The listed tickets. `None` without a response, and the release then copies none. Their
+    /// owners have to wait for a later holder, or write their tickets themselves.
     pub(in crate::machine) fn tickets(&self) -> Option<&ListedTickets> {
         match self {
             Self::Done(tickets) => Some(tickets),

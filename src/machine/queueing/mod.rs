@@ -58,15 +58,20 @@ impl Queueing {
         self.polls = None;
     }
 
+    /// Whether other processes have lately shown that they want this lock. We then spend requests
+    /// on tickets and listings, which a quiet lock does without.
     pub(super) fn is_contended(&self, now: BootTime) -> bool {
         self.contention.is_recent(now)
     }
 
+    /// Makes the lock count as contended for a while from `now`.
     pub(super) fn on_contention(&mut self, now: BootTime) {
         self.contention.on_sign(now);
     }
 
-    /// See [`Waiter::on_busy`].
+    /// The waiter has found the lock busy, and may now choose to take a ticket. Returns whether it
+    /// has to decide again at once, so as to write that ticket. It shares the signs of contention
+    /// with all other waiters. See [`Waiter::on_busy`].
     pub(super) fn on_busy(
         &mut self,
         waiter: &mut Waiter,
@@ -78,7 +83,9 @@ impl Queueing {
         waiter.on_busy(request, snapshot, remote_holder, &mut self.contention, now)
     }
 
-    /// See [`Waiter::on_race_lost`].
+    /// Another process has beaten the waiter's write. From the second time on it may choose to take
+    /// a ticket, and the lock then counts as contended for later acquisitions too. See
+    /// [`Waiter::on_race_lost`].
     pub(super) fn on_race_lost(
         &mut self,
         waiter: &mut Waiter,
@@ -119,7 +126,9 @@ impl Queueing {
         outbox.push_background_action(Action::CreateTicket(ticket.into(), config.request_timeout));
     }
 
-    /// Lists the ticket objects if the turn of `request` in the queue of `record` is near.
+    /// Lists the ticket objects if the turn of `request` in the queue of `record` is near. Its
+    /// release will copy them into the record. Listing any sooner would miss newer waiters, and
+    /// listing only during the hold could delay the release.
     pub(super) fn list_if_next(
         &self,
         waiter: &mut Waiter,
@@ -152,6 +161,9 @@ impl Queueing {
         }
     }
 
+    /// Has the driver list the ticket objects in the background, for the release that will end the
+    /// hold of `request`. The listing leaves out the ids that we have seen in the record, now or
+    /// earlier: they are queued already or have had their turn, and must not be copied in again.
     fn list(
         &self,
         waiter: &mut Waiter,

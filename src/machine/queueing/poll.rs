@@ -326,6 +326,7 @@ struct Usage {
 }
 
 impl PollRateLimiter {
+    /// A full bucket for a policy that allows `first_minute` reads in the first minute.
     fn new(first_minute: u32) -> Self {
         let capacity = first_minute / 2;
         // A valid policy allows at least 5 reads, so neither half is zero.
@@ -361,12 +362,16 @@ impl PollRateLimiter {
         Some(usage.first.plus(waited.mul_f64(growth_per_read)))
     }
 
-    /// How many reads are in the bucket now.
+    /// How many reads are in the bucket now. A read that is only partly earned does not count.
+    /// After borrowing, more may be missing than the bucket holds, and the answer is zero.
     fn reads_left(&self, now: BootTime) -> u32 {
         let missing = self.full_at.since(now).as_nanos().div_ceil(self.interval.as_nanos());
         self.capacity.saturating_sub(u32::try_from(missing).unwrap_or(u32::MAX))
     }
 
+    /// Takes one read out of the bucket, and counts it for borrowing. A bucket that has been full
+    /// for a while has saved up nothing more, so the time to refill it starts from `now` at the
+    /// earliest.
     fn on_read(&mut self, now: BootTime) {
         self.full_at = self.full_at.max(now).plus(self.interval);
 

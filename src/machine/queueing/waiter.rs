@@ -133,7 +133,9 @@ impl Waiter {
         (self.listing, self.corrected_acquired_at)
     }
 
-    /// What a cleanup has to undo if the acquisition is abandoned.
+    /// What a cleanup has to undo if the acquisition is abandoned. A ticket object counts even
+    /// after we have withdrawn it, because a holder may have listed it before, and may still copy
+    /// it into the record.
     pub(in crate::machine) fn traces(&self) -> Traces {
         Traces {
             sent_waiter_hint: self.hint_sent_at.is_some(),
@@ -143,6 +145,8 @@ impl Waiter {
 
     // Tickets
 
+    /// Whether it waits in the record's queue, or is on its way there, rather than racing for the
+    /// free lock. It then needs a session, by which others can tell whether it is alive.
     pub(in crate::machine) fn wants_ticket(&self) -> bool {
         matches!(self.ticket, TicketPolicy::Chosen | TicketPolicy::Required)
     }
@@ -297,7 +301,9 @@ impl Waiter {
             if is_plausible { None } else { Some(cx.now.wall.minus(travel_time)) };
     }
 
-    /// Forgets what belonged to the old id, when the acquisition continues under a new one.
+    /// Forgets what belonged to the old id, when the acquisition continues under a new one. The new
+    /// id may publish a ticket object of its own, and needs its own listing, because responses are
+    /// addressed by id. Its choice of a ticket and its lost races stay, since it is the same wait.
     pub(in crate::machine) fn on_new_id(&mut self) {
         debug_assert!(!self.has_ticket_object(), "an object would keep the old id alive");
         self.object = TicketObject::None;
@@ -307,11 +313,15 @@ impl Waiter {
 
     // Ticket objects
 
+    /// Whether our ticket is published as an object that we have neither withdrawn nor seen in the
+    /// record. A holder may then copy it in at any moment.
     pub(in crate::machine) fn has_ticket_object(&self) -> bool {
         matches!(self.object, TicketObject::Published { .. })
     }
 
-    /// Whether no holder has picked up the ticket object, and our own writes keep failing too.
+    /// Whether no holder has picked up the ticket object, and our own writes keep failing too. The
+    /// object may be lost, or holders may be ignoring it. The acquisition then starts again under a
+    /// new id, where it might otherwise wait for ever.
     pub(in crate::machine) fn has_stale_ticket_object(&self) -> bool {
         self.has_ticket_object() && self.lost_races >= MAX_LOST_RACES
     }
@@ -328,12 +338,16 @@ impl Waiter {
         self.object == TicketObject::None && (self.lost_races > 1 || has_short_holds(record, cx))
     }
 
+    /// Notes that the object is being created. Lost races are counted anew, because from here on
+    /// they measure whether the object has gone stale, and those that led to it must not count.
     pub(super) fn on_ticket_object_published(&mut self) {
         self.object = TicketObject::Published { skip_score: 0 };
         self.lost_races = 0;
     }
 
-    /// Has the driver delete the ticket object of `id`, if there is one.
+    /// Has the driver delete the ticket object of `id`, if there is one. We do that when the ticket
+    /// has reached the record, when the acquisition ends or changes its id, and when the object
+    /// could not be created. `Withdrawn` keeps this id from publishing another.
     pub(in crate::machine) fn withdraw_ticket_object(&mut self, id: HolderId, outbox: &mut Outbox) {
         if self.has_ticket_object() {
             self.object = TicketObject::Withdrawn;
@@ -379,10 +393,14 @@ impl Waiter {
         }
     }
 
+    /// Notes that our listing of ticket objects is on its way, so that `should_list` asks for no
+    /// second one and its response is accepted.
     pub(super) fn on_listing_sent(&mut self) {
         self.listing = Listing::InFlight;
     }
 
+    /// Keeps the ticket objects of others for our release, unless a lost race or a new id has
+    /// called the listing off meanwhile.
     pub(in crate::machine) fn on_tickets_listed(&mut self, tickets: ListedTickets) {
         self.listing.on_listed(tickets);
     }
@@ -400,6 +418,8 @@ impl Waiter {
         is_long_ago(request.since.boot) && self.hint_sent_at.is_none_or(is_long_ago)
     }
 
+    /// Notes that a hint is about to be written. It counts whether or not that write succeeds: we
+    /// send no other for half a TTL, and a cleanup looks for it if we give up.
     pub(in crate::machine) fn on_hint_sent(&mut self, now: BootTime) {
         self.hint_sent_at = Some(now);
     }
@@ -436,10 +456,14 @@ impl Waiter {
         Some(snapshot.first_seen().plus(HINT_YIELD_TIME.saturating_sub(free_for)))
     }
 
+    /// Whether another process of this host is ahead of us, and contends at the store for both.
+    /// That stays so after `behind_on_host_until` has passed. It is never so without hand-off
+    /// between processes.
     pub(in crate::machine) fn is_behind_on_host(&self) -> bool {
         self.behind_on_host_until.is_some()
     }
 
+    /// Until when we send nothing because of that process. `None` if no process is ahead of us.
     pub(in crate::machine) fn behind_on_host_until(&self) -> Option<BootTime> {
         self.behind_on_host_until
     }
