@@ -11,7 +11,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 /// thread busy forever. The value is a judgment call.
 pub(super) const MAX_PANICS: u32 = 8;
 
-/// Runs `work`, and returns `None` if it panics.
+/// Runs `work`, and returns `None` if it panics. We assert unwind safety, because a lease whose
+/// renewals stopped would be worse than a step that is repeated after it was half done.
 pub(super) fn catch_panic<T>(work: impl FnOnce() -> T) -> Option<T> {
     catch_unwind(AssertUnwindSafe(work)).ok()
 }

@@ -1037,11 +1037,12 @@ impl LeaseBackend for RecordBackend {
 }
 
 impl Drop for RecordBackend {
-    /// A guard that was lost or detached submits no release. The machine must forget it all the
-    /// same, or it would keep renewing a detached lease.
+    /// A guard that was detached, or lost other than by a break, submits no release, and that of a
+    /// broken session is dropped. The machine must forget it all the same,
+    /// or it would keep renewing a detached lease.
     fn drop(&mut self) {
-        // The machine forgets the lease when its release is over. To detach it now could call that
-        // release off, and the lock would stay taken.
+        // The machine forgets the lease when its release is over, and `detach` would do nothing.
+        // Returning only saves driving the record twice for every release.
         if *self.has_released.get_mut() {
             return;
         }

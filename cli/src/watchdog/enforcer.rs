@@ -535,6 +535,8 @@ impl Enforcer {
             }
             self.warn_with_names("stopping processes that the command left in the background");
         }
+        // Leftovers get TERM and the grace period even with `--on-lost kill`, which only concerns
+        // the end of the lease.
         self.begin_ending(now, now.plus(self.policy.grace()));
     }
 

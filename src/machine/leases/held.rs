@@ -787,7 +787,7 @@ impl HeldLease {
 
     /// Puts a renewal before the hand-off, which reserves `tokens` more fencing tokens. With
     /// `leaves_session`, it also gives the entry a lease of its own, since another process could
-    /// not renew our session. This is only called once the guard has ended, so the release is
+    /// not renew our session. This is only called for a vacated lease, so the release is
     /// always there.
     pub(in crate::machine) fn reserve_tokens(&mut self, tokens: u64, leaves_session: bool) {
         if let Some(release) = &mut self.release {

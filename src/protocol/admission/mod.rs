@@ -10,7 +10,7 @@
 //! not read, we ask for it, and the caller decides again. An entry under a session may also have a
 //! *provisional lease*, which makes it expire by time as well until its holder has renewed it once.
 //!
-//! A waiter usually does not admit itself. The write that makes room [grants](grant_waiters) the
+//! A waiter usually does not admit itself. The write that makes room grants the
 //! lock to the first waiters, and they find their entries at their next poll.
 
 pub mod handoff;
