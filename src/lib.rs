@@ -1,8 +1,8 @@
 //! Distributed locks with no lock server: leases on the object storage you already have.
 //!
-//! A lock is one small record on a store with conditional writes: S3 and compatible stores, Azure Blob
-//! Storage, Google Cloud Storage, a directory, or any [`object_store::ObjectStore`]. The library renews
-//! leases in the background.
+//! A lock is one small record on a store with conditional writes: S3 and compatible stores, Azure
+//! Blob Storage, Google Cloud Storage, a directory, or any [`object_store::ObjectStore`]. The
+//! library renews leases in the background.
 //!
 //! # Promised
 //!
@@ -75,13 +75,13 @@
 //!
 //! # Features
 //!
-//! `aws`, `azure` and `gcp` add the cloud stores. None is on by default. The library always emits `tracing`
-//! events and `metrics` counters, which `docs/GUARANTEES.md` lists.
+//! `aws`, `azure` and `gcp` add the cloud stores. None is on by default. The library always emits
+//! `tracing` events and `metrics` counters, which `docs/GUARANTEES.md` lists.
 //!
 //! TLS is rustls, with the crypto provider that the process has installed, or else with aws-lc-rs.
-//! `aws-base`, `azure-base` and `gcp-base` together with `ring` build faster. Use them in programs, not in
-//! libraries: the first store that is opened installs ring for the process, unless a provider is already
-//! installed.
+//! `aws-base`, `azure-base` and `gcp-base` together with `ring` build faster. Use them in programs,
+//! not in libraries: the first store that is opened installs ring for the process, unless a
+//! provider is already installed.
 
 #[cfg(not(unix))]
 compile_error!(

@@ -56,7 +56,8 @@ impl IdleMachine {
 }
 
 impl EncodedRecord {
-    /// `None` if there is no valid record, or if it is too large to be worth its memory.
+    /// `None` if there is no valid record, or if it is too large to be worth its memory. A valid
+    /// record always has a version, and fails to encode only beyond the limits of the format.
     fn from_snapshot(snapshot: &Snapshot) -> Option<Self> {
         let record = snapshot.record()?;
         let body = record.encode().ok()?;

@@ -82,8 +82,8 @@ impl RetryState {
     /// One task's payload can make the record too large, for example. Failing the whole batch would
     /// punish the other tasks for that, so each tries alone and only the culprit gets the error.
     pub(super) fn disable_batching_after(&mut self, write: &PendingWrite, error: &Error) -> bool {
-        // These are the errors of a new record that cannot be encoded: `InvalidOptions` if it is too
-        // large, and `UnreadableRecord` if its counter has passed the last token.
+        // These are the errors of a new record that cannot be encoded: `InvalidOptions` if it is
+        // too large, and `UnreadableRecord` if its counter has passed the last token.
         let is_invalid_record =
             matches!(error.kind(), ErrorKind::InvalidOptions | ErrorKind::UnreadableRecord);
         // Other errors, such as a timeout, would hit separate writes just the same. And a single

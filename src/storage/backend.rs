@@ -50,8 +50,8 @@ impl Backend {
     /// holders, while a wrong "no" costs that check and some extra reads.
     ///
     /// A directory on a share, which `share` names if there is one, is not local: a network file
-    /// system may send a request twice, and may let two writers win. The caller's own store may be
-    /// anything.
+    /// system may send a request twice, and may let two writers win. Unknown file systems, and all
+    /// directories outside Linux, count as shares. The caller's own store may be anything.
     pub(super) fn is_local(&self) -> bool {
         match self {
             Self::Memory => true,

@@ -15,7 +15,7 @@ pub(crate) enum Delivery {
     NoReader,
 }
 
-/// Like [`write`], but adds a newline.
+/// Like [`write()`], but adds a newline.
 pub(crate) fn print(line: &str) -> Result<Delivery, CliError> {
     write(format!("{line}\n").as_bytes())
 }

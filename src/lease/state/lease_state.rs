@@ -787,11 +787,13 @@ impl LeaseState {
         self.inner.lock().phase.is_broken()
     }
 
-    /// Whether work may still rely on the entry to keep others out. A quorum asks this of its
-    /// members before it gives up their entries.
+    /// Whether work may still rely on the entry to keep others out. This is as of the last
+    /// refresh. A quorum asks it of its members before it gives up their entries, and before it
+    /// repairs one: if it acquired a broken member again at once, a break would never reach a
+    /// majority.
     ///
-    /// That includes a broken lease whose holder has not stopped yet. If we removed its entry, the
-    /// next holder would start while the old one is still working (hazard H47).
+    /// That includes a broken lease whose guard has not been released or dropped yet. If we removed
+    /// its entry, the next holder would start while the old one is still working (hazard H47).
     pub(crate) fn is_in_use(&self) -> bool {
         let inner = self.inner.lock();
         inner.phase.is_live() || (inner.phase.is_broken() && !inner.breaks.is_acknowledged())

@@ -83,7 +83,7 @@ impl HttpConnector for StoreConnector {
 struct ObservingClient {
     connections: Connections,
     /// The proxy in the options. Without one, that of the environment applies. We keep it only to
-    /// name it in errors, since the client finds its proxy by itself.
+    /// explain failures, since the client finds its proxy by itself.
     configured_proxy: Option<String>,
     clock: Arc<dyn Clock>,
     /// Withholds the store's time once its `Date` headers have contradicted each other.
@@ -227,8 +227,8 @@ impl ObservingClient {
 
 /// The host and port of the proxy that variables such as `HTTPS_PROXY` choose for `uri`, by the
 /// client's own rules. `None` means a direct connection: no such variable is set, or `NO_PROXY`
-/// lists the host. It only serves an error message, which would otherwise blame the store for a
-/// proxy that is down.
+/// lists the host. It only serves to explain a failed connection. We would otherwise blame the
+/// store's URL for a proxy that is down, and fail at once instead of trying again.
 fn proxy_from_environment(uri: &http::Uri) -> Option<String> {
     let proxy = Matcher::from_env().intercept(uri)?;
     proxy.uri().authority().map(ToString::to_string)

@@ -2,7 +2,7 @@
 //!
 //! `acquire` takes the lock and *detaches* the lease: it exits without releasing, and nothing
 //! renews the lease until `renew` is called. Later commands identify the lease by its *handle*,
-//! which is either the lock's name and the holder's id, or a file that has them (see [`file`]).
+//! which is either the lock's name and the holder's id, or a file that has them (see `file.rs`).
 //!
 //! Unlike with `run`, no process watches the work, so nothing stops it when the lease ends.
 
