@@ -47,7 +47,8 @@ impl Outbox {
     }
 
     /// Queues a creation, listing or deletion of ticket objects. It does not touch the record, so
-    /// it goes out even while a write is in flight.
+    /// it goes out even while a write is in flight. Only the objects of dead waiters are deleted
+    /// this way. Our own go by `Event::TicketUsed`, which cannot overtake their creation.
     pub(super) fn push_background_action(&mut self, action: Action) {
         self.background_actions.push(action);
     }

@@ -55,8 +55,8 @@ impl Version {
     }
 
     /// Whether the ETag is weak. No `If-Match` matches such an ETag (RFC 9110, 13.1.1). A proxy may
-    /// weaken the ETags of a good server, so the check cache keeps the results for such responses
-    /// apart.
+    /// weaken the ETags of a good server, so a check that has passed without that proxy must not
+    /// count for the way through it. The check cache therefore keeps the two apart.
     pub(super) fn is_weak(&self) -> bool {
         self.e_tag.as_ref().is_some_and(|e_tag| e_tag.starts_with("W/"))
     }

@@ -108,6 +108,8 @@ impl<'a> Supervisor<'a> {
             signals,
             terminal: TerminalState::new(Terminal::find()),
             lease,
+            // The caller has just checked that the lease is held. If it is already at risk, we
+            // report that at its next change.
             lease_view: LeaseView::Held,
             deadlines,
             holders_at_watchdog: Vec::new(),

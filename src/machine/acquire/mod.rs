@@ -223,6 +223,7 @@ impl Acquirers {
         // It may have been admitted between two polls, and so have missed its moment to list the
         // ticket objects that its release should copy into the record.
         self.queueing.list_if_next(waiter, request, own.record, outbox, cx);
+        // Our next waiter begins with a fresh schedule of polls.
         self.queueing.on_granted();
         acquire.grant(own, outbox, cx)
     }

@@ -40,8 +40,9 @@ use crate::types::time::{BootTime, ClockReading};
 pub(super) struct PendingAcquire {
     op: OpId,
     request: AcquireRequest,
-    /// The point among the operations at which it began to contend. That is later than `op` if it
-    /// waited for a hand-off first, or has been restarted. Older responses do not answer it.
+    /// The point among the operations at which it began to contend. Older responses do not answer
+    /// it. It is a fresh id each time, also after a wait for a hand-off or a restart. Only a
+    /// quorum's vote has `OpId::FIRST`, so that the snapshot of its pre-vote may answer it.
     started_op: OpId,
     /// The session of its ticket and entry: the caller's, or the shared one once that is open.
     session: Option<HolderId>,

@@ -49,7 +49,7 @@ fn everything_that_matters_happens_and_every_promise_is_kept() {
         assert_kept(&outcome);
         counts.merge(outcome.counts);
     }
-    // Rarer events need the 2,000 seeds of the command.
+    // Rarer events need the 5,000 seeds of the command.
     let missing = missing(&counts);
     assert!(missing.len() <= 3, "never happened: {missing:?}");
 }
