@@ -61,8 +61,8 @@ impl TicketObjects {
         used: oneshot::Receiver<()>,
     ) -> Result<()> {
         let lifetime = async {
-            // A creation that has timed out may still be applied. We do not delete such an object,
-            // and leave it to `MAX_TICKET_AGE`.
+            // A creation that has timed out may be applied after our deletion. We leave such an
+            // object to `MAX_TICKET_AGE`.
             self.create(store, key, ticket, timeout).await?;
             let _ = used.await;
             delete(store, sessions, key, ticket, timeout).await

@@ -98,7 +98,8 @@ fn from_options(given: &ArgMatches) -> Result<Vec<Setting>, CliError> {
 
         let mut texts: Vec<_> = texts.map(OsStr::to_string_lossy).collect();
         // Several stores are one setting, so that a quorum is never a mix of sources. An empty
-        // `--store` counts as unset, like an empty variable.
+        // `--store` counts as unset, like an empty variable. It would otherwise replace the
+        // configured store, and we would lock in the local default one.
         if key.name == STORE {
             let urls = texts.join("\n");
             if urls.trim().is_empty() {

@@ -43,7 +43,8 @@ pub(in crate::storage) enum RequestError {
         is_from_minio: bool,
     },
     /// 412 or 409: the condition of a write does not hold. This may be the response to a duplicate,
-    /// whose condition failed because the original was applied.
+    /// whose condition failed because the original was applied. `Transport::put` also turns the 404
+    /// of a write to a deleted object into this (hazard H5).
     PreconditionFailed(BoxError),
     /// There was no clear response. The request may have been applied, or may still be.
     Indeterminate(BoxError),
