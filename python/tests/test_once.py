@@ -180,7 +180,9 @@ def test_work_that_returns_after_a_break_is_done(store):
 
 
 def test_work_that_outlives_its_lease_is_done_unless_another_run_came_first(store):
-    @store.once("x", max_hold=0.05)
+    # The lease has to last until the work has begun, even if the process stalls. Otherwise the work
+    # rightly never runs.
+    @store.once("x", max_hold=4)
     def pay(guard):
         eventually("the lease has ended", lambda: not guard.is_held)
         return "receipt"
