@@ -277,7 +277,9 @@ fn row(info: &LockInfo) -> String {
     }
     // A success stays in the record after its retention, but the key is then free, and the row must
     // not suggest that its work is done.
-    if let Some(done) = info.done.as_ref().filter(|_| info.state == LockState::Done) {
+    if info.state == LockState::Done
+        && let Some(done) = &info.done
+    {
         let age = format::duration(clock::age(done.at));
         return columns(&state, &token, &age, "-", &name, &(format::owner(&done.owner) + &details));
     }
