@@ -67,6 +67,8 @@ pub(in crate::machine) struct Outlook {
     /// The least time from then until its turn, judging by the shortest of the recent holds. A
     /// waiter that oversleeps leaves the lock idle, so it is better to expect the turn too soon.
     pub(in crate::machine) least_wait: Duration,
+    /// The same time, judging by the median of those holds.
+    likely_wait: Duration,
 }
 
 impl Outlook {
@@ -79,25 +81,35 @@ impl Outlook {
         unmoved_since: BootTime,
         write_time: Duration,
     ) -> Self {
-        let shortest_hold = record.and_then(|record| hold_times(&record.history).first().copied());
-        let turn = shortest_hold.unwrap_or_default().saturating_add(write_time);
         let tickets = || ahead.iter().map(|listed| &listed.ticket);
-
-        let least_wait = match record {
-            // Permits come back one by one, and all of them once in each turn.
-            Some(record) if record.kind == Kind::Semaphore => {
-                let wanted: u64 = tickets().chain([ticket]).map(|it| u64::from(it.permits)).sum();
-                let missing = (record.permits_held() + wanted).saturating_sub(record.limit.into());
-                turn.saturating_mul(u32::try_from(missing).unwrap_or(u32::MAX)) / record.limit
-            }
-            // Readers share their turn, so only writers count, and the holders that are in our way.
-            _ => {
-                let writers = tickets().filter(|it| it.mode == Mode::Exclusive).count() as u32;
-                let is_blocked = record.is_some_and(|it| !it.has_room(ticket.mode, ticket.permits));
-                turn.saturating_mul(writers + u32::from(is_blocked))
+        let wait_if_each_holds_for = |hold: Option<&Duration>| {
+            let turn = hold.copied().unwrap_or_default().saturating_add(write_time);
+            match record {
+                // Permits come back one by one, and all of them once in each turn.
+                Some(record) if record.kind == Kind::Semaphore => {
+                    let wanted: u64 =
+                        tickets().chain([ticket]).map(|it| u64::from(it.permits)).sum();
+                    let missing =
+                        (record.permits_held() + wanted).saturating_sub(record.limit.into());
+                    turn.saturating_mul(u32::try_from(missing).unwrap_or(u32::MAX)) / record.limit
+                }
+                // Readers share their turn, so only writers count, and the holders in our way.
+                _ => {
+                    let writers = tickets().filter(|it| it.mode == Mode::Exclusive).count() as u32;
+                    let is_blocked =
+                        record.is_some_and(|it| !it.has_room(ticket.mode, ticket.permits));
+                    turn.saturating_mul(writers + u32::from(is_blocked))
+                }
             }
         };
-        Self { ahead: ahead.len() as u32, unmoved_since, least_wait }
+
+        let holds = record.map(|record| hold_times(&record.history)).unwrap_or_default();
+        Self {
+            ahead: ahead.len() as u32,
+            unmoved_since,
+            least_wait: wait_if_each_holds_for(holds.first()),
+            likely_wait: wait_if_each_holds_for(holds.get(holds.len().saturating_sub(1) / 2)),
+        }
     }
 }
 
@@ -233,8 +245,12 @@ impl PollSchedule {
         let unmoved_for = now.since(outlook.unmoved_since);
         // We saw the last move about one round trip late, and the next poll takes that long too.
         let until_turn = outlook.least_wait.saturating_sub(unmoved_for + round_trip * 2);
+        // If the holds differ, no poll can be aimed at our turn. A single brief hold in the history
+        // would otherwise make the whole queue poll at full speed during all the longer ones.
+        let uncertainty = outlook.likely_wait - outlook.least_wait;
 
         let pause = (until_turn / 2)
+            .max(uncertainty / 4)
             .max(unmoved_for / 4)
             .max(PAUSE_PER_TICKET_AHEAD * outlook.ahead)
             .clamp(self.policy.shortest, self.policy.longest);
@@ -415,7 +431,8 @@ mod tests {
 
     /// The outlook of a waiter that has seen the queue move at `START`.
     fn outlook(ahead: u32, least_wait: u64) -> Outlook {
-        Outlook { ahead, unmoved_since: START, least_wait: ms(least_wait) }
+        let wait = ms(least_wait);
+        Outlook { ahead, unmoved_since: START, least_wait: wait, likely_wait: wait }
     }
 
     /// The longest pause before the next poll, on a store that answers at once.
@@ -529,6 +546,13 @@ mod tests {
             schedule.on_outlook(outlook(ahead, least_wait));
             assert_eq!(pause(&mut schedule, START), ms(expected));
         }
+    }
+
+    #[test]
+    fn one_brief_hold_among_longer_ones_does_not_make_the_queue_poll_at_full_speed() {
+        let mut schedule = unbounded();
+        schedule.on_outlook(Outlook { likely_wait: ms(400), ..outlook(3, 0) });
+        assert_eq!(polls(&mut schedule, ms(400)), [100, 200, 300, 400].map(ms));
     }
 
     #[test]

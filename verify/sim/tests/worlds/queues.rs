@@ -62,8 +62,8 @@ pub(crate) fn queue_keeps_moving_with_few_polls() -> Verdict {
                 contend(world, &holds, |world| world.state().turns.len() > 50).await
             });
             let is_fast = figures.turn * least <= possible * 100;
-            // Waiters plan by the shortest recent hold, so they all poll often during a longer one.
-            let most = if shortest == longest { 17.0 } else { 20.0 * hosts as f64 };
+            // If the holds differ, waiters cannot aim their polls at the time of their turn.
+            let most = if shortest == longest { 17.0 } else { 25.0 };
             println!("{hosts} hosts, holds of {shortest} to {longest} ms: {figures:?}");
             promise(is_fast && figures.requests_each <= most, format!("{holds:?}: {figures:?}"))?;
         }
