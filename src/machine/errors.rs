@@ -29,6 +29,12 @@ pub(crate) fn limit_mismatch(name: &str, limit: u32, stored: u32) -> Error {
     Error::new(ErrorKind::LimitMismatch { stored }, message)
 }
 
+/// It is `Unavailable`, and so counts as transient, because a session with a new id may fare better.
+pub(crate) fn session_ended_while_opening(session: &str) -> Error {
+    let message = format!("the session {session} ended before its creation was confirmed");
+    Error::new(ErrorKind::Unavailable, message)
+}
+
 /// The error of an acquisition that needs the queue of `name`, if a listing or the creation of a
 /// ticket has failed with `error`.
 pub(crate) fn queue_failed(name: &str, error: &Error) -> Error {

@@ -15,7 +15,7 @@ use crate::machine::{
     AcquireRequest, Action, Context, Event, Grant, OpId, Query, QueryResult, RecordMachine, Reply,
     Response, Wait, Write,
 };
-use crate::protocol::expiry::takeover_delay;
+use crate::protocol::expiry::{session, takeover_delay};
 use crate::protocol::testing::{admitted, listed, without_first_holder};
 use crate::record::{EndReason, HolderEntry, Kind, Mode, PendingBreak, Record, Ticket};
 use crate::storage::{Read, WriteOutcome};
@@ -759,6 +759,20 @@ fn break_that_reaches_a_ticket_before_its_creation_is_acknowledged_is_reported()
     let is_break =
         |event: &Event| matches!(event, Event::BreaksSeen(seen) if *seen == record.breaks);
     assert!(talk.events().iter().any(is_break));
+}
+
+#[test]
+fn ticket_that_others_end_before_its_creation_is_acknowledged_is_not_opened_again() {
+    let mut talk = Conversation::new();
+    let op = talk.begin(AcquireRequest { kind: Kind::Session, ..request(1, Wait::Forever) });
+    let created = Record::clone(&talk.expect_write().record);
+    talk.respond(Response::Write(WriteOutcome::Unknown(unavailable())));
+
+    talk.sleep_until_timeout();
+    talk.expect_read_and_return(&session::end(&created, talk.now.wall));
+
+    talk.expect_no_action();
+    assert!(matches!(talk.events()[..], [Event::Reply(failed, Err(_))] if failed == op));
 }
 
 #[test]

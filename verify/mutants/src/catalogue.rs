@@ -526,7 +526,7 @@ pub(crate) const ALL: &[Mutant] = &[
         "contention::lease_from_the_queue_is_measured_from_its_ticket_and_leaves_it_with_a_renewal",
         &[edit(
             "src/machine/acquire/pending.rs",
-            "cmp::max_by_key(renewed, self.snapshot_requested, |time| cx.now.since(*time))",
+            "if is_older { renewed } else { self.snapshot_requested }",
             "cx.now",
         )],
     ),

@@ -24,7 +24,7 @@ use crate::machine::acquire::pending::PendingAcquire;
 use crate::machine::acquire::sessions::SessionCache;
 use crate::machine::batch::{Mutation, WriteBatch};
 use crate::machine::context::Context;
-use crate::machine::errors::{limit_mismatch, wrong_kind};
+use crate::machine::errors::{limit_mismatch, session_ended_while_opening, wrong_kind};
 use crate::machine::handoff::HandoffQueues;
 use crate::machine::in_flight::ReadMode;
 use crate::machine::io::{AcquireRequest, Query, Reply, Role};
@@ -137,6 +137,13 @@ impl Decider<'_> {
 
         let request = self.acquire.request();
         match self.ask_protocol(is_last_attempt, cx) {
+            // Others have found our ticket and ended it while we were paused. They rely on that end
+            // being final, so we must not take its record as we would take a free lock.
+            AcquireDecision::Write { .. }
+                if request.kind == Kind::Session && self.view.snapshot.record().is_some() =>
+            {
+                Next::Finish(Err(session_ended_while_opening(name)))
+            }
             AcquireDecision::Write { record, takeover } => {
                 self.take_lock(record, takeover, is_last_attempt, cx)
             }
