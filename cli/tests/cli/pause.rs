@@ -22,6 +22,13 @@ fn start(sandbox: &Sandbox, options: &[&str]) -> Running {
         .concat();
     let running = Running::start(&mut sandbox.leaselock(&all));
     pid_in(&sandbox.file("pid"));
+    // A shard only continues after a pause if the worker's ticket has been renewed before it.
+    if options.contains(&"--shards") {
+        let path = line_of(&sandbox.file("status"));
+        let current_deadline = || status(path.as_ref()).map(|status| deadline(&status));
+        let first = wait_for("the status", current_deadline);
+        wait_for("a renewal", || current_deadline().filter(|later| *later > first));
+    }
     running
 }
 
