@@ -107,6 +107,7 @@ impl Ticket {
     }
 
     /// The name of the ticket's object, without the suffix that all sessions have.
+    #[cfg(any(test, feature = "__internals"))]
     pub fn name(&self) -> &str {
         &self.name
     }
