@@ -449,6 +449,9 @@ impl Acquirers {
     ) {
         let Some(index) = self.index_of(op) else { return };
         let (waiter, _) = self.pending[index].waiter_mut();
+        // A ticket may be admitted at any moment. If its owner then kept silent for the process ahead
+        // on this host, that process would wait for the ticket, and the lock would stand still.
+        let is_behind = is_behind && waiter.ticket().is_none();
         if waiter.is_behind_on_host() != is_behind {
             waiter.set_behind_on_host(is_behind, cx);
             self.require_read(outbox);
