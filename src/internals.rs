@@ -6,6 +6,7 @@
 
 #[cfg(feature = "__http")]
 pub use crate::storage::cloud::connector::date_of;
+pub use crate::storage::conditional_delete::ConditionalDelete;
 
 /// The state machine of one record, and the types of its inputs and outputs.
 pub mod machine {

@@ -62,6 +62,7 @@
 //! - [`Store::shards`]: live workers divide numbered shards among themselves.
 //! - [`Store::latch`]: opens when enough different members have arrived, and stays open.
 //! - [`Store::barrier`]: a latch for each round.
+//! - [`Store::prune`]: deletes the records of names that are no longer used.
 //! - [`LeaseStore`]: a lease as plain data, without threads or timers, for storage engines.
 //! - [`block_on`]: all of this in programs without async.
 //! - [`testing`]: a store on which your tests can make a lock busy, lose a lease or cause an
@@ -140,11 +141,13 @@ pub use primitives::latch::{Barrier, Latch, LatchInfo};
 pub use primitives::lock::Lock;
 pub use primitives::lock_all::{MultiLock, MultiLockGuard};
 pub use primitives::once::Once;
+pub use primitives::prune::{PruneOptions, PruneProgress, PruneReport, PrunedKind};
 pub use primitives::rwlock::{RwLock, RwLockWriteGuard};
 pub use primitives::semaphore::Semaphore;
 pub use primitives::session::{Session, SessionBuilder};
 pub use primitives::shards::{Member, Shard, ShardWorker, Shards};
 pub use primitives::{election, once};
+pub use protocol::prune::KeptReason;
 pub use quorum::{Quorum, QuorumInfo, QuorumLock, QuorumMember};
 pub use record::escape::escape;
 pub use record::{EndReason, Kind, Mode, PastHolder, Payload};

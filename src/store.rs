@@ -27,6 +27,7 @@ use crate::primitives::latch::{Barrier, Latch};
 use crate::primitives::lock::Lock;
 use crate::primitives::lock_all::MultiLock;
 use crate::primitives::once::Once;
+use crate::primitives::prune::{self, PruneOptions, PruneProgress, PruneReport};
 use crate::primitives::rwlock::RwLock;
 use crate::primitives::semaphore::Semaphore;
 use crate::primitives::session::SessionBuilder;
@@ -308,6 +309,71 @@ impl Store {
         self.client.names(prefix)
     }
 
+    /// Deletes the old records whose names start with `prefix`, and reports what it kept and why.
+    ///
+    /// A record stays in the store after its release, so names such as `payments/42` pile up. This
+    /// deletes those that are free and have long been unused, and results of [`once`](Self::once)
+    /// that are past their retention too. [`PruneOptions`] says what else can go. With an empty
+    /// `prefix`, it also deletes old sessions, tickets and scratch objects below `.leaselock/`.
+    ///
+    /// It is safe while the locks are in use, and beside other pruners, because a record is only
+    /// deleted if it has not changed since it was read. A pruned name can be used again. It has lost
+    /// its history, its kind and its limit, but its fencing tokens go on rising. Prune each store of
+    /// a [`Quorum`](crate::Quorum) by itself.
+    ///
+    /// Some servers ignore the condition of a delete, so each run begins with a check of up to 15
+    /// seconds and some 200 requests. If the store fails it, no record is deleted, and
+    /// [`PruneReport::unfit`] says so. That is always the case for a
+    /// [store of your own](Self::from_object_store). The run then costs a listing, a read of each
+    /// old record, and the deletions. Its memory does not grow with the number of names.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> leaselock::Result<()> {
+    /// # let store = leaselock::open("memory:///").await?;
+    /// use leaselock::{KeptReason, PruneOptions};
+    ///
+    /// store.lock("payments/42").acquire().await?.release().await?;
+    ///
+    /// let report = store.prune("payments/", &PruneOptions::new()).await?;
+    /// assert!(report.unfit.is_none());
+    /// assert_eq!(report.kept[&KeptReason::Recent], 1);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// - [`InvalidOptions`](ErrorKind::InvalidOptions): the age is less than an hour.
+    /// - [`PermissionDenied`](ErrorKind::PermissionDenied): the run stops at the first request that
+    ///   the store denies. The [hint](Error::hint) names the permissions.
+    /// - [`Unavailable`](ErrorKind::Unavailable): the check or the listing got no clear answer, or
+    ///   many objects in a row got none.
+    /// - [`ShutDown`](ErrorKind::ShutDown): the store handle was shut down.
+    ///
+    /// # Cancel safety
+    /// Cancel safe. Dropping the future ends the run, although deletions that were sent may still be
+    /// applied. Call it again to delete the rest.
+    pub async fn prune(&self, prefix: &str, options: &PruneOptions) -> Result<PruneReport> {
+        self.prune_with_progress(prefix, options, &PruneProgress::new()).await
+    }
+
+    /// As [`prune`](Self::prune), and keeps `progress` up to date. That shows the counts while the
+    /// run goes on, and also after it has failed or been dropped.
+    ///
+    /// # Errors
+    /// As [`prune`](Self::prune).
+    ///
+    /// # Cancel safety
+    /// As [`prune`](Self::prune).
+    pub async fn prune_with_progress(
+        &self,
+        prefix: &str,
+        options: &PruneOptions,
+        progress: &PruneProgress,
+    ) -> Result<PruneReport> {
+        prune::run(&self.client, prefix, options, progress).await
+    }
+
     /// Releases every lock that is held through this store, and waits for the writes of dropped
     /// futures.
     ///
@@ -380,6 +446,18 @@ impl StoreBuilder {
     #[doc(hidden)]
     pub fn simulate_bucket(mut self) -> Self {
         self.options.simulates_bucket = true;
+        self
+    }
+
+    /// Gives a store of your own a conditional delete, so that simulations can prune it. It has to
+    /// pass the check at the start of each run, on objects whose names begin `.leaselock/check-`.
+    #[cfg(feature = "__internals")]
+    #[doc(hidden)]
+    pub fn conditional_delete(
+        mut self,
+        delete: Arc<dyn crate::storage::conditional_delete::ConditionalDelete>,
+    ) -> Self {
+        self.options.conditional_delete = Some(delete);
         self
     }
 

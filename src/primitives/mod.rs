@@ -11,6 +11,7 @@
 //! - [`shards`] spreads numbered parts of some work over the holders of a semaphore.
 //! - [`detached`] passes a lease to another process, and [`break_lease`] and [`expire`] end the
 //!   lease of another process.
+//! - [`prune`] deletes the records that nobody needs any more.
 
 pub(crate) mod break_lease;
 pub(crate) mod detached;
@@ -23,6 +24,7 @@ pub(crate) mod lock_all;
 pub(crate) mod methods;
 pub mod once;
 pub(crate) mod outage;
+pub(crate) mod prune;
 pub(crate) mod rwlock;
 pub(crate) mod semaphore;
 pub(crate) mod session;

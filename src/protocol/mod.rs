@@ -17,6 +17,7 @@
 //! | [`once`] | When may a run record its result? |
 //! | [`latch`] | When is a latch open? |
 //! | [`shards`] | Which member of a group works on which shard? |
+//! | [`prune`] | Which records may be deleted? |
 //! | [`fencing`] | May this holder write that object, and was its write applied? |
 //!
 //! `docs/PROTOCOL.md` explains why the whole is safe, and lists the hazards that comments refer to.
@@ -27,6 +28,7 @@ pub mod fencing;
 pub mod latch;
 pub mod lock;
 pub mod once;
+pub mod prune;
 pub mod shards;
 #[cfg(test)]
 pub(crate) mod testing;

@@ -105,6 +105,14 @@ impl Record {
         }
     }
 
+    /// Whether a newer version has written a field that may be a reason to keep the record. Those in
+    /// the history and in descriptions of owners only tell of the past.
+    pub(crate) fn has_unknown_fields(&self) -> bool {
+        !self.unknown.is_empty()
+            || self.holders.iter().any(HolderEntry::has_unknown_fields)
+            || self.done.as_ref().is_some_and(OnceResult::has_unknown_fields)
+    }
+
     // Holders
 
     /// The entry of the acquisition `id`, if it is among the holders.

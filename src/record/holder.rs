@@ -231,6 +231,10 @@ impl HolderEntry {
         *other == Self { saved_last_modified: other.saved_last_modified, ..self.clone() }
     }
 
+    pub(super) fn has_unknown_fields(&self) -> bool {
+        !self.unknown.is_empty()
+    }
+
     /// Reads one element of `holders`, in a record of this `kind` whose token is `counter`.
     pub(super) fn decode(mut fields: Fields, kind: Kind, counter: FencingToken) -> Decoded<Self> {
         let id = fields.id("id")?;

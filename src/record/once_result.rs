@@ -86,6 +86,10 @@ impl OnceResult {
         }
     }
 
+    pub(super) fn has_unknown_fields(&self) -> bool {
+        !self.unknown.is_empty()
+    }
+
     /// Reads the field `done` of a record whose token is `counter`.
     pub(super) fn decode(mut fields: Fields, counter: FencingToken) -> Decoded<Self> {
         let result = match fields.optional("result_missing", Fields::free_text)? {

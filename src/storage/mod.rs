@@ -33,6 +33,7 @@ mod clock;
 #[cfg(feature = "__http")]
 pub(crate) mod cloud;
 mod codec;
+pub(crate) mod conditional_delete;
 pub(crate) mod conditional_store;
 mod conditional_write;
 pub mod diagnosis;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use crate::runtime::clock::{Clock, SystemClock};
 use crate::runtime::rng::{Randomness, SystemRandomness};
+use crate::storage::conditional_delete::ConditionalDelete;
 
 /// What a [`StoreBuilder`](crate::StoreBuilder) has collected.
 #[derive(Debug)]
@@ -21,6 +22,9 @@ pub(crate) struct OpenOptions {
     pub(crate) check: bool,
     /// Whether the caller's own store uses the check cache. Only simulations of a bucket set this.
     pub(crate) simulates_bucket: bool,
+    /// The conditional delete of the caller's own store. Only simulations and the fake store have one.
+    #[allow(dead_code)]
+    pub(crate) conditional_delete: Option<Arc<dyn ConditionalDelete>>,
     #[cfg_attr(not(feature = "__http"), allow(dead_code))]
     pub(crate) credentials: OwnCredentials,
     /// Whether the store may use the credentials and connections of an equal one.
@@ -37,6 +41,7 @@ impl Default for OpenOptions {
             prefix: None,
             check: true,
             simulates_bucket: false,
+            conditional_delete: None,
             credentials: OwnCredentials::default(),
             may_share_client: false,
         }

@@ -157,12 +157,12 @@ fn holder_liveness(entry: &HolderEntry, evidence: &Evidence<'_>) -> HolderLivene
 ///
 /// An entry that only stayed for its minimum hold time was released in good order. Calling it
 /// expired would tell the next holder that its predecessor had crashed.
-fn reason_for_expiry(entry: &HolderEntry) -> EndReason {
+pub(super) fn reason_for_expiry(entry: &HolderEntry) -> EndReason {
     if entry.released_at.is_some() { EndReason::Released } else { EndReason::Expired }
 }
 
 /// What the history says about an entry whose session was closed by its owner.
-fn reason_for_closing(entry: &HolderEntry) -> EndReason {
+pub(super) fn reason_for_closing(entry: &HolderEntry) -> EndReason {
     match (&entry.ticket, entry.mode) {
         // This is how a holder in a crowd releases.
         (Some(_), Mode::Shared) => EndReason::Released,

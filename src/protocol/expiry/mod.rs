@@ -142,6 +142,11 @@ impl StoreTime {
         self.when_older_than(takeover_delay(entry.ttl), written_by_store, entry.renewed_at)
     }
 
+    /// Whether the record was certainly older than `age` at the moment `self.at`.
+    pub(crate) fn is_older_than(self, age: Duration) -> bool {
+        self.when_older_than(age, self.last_modified, self.last_modified) == Some(self.at)
+    }
+
     /// When a write is certainly older than `age`, on the contender's monotonic clock, and not
     /// before `self.at`.
     ///

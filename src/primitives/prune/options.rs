@@ -1,0 +1,101 @@
+//! What a caller asks [`Store::prune`](crate::Store::prune) to delete.
+
+use std::time::Duration;
+
+use crate::protocol::prune::Rules;
+use crate::types::error::{Error, ErrorKind, Result};
+
+/// What [`Store::prune`](crate::Store::prune) deletes. By default, that is whatever has been unused
+/// for 30 days and holds nothing that a program could still want.
+#[derive(Clone, Debug)]
+#[must_use = "`Store::prune` uses the options"]
+pub struct PruneOptions {
+    rules: Rules,
+    min_age: Duration,
+    is_dry_run: bool,
+}
+
+impl Default for PruneOptions {
+    fn default() -> Self {
+        let older_than = Self::DEFAULT_AGE;
+        let rules = Rules { older_than, payloads: false, crashes: false, latches: false };
+        Self { rules, min_age: Self::MIN_AGE, is_dry_run: false }
+    }
+}
+
+impl PruneOptions {
+    /// The default of [`older_than`](Self::older_than): 30 days.
+    pub const DEFAULT_AGE: Duration = Duration::from_secs(30 * 24 * 3600);
+    /// The least value of [`older_than`](Self::older_than): one hour. A request that was sent before
+    /// a record's last write must have arrived, or have been dropped, before the record goes.
+    pub const MIN_AGE: Duration = Duration::from_secs(3600);
+
+    /// The default options.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// For how long an object must have been unused: at least an hour. Default: 30 days.
+    ///
+    /// The store's clock and this host's must both show that age.
+    pub fn older_than(mut self, age: Duration) -> Self {
+        self.rules.older_than = age;
+        self
+    }
+
+    /// Whether to delete records that have a [payload](crate::Payload), such as a cursor, the
+    /// address of a former leader, or the assignment of a group of shards. Default: no.
+    pub fn payloads(mut self, on: bool) -> Self {
+        self.rules.payloads = on;
+        self
+    }
+
+    /// Whether to delete records whose last holder crashed or was broken. The next holder then does
+    /// not learn that work may be half done. Default: no.
+    pub fn crashes(mut self, on: bool) -> Self {
+        self.rules.crashes = on;
+        self
+    }
+
+    /// Whether to delete latches and the rounds of barriers. A deleted latch is closed and has no
+    /// arrivals, so a process that waits for it afterwards would wait forever. Default: no.
+    pub fn latches(mut self, on: bool) -> Self {
+        self.rules.latches = on;
+        self
+    }
+
+    /// Whether only to count what would be deleted. A dry run writes and deletes nothing but the
+    /// scratch objects with which it checks the store. Default: no.
+    pub fn dry_run(mut self, on: bool) -> Self {
+        self.is_dry_run = on;
+        self
+    }
+
+    /// Lifts the bound of [`older_than`](Self::older_than), for verifiers whose requests are never
+    /// late by that much.
+    #[cfg(feature = "__internals")]
+    #[doc(hidden)]
+    pub fn allow_any_age(mut self) -> Self {
+        self.min_age = Duration::ZERO;
+        self
+    }
+
+    pub(super) fn is_dry_run(&self) -> bool {
+        self.is_dry_run
+    }
+
+    /// The rules for the decision about each record.
+    ///
+    /// # Errors
+    /// The age is too short.
+    pub(super) fn check(&self) -> Result<Rules> {
+        if self.rules.older_than < self.min_age {
+            let message = format!(
+                "only what is older than an hour can be pruned, but the age is {:?}",
+                self.rules.older_than
+            );
+            return Err(Error::new(ErrorKind::InvalidOptions, message));
+        }
+        Ok(self.rules)
+    }
+}

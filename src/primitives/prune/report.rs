@@ -1,0 +1,116 @@
+//! What [`Store::prune`](crate::Store::prune) has done, at its end and while it runs.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Serialize, Serializer};
+
+use crate::protocol::prune::KeptReason;
+use crate::record::to_pretty_json;
+use crate::runtime::mutex::Mutex;
+use crate::types::error::Error;
+
+/// The counts of one run of [`Store::prune`](crate::Store::prune). Objects that are not the
+/// library's are in none of them.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct PruneReport {
+    /// Whether nothing was really deleted.
+    #[serde(rename = "dry_run")]
+    pub is_dry_run: bool,
+    /// How many objects of each kind were deleted, or would be after a dry run. It has no zeros.
+    /// Pruners that run together may count the same object.
+    pub deleted: BTreeMap<PrunedKind, u64>,
+    /// How many objects were kept for each reason. It has no zeros.
+    pub kept: BTreeMap<KeptReason, u64>,
+    /// How many objects may or may not be gone, because the store gave no clear answer. Either is
+    /// safe, and the next run deals with those that are left.
+    pub unknown: u64,
+    /// Why no record is deleted, if the store has failed the check of its conditional delete. The
+    /// error is of the kind [`UnfitStore`](crate::ErrorKind::UnfitStore), and its
+    /// [hint](Error::hint) says what to do instead. In JSON it is its message.
+    #[serde(serialize_with = "message_or_null")]
+    pub unfit: Option<Error>,
+}
+
+impl PruneReport {
+    /// The number of deleted objects of all kinds.
+    pub fn total_deleted(&self) -> u64 {
+        self.deleted.values().sum()
+    }
+
+    /// The number of objects that were kept for any reason.
+    pub fn total_kept(&self) -> u64 {
+        self.kept.values().sum()
+    }
+
+    /// The fields as indented JSON.
+    pub fn to_json(&self) -> String {
+        to_pretty_json(self)
+    }
+}
+
+/// The kinds of objects that [`Store::prune`](crate::Store::prune) deletes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum PrunedKind {
+    /// The record of a lock, read-write lock, semaphore, election or group of shards.
+    Lock,
+    /// The record of work that runs once, with its result if it has one.
+    Once,
+    /// The record of a latch, or of a round of a barrier.
+    Latch,
+    /// The object by which a member has arrived at a latch.
+    Arrival,
+    /// A session that has ended, or whose owner has died.
+    Session,
+    /// The place of a dead waiter in the queue of a lock.
+    Ticket,
+    /// An object with which some process has checked the store, or has asked for its time.
+    Scratch,
+}
+
+impl PrunedKind {
+    /// The kind's name as it is in JSON, such as `ticket`.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Lock => "lock",
+            Self::Once => "once",
+            Self::Latch => "latch",
+            Self::Arrival => "arrival",
+            Self::Session => "session",
+            Self::Ticket => "ticket",
+            Self::Scratch => "scratch",
+        }
+    }
+}
+
+/// A view of a run of [`Store::prune_with_progress`](crate::Store::prune_with_progress), which any
+/// thread can look at. Clones show the same run. Use one for each run at a time.
+#[derive(Clone, Debug, Default)]
+pub struct PruneProgress {
+    report: Arc<Mutex<PruneReport>>,
+}
+
+impl PruneProgress {
+    /// A view whose counts are all zero.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// The counts so far. They remain after the run has ended, failed or been dropped, but then lack
+    /// the deletions that were in flight.
+    pub fn report(&self) -> PruneReport {
+        self.report.lock().clone()
+    }
+
+    /// Forgets an earlier run.
+    pub(super) fn begin(&self, is_dry_run: bool) {
+        *self.report.lock() = PruneReport { is_dry_run, ..PruneReport::default() };
+    }
+}
+
+fn message_or_null<S: Serializer>(error: &Option<Error>, serializer: S) -> Result<S::Ok, S::Error> {
+    error.as_ref().map(|error| format!("{error:#}")).serialize(serializer)
+}
