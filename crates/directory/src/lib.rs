@@ -168,6 +168,24 @@ impl DirectoryStore {
         .await
     }
 
+    /// Deletes the object at `location` if it has this `e_tag`. Of a deletion and updates that expect the
+    /// same version, only one succeeds.
+    ///
+    /// # Errors
+    ///
+    /// - [`Error::Precondition`]: the object has another version, or does not exist. Nothing was deleted.
+    /// - [`Error::PermissionDenied`]: this user cannot change the object.
+    /// - [`Error::Generic`]: any other failure of the file system. The object may be deleted or not.
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped deletion may take effect later, but only on that version.
+    pub async fn delete_if(&self, location: &Path, e_tag: &str) -> Result<()> {
+        let location = location.clone();
+        let e_tag = e_tag.to_owned();
+        self.run(move |inner, _| inner.delete_if(&location, &e_tag)).await
+    }
+
     /// Runs `work` on a thread of this directory.
     fn run<T, W>(&self, work: W) -> impl Future<Output = Result<T>> + use<T, W>
     where
@@ -331,6 +349,20 @@ impl Directory {
             }
         }
         Err(abandoned())
+    }
+
+    fn delete_if(&self, location: &Path, e_tag: &str) -> Result<()> {
+        let object = self.object(location, false)?;
+        let failed = |error| file_error(&object.path, error);
+        // The deletion renames the reference of the observed version, and fails if a writer was faster.
+        if let Some(observed) = object.observe().map_err(failed)?
+            && observed.current().is_some_and(|tag| tag.e_tag() == e_tag)
+            && object.delete(&observed).map_err(failed)?
+        {
+            return Ok(());
+        }
+        let source = "that version is not current".into();
+        Err(Error::Precondition { path: location.to_string(), source })
     }
 
     fn object(&self, location: &Path, create: bool) -> Result<DirectoryObject<'_>> {

@@ -534,3 +534,18 @@ impl Drop for Stop<'_> {
         self.0.store(false, Ordering::Relaxed);
     }
 }
+
+#[tokio::test]
+async fn conditional_delete_removes_only_the_current_version() {
+    let (_directory, store) = store();
+    let key = Path::from("x");
+    let old = store.put(&key, "1".into()).await.unwrap().e_tag.unwrap();
+    let new = store.put(&key, "2".into()).await.unwrap().e_tag.unwrap();
+
+    assert!(matches!(store.delete_if(&key, &old).await, Err(Error::Precondition { .. })));
+    store.head(&key).await.unwrap();
+
+    store.delete_if(&key, &new).await.unwrap();
+    assert!(matches!(store.head(&key).await, Err(Error::NotFound { .. })));
+    assert!(matches!(store.delete_if(&key, &new).await, Err(Error::Precondition { .. })));
+}
