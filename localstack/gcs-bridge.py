@@ -8,8 +8,11 @@ upload into
 
     POST /upload/storage/v1/b/BUCKET/o?uploadType=multipart[&ifGenerationMatch=N]
 
-and answers as the XML API does: with ETag and x-goog-generation, or with 412. It
-forwards all other requests unchanged.
+and answers as the XML API does: with ETag and x-goog-generation, or with 412.
+
+fake-gcs-server also ignores that header in a `DELETE`. There the bridge compares the
+generation itself, while it keeps other changes of the object waiting. It forwards all
+other requests unchanged.
 
     gcs-bridge.py --port 4444 --upstream 127.0.0.1:4443
 """
@@ -20,6 +23,7 @@ import json
 import re
 import socket
 import sys
+import threading
 import uuid
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import quote, unquote, urlsplit
@@ -38,6 +42,9 @@ FIELDS = {
     "x-goog-storage-class": "storageClass",
 }
 META = "x-goog-meta-"
+IF_GENERATION = "x-goog-if-generation-match"
+# Whoever changes an object holds the lock that its name selects.
+OBJECT_LOCKS = [threading.Lock() for _ in range(256)]
 
 
 def text(value):
@@ -132,8 +139,13 @@ class Bridge(BaseHTTPRequestHandler):
             self.close_connection = True
             return None
         try:
-            upload = self.upload(body)
-            self.answer(*(upload or self.forward(body)))
+            if self.command in ("PUT", "DELETE"):
+                name = unquote(urlsplit(self.path).path)
+                with OBJECT_LOCKS[hash(name) % len(OBJECT_LOCKS)]:
+                    answer = self.upload(body) or self.refused_delete() or self.forward(body)
+            else:
+                answer = self.forward(body)
+            self.answer(*answer)
         except (OSError, http.client.HTTPException) as e:
             self.refuse(502, f"upstream: {type(e).__name__}: {e}\n")
         return None
@@ -149,6 +161,19 @@ class Bridge(BaseHTTPRequestHandler):
         if body or self.command in ("PUT", "POST", "PATCH"):
             headers["Content-Length"] = str(len(body))
         return self.exchange(self.command, self.path, headers, body or None)
+
+    def refused_delete(self):
+        """Returns the answer to a delete whose condition fails, or None for any other request."""
+        expected = self.headers.get(IF_GENERATION)
+        if self.command != "DELETE" or expected is None:
+            return None
+        status, headers, _ = self.exchange("HEAD", self.path, {}, None)
+        if status != 200:
+            return status, [], b""
+        generation = {name.lower(): value for name, value in headers}.get("x-goog-generation")
+        if generation == expected:
+            return None
+        return 412, [("Content-Type", "application/xml")], b"<Error><Code>PreconditionFailed</Code></Error>"
 
     def upload(self, body):
         """Returns the answer to an XML upload, or None for any other request."""
@@ -177,7 +202,7 @@ class Bridge(BaseHTTPRequestHandler):
             about["metadata"] = metadata
 
         path = f"/upload/storage/v1/b/{quote(bucket, safe='')}/o?uploadType=multipart"
-        expected = self.headers.get("x-goog-if-generation-match")
+        expected = self.headers.get(IF_GENERATION)
         if expected is not None:
             path += f"&ifGenerationMatch={quote(expected, safe='')}"
         boundary = uuid.uuid4().hex
