@@ -230,12 +230,13 @@ impl Store {
         self.client.store.has_answered()
     }
 
-    /// Checks whether this store can hold locks. It takes some seconds and up to 700 writes to
+    /// Checks whether this store can hold locks. It takes some seconds and up to 800 writes to
     /// scratch objects, which it removes, along with those that checks left an hour ago or more.
     ///
     /// The checks cover conditional writes, races between writers, reads after writes, the store's
     /// clock, and the permissions to read, write, list and delete. A store that fails rarely can
-    /// pass.
+    /// pass. One that can hold locks also gets the check of [`prune`](Self::prune), which can only
+    /// warn.
     ///
     /// A pass is saved in the check cache of [`StoreBuilder::check_preconditions`], and a failure
     /// removes an earlier pass from it.
@@ -249,7 +250,12 @@ impl Store {
     pub async fn diagnose(&self) -> Result<Diagnosis> {
         self.client.ensure_open()?;
         let store = Arc::clone(&self.client.store);
-        self.client.call(async move { Ok(store.diagnose(Depth::Report).await) }).await
+        let diagnose = async move {
+            let mut diagnosis = store.diagnose(Depth::Report).await;
+            store.diagnose_deletion(&mut diagnosis).await;
+            Ok(diagnosis)
+        };
+        self.client.call(Box::pin(diagnose)).await
     }
 
     /// Checks whether locks exclude each other between two hosts, mounts, endpoints or regions.
@@ -322,7 +328,7 @@ impl Store {
     /// a [`Quorum`](crate::Quorum) by itself.
     ///
     /// Some servers ignore the condition of a delete, so each run begins with a check of up to 15
-    /// seconds and some 200 requests. If the store fails it, no record is deleted, and
+    /// seconds and some 300 requests. If the store fails it, no record is deleted, and
     /// [`PruneReport::unfit`] says so. That is always the case for a
     /// [store of your own](Self::from_object_store). The run then costs a listing, a read of each
     /// old record, and the deletions. Its memory does not grow with the number of names.
@@ -351,8 +357,8 @@ impl Store {
     /// - [`ShutDown`](ErrorKind::ShutDown): the store handle was shut down.
     ///
     /// # Cancel safety
-    /// Cancel safe. Dropping the future ends the run, although deletions that were sent may still be
-    /// applied. Call it again to delete the rest.
+    /// Cancel safe. Dropping the future ends the run, although the check is completed in the
+    /// background, and deletions that were sent may still be applied. Call it again for the rest.
     pub async fn prune(&self, prefix: &str, options: &PruneOptions) -> Result<PruneReport> {
         self.prune_with_progress(prefix, options, &PruneProgress::new()).await
     }

@@ -75,8 +75,8 @@ pub enum KeptReason {
     /// It is corrupt, or a newer version of the library has written something that this one does
     /// not understand.
     Unreadable,
-    /// It could go, but this store cannot delete it safely. See
-    /// [`PruneReport::unfit`](crate::PruneReport::unfit).
+    /// It is old, but this store cannot delete it safely. Such an object is not read, so other reasons
+    /// may apply too. See [`PruneReport::unfit`](crate::PruneReport::unfit).
     UnfitStore,
 }
 

@@ -21,7 +21,7 @@ use crate::record::holder::SessionAddress;
 use crate::record::kind::Kind;
 use crate::record::ticket::Ticket;
 use crate::types::error::{Error, ErrorKind, Result};
-use crate::types::holder::Nonce;
+use crate::types::holder::{HolderId, Nonce};
 
 /// The longest name in bytes.
 const MAX_BYTES: usize = 512;
@@ -31,6 +31,8 @@ const MAX_SEGMENT: usize = 200;
 /// The folder of the library's own objects, such as sessions and probes. No name begins with a dot,
 /// so no lock can be in it.
 pub(crate) const SCRATCH: &str = ".leaselock";
+/// How the names of scratch objects begin: those of a check, of one from two hosts, and of a probe.
+const SCRATCH_NAMES: [&str; 3] = ["check-", "meet-", "time-"];
 
 /// The key of the record of this `kind` and `name` below `prefix`.
 ///
@@ -84,7 +86,59 @@ pub(crate) fn ticket_at(key: &Path) -> Option<Ticket> {
 /// It is not named after the latch. If the record is deleted and the name is used again, objects
 /// that were left over would otherwise count for the new latch (hazard H57).
 pub(crate) fn arrival_folder(prefix: &Path, nonce: Nonce) -> Path {
-    prefix.clone().join(SCRATCH).join("arrivals").join(nonce.to_string())
+    arrivals_root(prefix).join(nonce.to_string())
+}
+
+/// The folder of all [folders of arrival objects](arrival_folder).
+pub(crate) fn arrivals_root(prefix: &Path) -> Path {
+    own_folder(prefix).join("arrivals")
+}
+
+/// The folder of all the library's own objects.
+pub(crate) fn own_folder(prefix: &Path) -> Path {
+    prefix.clone().join(SCRATCH)
+}
+
+/// An object in the library's own folder whose key is never used for another.
+#[derive(Debug, PartialEq)]
+pub(crate) enum OwnObject {
+    Session(HolderId),
+    /// A ticket in the queue of the record whose key is `lock`.
+    Ticket {
+        lock: Path,
+        ticket: Ticket,
+    },
+    /// An arrival object in the folder of this nonce.
+    Arrival(Nonce),
+    /// An object of a check of the store, or of a question for its time.
+    Scratch,
+}
+
+/// What the library keeps at `key`. `None` for the check cache and its claim, whose keys are used
+/// again, and for any key that this version would not make.
+pub(crate) fn own_object(prefix: &Path, key: &Path) -> Option<OwnObject> {
+    let parts: Vec<PathPart<'_>> = key.prefix_match(&own_folder(prefix))?.collect();
+    let names: Vec<&str> = parts.iter().map(AsRef::as_ref).collect();
+
+    match names[..] {
+        [name] if SCRATCH_NAMES.iter().any(|start| name.starts_with(start)) => {
+            Some(OwnObject::Scratch)
+        }
+        ["arrivals", folder, _member] => folder.parse().ok().map(OwnObject::Arrival),
+        ["sessions", name] => {
+            let id: HolderId = name.strip_suffix(suffix(Kind::Session))?.parse().ok()?;
+            let own_key = key_of(Kind::Session, prefix, &id.to_string()).ok()?;
+            if own_key == *key { Some(OwnObject::Session(id)) } else { None }
+        }
+        ["queue", _, .., _] => {
+            let ticket = ticket_at(key)?;
+            let lock: Path = prefix.parts().chain(parts[1..parts.len() - 1].to_vec()).collect();
+            let leads_back = record_name(Kind::Lock, prefix, &lock).is_some()
+                && session_key(prefix, &lock, &ticket.address()) == *key;
+            if leads_back { Some(OwnObject::Ticket { lock, ticket }) } else { None }
+        }
+        _ => None,
+    }
 }
 
 /// The kind that the suffix of `key` stands for. [`Kind::Lock`] stands for all that share its keys.

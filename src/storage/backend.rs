@@ -6,6 +6,7 @@ use leaselock_directory::DirectoryStore;
 use object_store::ObjectStore;
 use object_store::path::Path;
 
+use crate::storage::conditional_delete::Deleter;
 use crate::storage::identity::StoreIdentity;
 use crate::storage::transport::queue::RequestQueue;
 
@@ -81,6 +82,8 @@ impl Backend {
 #[derive(Clone)]
 pub(super) struct OpenedStore {
     pub(super) objects: Arc<dyn ObjectStore>,
+    /// `None` if we have no conditional delete for this store.
+    pub(super) deleter: Option<Deleter>,
     pub(super) backend: Backend,
     pub(super) prefix: Path,
     /// `None` for memory and for the caller's own store, which we cannot compare with others.
@@ -95,6 +98,13 @@ impl OpenedStore {
     /// wake-ups or hand-offs between processes, and a quorum cannot notice that it was opened
     /// twice.
     pub(super) fn custom(objects: Arc<dyn ObjectStore>, prefix: Path) -> Self {
-        Self { objects, backend: Backend::Custom, prefix, identity: None, queue: Arc::default() }
+        Self {
+            objects,
+            deleter: None,
+            backend: Backend::Custom,
+            prefix,
+            identity: None,
+            queue: Arc::default(),
+        }
     }
 }

@@ -1,10 +1,23 @@
-//! The deletion of one version of an object, which [`ObjectStore`](object_store::ObjectStore) lacks.
+//! The deletion of one version of an object, which [`ObjectStore`] lacks.
+//!
+//! This file has it for the stores in this process and for directories, and
+//! `cloud/conditional_delete.rs` for buckets. Both can go once `object_store` has such a request.
 
 use std::fmt;
+use std::sync::Arc;
 
 use async_trait::async_trait;
-use object_store::UpdateVersion;
+use futures::stream::BoxStream;
+use http::{Extensions, Uri};
+use leaselock_directory::DirectoryStore;
+use object_store::memory::InMemory;
 use object_store::path::Path;
+use object_store::{
+    CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta,
+    ObjectStore, ObjectStoreExt, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
+    UpdateVersion,
+};
+use tokio::sync::RwLock;
 
 /// The conditional delete of a store that is not reached over HTTP.
 #[async_trait]
@@ -14,5 +27,137 @@ pub trait ConditionalDelete: fmt::Debug + Send + Sync {
     /// # Errors
     /// `Precondition` if it has another version, and that or `NotFound` if it is absent. After any
     /// other error, the deletion may have been applied, or may still be.
-    async fn delete_if(&self, key: &Path, version: &UpdateVersion) -> object_store::Result<()>;
+    async fn delete_if(&self, key: &Path, version: &UpdateVersion) -> Result<()>;
+}
+
+/// The conditional delete of a bucket.
+#[async_trait]
+pub(super) trait HttpDelete: fmt::Debug + Send + Sync {
+    /// As [`ConditionalDelete::delete_if`], for the object that was read from `address`. The request
+    /// carries `extensions` to our connector.
+    async fn delete_if(
+        &self,
+        address: &Uri,
+        version: &UpdateVersion,
+        extensions: Extensions,
+    ) -> Result<()>;
+}
+
+/// The way in which one store deletes conditionally.
+#[derive(Clone, Debug)]
+pub(super) enum Deleter {
+    ByKey(Arc<dyn ConditionalDelete>),
+    /// `object_store` does not reveal the URL of a key, so we take that of the read.
+    #[cfg_attr(not(feature = "__http"), allow(dead_code))]
+    ByAddress(Arc<dyn HttpDelete>),
+}
+
+/// One version of an object, as a read has found it.
+#[derive(Debug)]
+pub(crate) struct DeleteTarget {
+    pub(super) key: Path,
+    /// In the form in which the store wants its conditions.
+    pub(super) version: UpdateVersion,
+    /// The URL of the read, if it went to a bucket.
+    pub(super) address: Option<Uri>,
+}
+
+impl Deleter {
+    /// Sends the deletion once.
+    pub(super) async fn send(&self, target: &DeleteTarget, extensions: Extensions) -> Result<()> {
+        match (self, &target.address) {
+            (Self::ByKey(store), _) => store.delete_if(&target.key, &target.version).await,
+            (Self::ByAddress(bucket), Some(address)) => {
+                bucket.delete_if(address, &target.version, extensions).await
+            }
+            (Self::ByAddress(_), None) => Err(unsupported("the object's URL is unknown")),
+        }
+    }
+}
+
+/// The error for a request that is not sent.
+pub(super) fn unsupported(why: &'static str) -> Error {
+    Error::NotSupported { source: why.into() }
+}
+
+/// The error for an object that does not have the expected version.
+pub(crate) fn not_current(key: &Path) -> Error {
+    Error::Precondition { path: key.to_string(), source: "that version is not current".into() }
+}
+
+#[async_trait]
+impl ConditionalDelete for DirectoryStore {
+    async fn delete_if(&self, key: &Path, version: &UpdateVersion) -> Result<()> {
+        let e_tag = version.e_tag.as_deref().ok_or_else(|| unsupported("there is no ETag"))?;
+        Self::delete_if(self, key, e_tag).await
+    }
+}
+
+/// The store of `memory://`: that of `object_store`, with a conditional delete.
+#[derive(Debug, Default)]
+pub(super) struct MemoryStore {
+    objects: InMemory,
+    /// Writes share this. A conditional delete has it alone between its comparison and its deletion.
+    turn: RwLock<()>,
+}
+
+#[async_trait]
+impl ConditionalDelete for MemoryStore {
+    async fn delete_if(&self, key: &Path, version: &UpdateVersion) -> Result<()> {
+        let _alone = self.turn.write().await;
+        if self.objects.head(key).await?.e_tag != version.e_tag {
+            return Err(not_current(key));
+        }
+        self.objects.delete(key).await
+    }
+}
+
+#[async_trait]
+impl ObjectStore for MemoryStore {
+    async fn put_opts(
+        &self,
+        key: &Path,
+        body: PutPayload,
+        options: PutOptions,
+    ) -> Result<PutResult> {
+        let _shared = self.turn.read().await;
+        self.objects.put_opts(key, body, options).await
+    }
+
+    async fn get_opts(&self, key: &Path, options: GetOptions) -> Result<GetResult> {
+        self.objects.get_opts(key, options).await
+    }
+
+    fn delete_stream(
+        &self,
+        keys: BoxStream<'static, Result<Path>>,
+    ) -> BoxStream<'static, Result<Path>> {
+        self.objects.delete_stream(keys)
+    }
+
+    fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
+        self.objects.list(prefix)
+    }
+
+    async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
+        self.objects.list_with_delimiter(prefix).await
+    }
+
+    async fn put_multipart_opts(
+        &self,
+        _: &Path,
+        _: PutMultipartOptions,
+    ) -> Result<Box<dyn MultipartUpload>> {
+        Err(unsupported("the library sends no uploads in parts"))
+    }
+
+    async fn copy_opts(&self, _: &Path, _: &Path, _: CopyOptions) -> Result<()> {
+        Err(unsupported("the library copies no objects"))
+    }
+}
+
+impl fmt::Display for MemoryStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.objects, f)
+    }
 }

@@ -21,6 +21,7 @@
 //! [`conditional_write`] and [`retry`] build a write with a definite outcome on top of them.
 //! [`objects`] and [`arrivals`] use the same parts for the other objects that we write, and
 //! [`tickets`] lists the queue of a lock.
+//! [`deletion`] has the requests of pruning, and [`deletion_check`] its check of the store.
 //! [`open`] makes a `RecordStore` from a URL.
 
 mod arrivals;
@@ -36,6 +37,8 @@ mod codec;
 pub(crate) mod conditional_delete;
 pub(crate) mod conditional_store;
 mod conditional_write;
+pub(crate) mod deletion;
+pub(crate) mod deletion_check;
 pub mod diagnosis;
 mod identity;
 pub(crate) mod objects;

@@ -8,7 +8,6 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
 use leaselock_directory::DirectoryStore;
-use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreScheme};
 use url::Url;
@@ -17,6 +16,7 @@ use crate::runtime::clock::Clock;
 use crate::storage::RecordStore;
 use crate::storage::backend::{Backend, OpenedStore};
 use crate::storage::capabilities::Capabilities;
+use crate::storage::conditional_delete::{Deleter, MemoryStore};
 use crate::storage::identity::StoreIdentity;
 pub(crate) use crate::storage::options::OpenOptions;
 #[cfg(feature = "__http")]
@@ -131,7 +131,10 @@ pub(crate) fn without_timers(
 }
 
 /// Makes the [`RecordStore`], and decides whether it has to pass the check of conditional writes.
-fn assemble(opened: OpenedStore, options: OpenOptions) -> RecordStore {
+fn assemble(mut opened: OpenedStore, options: OpenOptions) -> RecordStore {
+    if let Some(delete) = options.conditional_delete {
+        opened.deleter = Some(Deleter::ByKey(delete));
+    }
     let backend = &opened.backend;
 
     // Some servers accept conditions and ignore them, which would give a lock two holders. So an
@@ -247,8 +250,10 @@ fn unsupported(url: &Url, scheme: &ObjectStoreScheme) -> Error {
 /// There is a store option, or the URL's path is not a valid prefix.
 fn open_memory(url: &Url, options: &OpenOptions) -> Result<OpenedStore> {
     reject_remaining_options(options, "memory:// has no options")?;
+    let memory = Arc::new(MemoryStore::default());
     Ok(OpenedStore {
-        objects: Arc::new(InMemory::new()),
+        objects: memory.clone(),
+        deleter: Some(Deleter::ByKey(memory)),
         backend: Backend::Memory,
         prefix: prefix_in(url, url.path())?,
         // Each opening makes a new store, so no other one can be the same.
@@ -289,6 +294,7 @@ fn open_directory(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
     let inode = std::fs::metadata(&real_path).ok().map(|metadata| (metadata.dev(), metadata.ino()));
     Ok(OpenedStore {
         objects: Arc::new(directory.clone()),
+        deleter: Some(Deleter::ByKey(Arc::new(directory.clone()))),
         backend: Backend::Directory(directory),
         // The whole path of the URL is the root of the store, so none is left for a prefix.
         prefix: Path::default(),

@@ -23,7 +23,6 @@ pub(crate) struct OpenOptions {
     /// Whether the caller's own store uses the check cache. Only simulations of a bucket set this.
     pub(crate) simulates_bucket: bool,
     /// The conditional delete of the caller's own store. Only simulations and the fake store have one.
-    #[allow(dead_code)]
     pub(crate) conditional_delete: Option<Arc<dyn ConditionalDelete>>,
     #[cfg_attr(not(feature = "__http"), allow(dead_code))]
     pub(crate) credentials: OwnCredentials,

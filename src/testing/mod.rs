@@ -107,7 +107,11 @@ impl FakeStore {
         let clock = FakeClock::new(runtime.clone());
 
         let open_process = |connection: Connection| {
-            let options = OpenOptions { clock: Arc::new(clock.clone()), ..OpenOptions::default() };
+            let options = OpenOptions {
+                clock: Arc::new(clock.clone()),
+                conditional_delete: Some(Arc::new(connection.clone())),
+                ..OpenOptions::default()
+            };
             let records = open::in_memory(connection.into_object_store(), options);
             let client = Client::new(records, "memory:///".to_owned(), tasks.clone(), false, false);
             Store { client: Arc::new(client) }

@@ -4,13 +4,18 @@
 //! clock. Once a test had moved time, every lease would look long expired.
 
 use std::collections::{BTreeMap, HashMap};
+use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, MutexGuard};
 
+use async_trait::async_trait;
 use bytes::Bytes;
+use object_store::UpdateVersion;
+use object_store::path::Path;
 
 use crate::runtime::clock::Clock;
 use crate::runtime::mutex::Mutex;
+use crate::storage::conditional_delete::{ConditionalDelete, not_current};
 use crate::storage::conditional_store::{ConditionalStore, StoredObject};
 use crate::testing::clock::FakeClock;
 
@@ -92,5 +97,26 @@ impl ConditionalStore for Connection {
     async fn list(&self, prefix: &str) -> Result<Vec<String>, BoxError> {
         let bucket = self.bucket()?;
         Ok(bucket.objects.keys().filter(|key| key.starts_with(prefix)).cloned().collect())
+    }
+}
+
+#[async_trait]
+impl ConditionalDelete for Connection {
+    async fn delete_if(&self, key: &Path, version: &UpdateVersion) -> object_store::Result<()> {
+        let outage = |source| object_store::Error::Generic { store: "FakeStore", source };
+        let mut bucket = self.bucket().map_err(outage)?;
+
+        let current = bucket.objects.get(key.as_ref()).map(|object| &object.version);
+        if current != version.e_tag.as_ref() {
+            return Err(not_current(key));
+        }
+        bucket.objects.remove(key.as_ref());
+        Ok(())
+    }
+}
+
+impl fmt::Debug for Connection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Connection").field("is_cut", &self.is_cut()).finish_non_exhaustive()
     }
 }

@@ -141,6 +141,22 @@ impl<E: Display> Diagnosis<E> {
         !self.findings.iter().any(Finding::speaks_against)
     }
 
+    /// Adds a step of your own that has passed.
+    pub fn add_pass(&mut self, check: &'static str, seen: impl Into<String>, took: Duration) {
+        self.findings.push(Finding { check, took, ..Finding::passed(seen) });
+    }
+
+    /// Adds a step of your own that has not passed, and without which locks still work.
+    pub fn add_warning(
+        &mut self,
+        check: &'static str,
+        seen: impl Into<String>,
+        consequence: &'static str,
+        took: Duration,
+    ) {
+        self.findings.push(Finding { check, took, ..Finding::warning(seen, consequence) });
+    }
+
     /// The report as pretty JSON: `fit` and `findings`. Each finding has `check`, `verdict`, `seen`,
     /// `consequence`, `error` and `took_ms`.
     pub fn to_json(&self) -> String {

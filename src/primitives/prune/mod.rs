@@ -1,22 +1,198 @@
 //! [`Store::prune`](crate::Store::prune): deletes the records that nobody needs any more.
+//!
+//! A run checks the store, and then walks through a listing. It passes over what the listing shows to
+//! be young, and gives each other object to the [`Pruner`], which reads it and decides from that read
+//! alone. The run has no lock and leaves no state, so it can stop anywhere, and several can run
+//! together. It remembers nothing about an object that it has dealt with, apart from the counts.
 
 mod options;
+mod pruner;
 mod report;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use futures::TryStreamExt;
+use object_store::ObjectMeta;
+use object_store::path::Path;
 
 use crate::driver::client::Client;
 pub use crate::primitives::prune::options::PruneOptions;
+use crate::primitives::prune::pruner::Pruner;
+use crate::primitives::prune::report::Fate;
 pub use crate::primitives::prune::report::{PruneProgress, PruneReport, PrunedKind};
+use crate::protocol::prune::KeptReason;
+use crate::record::Kind;
+use crate::record::key::{self, OwnObject};
 use crate::types::error::{Error, ErrorKind, Result};
 
+/// How many objects are dealt with at a time. More would be faster, but would take connections from
+/// the locks of this process.
+const CONCURRENT_OBJECTS: usize = 16;
+/// After this many objects in a row without a clear answer, the store is taken to be down. Each of
+/// the others would only wait for its timeouts.
+const MAX_UNKNOWN_IN_A_ROW: u32 = 2 * CONCURRENT_OBJECTS as u32;
+
+const PERMISSIONS: &str = "pruning needs the permissions to list and read objects, to delete records \
+     on the condition of their version, and to write and delete below `.leaselock/`";
+
+/// Prunes the names that start with `prefix`, in a task of the library.
 pub(crate) async fn run(
-    _client: &Arc<Client>,
-    _prefix: &str,
+    client: &Arc<Client>,
+    prefix: &str,
     options: &PruneOptions,
     progress: &PruneProgress,
 ) -> Result<PruneReport> {
-    options.check()?;
-    progress.begin(options.is_dry_run());
-    Err(Error::new(ErrorKind::Internal, "pruning is not implemented yet"))
+    let rules = options.check()?;
+    let is_dry_run = options.is_dry_run();
+    client.ensure_open()?;
+    progress.begin(is_dry_run);
+
+    // The check has a task of its own, so that it removes its scratch objects even if we are dropped.
+    let store = Arc::clone(&client.store);
+    let check = client.call(Box::pin(async move { store.check_deletion().await }));
+    let check = check.await.map_err(explain_denial)?;
+    progress.set_unfit(check.unfit.clone());
+
+    let walk = Walk {
+        pruner: Pruner::new(Arc::clone(client), rules, is_dry_run, check, progress.clone()),
+        prefix: prefix.to_owned(),
+        progress: progress.clone(),
+        unknown_in_a_row: AtomicU32::new(0),
+    };
+    client.call_cancellable(Box::pin(walk.run())).await.map_err(explain_denial)?;
+    Ok(progress.report())
+}
+
+/// One pass through the store.
+struct Walk {
+    pruner: Pruner,
+    prefix: String,
+    progress: PruneProgress,
+    unknown_in_a_row: AtomicU32,
+}
+
+impl Walk {
+    async fn run(self) -> Result<()> {
+        let store = self.pruner.store();
+
+        let is_whole_store = self.prefix.is_empty();
+
+        // Sessions come first. One that we ended for the sake of a record would look recent afterwards.
+        if is_whole_store {
+            let own_objects = store.list(&key::own_folder(&store.prefix));
+            own_objects
+                .try_for_each_concurrent(CONCURRENT_OBJECTS, |it| self.visit_own(it))
+                .await?;
+        }
+
+        let folder = self.prefix.rsplit_once('/').map_or("", |(folder, _)| folder);
+        let folder: Path = store.prefix.parts().chain(Path::from(folder).parts()).collect();
+        let records = store.list(&folder);
+        records.try_for_each_concurrent(CONCURRENT_OBJECTS, |it| self.visit_record(it)).await?;
+
+        if is_whole_store && self.are_old_latches_gone() {
+            self.sweep_arrivals().await?;
+        }
+        Ok(())
+    }
+
+    /// Prunes `object` if it is a record whose name has the prefix.
+    async fn visit_record(&self, object: ObjectMeta) -> Result<()> {
+        let_others_run().await;
+        let key = &object.location;
+        let kind = key::kind_of(key);
+        let name = key::record_name(kind, &self.pruner.store().prefix, key);
+        if kind == Kind::Session || !name.is_some_and(|name| name.starts_with(&self.prefix)) {
+            return Ok(());
+        }
+        self.count(key, self.pruner.prune_record(&object).await)
+    }
+
+    /// Prunes `object` if it is a session, a ticket or a scratch object.
+    async fn visit_own(&self, object: ObjectMeta) -> Result<()> {
+        let_others_run().await;
+        let fate = match key::own_object(&self.pruner.store().prefix, &object.location) {
+            Some(OwnObject::Session(id)) => self.pruner.prune_session(&object, id).await,
+            Some(OwnObject::Ticket { lock, ticket }) => {
+                self.pruner.prune_ticket(&object, &lock, &ticket).await
+            }
+            Some(OwnObject::Scratch) => self.pruner.prune_scratch(&object).await,
+            Some(OwnObject::Arrival(_)) | None => return Ok(()),
+        };
+        self.count(&object.location, fate)
+    }
+
+    /// Whether each latch that is left has been used recently. Arrival objects do not name their
+    /// latch, so only then is it certain that a folder of old ones is not needed.
+    fn are_old_latches_gone(&self) -> bool {
+        let report = self.progress.report();
+        let doubts = [KeptReason::NoTime, KeptReason::Unreadable];
+        let has_doubts =
+            report.unknown > 0 || doubts.iter().any(|reason| report.kept.contains_key(reason));
+        self.pruner.deletes_latches() && !has_doubts
+    }
+
+    /// Deletes the arrival objects that a latch's opener, or an interrupted run, has left behind.
+    async fn sweep_arrivals(&self) -> Result<()> {
+        let store = self.pruner.store();
+        let mut arrivals = store.list(&key::arrivals_root(&store.prefix));
+
+        let mut previous = None;
+        while let Some(object) = arrivals.try_next().await? {
+            if let Some(OwnObject::Arrival(folder)) =
+                key::own_object(&store.prefix, &object.location)
+                && previous != Some(folder)
+            {
+                previous = Some(folder);
+                if let Some(arrivals) = self.pruner.arrivals_if_all_old(folder).await? {
+                    self.pruner.delete_arrivals(&arrivals).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds what became of the object at `key` to the report.
+    ///
+    /// # Errors
+    /// The run should end, because the other objects would fail in the same way.
+    fn count(&self, key: &Path, result: Result<Fate>) -> Result<()> {
+        let error = match result {
+            Ok(fate) => {
+                tracing::debug!(%key, ?fate, "pruning has dealt with an object");
+                self.progress.count(fate);
+                // A young object has cost no request, and so does not show that the store answers.
+                if fate != Fate::Kept(KeptReason::Recent) {
+                    self.unknown_in_a_row.store(0, Ordering::Relaxed);
+                }
+                return Ok(());
+            }
+            Err(error) if error.kind() == ErrorKind::Unavailable => error,
+            Err(error) => return Err(error),
+        };
+
+        tracing::debug!(%key, %error, "an object may not have been pruned");
+        self.progress.count(Fate::Unknown);
+        let in_a_row = self.unknown_in_a_row.fetch_add(1, Ordering::Relaxed) + 1;
+        if in_a_row >= MAX_UNKNOWN_IN_A_ROW { Err(error) } else { Ok(()) }
+    }
+}
+
+/// A store in memory never makes us wait, and the thread of this task also renews the leases.
+async fn let_others_run() {
+    tokio::task::yield_now().await;
+}
+
+/// Locks need fewer permissions than pruning, so a denial comes as a surprise.
+fn explain_denial(error: Error) -> Error {
+    if error.kind() != ErrorKind::PermissionDenied {
+        return error;
+    }
+    // A hint that knows the cause, such as expired credentials, stays in front.
+    let hint = match error.hint() {
+        Some(known) if !known.is_empty() => format!("{known}; {PERMISSIONS}"),
+        _ => PERMISSIONS.to_owned(),
+    };
+    error.with_hint(hint)
 }

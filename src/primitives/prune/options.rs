@@ -59,6 +59,9 @@ impl PruneOptions {
 
     /// Whether to delete latches and the rounds of barriers. A deleted latch is closed and has no
     /// arrivals, so a process that waits for it afterwards would wait forever. Default: no.
+    ///
+    /// A closed latch stays if a member has arrived recently. A run over the whole store also deletes
+    /// old arrival objects that belong to no latch, which a dry run does not count.
     pub fn latches(mut self, on: bool) -> Self {
         self.rules.latches = on;
         self

@@ -109,6 +109,31 @@ impl PruneProgress {
     pub(super) fn begin(&self, is_dry_run: bool) {
         *self.report.lock() = PruneReport { is_dry_run, ..PruneReport::default() };
     }
+
+    pub(super) fn set_unfit(&self, unfit: Option<Error>) {
+        self.report.lock().unfit = unfit;
+    }
+
+    pub(super) fn count(&self, fate: Fate) {
+        let mut report = self.report.lock();
+        match fate {
+            Fate::Deleted(kind) => *report.deleted.entry(kind).or_default() += 1,
+            Fate::Kept(reason) => *report.kept.entry(reason).or_default() += 1,
+            Fate::Unknown => report.unknown += 1,
+            Fate::Absent => {}
+        }
+    }
+}
+
+/// What became of one object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fate {
+    Deleted(PrunedKind),
+    Kept(KeptReason),
+    /// The store gave no clear answer.
+    Unknown,
+    /// It has gone since it was listed.
+    Absent,
 }
 
 fn message_or_null<S: Serializer>(error: &Option<Error>, serializer: S) -> Result<S::Ok, S::Error> {

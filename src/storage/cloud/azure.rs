@@ -7,6 +7,7 @@ use url::Url;
 
 use crate::storage::backend::{Backend, OpenedStore};
 use crate::storage::cloud::build::{build_store, configured_builder, finish};
+use crate::storage::cloud::conditional_delete::{Azure, deleter};
 use crate::storage::cloud::credentials::ProviderSource;
 use crate::storage::cloud::credentials::client::CredentialConnector;
 use crate::storage::cloud::settings::{Settings, Variables, take_option};
@@ -54,8 +55,14 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
         connector,
         CREDENTIAL_HELP
     );
+    let built = finish(built, CREDENTIAL_HELP, &settings)?;
+
+    // Only the emulator works without the name of an account.
+    let account = location::azure::account_in(url).or(settings.get("azure_storage_account_name"));
+    let provider = Azure { account: account.unwrap_or("devstoreaccount1").to_owned() };
     Ok(OpenedStore {
-        objects: finish(built, CREDENTIAL_HELP, &settings)?,
+        objects: Arc::new(built.store.clone()),
+        deleter: Some(deleter(provider, built, settings.is_on("azure_skip_signature"))),
         // Azure gives each write a new ETag, whatever its body.
         backend: Backend::Cloud { has_digest_etags: false },
         // The identity tells whether two opened stores are the same. Only AWS has profiles.

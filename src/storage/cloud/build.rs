@@ -5,11 +5,12 @@
 
 use std::cmp::Reverse;
 use std::error::Error as StdError;
-use std::sync::Arc;
 use std::time::Duration;
 
-use object_store::{ClientOptions, ObjectStore, RetryConfig};
+use object_store::client::HttpClient;
+use object_store::{ClientOptions, RetryConfig};
 
+use crate::storage::cloud::credentials::refusal::Reauthenticating;
 use crate::storage::cloud::credentials::without_quoted_input;
 use crate::storage::cloud::settings::Settings;
 use crate::storage::transport::hints;
@@ -21,6 +22,12 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The hint if the program's own credentials fail.
 pub(super) const OWN_CREDENTIAL_HELP: &str = "check the credential provider of this program";
+
+/// A store that signs with credentials of the type `C`, and the client that sends its requests.
+pub(super) struct BuiltStore<C> {
+    pub(super) store: Reauthenticating<C>,
+    pub(super) client: HttpClient,
+}
 
 /// Makes a builder of the given type, with our defaults and then the user's [`Settings`].
 macro_rules! configured_builder {
@@ -47,7 +54,7 @@ macro_rules! build_store {
     ($builder:expr, $options:expr, $own:expr, $source:expr, $connector:expr, $help:expr) => {{
         use std::sync::Arc;
 
-        use $crate::storage::cloud::build::OWN_CREDENTIAL_HELP;
+        use $crate::storage::cloud::build::{BuiltStore, OWN_CREDENTIAL_HELP};
         use $crate::storage::cloud::connector::StoreConnector;
         use $crate::storage::cloud::credentials::cache::CachedCredentials;
         use $crate::storage::cloud::credentials::refusal::Reauthenticating;
@@ -72,11 +79,13 @@ macro_rules! build_store {
         source.and_then(|source| {
             let cached = CachedCredentials::new(source, $connector, help, $options.clock.clone());
             let cached = Arc::new(cached);
+            let store_connector = StoreConnector::new($options.clock.clone());
             let store = $builder
-                .with_http_connector(StoreConnector::new($options.clock.clone()))
+                .with_http_connector(store_connector.clone())
                 .with_credentials(cached.clone())
                 .build()?;
-            Ok(Reauthenticating::new(store, cached))
+            let client = store_connector.last_client().expect("a built store has a client");
+            Ok(BuiltStore { store: Reauthenticating::new(store, cached), client })
         })
     }};
 }
@@ -86,14 +95,14 @@ pub(super) use build_store;
 ///
 /// # Errors
 /// The builder has failed, or the store that it has built could send no request.
-pub(super) fn finish<S: ObjectStore, K>(
-    built: object_store::Result<S>,
+pub(super) fn finish<C, K>(
+    built: object_store::Result<BuiltStore<C>>,
     credential_help: &str,
     settings: &Settings<K>,
-) -> Result<Arc<dyn ObjectStore>> {
+) -> Result<BuiltStore<C>> {
     reject_plain_http(settings)?;
 
-    let objects = built.map_err(|error| {
+    built.map_err(|error| {
         let fault = without_values(&error, settings);
         // This only chooses the hint. The two phrases are how `object_store` reports a value that
         // it cannot parse, and options from which it can make no HTTP client. Its other complaints
@@ -108,8 +117,7 @@ pub(super) fn finish<S: ObjectStore, K>(
         Error::new(ErrorKind::InvalidUrl, "the store's URL or options are incomplete or wrong")
             .with_hint(hint)
             .caused_by(fault)
-    })?;
-    Ok(Arc::new(objects))
+    })
 }
 
 /// Refuses an endpoint with plain HTTP unless the settings allow it. The builders accept such an

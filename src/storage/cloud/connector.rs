@@ -9,8 +9,8 @@
 //! without notice: idle ones, and MinIO each one on which it has rejected a write. Such a server
 //! has usually not read the request. If it has, the duplicate does no harm, because our writes are
 //! conditional, and the count of sends tells the transport not to trust an error (hazard H1). A
-//! deletion has no condition, but is for objects that we are done with, such as an ended session,
-//! and never for a lock's record.
+//! deletion either has a condition too, or is for an object that we are done with, such as an ended
+//! session.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,6 +30,7 @@ use object_store::client::{
 };
 
 use crate::runtime::clock::{BootTime, Clock, WallTime};
+use crate::runtime::mutex::Mutex;
 use crate::storage::cloud::connections::{Connections, STORED_ENCODING, was_closed, was_unpacked};
 use crate::storage::time_bounds::{DateMonitor, RESOLUTION};
 use crate::storage::transport::hints::{self, NoConnection, UnusableResponse};
@@ -50,14 +51,21 @@ const MAX_READ_SENDS: u32 = 5;
 const MAX_WRITE_SENDS: u32 = 2;
 
 /// Makes the client for requests to the store.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct StoreConnector {
     clock: Arc<dyn Clock>,
+    last_client: Arc<Mutex<Option<HttpClient>>>,
 }
 
 impl StoreConnector {
     pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { clock }
+        Self { clock, last_client: Arc::default() }
+    }
+
+    /// The client that this connector or a clone has made last. A builder makes that of its store
+    /// after any that are for credentials.
+    pub(super) fn last_client(&self) -> Option<HttpClient> {
+        self.last_client.lock().clone()
     }
 }
 
@@ -65,7 +73,7 @@ impl StoreConnector {
 /// before the first request. It fails if the options make no HTTP client, as with a bad proxy URL.
 impl HttpConnector for StoreConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(ObservingClient {
+        let client = HttpClient::new(ObservingClient {
             connections: Connections::new(options.clone(), Arc::clone(&self.clock))?,
             configured_proxy: options.get_config_value(&ClientConfigKey::ProxyUrl),
             clock: Arc::clone(&self.clock),
@@ -76,7 +84,9 @@ impl HttpConnector for StoreConnector {
             requires_valid_certificate: options
                 .get_config_value(&ClientConfigKey::AllowInvalidCertificates)
                 .is_none_or(|allows_invalid| allows_invalid == "false"),
-        }))
+        });
+        *self.last_client.lock() = Some(client.clone());
+        Ok(client)
     }
 }
 
@@ -148,7 +158,7 @@ impl ObservingClient {
 
     /// Sends the request once, and notes that and the response in its exchange.
     async fn send_once(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
-        // Listings and deletions carry no exchange, so they get one that nobody reads.
+        // Listings and plain deletions carry no exchange, so they get one that nobody reads.
         let exchange = request.extensions().get::<SharedExchange>().cloned().unwrap_or_default();
 
         // We count before we send. A timeout drops this future, and a count of zero would then tell

@@ -8,6 +8,7 @@ use url::Url;
 
 use crate::storage::backend::{Backend, OpenedStore};
 use crate::storage::cloud::build::{build_store, configured_builder, finish};
+use crate::storage::cloud::conditional_delete::{Google, deleter};
 use crate::storage::cloud::credentials::client::CredentialConnector;
 use crate::storage::cloud::credentials::google::TokenExchange;
 use crate::storage::cloud::location;
@@ -54,8 +55,10 @@ pub(in crate::storage) fn open(url: &Url, options: &OpenOptions) -> Result<Opene
     }
     let built =
         build_store!(builder, options, options.credentials.gcp, source, connector, CREDENTIAL_HELP);
+    let built = finish(built, CREDENTIAL_HELP, &settings)?;
     Ok(OpenedStore {
-        objects: finish(built, CREDENTIAL_HELP, &settings)?,
+        objects: Arc::new(built.store.clone()),
+        deleter: Some(deleter(Google, built, settings.is_on("google_skip_signature"))),
         // Conditions compare the generation number, which is new for each write.
         backend: Backend::Cloud { has_digest_etags: false },
         // The identity tells whether two opened stores are the same. Only AWS has profiles.

@@ -9,12 +9,14 @@
 //! 3. [`build`] makes the client, without the retries and timeouts of `object_store`. It gets our
 //!    HTTP [`connector`], which observes each request and replaces dead [`connections`], and
 //!    [`credentials`] that survive a short outage of their source.
+//! 4. [`conditional_delete`] adds the one request that `object_store` lacks.
 
 #[cfg(feature = "aws-base")]
 mod aws_profile;
 #[cfg(feature = "azure-base")]
 pub(super) mod azure;
 mod build;
+mod conditional_delete;
 #[cfg(feature = "azure-base")]
 mod connection_string;
 mod connections;

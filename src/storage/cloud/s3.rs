@@ -13,6 +13,7 @@ use url::Url;
 use crate::storage::backend::{Backend, OpenedStore};
 use crate::storage::cloud::aws_profile::{PROFILE_OPTION, Profile, ProfileChoice, is_true};
 use crate::storage::cloud::build::{build_store, configured_builder, finish};
+use crate::storage::cloud::conditional_delete::{Amazon, deleter};
 use crate::storage::cloud::credentials::aws::{AwsSources, CREDENTIAL_HELP};
 use crate::storage::cloud::credentials::client::CredentialConnector;
 use crate::storage::cloud::location;
@@ -64,6 +65,8 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
     // could be handed to a process of this host whose bucket has the same name in another account.
     let identity = address.identity(&settings, Some(choice.name()));
 
+    let provider = provider_for_deletes(&builder, &settings);
+
     let connector = CredentialConnector::new(options.clock.clone());
     let source = if settings_decide_signing {
         None
@@ -72,13 +75,34 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
     };
     let built =
         build_store!(builder, options, options.credentials.aws, source, connector, CREDENTIAL_HELP);
+    let built = finish(built, CREDENTIAL_HELP, &settings)?;
+    let skips_signature = settings.is_on("aws_skip_signature");
     Ok(OpenedStore {
-        objects: finish(built, CREDENTIAL_HELP, &settings)?,
+        objects: Arc::new(built.store.clone()),
+        deleter: provider.map(|provider| deleter(provider, built, skips_signature)),
         // An ETag of S3 is usually a digest of the body, so equal bodies get equal versions.
         backend: Backend::Cloud { has_digest_etags: true },
         identity: Some(identity),
         prefix: address.prefix,
         queue: Arc::default(),
+    })
+}
+
+/// How to sign a conditional delete. `None` for a directory bucket, whose requests `object_store` signs
+/// with a session that it keeps to itself.
+fn provider_for_deletes(
+    builder: &AmazonS3Builder,
+    settings: &Settings<AmazonS3ConfigKey>,
+) -> Option<Amazon> {
+    let express = builder.get_config_value(&AmazonS3ConfigKey::S3Express);
+    if settings.is_on("aws_s3_express") || express.as_deref() == Some("true") {
+        return None;
+    }
+    let payer = settings.get("aws_request_payer").unwrap_or_default();
+    Some(Amazon {
+        region: builder.get_config_value(&AmazonS3ConfigKey::Region)?,
+        requester_pays: settings.is_on("aws_request_payer")
+            || payer.eq_ignore_ascii_case("requester"),
     })
 }
 

@@ -43,6 +43,7 @@ use crate::runtime::clock::{self, BootTime, Clock};
 use crate::runtime::mutex::Mutex;
 use crate::runtime::rng::Randomness;
 use crate::storage::backend::{Backend, Delivery, OpenedStore};
+use crate::storage::conditional_delete::{DeleteTarget, Deleter, unsupported};
 use crate::storage::time_bounds::StoreTimeBounds;
 use crate::storage::transport::error::{MissingETag, RequestError};
 use crate::storage::transport::pacer::Pacer;
@@ -67,6 +68,7 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Debug)]
 pub(super) struct Transport {
     objects: Arc<dyn ObjectStore>,
+    deleter: Option<Deleter>,
     backend: Backend,
     delivery: Delivery,
     prefix: Path,
@@ -122,6 +124,8 @@ enum RequestKind {
     Create,
     Update,
     Delete,
+    /// A `DELETE` with a condition.
+    DeleteIf,
 }
 
 impl RequestKind {
@@ -138,7 +142,7 @@ impl RequestKind {
             Self::Poll => "poll",
             Self::Create => "create",
             Self::Update => "update",
-            Self::Delete => "delete",
+            Self::Delete | Self::DeleteIf => "delete",
         }
     }
 }
@@ -150,7 +154,7 @@ impl Transport {
         rng: Arc<dyn Randomness>,
         timers: Timers,
     ) -> Self {
-        let OpenedStore { objects, backend, prefix, queue, .. } = opened;
+        let OpenedStore { objects, deleter, backend, prefix, queue, .. } = opened;
         let queue = match backend {
             Backend::Cloud { .. } | Backend::Directory(_) => Some(queue),
             Backend::Memory | Backend::Custom => None,
@@ -158,6 +162,7 @@ impl Transport {
         Self {
             queue,
             objects,
+            deleter,
             delivery: backend.delivery(),
             backend,
             prefix,
@@ -428,6 +433,40 @@ impl Transport {
         }
     }
 
+    /// Whether [`delete_if`](Self::delete_if) can send anything. The store may still ignore conditions.
+    pub(super) fn has_conditional_delete(&self) -> bool {
+        self.deleter.is_some()
+    }
+
+    /// Sends one conditional delete.
+    ///
+    /// # Errors
+    /// [`RequestError::PreconditionFailed`] if the object has another version, or is absent.
+    pub(super) async fn delete_if(
+        &self,
+        target: &DeleteTarget,
+        timeout: Duration,
+    ) -> Result<(), RequestError> {
+        let request = |extensions| async move {
+            match &self.deleter {
+                Some(deleter) => deleter.send(target, extensions).await,
+                None => Err(unsupported("the store has no conditional delete")),
+            }
+        };
+
+        let _slot = self.wait_for_slot(Access::Write, timeout).await?;
+        match self.send(RequestKind::DeleteIf, timeout, request).await {
+            Ok(((), Some(response))) if response.is_html_page => {
+                Err(RequestError::not_from_the_store())
+            }
+            Ok(_) => Ok(()),
+            Err(RequestError::NotFound { .. }) => {
+                Err(RequestError::PreconditionFailed("nothing to delete".into()))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     /// Tries to delete an object that does no harm if it stays. Locks work without the permission
     /// to delete, so the result is only logged, and counts in no metric or estimate.
     pub(super) async fn delete_best_effort(&self, key: &Path, timeout: Duration) {
@@ -486,7 +525,7 @@ impl Transport {
 
         // Only our connector fills in an exchange. With another backend it would stay empty, which
         // would read as "never sent", and a write that was applied could be reported as failed. The
-        // same goes for a deletion, for which `object_store` takes no extensions.
+        // same goes for a plain deletion, for which `object_store` takes no extensions.
         let mut extensions = Extensions::new();
         let shared_exchange = match self.backend {
             Backend::Cloud { .. } if kind != RequestKind::Delete => {

@@ -15,8 +15,9 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{
-    CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
-    ObjectStoreExt, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
+    CopyOptions, CredentialProvider, GetOptions, GetResult, ListResult, MultipartUpload,
+    ObjectMeta, ObjectStore, ObjectStoreExt, PutMultipartOptions, PutOptions, PutPayload,
+    PutResult, Result,
 };
 
 use crate::storage::cloud::credentials::cache::CachedCredentials;
@@ -53,8 +54,16 @@ impl<C: PartialEq + Send + Sync + 'static> Reauthenticating<C> {
         Self { store: Arc::new(store), credentials }
     }
 
+    /// The credentials with which to sign a request now.
+    pub(in crate::storage::cloud) async fn credential(&self) -> Result<Arc<C>> {
+        self.credentials.get_credential().await
+    }
+
     /// Sends the request, and once more if it was refused and there are other credentials.
-    async fn send<T, F: Future<Output = Result<T>>>(&self, request: impl Fn() -> F) -> Result<T> {
+    pub(in crate::storage::cloud) async fn send<T, F: Future<Output = Result<T>>>(
+        &self,
+        request: impl Fn() -> F,
+    ) -> Result<T> {
         let generation = self.credentials.generation();
         let refusal = match request().await {
             Err(error) if is_refusal(&error) => error,
