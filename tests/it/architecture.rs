@@ -152,6 +152,16 @@ fn only_machines_and_lease_stores_write_records() {
     assert_eq!(offenders("src/machine", &impure, &[]), [""; 0]);
 }
 
+/// A plain delete of a record could remove the entry of a holder (hazard H59).
+#[test]
+fn only_pruning_deletes_records_and_never_without_a_condition() {
+    let allowed = ["src/storage/deletion", "src/primitives/prune/"];
+    assert_eq!(offenders("src", &["delete_if_unchanged("], &allowed), [""; 0]);
+    let plain = [".delete(", "delete_ticket(", "delete_best_effort("];
+    assert_eq!(offenders("src/primitives/prune", &plain, &[]), [""; 0]);
+    assert_eq!(offenders("src", &["Method::DELETE"], &["cloud/conditional_delete.rs"]), [""; 0]);
+}
+
 #[test]
 fn clocks_and_random_numbers_have_one_source() {
     let clocks = ["Instant::now", "SystemTime::now", "tokio::time"];

@@ -20,14 +20,22 @@ fn finding<'a>(diagnosis: &'a Diagnosis, check: &str) -> &'a Finding {
 async fn supported_store_passes_every_check_and_stays_clean(test_store: TestStore) {
     let diagnosis = test_store.open().await.diagnose().await.expect("is open");
     assert!(diagnosis.is_fit(), "{diagnosis:?}");
-    assert_eq!(diagnosis.findings.len(), 13);
+    // The tests' store in memory is a store of the caller's own, which has no conditional delete.
+    let steps = if test_store.backend() == Backend::Memory { 13 } else { 14 };
+    assert_eq!(diagnosis.findings.len(), steps);
+    let is_minio = test_store.backend() == Backend::Minio;
     let recreates = test_store.recreates().await;
     for finding in &diagnosis.findings {
         // The bridge to the emulator of Google Cloud Storage ignores the condition of a read.
         let may_fail = finding.check == "read it if it has changed"
+            || is_minio && finding.check == "races of an update and a delete"
             || recreates && finding.check == "refuse an update of what is not there";
         assert!(may_fail || finding.verdict == Verdict::Passed, "{finding:?}");
         assert!(finding.error.is_none());
+    }
+    if is_minio {
+        let pruning = finding(&diagnosis, "races of an update and a delete");
+        assert_eq!(pruning.verdict, Verdict::Warning);
     }
     assert!(finding(&diagnosis, "races of 16 creates").seen.starts_with("1 of 16 won"));
     let second = test_store.open().await.diagnose().await.expect("is open");

@@ -40,6 +40,7 @@ mod one_process;
 mod pause;
 mod policies;
 mod properties;
+mod prune;
 mod queue_rwlock_semaphore;
 mod quorum;
 mod record_format;

@@ -19,7 +19,7 @@ fn fit_store_passes_all_checks() {
     let output = sandbox.output(&["doctor"]);
     assert_code(&output, 0);
     let text = stdout(&output);
-    assert_eq!(text.lines().filter(|line| line.starts_with('✓')).count(), 13, "{text}");
+    assert_eq!(text.lines().filter(|line| line.starts_with('✓')).count(), 14, "{text}");
     assert!(text.ends_with("\nVerdict: this store can hold locks.\n"), "{text}");
     // The first line is the URL, which must stay in one piece.
     assert!(text.lines().skip(1).all(|line| line.chars().count() <= 80), "{text}");
@@ -29,7 +29,7 @@ fn fit_store_passes_all_checks() {
     assert_code(&output, 0);
     let printed: Value = serde_json::from_str(&stdout(&output)).unwrap();
     assert_eq!(printed["fit"], true);
-    assert_eq!(printed["findings"].as_array().unwrap().len(), 13);
+    assert_eq!(printed["findings"].as_array().unwrap().len(), 14);
     assert_eq!(printed["findings"][0]["verdict"], "passed");
 }
 

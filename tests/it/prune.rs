@@ -1,0 +1,351 @@
+//! `Store::prune`: what it deletes, what it keeps, and that it takes no lock from a holder.
+
+mod bucket;
+mod servers;
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use leaselock::testing::FakeStore;
+use leaselock::{
+    ErrorKind, FencingToken, KeptReason, LockGuard, Payload, PruneOptions, PruneProgress,
+    PruneReport, PrunedKind, Session, Store,
+};
+use leaselock_test_support::clock::run_ready_tasks;
+use object_store::memory::InMemory;
+
+use crate::prune::bucket::Bucket;
+
+const HOUR: Duration = Duration::from_secs(3600);
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+fn options() -> PruneOptions {
+    PruneOptions::new().older_than(HOUR)
+}
+
+fn everything() -> PruneOptions {
+    options().payloads(true).crashes(true).latches(true)
+}
+
+fn counts<K: Ord, const N: usize>(pairs: [(K, u64); N]) -> BTreeMap<K, u64> {
+    BTreeMap::from(pairs)
+}
+
+/// Acquires and releases the lock `name`.
+async fn use_lock(store: &Store, name: &str) -> FencingToken {
+    store.lock(name).with(async |guard| guard.token()).await.expect("acquires")
+}
+
+async fn run_once(store: &Store, key: &str, retention: Option<Duration>) {
+    let once = store.once(key);
+    let once = if let Some(retention) = retention { once.retention(retention) } else { once };
+    let _ = once.run(async |_| Ok::<_, Infallible>(1)).await.expect("runs");
+}
+
+async fn prune(bucket: &Bucket, options: PruneOptions) -> PruneReport {
+    bucket.process().await.prune("", &options).await.expect("prunes")
+}
+
+/// Lets other tasks run until `condition` holds. The clock stands still meanwhile.
+async fn until(condition: impl Fn() -> bool) {
+    for _ in 0..1000 {
+        if condition() {
+            return;
+        }
+        run_ready_tasks().await;
+    }
+    panic!("the condition never held");
+}
+
+/// A bucket with one of everything, two hours after all its processes have crashed.
+async fn bucket_with_everything() -> Bucket {
+    let bucket = Bucket::new();
+    let store = bucket.process().await;
+
+    use_lock(&store, "free").await;
+    let _crashed = store.lock("crashed").acquire().await.expect("acquires");
+    let _long = store.lock("long-lease").ttl(DAY).acquire().await.expect("acquires");
+    let cursor = store.lock("cursor").payload(Payload::from_json_str("7").expect("is JSON"));
+    cursor.with(async |_| ()).await.expect("acquires");
+    store.latch("latch", 1).arrive("member").await.expect("arrives");
+
+    run_once(&store, "past", Some(HOUR)).await;
+    run_once(&store, "retained", Some(DAY)).await;
+    run_once(&store, "forever", None).await;
+
+    for key in ["Cargo.lock", "table.csv", ".leaselock/checked-1", ".leaselock/check-1"] {
+        bucket.create(key, "no record").await;
+    }
+    run_ready_tasks().await;
+    bucket.after(HOUR * 2)
+}
+
+#[tokio::test]
+async fn only_what_nobody_wants_goes_unless_the_user_asks_for_more() {
+    let bucket = bucket_with_everything().await;
+    use_lock(&bucket.process().await, "recent").await;
+
+    let report = prune(&bucket, options()).await;
+
+    let deleted = [(PrunedKind::Lock, 1), (PrunedKind::Once, 1), (PrunedKind::Scratch, 1)];
+    assert_eq!(report.deleted, counts(deleted));
+    let kept = [
+        KeptReason::Recent,
+        KeptReason::Held,
+        KeptReason::ResultRetained,
+        KeptReason::ResultForever,
+        KeptReason::Payload,
+        KeptReason::Crashed,
+        KeptReason::Latch,
+        KeptReason::Unreadable,
+    ];
+    assert_eq!(report.kept, counts(kept.map(|reason| (reason, 1))));
+    for reason in kept {
+        assert!(report.to_json().contains(&format!("\"{}\": 1", reason.as_str())));
+    }
+
+    let report = prune(&bucket, everything()).await;
+
+    assert_eq!(report.deleted, counts([(PrunedKind::Lock, 2), (PrunedKind::Latch, 1)]));
+    let left = [
+        ".leaselock/checked-1",
+        "Cargo.lock",
+        "forever.once",
+        "long-lease.lock",
+        "recent.lock",
+        "retained.once",
+        "table.csv",
+    ];
+    assert_eq!(bucket.keys(), left);
+}
+
+#[tokio::test]
+async fn dry_run_changes_nothing_and_counts_what_a_real_run_does() {
+    let (with_sessions, _holds) = bucket_with_sessions().await;
+    for bucket in [bucket_with_everything().await, with_sessions.after(HOUR * 2)] {
+        let before = bucket.objects();
+
+        let dry = prune(&bucket, everything().dry_run(true)).await;
+
+        assert_eq!(bucket.objects(), before);
+        let real = prune(&bucket, everything()).await;
+        assert!(dry.is_dry_run && !real.is_dry_run && real.total_deleted() > 0);
+        assert_eq!((dry.deleted, dry.kept), (real.deleted, real.kept));
+    }
+}
+
+#[tokio::test]
+async fn prefix_limits_the_run_to_its_names() {
+    let bucket = Bucket::new();
+    let store = bucket.process().await;
+    for name in ["pay/19", "pay/1999", "pay/19/x", "pay/2", "payday"] {
+        use_lock(&store, name).await;
+    }
+    run_once(&store, "pay/190", Some(HOUR)).await;
+    bucket.create(".leaselock/time-1", "").await;
+    let bucket = bucket.after(DAY);
+
+    bucket.process().await.prune("pay/19", &options()).await.expect("prunes");
+
+    assert_eq!(bucket.keys(), [".leaselock/time-1", "pay/2.lock", "payday.lock"]);
+}
+
+#[tokio::test]
+async fn age_below_an_hour_is_refused() {
+    let store = Bucket::new().process().await;
+    let too_short = options().older_than(HOUR - Duration::from_secs(1));
+    let error = store.prune("", &too_short).await.expect_err("is refused");
+    assert_eq!(error.kind(), ErrorKind::InvalidOptions);
+}
+
+/// A bucket with `count` free locks, a day after their use.
+async fn bucket_with_old_locks(count: usize) -> Bucket {
+    let bucket = Bucket::new();
+    let store = bucket.process().await;
+    for number in 0..count {
+        use_lock(&store, &format!("pay/{number}")).await;
+    }
+    bucket.after(DAY)
+}
+
+#[tokio::test]
+async fn h59_lock_that_is_acquired_between_the_read_and_the_delete_stays() {
+    let bucket = bucket_with_old_locks(1).await;
+    bucket.state().holds_deletes = true;
+
+    let acquire = async {
+        until(|| bucket.state().record_deletes == 1).await;
+        let guard = bucket.process().await.lock("pay/0").acquire().await.expect("acquires");
+        bucket.state().holds_deletes = false;
+        guard
+    };
+    let (report, guard) = tokio::join!(prune(&bucket, options()), acquire);
+
+    assert_eq!(report.kept, counts([(KeptReason::Recent, 1)]));
+    guard.renew().await.expect("is still held");
+}
+
+#[tokio::test]
+async fn process_that_remembers_a_pruned_record_gets_a_larger_token() {
+    let bucket = Bucket::new();
+    let store = bucket.process().await;
+    let before = use_lock(&store, "x").await;
+    bucket.clock.advance(DAY);
+
+    assert_eq!(prune(&bucket, options()).await.total_deleted(), 1);
+
+    assert!(use_lock(&store, "x").await > before);
+}
+
+#[tokio::test]
+async fn dropped_run_stops_and_the_next_one_deletes_the_rest() {
+    let bucket = bucket_with_old_locks(40).await;
+    let store = bucket.process().await;
+    bucket.state().holds_deletes = true;
+    let progress = PruneProgress::new();
+    let options = options();
+
+    tokio::select! {
+        _ = store.prune_with_progress("", &options, &progress) => panic!("its deletes are held"),
+        () = until(|| bucket.state().record_deletes >= 16) => {}
+    }
+    run_ready_tasks().await;
+    bucket.state().holds_deletes = false;
+    run_ready_tasks().await;
+
+    assert_eq!(bucket.state().record_deletes, 16, "no more are in flight together");
+    assert_eq!(bucket.keys().len(), 40);
+    store.prune_with_progress("", &options, &progress).await.expect("prunes");
+    assert_eq!(progress.report().deleted, counts([(PrunedKind::Lock, 40)]));
+    assert_eq!(bucket.keys(), [""; 0]);
+}
+
+#[tokio::test]
+async fn h63_store_that_lets_an_update_and_a_delete_both_succeed_loses_no_record() {
+    let bucket = bucket_with_everything().await;
+    bucket.state().has_racy_deletes = true;
+
+    let report = prune(&bucket, everything()).await;
+
+    let unfit = report.unfit.expect("fails the race");
+    assert!(format!("{unfit:#}").contains("both succeeded"), "{unfit:#}");
+    assert_eq!(bucket.state().record_deletes, 0);
+    assert_eq!(report.deleted, counts([(PrunedKind::Scratch, 1)]));
+}
+
+#[tokio::test]
+async fn store_of_the_callers_own_keeps_its_records() {
+    let store = Store::from_object_store(Arc::new(InMemory::new())).check_preconditions(false);
+    let report = store.open().await.expect("opens").prune("", &options()).await.expect("reports");
+    assert!(format!("{:#}", report.unfit.expect("is unfit")).contains("no conditional delete"));
+}
+
+/// What keeps the processes of [`bucket_with_sessions`] from releasing anything.
+type Holds = (Vec<Session>, Vec<LockGuard>, tokio::task::JoinHandle<()>);
+
+/// A bucket with two sessions and their locks, and with a waiter for the second. The session of the
+/// lock `short` has the usual TTL, and that of `long` lasts for a day.
+async fn bucket_with_sessions() -> (Bucket, Holds) {
+    let bucket = Bucket::new();
+    let store = bucket.process().await;
+    let short = store.session().open().await.expect("opens");
+    let long = store.session().ttl(DAY).open().await.expect("opens");
+    let guards = vec![
+        short.lock("short").acquire().await.expect("acquires"),
+        long.lock("long").acquire().await.expect("acquires"),
+    ];
+
+    let lock = bucket.process().await.lock("long").fair();
+    let waiter = tokio::spawn(async move { drop(lock.acquire().await) });
+    until(|| bucket.keys().iter().any(|key| key.starts_with(".leaselock/queue/"))).await;
+    (bucket, (vec![short, long], guards, waiter))
+}
+
+#[tokio::test]
+async fn h61_old_record_stays_while_its_session_lives() {
+    let (bucket, _holds) = bucket_with_sessions().await;
+    let bucket = bucket.after(HOUR * 2);
+
+    let report = prune(&bucket, options()).await;
+
+    assert_eq!(report.deleted, counts([(PrunedKind::Session, 1), (PrunedKind::Ticket, 1)]));
+    assert_eq!(report.kept, counts([(KeptReason::Held, 2), (KeptReason::Crashed, 1)]));
+
+    let report = prune(&bucket, everything()).await;
+
+    assert_eq!(report.deleted, counts([(PrunedKind::Lock, 1)]));
+    let busy = bucket.process().await.lock("long").try_acquire().await.expect_err("is held");
+    assert_eq!(busy.kind(), ErrorKind::Busy);
+}
+
+#[tokio::test]
+async fn live_sessions_and_tickets_stay() {
+    let (bucket, _holds) = bucket_with_sessions().await;
+    let report = prune(&bucket, everything()).await;
+    assert_eq!(report.deleted, counts([]));
+    assert_eq!(report.kept, counts([(KeptReason::Recent, 5)]));
+}
+
+#[tokio::test]
+async fn h64_sessions_stay_where_a_late_renewal_would_create_them_again() {
+    let (bucket, _holds) = bucket_with_sessions().await;
+    let bucket = bucket.after(DAY * 2);
+    bucket.state().updates_create = true;
+
+    let report = prune(&bucket, everything()).await;
+
+    assert!(format!("{:#}", report.unfit.expect("is unfit")).contains("creates it again"));
+    assert_eq!(report.deleted, counts([(PrunedKind::Ticket, 1)]), "that of an exclusive waiter");
+    assert_eq!(report.kept, counts([(KeptReason::UnfitStore, 4)]));
+}
+
+/// Without its ticket, the entry of the worker would look released.
+#[tokio::test]
+async fn ticket_that_shows_a_crash_stays_with_its_record() {
+    let bucket = Bucket::new();
+    let group = bucket.process().await.shards("ingest", 2);
+    let _worker = bucket.clock.passing(group.join()).await.expect("joins");
+    let bucket = bucket.after(DAY);
+
+    for _ in 0..2 {
+        let report = prune(&bucket, options().payloads(true)).await;
+        assert_eq!(report.kept, counts([(KeptReason::Crashed, 2)]));
+    }
+    prune(&bucket, everything()).await;
+
+    assert_eq!(bucket.keys(), [""; 0]);
+}
+
+#[tokio::test]
+async fn closed_latch_goes_with_its_arrivals_unless_one_is_recent() {
+    let bucket = Bucket::new();
+    let store = bucket.process().await;
+    for name in ["abandoned", "slow", "half-pruned"] {
+        store.latch(name, 3).arrive("first").await.expect("arrives");
+    }
+    let bucket = bucket.after(DAY);
+    let store = bucket.process().await;
+    store.latch("slow", 3).arrive("second").await.expect("arrives");
+    // A run was interrupted after it had deleted this record.
+    bucket.remove("half-pruned.lock");
+    assert_eq!(prune(&bucket, options()).await.deleted, counts([]));
+
+    let report = prune(&bucket, options().latches(true)).await;
+
+    assert_eq!(report.deleted, counts([(PrunedKind::Latch, 1), (PrunedKind::Arrival, 2)]));
+    assert_eq!(bucket.keys().len(), 3, "{:?}", bucket.keys());
+    assert!(store.latch("slow", 3).arrive("third").await.expect("arrives").is_open);
+}
+
+#[tokio::test]
+async fn fake_store_can_be_pruned() {
+    let fake = FakeStore::new();
+    use_lock(fake.store(), "x").await;
+    fake.advance(HOUR * 2).await;
+
+    let report = fake.store().prune("", &options()).await.expect("prunes");
+
+    assert_eq!(report.deleted, counts([(PrunedKind::Lock, 1)]));
+}

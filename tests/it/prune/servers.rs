@@ -1,0 +1,216 @@
+//! Pruning on real stores, and through a faulty network.
+
+#![allow(clippy::disallowed_methods, reason = "shifts the real time")]
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime};
+
+use futures::future::BoxFuture;
+use leaselock::clock::{BootTime, Clock, ClockReading, SystemClock};
+use leaselock::{ErrorKind, KeptReason, PruneOptions, PruneProgress, PrunedKind, Store, block_on};
+use leaselock_test_support::clock::eventually_async;
+use leaselock_test_support::emulators::Backend;
+use leaselock_test_support::on_every_http_store;
+use leaselock_test_support::proxy::{Fault, FaultProxy, RequestView, http_date};
+use leaselock_test_support::test_store::TestStore;
+
+use crate::prune::{DAY, HOUR, counts, options, use_lock};
+
+on_every_http_store!(
+    test_store => test_store;
+    old_records_go_unless_the_server_ignores_conditions,
+    young_records_are_not_read,
+);
+
+/// Names that a URL has to encode, which a signature must get right too.
+const NAMES: [&str; 3] = ["pay/1", "pay/Zoë & 100% +x=y?", "pay/a#b[c]"];
+
+/// This host's clock, a day later.
+#[derive(Debug)]
+struct Tomorrow;
+
+impl Clock for Tomorrow {
+    fn now(&self) -> ClockReading {
+        let now = SystemClock.now();
+        ClockReading { wall: now.wall.plus(DAY), ..now }
+    }
+
+    fn sleep_until(&self, until: BootTime) -> BoxFuture<'static, ()> {
+        SystemClock.sleep_until(until)
+    }
+}
+
+/// Opens the store a day later by both clocks. Requests for which `fault` has one get that instead.
+async fn open_tomorrow(
+    test_store: &TestStore,
+    fault: impl Fn(&RequestView) -> Option<Fault> + Send + Sync + 'static,
+) -> (FaultProxy, Store) {
+    let (proxy, url) = test_store.url().expect("has a URL").proxied();
+    proxy.plan(move |request| {
+        let date = http_date(SystemTime::now() + DAY);
+        match fault(request) {
+            Some(fault) => fault,
+            None if request.is_get() => Fault::AddResponseHeader("date", date),
+            // Dates that contradict each other would make the client distrust them all.
+            None => Fault::StripResponseHeader("date"),
+        }
+    });
+    let store = Store::builder(url).check_preconditions(false).clock(Arc::new(Tomorrow));
+    (proxy, store.open().await.expect("opens"))
+}
+
+fn deletes_a_record(request: &RequestView) -> bool {
+    request.method == "DELETE" && request.path.ends_with(".lock")
+}
+
+async fn old_records_go_unless_the_server_ignores_conditions(test_store: TestStore) {
+    let today = test_store.open().await;
+    let mut tokens = Vec::new();
+    for name in NAMES {
+        tokens.push(use_lock(&today, name).await);
+    }
+    let session = today.session().ttl(DAY).open().await.expect("opens");
+    let held = session.lock("pay/held").acquire().await.expect("acquires");
+    test_store.put(".leaselock/time-1", b"left over").await;
+
+    let (_proxy, tomorrow) = open_tomorrow(&test_store, |_| None).await;
+    let report = tomorrow.prune("", &options()).await.expect("prunes");
+
+    assert_eq!(report.deleted[&PrunedKind::Scratch], 1, "{report:?}");
+    if test_store.backend() == Backend::Minio {
+        let unfit = report.unfit.as_ref().expect("MinIO ignores the condition");
+        assert_eq!(unfit.kind(), ErrorKind::UnfitStore);
+        assert!(format!("{unfit:#}").contains("condition of a delete is ignored"), "{unfit:#}");
+        assert!(unfit.hint().expect("has one").contains("lifecycle"));
+        assert_eq!(report.total_deleted(), 1, "{report:?}");
+        assert_eq!(today.lock(NAMES[0]).inspect().await.expect("reads").history.len(), 1);
+        return;
+    }
+
+    assert!(report.unfit.is_none(), "{report:?}");
+    assert_eq!(report.deleted[&PrunedKind::Lock], 3, "{report:?}");
+    assert_eq!(report.kept, counts([(KeptReason::Held, 2)]), "the lock and its session");
+    held.renew().await.expect("is still held");
+    for (name, token) in NAMES.into_iter().zip(tokens) {
+        assert!(today.lock(name).inspect().await.expect("reads").history.is_empty());
+        assert!(use_lock(&tomorrow, name).await > token);
+    }
+}
+
+async fn young_records_are_not_read(test_store: TestStore) {
+    use_lock(&test_store.open().await, "pay/1").await;
+    let (proxy, url) = test_store.url().expect("has a URL").proxied();
+    let store = Store::builder(url).check_preconditions(false).open().await.expect("opens");
+
+    let report = store.prune("pay/", &options()).await.expect("prunes");
+
+    assert_eq!(report.kept, counts([(KeptReason::Recent, 1)]));
+    assert!(!proxy.log().iter().any(|entry| entry.path.ends_with(".lock")));
+}
+
+#[tokio::test]
+async fn free_records_in_memory_and_in_a_directory_go() {
+    for backend in [Backend::Memory, Backend::File] {
+        let url = backend.fresh_url().expect("needs no emulator");
+        let store = leaselock::open(&url).await.expect("opens");
+        let token = use_lock(&store, "pay/1").await;
+        let held = store.lock("pay/held").ttl(HOUR).acquire().await.expect("acquires");
+
+        // The record stays until the store's time has passed its first token.
+        let any_age = PruneOptions::new().allow_any_age().older_than(Duration::ZERO);
+        eventually_async("the free record is deleted", async || {
+            let report = store.prune("", &any_age).await.expect("prunes");
+            assert!(report.unfit.is_none(), "{report:?}");
+            report.deleted == counts([(PrunedKind::Lock, 1)])
+        })
+        .await;
+
+        held.renew().await.expect("is still held");
+        assert!(store.lock("pay/1").inspect().await.expect("reads").history.is_empty());
+        assert!(use_lock(&store, "pay/1").await > token);
+    }
+}
+
+#[test]
+fn program_without_async_can_prune() {
+    let store = block_on(leaselock::open("memory:///")).expect("opens");
+    block_on(use_lock(&store, "x"));
+    let report = block_on(store.prune("", &options())).expect("prunes");
+    assert_eq!(report.kept, counts([(KeptReason::Recent, 1)]));
+}
+
+/// A store with `count` free locks.
+async fn used_today(backend: Backend, count: usize) -> Option<TestStore> {
+    let test_store = TestStore::on(backend)?;
+    let store = test_store.open().await;
+    for number in 0..count {
+        use_lock(&store, &format!("pay/{number}")).await;
+    }
+    Some(test_store)
+}
+
+/// The second attempt finds no object, to which S3 answers 404 and Azure 412.
+#[tokio::test]
+async fn delete_whose_answer_was_lost_counts_as_done() {
+    for backend in [Backend::Ministack, Backend::Azurite] {
+        let Some(test_store) = used_today(backend, 1).await else { continue };
+        let has_failed = AtomicBool::new(false);
+        let (proxy, store) = open_tomorrow(&test_store, move |request| {
+            if deletes_a_record(request) && !has_failed.swap(true, Ordering::SeqCst) {
+                return Some(Fault::CommitThenClose);
+            }
+            None
+        })
+        .await;
+
+        let report = store.prune("pay/", &options()).await.expect("prunes");
+
+        assert_eq!(report.deleted, counts([(PrunedKind::Lock, 1)]), "{report:?}");
+        assert!(proxy.log().iter().any(|entry| entry.fault == Fault::CommitThenClose.name()));
+    }
+}
+
+#[tokio::test]
+async fn delete_without_any_answer_counts_as_unknown() {
+    let Some(test_store) = used_today(Backend::Ministack, 1).await else { return };
+    let fault = |request: &RequestView| deletes_a_record(request).then_some(Fault::CloseBefore);
+    let (_proxy, store) = open_tomorrow(&test_store, fault).await;
+
+    let report = store.prune("pay/", &options()).await.expect("goes on");
+
+    assert_eq!((report.unknown, report.total_deleted(), report.total_kept()), (1, 0, 0));
+}
+
+#[tokio::test]
+async fn first_denial_ends_the_run_with_a_hint() {
+    let Some(test_store) = used_today(Backend::Ministack, 24).await else { return };
+    let fault = |request: &RequestView| deletes_a_record(request).then_some(Fault::Status(403));
+    let (proxy, store) = open_tomorrow(&test_store, fault).await;
+    let progress = PruneProgress::new();
+
+    let error = store.prune_with_progress("", &options(), &progress).await.expect_err("is denied");
+
+    assert_eq!(error.kind(), ErrorKind::PermissionDenied, "{error:?}");
+    assert!(error.hint().expect("has one").contains("to delete records"), "{error:?}");
+    assert_eq!(progress.report().total_deleted(), 0);
+    let denied = proxy.log().iter().filter(|entry| entry.status == Some(403)).count();
+    assert!(denied <= 16, "{denied} is more than were in flight together");
+}
+
+/// LocalStack answers like this.
+#[tokio::test]
+async fn server_that_knows_no_conditional_delete_is_unfit() {
+    let Some(test_store) = used_today(Backend::Ministack, 1).await else { return };
+    let fault = |request: &RequestView| {
+        let is_conditional_delete =
+            request.method == "DELETE" && request.header("if-match").is_some();
+        is_conditional_delete.then_some(Fault::Status(501))
+    };
+    let (_proxy, store) = open_tomorrow(&test_store, fault).await;
+
+    let report = store.prune("", &options()).await.expect("reports");
+
+    assert!(report.unfit.is_some());
+    assert_eq!(report.kept, counts([(KeptReason::UnfitStore, 1)]));
+}
