@@ -32,6 +32,7 @@ use object_store::{
 
 use crate::file_system::FileSystem;
 pub use crate::file_system::is_local;
+use crate::list::Walk;
 use crate::object::{DirectoryObject, ObservedObject, Staged};
 pub use crate::path::DirectoryError;
 use crate::path::{Root, STORE, file_error, generic, not_found};
@@ -186,6 +187,53 @@ impl DirectoryStore {
         self.run(move |inner, _| inner.delete_if(&location, &e_tag)).await
     }
 
+    /// Lists the objects below `folder` whose keys continue with `start` after the folder's slash.
+    /// `start` is a part of one name, such as `19` for `payments/1999`, and may be empty.
+    ///
+    /// Each page takes a few file operations, however large the tree is, so a caller can tell a
+    /// file system that hangs from a long listing. A page may therefore be empty. Nothing is read
+    /// ahead of the caller, and the memory does not grow with the number of objects.
+    ///
+    /// The objects are sorted by key if no directory has more than 1,024 entries. An object that is
+    /// created or deleted during the listing may be missing, and one that is deleted and created
+    /// again may appear twice. All others appear once.
+    ///
+    /// # Errors
+    ///
+    /// An error is the last item.
+    ///
+    /// - [`Error::PermissionDenied`]: this user cannot read a directory, or an object is damaged.
+    /// - [`Error::Generic`]: any other failure of the file system.
+    pub fn list_pages(
+        &self,
+        folder: &Path,
+        start: &str,
+    ) -> BoxStream<'static, Result<Vec<ObjectMeta>>> {
+        let folder = folder.clone();
+        let start = start.to_owned();
+        let begun = self.run(move |inner, _| Walk::begin(inner, folder, start));
+
+        let store = self.clone();
+        let pages = async move {
+            Ok::<_, Error>(stream::try_unfold(begun.await?, move |walk| {
+                store.clone().next_page(walk)
+            }))
+        };
+        stream::once(pages).try_flatten().boxed()
+    }
+
+    /// The next page, and the rest of the `walk`. `None` after the last page.
+    async fn next_page(self, mut walk: Walk) -> Result<Option<(Vec<ObjectMeta>, Walk)>> {
+        if walk.is_finished() {
+            return Ok(None);
+        }
+        self.run(move |inner, _| {
+            let page = walk.next_page(inner)?;
+            Ok(Some((page, walk)))
+        })
+        .await
+    }
+
     /// Runs `work` on a thread of this directory.
     fn run<T, W>(&self, work: W) -> impl Future<Output = Result<T>> + use<T, W>
     where
@@ -255,15 +303,15 @@ impl ObjectStore for DirectoryStore {
         locations.map(delete).buffered(10).boxed()
     }
 
+    /// See [`list_pages`](Self::list_pages) for the order.
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        let prefix = prefix.cloned().unwrap_or_default();
-        let listed = stream::once(self.run(move |inner, _| inner.list_all(&prefix)));
-        listed.map_ok(|objects| stream::iter(objects).map(Ok)).try_flatten().boxed()
+        let pages = self.list_pages(&prefix.cloned().unwrap_or_default(), "");
+        pages.map_ok(|objects| stream::iter(objects).map(Ok)).try_flatten().boxed()
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
         let prefix = prefix.cloned().unwrap_or_default();
-        self.run(move |inner, _| inner.list_level(&prefix)).await
+        self.run(move |inner, _| inner.list_level(prefix)).await
     }
 
     /// Copies the attributes, too.
