@@ -23,7 +23,7 @@ use crate::record::{
     to_pretty_json,
 };
 use crate::runtime::clock::WallTime;
-use crate::storage::{RecordStore, StoreTimeBounds};
+use crate::storage::{ListedRecord, RecordStore, StoreTimeBounds};
 use crate::types::error::{Error, ErrorKind};
 use crate::types::holder::{HolderId, Owner};
 use crate::types::token::FencingToken;
@@ -64,6 +64,28 @@ pub struct LockInfo {
     pub last_modified: Option<SystemTime>,
     /// Why the record is unreadable.
     pub problem: Option<String>,
+}
+
+/// What a [listing of names](crate::Listing::names) shows of a record without reading it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct ListedName {
+    /// The lock's name, or the work's key.
+    pub name: String,
+    /// Whether it is the key of work that runs [once](crate::Store::once). Otherwise it names a
+    /// lock, a read-write lock, a semaphore or a latch, which a listing cannot tell apart.
+    #[serde(rename = "once")]
+    pub is_once: bool,
+    /// The time of the last write, by the store's clock, if the store's listings report it.
+    #[serde(serialize_with = "rfc3339_or_null")]
+    pub last_modified: Option<SystemTime>,
+}
+
+impl ListedName {
+    pub(crate) fn from_listed(record: ListedRecord) -> Self {
+        let last_modified = record.last_modified().map(SystemTime::from);
+        Self { name: record.name, is_once: record.kind == Kind::Once, last_modified }
+    }
 }
 
 /// The state of a lock.

@@ -127,7 +127,7 @@ mod types;
 
 pub use blocking::block_on;
 pub use driver::client::ShutdownReport;
-pub use inspect::{HolderInfo, LockInfo, LockState, WaiterInfo};
+pub use inspect::{HolderInfo, ListedName, LockInfo, LockState, WaiterInfo};
 pub use lease::guard::{LockGuard, ReleaseOutcome};
 pub use lease::options::PollPolicy;
 pub use lease::state::{LeasePhase, LeaseStatus, LeaseWatch, LossReason};
@@ -138,6 +138,7 @@ pub use primitives::detached::DetachedLease;
 pub use primitives::election::{Election, Leader, Leadership};
 pub use primitives::forget::Forget;
 pub use primitives::latch::{Barrier, Latch, LatchInfo};
+pub use primitives::listing::Listing;
 pub use primitives::lock::Lock;
 pub use primitives::lock_all::{MultiLock, MultiLockGuard};
 pub use primitives::once::Once;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use futures::Stream;
+use futures::{Stream, TryStreamExt};
 use leaselock_check::Depth;
 use object_store::ObjectStore;
 use object_store::path::Path;
@@ -24,6 +24,7 @@ use crate::fencing::Objects;
 use crate::inspect::LockInfo;
 use crate::primitives::election::Election;
 use crate::primitives::latch::{Barrier, Latch};
+use crate::primitives::listing::Listing;
 use crate::primitives::lock::Lock;
 use crate::primitives::lock_all::MultiLock;
 use crate::primitives::once::Once;
@@ -277,19 +278,21 @@ impl Store {
         self.client.call(async move { Ok(store.diagnose_together(&name, limit).await) }).await
     }
 
-    /// Lists every lock whose name starts with `prefix`, and reads up to 16 records at a time.
-    ///
-    /// With [`TaskRuntime::Current`], call it within that runtime.
+    /// A listing of the locks and of the work that runs [once](Self::once) whose names start with
+    /// `prefix`, which may be any text. The three methods below are short forms of it.
+    pub fn listing(&self, prefix: impl Into<String>) -> Listing {
+        Listing::new(Arc::clone(&self.client), prefix.into())
+    }
+
+    /// Reads the record of every lock whose name starts with `prefix`.
     ///
     /// # Errors
-    /// Errors are items of the stream. A record that cannot be read does not end the listing. Any
-    /// other error is the last item: the store refused to list, sent nothing for 20 seconds, or the
-    /// handle was shut down. A listing without an error is complete.
+    /// Errors are items of the stream, as in [`Listing::records`].
     pub fn list(
         &self,
         prefix: &str,
     ) -> impl Stream<Item = Result<LockInfo>> + Send + Unpin + use<> {
-        self.client.list(Kind::Lock, prefix)
+        self.listing(prefix).only_locks().records()
     }
 
     /// As [`list`](Self::list), for the keys of work that runs [once](Self::once).
@@ -297,22 +300,18 @@ impl Store {
         &self,
         prefix: &str,
     ) -> impl Stream<Item = Result<LockInfo>> + Send + Unpin + use<> {
-        self.client.list(Kind::Once, prefix)
+        self.listing(prefix).only_once().records()
     }
 
-    /// Lists the names of all locks that start with `prefix`, in the store's order. It reads no
-    /// records, and runs a little ahead of its reader.
-    ///
-    /// With [`TaskRuntime::Current`], call it within that runtime.
+    /// Lists the names of all locks that start with `prefix`, and reads no records.
     ///
     /// # Errors
-    /// An error is the last item, as in [`list`](Self::list). A listing without an error is
-    /// complete.
+    /// An error is the last item, as in [`Listing::names`].
     pub fn list_names(
         &self,
         prefix: &str,
     ) -> impl Stream<Item = Result<String>> + Send + Unpin + use<> {
-        self.client.names(prefix)
+        self.listing(prefix).only_locks().names().map_ok(|listed| listed.name)
     }
 
     /// Deletes the old records whose names start with `prefix`, and reports what it kept and why.

@@ -11,13 +11,14 @@ use crate::driver::acquire::AcquireHandle;
 use crate::driver::dead_if::DeadIf;
 pub use crate::driver::guards::ShutdownReport;
 use crate::driver::host::QueueHandoff;
+use crate::driver::list::Selection;
 use crate::driver::outcome::AcquireOutcome;
 use crate::driver::record::{Driver, HostHandoff, RecordHandle, RecordUse};
 use crate::driver::services::{HostFeatures, Services};
 use crate::driver::sessions::SessionHandle;
 pub(crate) use crate::driver::slot_cache::IDLE_RECORDS;
 use crate::driver::{execute, list, sessions, telemetry};
-use crate::inspect::LockInfo;
+use crate::inspect::{ListedName, LockInfo};
 use crate::lease::guard::{LeaseBackend, LockGuard};
 use crate::lease::options::{LeaseConfig, LockOptions};
 use crate::lease::state::LeaseState;
@@ -116,20 +117,17 @@ impl Client {
     /// and writes nothing. An absent or corrupt record is no error, and is shown as such.
     pub(crate) async fn inspect(&self, kind: Kind, name: &str) -> Result<LockInfo> {
         let key = key::key_of(kind, &self.store.prefix, name)?;
-        self.call(list::read(Arc::clone(&self.store), Ok((name.to_owned(), key)))).await
+        self.call(list::read(Arc::clone(&self.store), name.to_owned(), key)).await
     }
 
-    /// Reads all records at the keys of this kind whose names start with `prefix`. Locks,
-    /// read-write locks, semaphores and latches share their keys, so any of these kinds lists them
-    /// all. Records stay after a release, so free locks are listed too.
-    pub(crate) fn list(&self, kind: Kind, prefix: &str) -> BoxStream<'static, Result<LockInfo>> {
-        list::records(&self.services, kind, prefix)
+    /// Reads the selected records. Records stay after a release, so free locks are listed too.
+    pub(crate) fn list(&self, selection: Selection) -> BoxStream<'static, Result<LockInfo>> {
+        list::records(&self.services, selection)
     }
 
-    /// The names that start with `prefix` of all locks, read-write locks, semaphores and latches
-    /// that have a record, whether they are held or not. This reads no record.
-    pub(crate) fn names(&self, prefix: &str) -> BoxStream<'static, Result<String>> {
-        list::names(&self.services, prefix)
+    /// The names of the selected records, whether they are held or not. This reads no record.
+    pub(crate) fn names(&self, selection: Selection) -> BoxStream<'static, Result<ListedName>> {
+        list::names(&self.services, selection)
     }
 
     /// The items that a new task sends, at most `capacity` ahead of the reader. The task ends when

@@ -1,5 +1,4 @@
-//! Listings: [`Store::list`](crate::Store::list) and
-//! [`Store::list_names`](crate::Store::list_names).
+//! Listings of records and of their names, for [`Listing`](crate::Listing).
 //!
 //! A task of the library lists and reads, and sends the results to the caller's stream. That task
 //! can end early, by a shutdown or a panic, and a closed channel would then look like a complete
@@ -16,11 +15,11 @@ use object_store::path::Path;
 use tokio::sync::mpsc;
 
 use crate::driver::services::Services;
-use crate::inspect::{LockInfo, LockState};
+use crate::inspect::{ListedName, LockInfo, LockState};
 use crate::lease::options::DEFAULT_REQUEST_TIMEOUT;
 use crate::protocol::admission::queue::{ListedTicket, Listing};
 use crate::record::{HolderEntry, Kind, Record, SessionAddress, Ticket, key};
-use crate::storage::{Read, RecordStore, StoreTimeBounds};
+use crate::storage::{ListedRecord, Read, RecordStore, StoreTimeBounds};
 use crate::types::error::{Error, ErrorKind, Result, shut_down};
 use crate::types::holder::HolderId;
 use crate::types::time::WallTime;
@@ -30,8 +29,19 @@ use crate::types::time::WallTime;
 /// if the caller stops early.
 const READ_AHEAD: usize = 16;
 
-/// A lock's name and the key of its record, or the error of the store's listing.
-type Listed = Result<(String, Path)>;
+/// A record, or the error of the store's listing.
+type Listed = Result<ListedRecord>;
+
+/// Which records a listing is about.
+#[derive(Clone, Debug)]
+pub(crate) struct Selection {
+    /// What their names start with.
+    pub(crate) prefix: String,
+    /// [`Kind::Once`], or [`Kind::Lock`] for all kinds that share the keys of locks. `None` is both.
+    pub(crate) kind: Option<Kind>,
+    /// How long ago they were last written at most.
+    pub(crate) since: Option<Duration>,
+}
 
 /// What the task of a listing sends.
 enum Message<T> {
@@ -39,32 +49,39 @@ enum Message<T> {
     End,
 }
 
-/// Reads all records at the keys of this kind whose names start with `prefix`. Locks, read-write
-/// locks, semaphores and latches share their keys, so any of these kinds lists them all. Records
-/// stay after a release, so free locks are listed too.
+/// Reads the selected records. Records stay after a release, so free locks are listed too.
 pub(super) fn records(
     services: &Arc<Services>,
-    kind: Kind,
-    prefix: &str,
+    selection: Selection,
 ) -> BoxStream<'static, Result<LockInfo>> {
     let store = Arc::clone(&services.store);
-    listing(services, kind, prefix, move |listed| read(Arc::clone(&store), listed))
+    let records = listing(services, selection, move |listed| {
+        let store = Arc::clone(&store);
+        async move {
+            let listed = listed?;
+            read(store, listed.name, listed.object.location).await
+        }
+    });
+    // Such a record was deleted after it was listed, and a later listing would not have it either.
+    records.try_filter(|info| ready(info.state != LockState::Absent)).boxed()
 }
 
-/// The names that start with `prefix` of all locks, held or not. This reads no record, so it
-/// includes read-write locks, semaphores and latches, whose keys look the same.
-pub(super) fn names(services: &Arc<Services>, prefix: &str) -> BoxStream<'static, Result<String>> {
-    listing(services, Kind::Lock, prefix, |listed| ready(listed.map(|(name, _key)| name)))
+/// The names of the selected records. This reads none of them.
+pub(super) fn names(
+    services: &Arc<Services>,
+    selection: Selection,
+) -> BoxStream<'static, Result<ListedName>> {
+    listing(services, selection, |listed| ready(listed.map(ListedName::from_listed)))
 }
 
 /// Reads one record for display. A corrupt record is no error, but is shown as unreadable, so that
 /// an operator can find it in a listing.
-pub(crate) async fn read(store: Arc<RecordStore>, listed: Listed) -> Result<LockInfo> {
-    let (name, key) = listed?;
+pub(crate) async fn read(store: Arc<RecordStore>, name: String, key: Path) -> Result<LockInfo> {
     let mut read = read_record(&store, &key).await?;
     // A reader may have no right to write, so we do not create an object to learn the store's time.
+    // Even so, a directory needs a temporary file for it, which we spare the many free locks.
     let mut store_time = None;
-    if read.record.is_some() {
+    if read.record.as_deref().is_some_and(can_expire) {
         store_time = store.time_without_request(read.now, DEFAULT_REQUEST_TIMEOUT).await;
     }
 
@@ -111,6 +128,11 @@ async fn read_record(store: &RecordStore, key: &Path) -> Result<Read> {
     // An absent record is an ordinary answer here, so a 404 needs no second look.
     let expect_present = false;
     store.read(key, None, expect_present, DEFAULT_REQUEST_TIMEOUT).await
+}
+
+/// Whether what we show of `record` may depend on the store's time.
+fn can_expire(record: &Record) -> bool {
+    !record.holders.is_empty() || record.done.is_some() || record.wanted_since.is_some()
 }
 
 /// Whether `record` gives a reason to list its queue.
@@ -204,16 +226,14 @@ pub(super) fn stream_from_task<T: Send + 'static, F: Future<Output = ()> + Send 
 /// Starts a task that lists the records, and returns what `to_item` makes of each.
 fn listing<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
     services: &Arc<Services>,
-    kind: Kind,
-    prefix: &str,
+    selection: Selection,
     to_item: impl Fn(Listed) -> F + Send + 'static,
 ) -> BoxStream<'static, Result<T>> {
     let store = Arc::clone(&services.store);
-    let prefix = prefix.to_owned();
     let closing = services.closing();
 
     let messages = stream_from_task(services, READ_AHEAD, |sender| async move {
-        send_all(names_and_keys(&store, kind, &prefix), to_item, sender).await;
+        send_all(select(&store, selection), to_item, sender).await;
     });
 
     // The stream stops at `Message::End`, so it only gets here if the task has not sent that.
@@ -234,24 +254,20 @@ fn listing<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
     until_end.boxed()
 }
 
-/// Lists the store, and keeps the objects whose keys are those of records of this kind, with a name
-/// that starts with `prefix`. The rest, such as the user's own objects and tickets, would
-/// otherwise show up as unreadable locks.
-fn names_and_keys(store: &RecordStore, kind: Kind, prefix: &str) -> BoxStream<'static, Listed> {
-    // A store lists by whole segments of a path. For `jobs/night` we therefore list `jobs`, and
-    // compare the rest of the prefix ourselves. For a prefix without a slash, we list everything.
-    let folder = prefix.rsplit_once('/').map_or("", |(folder, _)| folder);
-    let root = store.prefix.clone();
-    let folder: Path = root.parts().chain(Path::from(folder).parts()).collect();
+/// Lists the store once, and keeps the selected records.
+fn select(store: &RecordStore, selection: Selection) -> BoxStream<'static, Listed> {
+    // A listing does not tell the store's time, and nothing is decided by this comparison, so our
+    // own clock is good enough.
+    let earliest = selection.since.map(|since| store.clock.now().wall.minus(since));
 
-    let prefix = prefix.to_owned();
-    let records = store.list(&folder).try_filter_map(move |object| {
-        let listed = match key::record_name(kind, &root, &object.location) {
-            Some(name) if name.starts_with(&prefix) => Some((name, object.location)),
-            // Another name, or an object that is no record of this kind.
-            _ => None,
+    let records = store.list_records(&selection.prefix).try_filter(move |record| {
+        let has_kind = selection.kind.is_none_or(|kind| kind == record.kind);
+        // A record without a time may be recent, so we keep it.
+        let is_recent = match (earliest, record.last_modified()) {
+            (Some(earliest), Some(written)) => written >= earliest,
+            _ => true,
         };
-        ready(Ok(listed))
+        ready(has_kind && is_recent)
     });
     records.boxed()
 }

@@ -405,7 +405,7 @@ impl LeaseStore {
     pub async fn current(&self, name: &str) -> Result<LockInfo> {
         let store = self.records.store();
         let key = key::key_of(Kind::Lock, &store.prefix, name)?;
-        list::read(Arc::clone(store), Ok((name.to_owned(), key))).await
+        list::read(Arc::clone(store), name.to_owned(), key).await
     }
 
     /// The status of the session `id`, under which `lock` is held.

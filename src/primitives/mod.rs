@@ -12,6 +12,7 @@
 //! - [`detached`] passes a lease to another process, and [`break_lease`] and [`expire`] end the
 //!   lease of another process.
 //! - [`prune`] deletes the records that nobody needs any more.
+//! - [`listing`] finds the records below a prefix, and changes nothing.
 
 pub(crate) mod break_lease;
 pub(crate) mod detached;
@@ -19,6 +20,7 @@ pub mod election;
 mod expire;
 pub(crate) mod forget;
 pub(crate) mod latch;
+pub(crate) mod listing;
 pub(crate) mod lock;
 pub(crate) mod lock_all;
 pub(crate) mod methods;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use leaselock_directory::DirectoryStore;
 use object_store::ObjectStore;
+use object_store::list::PaginatedListStore;
 use object_store::path::Path;
 
 use crate::storage::conditional_delete::Deleter;
@@ -78,6 +79,19 @@ impl Backend {
     }
 }
 
+/// The client of a cloud store.
+pub(super) trait Bucket: ObjectStore + PaginatedListStore {}
+
+impl<S: ObjectStore + PaginatedListStore> Bucket for S {}
+
+/// How to list a cloud store page by page.
+#[derive(Clone, Debug)]
+pub(super) struct BucketListing {
+    pub(super) bucket: Arc<dyn Bucket>,
+    /// Whether the store refuses a prefix that does not end in a slash, as S3 Express does.
+    pub(super) needs_whole_folders: bool,
+}
+
 /// A client of a store, and where it leads.
 #[derive(Clone)]
 pub(super) struct OpenedStore {
@@ -85,6 +99,8 @@ pub(super) struct OpenedStore {
     /// `None` if we have no conditional delete for this store.
     pub(super) deleter: Option<Deleter>,
     pub(super) backend: Backend,
+    /// `None` unless it is a cloud store.
+    pub(super) listing: Option<BucketListing>,
     pub(super) prefix: Path,
     /// `None` for memory and for the caller's own store, which we cannot compare with others.
     pub(super) identity: Option<StoreIdentity>,
@@ -102,6 +118,7 @@ impl OpenedStore {
             objects,
             deleter: None,
             backend: Backend::Custom,
+            listing: None,
             prefix,
             identity: None,
             queue: Arc::default(),

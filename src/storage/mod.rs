@@ -20,7 +20,7 @@
 //!
 //! [`conditional_write`] and [`retry`] build a write with a definite outcome on top of them.
 //! [`objects`] and [`arrivals`] use the same parts for the other objects that we write, and
-//! [`tickets`] lists the queue of a lock.
+//! [`tickets`] lists the queue of a lock. [`records`] lists the records.
 //! [`deletion`] has the requests of pruning, and [`deletion_check`] its check of the store.
 //! [`open`] makes a `RecordStore` from a URL.
 
@@ -46,6 +46,7 @@ pub(crate) mod open;
 mod options;
 mod outcome;
 mod providers;
+mod records;
 mod retry;
 #[cfg(feature = "__http")]
 mod shared_clients;
@@ -77,6 +78,7 @@ use crate::storage::diagnosis::Diagnosis;
 use crate::storage::identity::StoreIdentity;
 use crate::storage::objects::{ConflictingObject, FencedObject, NewObject, ObjectWrite};
 pub use crate::storage::outcome::{Read, RetryPolicy, WriteOutcome};
+pub(crate) use crate::storage::records::ListedRecord;
 use crate::storage::retry::{Found, Retries};
 pub use crate::storage::time_bounds::StoreTimeBounds;
 use crate::storage::transport::error::RequestError;
@@ -318,6 +320,11 @@ impl RecordStore {
     /// records. The stream ends after its first error.
     pub(crate) fn list(&self, folder: &Path) -> BoxStream<'static, Result<ObjectMeta>> {
         self.transport.list(folder)
+    }
+
+    /// The records whose names start with `prefix`. See [`records::list`].
+    pub(crate) fn list_records(&self, prefix: &str) -> BoxStream<'static, Result<ListedRecord>> {
+        records::list(&self.transport, prefix)
     }
 
     // The user's own objects.

@@ -255,6 +255,7 @@ fn open_memory(url: &Url, options: &OpenOptions) -> Result<OpenedStore> {
         objects: memory.clone(),
         deleter: Some(Deleter::ByKey(memory)),
         backend: Backend::Memory,
+        listing: None,
         prefix: prefix_in(url, url.path())?,
         // Each opening makes a new store, so no other one can be the same.
         identity: None,
@@ -296,6 +297,7 @@ fn open_directory(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
         objects: Arc::new(directory.clone()),
         deleter: Some(Deleter::ByKey(Arc::new(directory.clone()))),
         backend: Backend::Directory(directory),
+        listing: None,
         // The whole path of the URL is the root of the store, so none is left for a prefix.
         prefix: Path::default(),
         identity: Some(StoreIdentity::new(real_path, inode)),

@@ -34,6 +34,7 @@ mod identity;
 mod latch;
 mod late_renewals;
 mod lease_store;
+mod listing;
 mod lock_all;
 mod once;
 mod one_process;

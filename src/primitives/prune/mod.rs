@@ -22,8 +22,8 @@ use crate::primitives::prune::pruner::Pruner;
 use crate::primitives::prune::report::Fate;
 pub use crate::primitives::prune::report::{PruneProgress, PruneReport, PrunedKind};
 use crate::protocol::prune::KeptReason;
-use crate::record::Kind;
 use crate::record::key::{self, OwnObject};
+use crate::storage::ListedRecord;
 use crate::types::error::{Error, ErrorKind, Result};
 
 /// How many objects are dealt with at a time. More would be faster, but would take connections from
@@ -86,9 +86,7 @@ impl Walk {
                 .await?;
         }
 
-        let folder = self.prefix.rsplit_once('/').map_or("", |(folder, _)| folder);
-        let folder: Path = store.prefix.parts().chain(Path::from(folder).parts()).collect();
-        let records = store.list(&folder);
+        let records = store.list_records(&self.prefix);
         records.try_for_each_concurrent(CONCURRENT_OBJECTS, |it| self.visit_record(it)).await?;
 
         if is_whole_store && self.are_old_latches_gone() {
@@ -97,16 +95,9 @@ impl Walk {
         Ok(())
     }
 
-    /// Prunes `object` if it is a record whose name has the prefix.
-    async fn visit_record(&self, object: ObjectMeta) -> Result<()> {
+    async fn visit_record(&self, record: ListedRecord) -> Result<()> {
         let_others_run().await;
-        let key = &object.location;
-        let kind = key::kind_of(key);
-        let name = key::record_name(kind, &self.pruner.store().prefix, key);
-        if kind == Kind::Session || !name.is_some_and(|name| name.starts_with(&self.prefix)) {
-            return Ok(());
-        }
-        self.count(key, self.pruner.prune_record(&object).await)
+        self.count(&record.object.location, self.pruner.prune_record(&record.object).await)
     }
 
     /// Prunes `object` if it is a session, a ticket or a scratch object.

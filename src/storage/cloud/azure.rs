@@ -5,7 +5,7 @@ use std::sync::Arc;
 use object_store::azure::{AzureCredential, MicrosoftAzureBuilder};
 use url::Url;
 
-use crate::storage::backend::{Backend, OpenedStore};
+use crate::storage::backend::{Backend, BucketListing, OpenedStore};
 use crate::storage::cloud::build::{build_store, configured_builder, finish};
 use crate::storage::cloud::conditional_delete::{Azure, deleter};
 use crate::storage::cloud::credentials::ProviderSource;
@@ -60,8 +60,10 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
     // Only the emulator works without the name of an account.
     let account = location::azure::account_in(url).or(settings.get("azure_storage_account_name"));
     let provider = Azure { account: account.unwrap_or("devstoreaccount1").to_owned() };
+    let bucket = Arc::new(built.store.clone());
     Ok(OpenedStore {
-        objects: Arc::new(built.store.clone()),
+        objects: bucket.clone(),
+        listing: Some(BucketListing { bucket, needs_whole_folders: false }),
         deleter: Some(deleter(provider, built, settings.is_on("azure_skip_signature"))),
         // Azure gives each write a new ETag, whatever its body.
         backend: Backend::Cloud { has_digest_etags: false },

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use url::Url;
 
-use crate::storage::backend::{Backend, OpenedStore};
+use crate::storage::backend::{Backend, BucketListing, OpenedStore};
 use crate::storage::cloud::build::{build_store, configured_builder, finish};
 use crate::storage::cloud::conditional_delete::{Google, deleter};
 use crate::storage::cloud::credentials::client::CredentialConnector;
@@ -56,8 +56,10 @@ pub(in crate::storage) fn open(url: &Url, options: &OpenOptions) -> Result<Opene
     let built =
         build_store!(builder, options, options.credentials.gcp, source, connector, CREDENTIAL_HELP);
     let built = finish(built, CREDENTIAL_HELP, &settings)?;
+    let bucket = Arc::new(built.store.clone());
     Ok(OpenedStore {
-        objects: Arc::new(built.store.clone()),
+        objects: bucket.clone(),
+        listing: Some(BucketListing { bucket, needs_whole_folders: false }),
         deleter: Some(deleter(Google, built, settings.is_on("google_skip_signature"))),
         // Conditions compare the generation number, which is new for each write.
         backend: Backend::Cloud { has_digest_etags: false },

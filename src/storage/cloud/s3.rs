@@ -10,7 +10,7 @@ use std::sync::Arc;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use url::Url;
 
-use crate::storage::backend::{Backend, OpenedStore};
+use crate::storage::backend::{Backend, BucketListing, OpenedStore};
 use crate::storage::cloud::aws_profile::{PROFILE_OPTION, Profile, ProfileChoice, is_true};
 use crate::storage::cloud::build::{build_store, configured_builder, finish};
 use crate::storage::cloud::conditional_delete::{Amazon, deleter};
@@ -77,8 +77,11 @@ pub(in crate::storage) fn open(url: &Url, options: &mut OpenOptions) -> Result<O
         build_store!(builder, options, options.credentials.aws, source, connector, CREDENTIAL_HELP);
     let built = finish(built, CREDENTIAL_HELP, &settings)?;
     let skips_signature = settings.is_on("aws_skip_signature");
+    let needs_whole_folders = location::s3::is_express(&address.bucket, &settings);
+    let bucket = Arc::new(built.store.clone());
     Ok(OpenedStore {
-        objects: Arc::new(built.store.clone()),
+        objects: bucket.clone(),
+        listing: Some(BucketListing { bucket, needs_whole_folders }),
         deleter: provider.map(|provider| deleter(provider, built, skips_signature)),
         // An ETag of S3 is usually a digest of the body, so equal bodies get equal versions.
         backend: Backend::Cloud { has_digest_etags: true },

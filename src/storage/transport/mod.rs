@@ -21,6 +21,7 @@ pub(super) mod error;
 mod error_text;
 pub(super) mod hints;
 mod pacer;
+mod pages;
 pub(super) mod queue;
 pub(super) mod response;
 pub(super) mod rtt;
@@ -32,7 +33,7 @@ use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt, future};
 use http::Extensions;
-use object_store::path::Path;
+use object_store::path::{Path, PathPart};
 use object_store::{
     Attribute, Attributes, GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions,
 };
@@ -42,7 +43,7 @@ use crate::runtime::backoff::{Backoff, RETRYING};
 use crate::runtime::clock::{self, BootTime, Clock};
 use crate::runtime::mutex::Mutex;
 use crate::runtime::rng::Randomness;
-use crate::storage::backend::{Backend, Delivery, OpenedStore};
+use crate::storage::backend::{Backend, BucketListing, Delivery, OpenedStore};
 use crate::storage::conditional_delete::{DeleteTarget, Deleter, unsupported};
 use crate::storage::time_bounds::StoreTimeBounds;
 use crate::storage::transport::error::{MissingETag, RequestError};
@@ -60,8 +61,8 @@ pub(super) const CHECK_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// There is a limit because the raised estimate also applies to later requests. One very patient
 /// caller would otherwise make them all slow to notice a lost packet.
 const MAX_READ_BACK_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a listing waits for its next object. That may take a request for a whole page, and a
-/// timeout ends the listing, so it is several times the usual timeout of a request.
+/// How long a listing waits for its next page. A page is large, and a timeout ends the listing, so
+/// it is several times the usual timeout of a request.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The way to one store, and what we have learned about its speed.
@@ -70,6 +71,7 @@ pub(super) struct Transport {
     objects: Arc<dyn ObjectStore>,
     deleter: Option<Deleter>,
     backend: Backend,
+    listing: Option<BucketListing>,
     delivery: Delivery,
     prefix: Path,
     clock: Arc<dyn Clock>,
@@ -154,7 +156,7 @@ impl Transport {
         rng: Arc<dyn Randomness>,
         timers: Timers,
     ) -> Self {
-        let OpenedStore { objects, deleter, backend, prefix, queue, .. } = opened;
+        let OpenedStore { objects, deleter, backend, listing, prefix, queue, .. } = opened;
         let queue = match backend {
             Backend::Cloud { .. } | Backend::Directory(_) => Some(queue),
             Backend::Memory | Backend::Custom => None,
@@ -165,6 +167,7 @@ impl Transport {
             deleter,
             delivery: backend.delivery(),
             backend,
+            listing,
             prefix,
             clock,
             rng,
@@ -476,20 +479,32 @@ impl Transport {
     }
 
     /// Lists all objects below `folder`. An error is the last item.
-    ///
-    /// A listing may be of any length, so the timeout applies to each object and not to the whole.
     pub(super) fn list(&self, folder: &Path) -> BoxStream<'static, Result<ObjectMeta>> {
-        let state = (self.objects.list(Some(folder)), Arc::clone(&self.clock), self.queue.clone());
-        let listing = stream::try_unfold(state, |(mut listing, clock, queue)| async move {
-            // Only the first page waits for a slot. We cannot see where the next one begins, and a
-            // wait for each object would make a listing crawl. To keep the slot could deadlock,
-            // because the caller reads the objects while it lists them.
+        self.list_matching(folder, &PathPart::default())
+    }
+
+    /// As [`list`](Self::list), but may leave out the objects whose next part of the key does not
+    /// begin with `start`. Not all stores can, so the caller has to compare the keys too.
+    ///
+    /// A listing may be of any length, so the timeout applies to each page and not to the whole.
+    pub(super) fn list_matching(
+        &self,
+        folder: &Path,
+        start: &PathPart<'_>,
+    ) -> BoxStream<'static, Result<ObjectMeta>> {
+        let pages =
+            pages::list(&*self.objects, &self.backend, self.listing.as_ref(), folder, start);
+        let state = (pages, Arc::clone(&self.clock), self.queue.clone());
+        let pages = stream::try_unfold(state, |(mut pages, clock, queue)| async move {
+            // Only the first page waits for a slot, or a listing in a busy process would wait once
+            // more just to learn that it has ended. To keep the slot could deadlock, because the
+            // caller reads the objects while it lists them.
             let slot = wait_for_slot(queue.as_deref(), Access::Read, &*clock, LISTING_TIMEOUT);
             let _slot = slot.await?;
 
-            let next = clock::timeout(&*clock, LISTING_TIMEOUT, listing.try_next()).await;
+            let next = clock::timeout(&*clock, LISTING_TIMEOUT, pages.try_next()).await;
             match next {
-                Ok(Ok(Some(meta))) => Ok(Some((meta, (listing, clock, None)))),
+                Ok(Ok(Some(page))) => Ok(Some((page, (pages, clock, None)))),
                 Ok(Ok(None)) => Ok(None),
                 Ok(Err(error)) => Err(RequestError::classify_unobserved(error)),
                 Err(timed_out) => Err(RequestError::Indeterminate(timed_out.into())),
@@ -497,7 +512,8 @@ impl Transport {
         });
 
         let folder = folder.clone();
-        listing.map_err(move |error| error.into_error(&folder)).boxed()
+        let pages = pages.map_err(move |error| error.into_error(&folder));
+        pages.map_ok(|page| stream::iter(page).map(Ok)).try_flatten().boxed()
     }
 
     /// Waits until another request may be in flight. That time does not count towards `timeout`.

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
+use object_store::list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore};
 use object_store::path::Path;
 use object_store::{
     CopyOptions, CredentialProvider, GetOptions, GetResult, ListResult, MultipartUpload,
@@ -20,6 +21,7 @@ use object_store::{
     PutResult, Result,
 };
 
+use crate::storage::backend::Bucket;
 use crate::storage::cloud::credentials::cache::CachedCredentials;
 use crate::types::error::{Error, chain, with_causes};
 
@@ -41,14 +43,14 @@ const REFUSALS: [&str; 8] = [
 
 /// A store that tells the cache of its credentials when they are refused.
 pub(in crate::storage::cloud) struct Reauthenticating<C> {
-    store: Arc<dyn ObjectStore>,
+    store: Arc<dyn Bucket>,
     credentials: Arc<CachedCredentials<C>>,
 }
 
 impl<C: PartialEq + Send + Sync + 'static> Reauthenticating<C> {
     /// `store` must sign its requests with `credentials`.
     pub(in crate::storage::cloud) fn new(
-        store: impl ObjectStore,
+        store: impl Bucket,
         credentials: Arc<CachedCredentials<C>>,
     ) -> Self {
         Self { store: Arc::new(store), credentials }
@@ -152,6 +154,17 @@ impl<C: PartialEq + Send + Sync + 'static> ObjectStore for Reauthenticating<C> {
 
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
         self.send(|| self.store.copy_opts(from, to, options.clone())).await
+    }
+}
+
+#[async_trait]
+impl<C: PartialEq + Send + Sync + 'static> PaginatedListStore for Reauthenticating<C> {
+    async fn list_paginated(
+        &self,
+        prefix: Option<&str>,
+        options: PaginatedListOptions,
+    ) -> Result<PaginatedListResult> {
+        self.send(|| self.store.list_paginated(prefix, options.clone())).await
     }
 }
 

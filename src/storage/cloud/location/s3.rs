@@ -137,7 +137,10 @@ pub(in crate::storage::cloud) fn locate(
 }
 
 /// Whether the bucket is in S3 Express One Zone. Its name tells, unless the user does.
-fn is_express(bucket: &str, settings: &Settings<AmazonS3ConfigKey>) -> bool {
+pub(in crate::storage::cloud) fn is_express(
+    bucket: &str,
+    settings: &Settings<AmazonS3ConfigKey>,
+) -> bool {
     if settings.contains("aws_s3_express") {
         settings.is_on("aws_s3_express")
     } else {

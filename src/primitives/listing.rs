@@ -1,0 +1,109 @@
+//! [`Listing`]: chooses which records to list, and whether to read them.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::Stream;
+
+use crate::driver::client::Client;
+use crate::driver::list::Selection;
+use crate::inspect::{ListedName, LockInfo};
+use crate::record::Kind;
+use crate::types::error::Result;
+
+/// A listing of the locks, and of the work that runs once, whose names start with a prefix. Make
+/// one with [`Store::listing`](crate::Store::listing).
+///
+/// A bucket lists about 1,000 names with one request, but it takes a request for each record to see
+/// who holds it. So in a large store, ask for the [`names`](Self::names) only, or narrow the
+/// listing by its prefix or with [`since`](Self::since).
+///
+/// ```
+/// # use std::time::Duration;
+/// # use futures::TryStreamExt;
+/// # #[tokio::main]
+/// # async fn main() -> leaselock::Result<()> {
+/// let store = leaselock::open("memory:///").await?;
+/// store.lock("payments/42").acquire().await?.release().await?;
+///
+/// let day = Duration::from_secs(24 * 60 * 60);
+/// let used: Vec<_> = store.listing("payments/").since(day).records().try_collect().await?;
+/// assert_eq!(used[0].name, "payments/42");
+/// # Ok(())
+/// # }
+/// ```
+///
+/// Items come in the store's order, which need not be sorted, and the memory of a listing does not
+/// grow with its length. It is no snapshot: records that are created or deleted meanwhile may be
+/// missing.
+#[derive(Clone)]
+#[must_use = "`records` or `names` starts the listing"]
+pub struct Listing {
+    client: Arc<Client>,
+    selection: Selection,
+}
+
+impl fmt::Debug for Listing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Listing").field("prefix", &self.selection.prefix).finish_non_exhaustive()
+    }
+}
+
+impl Listing {
+    pub(crate) fn new(client: Arc<Client>, prefix: String) -> Self {
+        Self { client, selection: Selection { prefix, kind: None, since: None } }
+    }
+
+    /// Lists only locks, read-write locks, semaphores and latches. It replaces
+    /// [`only_once`](Self::only_once).
+    pub fn only_locks(mut self) -> Self {
+        self.selection.kind = Some(Kind::Lock);
+        self
+    }
+
+    /// Lists only work that runs [once](crate::Store::once). It replaces
+    /// [`only_locks`](Self::only_locks).
+    pub fn only_once(mut self) -> Self {
+        self.selection.kind = Some(Kind::Once);
+        self
+    }
+
+    /// Lists only the records that were written within the last `age`, and reads no others.
+    ///
+    /// This can leave out a lock that is held. Acquisitions, renewals and releases write the
+    /// record, but a lease under a session or in a crowd is renewed elsewhere, and one with a long
+    /// TTL is renewed rarely.
+    ///
+    /// The store's time of each write is compared with the clock of this host. If the store's
+    /// listings have no times, as with a [`ConditionalStore`](crate::ConditionalStore), nothing is
+    /// left out.
+    pub fn since(mut self, age: Duration) -> Self {
+        self.selection.since = Some(age);
+        self
+    }
+
+    /// Starts the listing, and reads each record, up to 16 at a time.
+    ///
+    /// With [`TaskRuntime::Current`](crate::TaskRuntime::Current), call it within that runtime.
+    ///
+    /// # Errors
+    /// Errors are items of the stream. A record that cannot be read does not end the listing. Any
+    /// other error is the last item: the store refused to list, took more than 20 seconds for one
+    /// page of names, or the handle was shut down. A listing without an error is complete.
+    pub fn records(self) -> impl Stream<Item = Result<LockInfo>> + Send + Unpin + use<> {
+        self.client.list(self.selection)
+    }
+
+    /// Starts the listing, and reads no record. It runs a little ahead of its reader. A name that
+    /// belongs both to a lock and to work that runs once appears twice.
+    ///
+    /// With [`TaskRuntime::Current`](crate::TaskRuntime::Current), call it within that runtime.
+    ///
+    /// # Errors
+    /// An error is the last item, as in [`records`](Self::records). A listing without an error is
+    /// complete.
+    pub fn names(self) -> impl Stream<Item = Result<ListedName>> + Send + Unpin + use<> {
+        self.client.names(self.selection)
+    }
+}

@@ -1,0 +1,59 @@
+//! Finds the records whose names begin with some text, without reading them.
+
+use std::future::ready;
+
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
+use object_store::ObjectMeta;
+use object_store::path::{Path, PathPart};
+
+use crate::record::{Kind, key};
+use crate::storage::transport::Transport;
+use crate::storage::version::last_modified;
+use crate::types::error::Result;
+use crate::types::time::WallTime;
+
+/// What a listing shows of a record. It may be out of date in any way (hazard H33).
+#[derive(Clone, Debug)]
+pub(crate) struct ListedRecord {
+    pub(crate) name: String,
+    /// [`Kind::Once`], or [`Kind::Lock`] for all kinds that share the keys of locks.
+    pub(crate) kind: Kind,
+    pub(crate) object: ObjectMeta,
+}
+
+impl ListedRecord {
+    /// The store's time of the last write, if its listings have that.
+    pub(crate) fn last_modified(&self) -> Option<WallTime> {
+        last_modified(&self.object)
+    }
+}
+
+/// The records of locks and of work that runs once whose names start with `prefix`, in any order.
+/// Other objects are skipped, such as the user's own and the library's sessions. An error is the
+/// last item.
+pub(super) fn list(
+    transport: &Transport,
+    prefix: &str,
+) -> BoxStream<'static, Result<ListedRecord>> {
+    // Keys encode names byte by byte, so the start of a name becomes the start of its key.
+    let (folder, start) = prefix.rsplit_once('/').unwrap_or(("", prefix));
+    let root = transport.prefix().clone();
+    let folder: Path = root.parts().chain(Path::from(folder).parts()).collect();
+    let objects = transport.list_matching(&folder, &PathPart::from(start));
+
+    let prefix = prefix.to_owned();
+    let records = objects.try_filter_map(move |object| {
+        let kind = key::kind_of(&object.location);
+        let name = match kind {
+            Kind::Session => None,
+            _ => key::record_name(kind, &root, &object.location),
+        };
+        let record = match name {
+            Some(name) if name.starts_with(&prefix) => Some(ListedRecord { name, kind, object }),
+            _ => None,
+        };
+        ready(Ok(record))
+    });
+    records.boxed()
+}

@@ -1,0 +1,83 @@
+//! Lists the objects whose keys begin with some text, one page at a time.
+//!
+//! [`ObjectStore::list`] only takes whole folders. To find `payments/1999` with it, we would list
+//! all payments. Starting at an offset and stopping after the last match would only be right where
+//! listings are sorted. But the clouds themselves take any text as the prefix of a listing, and so
+//! does our directory store, so we leave the choice to them wherever we can.
+
+use std::sync::Arc;
+
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use object_store::list::PaginatedListOptions;
+use object_store::path::{Path, PathPart};
+use object_store::{ObjectMeta, ObjectStore, Result};
+
+use crate::storage::backend::{Backend, Bucket, BucketListing};
+
+/// Each page takes at most one request, or a few file operations. A page may be empty.
+pub(super) type Pages = BoxStream<'static, Result<Vec<ObjectMeta>>>;
+
+/// Lists the objects below `folder`, in any order. If the store is able to, it leaves out those
+/// whose next part of the key does not begin with `start`.
+pub(super) fn list(
+    objects: &dyn ObjectStore,
+    backend: &Backend,
+    bucket: Option<&BucketListing>,
+    folder: &Path,
+    start: &PathPart<'_>,
+) -> Pages {
+    if let Backend::Directory(directory) = backend {
+        return directory.list_pages(folder, start.as_ref());
+    }
+    let Some(listing) = bucket else {
+        // We cannot see the pages of memory or of the caller's own store, so each object is one.
+        return objects.list(Some(folder)).map_ok(|object| vec![object]).boxed();
+    };
+
+    let mut prefix = folder.to_string();
+    if !prefix.is_empty() {
+        prefix.push('/');
+    }
+    if !listing.needs_whole_folders {
+        prefix.push_str(start.as_ref());
+    }
+    list_bucket(Arc::clone(&listing.bucket), prefix)
+}
+
+/// The page that a listing of a bucket asks for next.
+enum NextPage {
+    First,
+    /// The store's token for the rest of the listing.
+    After(String),
+    None,
+}
+
+fn list_bucket(bucket: Arc<dyn Bucket>, prefix: String) -> Pages {
+    let fetch = move |next| fetch_page(Arc::clone(&bucket), prefix.clone(), next);
+    stream::try_unfold(NextPage::First, fetch).boxed()
+}
+
+/// Returns the page and what follows it, or `None` after the last page.
+async fn fetch_page(
+    bucket: Arc<dyn Bucket>,
+    prefix: String,
+    next: NextPage,
+) -> Result<Option<(Vec<ObjectMeta>, NextPage)>> {
+    let page_token = match next {
+        NextPage::First => None,
+        NextPage::After(token) => Some(token),
+        NextPage::None => return Ok(None),
+    };
+    let prefix = if prefix.is_empty() { None } else { Some(prefix.as_str()) };
+    let options = PaginatedListOptions { page_token, ..PaginatedListOptions::default() };
+    let page = bucket.list_paginated(prefix, options).await?;
+
+    // Only the token tells whether there is more, because a store may send short and empty pages.
+    // An empty token would ask for the first page again.
+    let next = match page.page_token {
+        Some(token) if !token.is_empty() => NextPage::After(token),
+        _ => NextPage::None,
+    };
+    Ok(Some((page.result.objects, next)))
+}
