@@ -187,6 +187,21 @@ def test_list_finds_locks_by_prefix(store):
     assert len(list(store.list())) == 3
 
 
+def test_listings_select_by_kind_and_age(store):
+    store.lock("a/lock").acquire().release()
+    store.once("a/key").run(lambda: 1)
+    assert list(store.names("a/")) == ["a/lock"]
+    assert list(store.names("a/", once=True, since=86400)) == ["a/key"]
+    assert [info["name"] for info in store.list(since=86400)] == ["a/lock"]
+    assert [info["name"] for info in store.list_once(since=86400)] == ["a/key"]
+
+    # Every write is in the past once the clock has moved on.
+    def recent():
+        return [*store.names(since=0), *store.list(since=0), *store.list_once(since=0)]
+
+    eventually("no write is recent", lambda: not recent())
+
+
 def test_diagnose_reports_a_fit_store(store):
     assert store.diagnose()["fit"] is True
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::join_all;
+use leaselock::Listing;
 use pyo3::prelude::*;
 
 use crate::calls::call::Call;
@@ -25,7 +26,7 @@ use crate::classes::session::Session;
 use crate::classes::shards::Shards;
 use crate::convert::options::{Keywords, Options, apply_options};
 use crate::convert::pickle::{self, Recipe};
-use crate::convert::values;
+use crate::convert::values::{self, Seconds};
 use crate::interpreter::gil;
 use crate::state::lock_spec::{LockKind, LockSpec};
 use crate::state::shared_store::{SharedStore, StoreConfig};
@@ -99,6 +100,14 @@ pub(crate) fn shut_down_at_exit(py: Python<'_>) -> PyResult<()> {
 impl Store {
     fn new_lock(&self, name: String, kind: LockKind, options: Options) -> Lock {
         Lock::new(LockSpec::new(Arc::clone(&self.shared), name, kind, options))
+    }
+
+    fn listing(&self, py: Python<'_>, prefix: &str, since: Option<Seconds>) -> PyResult<Listing> {
+        let listing = self.shared.get_or_reopen(py)?.listing(prefix);
+        Ok(match since {
+            Some(age) => listing.since(age.into()),
+            None => listing,
+        })
     }
 }
 
@@ -333,29 +342,42 @@ impl Store {
 
     /// Iterates over the names of all locks that start with `prefix`, in a
     /// `for` or `async for` loop. Unlike `list`, it does not read the state of
-    /// each lock.
-    #[pyo3(signature = (prefix = ""))]
-    fn names(&self, py: Python<'_>, prefix: &str) -> PyResult<Items> {
-        let names = self.shared.get_or_reopen(py)?.list_names(prefix).boxed();
-        Ok(Items::new(names, |_, name| Ok(name)))
+    /// each lock, so one request yields about 1,000 names. With `once=True`,
+    /// you get the keys of `Store.once` instead. `since` works as in `list`.
+    #[pyo3(signature = (prefix = "", *, since = None, once = false))]
+    fn names(
+        &self,
+        py: Python<'_>,
+        prefix: &str,
+        since: Option<Seconds>,
+        once: bool,
+    ) -> PyResult<Items> {
+        let listing = self.listing(py, prefix, since)?;
+        let listing = if once { listing.only_once() } else { listing.only_locks() };
+        Ok(Items::new(listing.names().boxed(), |_, listed| Ok(listed.name)))
     }
 
     /// Iterates over all locks whose name starts with `prefix`, in a `for` or
     /// `async for` loop. Each item is a dict as `Lock.inspect` returns it. Keys
     /// of `Store.once` are left out: use `list_once` for those.
-    #[pyo3(signature = (prefix = ""))]
-    fn list(&self, py: Python<'_>, prefix: &str) -> PyResult<Items> {
-        let locks = self.shared.get_or_reopen(py)?.list(prefix).boxed();
-        Ok(Items::new(locks, values::to_python))
+    ///
+    /// Each lock costs a request. With `since`, a number of seconds or a
+    /// `timedelta`, only the locks that were acquired, renewed or released
+    /// within that time are read and returned. That can leave out a lock that
+    /// has been held for longer, for example under a session.
+    #[pyo3(signature = (prefix = "", *, since = None))]
+    fn list(&self, py: Python<'_>, prefix: &str, since: Option<Seconds>) -> PyResult<Items> {
+        let locks = self.listing(py, prefix, since)?.only_locks().records();
+        Ok(Items::new(locks.boxed(), values::to_python))
     }
 
     /// Iterates over all keys of `Store.once` that start with `prefix`, in a
     /// `for` or `async for` loop. Each item is a dict as `Once.inspect` returns
-    /// it.
-    #[pyo3(signature = (prefix = ""))]
-    fn list_once(&self, py: Python<'_>, prefix: &str) -> PyResult<Items> {
-        let keys = self.shared.get_or_reopen(py)?.list_once(prefix).boxed();
-        Ok(Items::new(keys, values::to_python))
+    /// it. `since` works as in `list`.
+    #[pyo3(signature = (prefix = "", *, since = None))]
+    fn list_once(&self, py: Python<'_>, prefix: &str, since: Option<Seconds>) -> PyResult<Items> {
+        let keys = self.listing(py, prefix, since)?.only_once().records();
+        Ok(Items::new(keys.boxed(), values::to_python))
     }
 
     /// Tests whether the store is safe for locks. Returns the report as a dict,
