@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Args};
 use leaselock::FencingToken;
 
-use super::values::{interval, token};
+use super::values::{duration, interval, token};
 
 #[derive(Args, Debug)]
 pub(crate) struct LsArgs {
@@ -28,13 +28,26 @@ pub(crate) struct LsArgs {
     /// List only locks with TEXT in a holder's name, host or process id
     #[arg(long, value_name = "TEXT")]
     pub(crate) holder: Option<String>,
+    /// List only the locks and keys that were used within DUR, such as 1d, including those that are
+    /// free or finished by now. This is fast, because no others are read
+    ///
+    /// A lock counts as used when it is acquired, renewed or released. But a holder with a long TTL
+    /// renews rarely, and one under a session or in a crowd of more than four holders renews
+    /// another object instead. So --since can leave out a lock that is held.
+    #[arg(long, value_name = "DUR", value_parser = duration)]
+    pub(crate) since: Option<Duration>,
+    /// Print only the names of all locks and keys, in use or not, one on each line. This is the
+    /// fastest form, because it reads no lock: one request yields about 1,000 names
+    #[arg(long, conflicts_with_all = ["stale", "holder", "watch"])]
+    pub(crate) names: bool,
     /// Print one line of JSON for each lock, including the free ones, and for each key of
-    /// `run --once` whose work is running
+    /// `run --once` whose work is running. With --names, each line has only the fields name, once
+    /// and last_modified
     #[arg(long)]
     pub(crate) json: bool,
     /// Refresh the table until you press Ctrl-C. Each refresh sends the store one request for every
     /// name that begins with PREFIX. That includes the names of free locks, although the table does
-    /// not show them
+    /// not show them. Add --since to send fewer
     #[arg(long, conflicts_with = "json")]
     pub(crate) watch: bool,
     /// With --watch: the pause between two refreshes; at least 500ms

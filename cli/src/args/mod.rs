@@ -223,6 +223,11 @@ pub(crate) enum Command {
     /// The column AGE says how long ago the holder acquired the lock, and LEFT says how long its
     /// lease lasts unless it is renewed. If a lock has several holders, the table shows the first
     /// of them and how many there are. Use `leaselock show` for all details of one lock.
+    ///
+    /// To be exact, `ls` sends one request for each name, including the free ones. In a large
+    /// store, give a PREFIX, or use --since or --names. The table is sorted by name if there are at
+    /// most 500 names to read. A longer one is printed while it is being read, and is sorted only
+    /// in parts.
     Ls(LsArgs),
     /// Show everything about one lock: its holders, waiters, payload and history
     ///

@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use leaselock_test_support::timing::SHORT_TTL_ARG;
 use nix::pty::openpty;
+use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
 
 use crate::screen::{Terminal, hold};
-use crate::support::{Running, Sandbox, assert_code, line_of, stdout, wait_for};
+use crate::support::{Running, Sandbox, assert_code, line_of, stderr, stdout, wait_for};
 
 /// The sorted names in the output of `ls` with these options.
 fn listed(sandbox: &Sandbox, options: &[&str]) -> Vec<String> {
@@ -99,13 +100,10 @@ fn ls_does_not_keep_locks_in_memory() {
     many(&sandbox, "few", 200);
     many(&sandbox, "many", 10_000);
     let (few, _) = memory_after(&sandbox, "few/", 100);
-    let (begun, _) = memory_after(&sandbox, "many/", 1);
     let (ended, bytes) = memory_after(&sandbox, "many/", 9_900);
-    eprintln!("few {few}, begun {begun}, ended {ended}, printed {bytes}");
+    eprintln!("few {few}, ended {ended}, printed {bytes}");
     assert!(bytes > 30_000_000, "they are large: {bytes}");
-    // A directory is listed as a whole before its first lock is read.
-    assert!(ended < few + 16_000_000, "{few}, {ended} for {bytes} bytes");
-    assert!(ended < begun + 8_000_000, "{begun}, {ended} for {bytes} bytes");
+    assert!(ended < few + 8_000_000, "{few}, {ended} for {bytes} bytes");
 }
 
 /// The text on stderr, a terminal, during a slow listing.
@@ -150,6 +148,86 @@ fn ls_shows_progress_only_at_a_terminal() {
     assert_code(&output, 0);
     assert_eq!(String::from_utf8_lossy(&output.stderr), "");
     assert_eq!(stdout(&output).lines().count(), 10_001);
+
+    // The model is the one record too many. This is here because so many are slow to create.
+    let output = sandbox.output(&["ls"]);
+    let advice = "leaselock: over 10000 records to read: --since 1d and --names are faster, and \
+                  `leaselock prune` removes old records\n";
+    assert!(stderr(&output).starts_with(advice), "{}", stderr(&output));
+    assert!(stderr(&output).contains("not shown: 10001 free locks"), "{}", stderr(&output));
+    assert_eq!(stdout(&output), "");
+}
+
+#[test]
+fn long_table_is_printed_before_all_locks_are_read() {
+    let sandbox = Sandbox::new();
+    // The rows of the first batch do not fit into a pipe, so the command has to wait for us.
+    let folder = "f".repeat(200);
+    many(&sandbox, &folder, 700);
+    let mut command = sandbox.leaselock(&["ls", "--all", &folder]);
+    let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+    assert!(lines.next().unwrap().unwrap().starts_with("NAME "));
+
+    sandbox.record(&format!("{folder}/00699")).write("damaged meanwhile");
+    let rows: Vec<_> = lines.map(Result::unwrap).collect();
+    assert_eq!(child.wait().unwrap().code(), Some(0));
+    assert_eq!(rows.len(), 700);
+    assert!(rows[699].contains(" unreadable "), "{}", rows[699]);
+}
+
+#[test]
+fn names_are_those_of_all_locks_and_keys() {
+    let sandbox = Sandbox::new();
+    assert_code(&sandbox.output(&["run", "pay/1", "--", "true"]), 0);
+    assert_code(&sandbox.output(&["run", "--once", "pay/19", "--", "true"]), 0);
+    sandbox.record("odd").write("not a record");
+
+    let names = |options: &[&str]| sandbox.output(&[&["ls", "--names"], options].concat());
+    assert_eq!(stdout(&names(&[])), "odd\npay/1\npay/19\n");
+    assert_eq!(stdout(&names(&["pay/1", "--since", "1d"])), "pay/1\npay/19\n");
+    assert_eq!(stdout(&names(&["--once"])), "pay/19\n");
+    assert_eq!(listed(&sandbox, &["--names"]), ["odd", "pay/1", "pay/19"]);
+
+    let none = names(&["pay/2"]);
+    assert_code(&none, 0);
+    assert!(stderr(&none).contains("there are no locks with the prefix"), "{}", stderr(&none));
+    // These need the state of each lock.
+    assert_code(&names(&["--stale"]), 64);
+    assert_code(&names(&["--holder", "ana"]), 64);
+
+    let _outage = sandbox.outage();
+    assert_ne!(names(&[]).status.code(), Some(0));
+}
+
+/// Makes the record of `lock` look as if it had last been written in 2020.
+fn backdate(sandbox: &Sandbox, lock: &str) {
+    let time = Timespec { tv_sec: 1_600_000_000, tv_nsec: 0 };
+    let times = Timestamps { last_access: time, last_modification: time };
+    for file in fs::read_dir(sandbox.directory().join(format!("{lock}.lock#"))).unwrap() {
+        utimensat(CWD, file.unwrap().path(), &times, AtFlags::SYMLINK_NOFOLLOW).unwrap();
+    }
+}
+
+#[test]
+fn since_lists_what_was_used_lately_even_if_it_is_idle() {
+    let sandbox = Sandbox::new();
+    for what in [&["old"][..], &["new"], &["--once", "key"]] {
+        assert_code(&sandbox.output(&[&["run"], what, &["--", "true"]].concat()), 0);
+    }
+    backdate(&sandbox, "old");
+
+    let output = sandbox.output(&["ls", "--since", "1d"]);
+    let text = stdout(&output);
+    let names: Vec<_> = text.lines().filter_map(|line| line.split(' ').next()).collect();
+    assert_eq!(names, ["NAME", "key", "new"]);
+    assert_eq!(stderr(&output), "");
+    assert_eq!(listed(&sandbox, &["--since", "1d"]), ["key", "new"]);
+    assert_eq!(listed(&sandbox, &["--since", "1d", "--names"]), ["key", "new"]);
+    assert_eq!(listed(&sandbox, &["--since", "100years"]), ["key", "new", "old"]);
+
+    let none = stderr(&sandbox.output(&["ls", "--since", "1d", "old"]));
+    assert!(none.contains("no locks were used within 1day with the prefix \"old\""), "{none}");
 }
 
 #[test]

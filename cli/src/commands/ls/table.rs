@@ -2,6 +2,9 @@
 //!
 //! Each column is as wide as its content. Nothing is ever cut off, because people copy names from
 //! here into other commands. In a terminal, what does not fit continues on an indented line.
+//!
+//! A long table is printed in batches, because its rows are not kept. Each batch is sorted, and a
+//! column grows when a later batch needs more room.
 
 use leaselock::{Kind, LockInfo, LockState};
 use unicode_width::UnicodeWidthStr;
@@ -71,36 +74,69 @@ impl Row {
     }
 }
 
-/// The heading and the rows, for a terminal of `width` columns. Without a width, each row is one
-/// line. The rows are sorted by name, so that a lock keeps its place in each round of `--watch`.
-pub(super) fn lines(mut rows: Vec<Row>, width: Option<usize>) -> Vec<String> {
-    rows.sort_by(|a, b| a.name.cmp(&b.name));
-    rows.insert(0, Row::heading());
+/// What the batches of one table have in common.
+#[derive(Default)]
+pub(super) struct Table {
+    /// The columns of the terminal. Without them, each row is one line.
+    terminal_width: Option<usize>,
+    has_heading: bool,
+    name_width: usize,
+    state_width: usize,
+    age_width: usize,
+    left_width: usize,
+}
 
-    // One very long name must not push the other columns of every row off the screen. It gets a
-    // line of its own instead.
-    let width = width.unwrap_or(usize::MAX);
-    let name_limit = width.saturating_sub(WIDTH_AFTER_NAME).max(MIN_NAME_WIDTH);
-    let names = rows.iter().map(|row| row.name.width());
-    let name_width = names.filter(|name| *name <= name_limit).max().unwrap_or(0);
-    let state_width = rows.iter().map(|row| row.state.width()).max().unwrap_or(0);
-    let age_width = rows.iter().map(|row| row.age.width()).max().unwrap_or(0);
-    let left_width = rows.iter().map(|row| row.left.width()).max().unwrap_or(0);
-
-    let mut lines = Vec::new();
-    for Row { mut name, state, age, left, holder, details } in rows {
-        if name.width() > name_width {
-            lines.push(name);
-            name = String::new();
-        }
-        // `format!` would pad by characters, but those of some scripts are two columns wide.
-        name.push_str(&" ".repeat(name_width - name.width()));
-
-        let columns =
-            format!("{name}{GAP}{state:state_width$}{GAP}{age:age_width$}{GAP}{left:left_width$}");
-        lines.extend(format::wrap([&*columns, &*holder, &*details], GAP, width));
+impl Table {
+    pub(super) fn new(terminal_width: Option<usize>) -> Self {
+        Self { terminal_width, ..Self::default() }
     }
-    lines
+
+    /// The lines for the next batch of rows, sorted by name. The first batch gets the heading.
+    pub(super) fn lines(&mut self, mut rows: Vec<Row>) -> Vec<String> {
+        sort(&mut rows);
+        if !self.has_heading {
+            rows.insert(0, Row::heading());
+            self.has_heading = true;
+        }
+
+        let width = self.terminal_width.unwrap_or(usize::MAX);
+        for row in &rows {
+            self.widen_for(row, width);
+        }
+        let Self { name_width, state_width, age_width, left_width, .. } = *self;
+
+        let mut lines = Vec::new();
+        for Row { mut name, state, age, left, holder, details } in rows {
+            if name.width() > name_width {
+                lines.push(name);
+                name = String::new();
+            }
+            // `format!` would pad by characters, but those of some scripts are two columns wide.
+            name.push_str(&" ".repeat(name_width - name.width()));
+
+            let columns = format!(
+                "{name}{GAP}{state:state_width$}{GAP}{age:age_width$}{GAP}{left:left_width$}"
+            );
+            lines.extend(format::wrap([&*columns, &*holder, &*details], GAP, width));
+        }
+        lines
+    }
+
+    fn widen_for(&mut self, row: &Row, width: usize) {
+        // One very long name must not push the other columns of every row off the screen. It gets
+        // a line of its own instead.
+        let name_limit = width.saturating_sub(WIDTH_AFTER_NAME).max(MIN_NAME_WIDTH);
+        if row.name.width() <= name_limit {
+            self.name_width = self.name_width.max(row.name.width());
+        }
+        self.state_width = self.state_width.max(row.state.width());
+        self.age_width = self.age_width.max(row.age.width());
+        self.left_width = self.left_width.max(row.left.width());
+    }
+}
+
+pub(super) fn sort(rows: &mut [Row]) {
+    rows.sort_by(|a, b| a.name.cmp(&b.name));
 }
 
 /// The kind, and the numbers of holders and waiters. Empty for a plain lock with nothing special.
@@ -158,7 +194,7 @@ mod tests {
             "reports/monthly/2026-11/eu  held   3m 20s  25s   ana (web-1, pid 4444)",
             "日本                        held   3m 20s  25s   ana (web-1, pid 4444)",
         ];
-        assert_eq!(lines(rows, Some(80)), expected);
+        assert_eq!(Table::new(Some(80)).lines(rows), expected);
     }
 
     #[test]
@@ -173,7 +209,18 @@ mod tests {
             &name,
             "      held   3m 20s  25s   ana (web-1, pid 4444)",
         ];
-        assert_eq!(lines(rows(), Some(80)), expected);
-        assert_eq!(lines(rows(), None).len(), 3);
+        assert_eq!(Table::new(Some(80)).lines(rows()), expected);
+        assert_eq!(Table::new(None).lines(rows()).len(), 3);
+    }
+
+    #[test]
+    fn later_batches_have_no_heading_and_only_widen_columns() {
+        let mut table = Table::new(None);
+        assert_eq!(table.lines(vec![held("nightly", "")]).len(), 2);
+
+        let mut line = |name| table.lines(vec![held(name, "")]).concat();
+        assert_eq!(line("a"), "a        held   3m 20s  25s   ana (web-1, pid 4444)");
+        assert_eq!(line("payments/1"), "payments/1  held   3m 20s  25s   ana (web-1, pid 4444)");
+        assert_eq!(line("b"), "b           held   3m 20s  25s   ana (web-1, pid 4444)");
     }
 }

@@ -1,0 +1,281 @@
+//! Reads the records for `ls`, and chooses those to show.
+//!
+//! Each record costs one read, so a listing can take long, and we show a spinner meanwhile. One
+//! record that cannot be read does not end the listing, because the operator needs the others most
+//! when something is wrong.
+//!
+//! A record is *idle* if nobody holds it or waits for it. Records stay until they are pruned, so
+//! there may be an idle one for every user and every payment. They would bury the few that matter,
+//! so the table only counts them. `--json` is for programs, which filter by themselves: it has
+//! every lock.
+
+use futures::StreamExt;
+use futures::stream::{BoxStream, Fuse};
+use leaselock::{Kind, LockInfo, LockState, Store};
+
+use super::table::Row;
+use crate::args::{GlobalArgs, LsArgs};
+use crate::clock::{self, Timestamp};
+use crate::output::exit::CliError;
+use crate::output::format;
+use crate::output::spinner::{DELAY, Spinner, TICK};
+
+/// How many records we read before we print their rows. With more, larger stores get a table that
+/// is sorted and aligned as a whole, but its first line comes later. We count records and not time,
+/// so that one store always gives the same table.
+const RECORDS_PER_BATCH: usize = 500;
+/// After this many reads, we point out the faster ways.
+const MANY_RECORDS: u64 = 10_000;
+
+/// The records that PREFIX, `--once` and `--since` choose. A running key is work in progress just
+/// like a held lock, so one listing of the store has both.
+pub(super) fn selection(args: &LsArgs, store: &Store) -> leaselock::Listing {
+    let mut listing = store.listing(&args.prefix);
+    if args.once {
+        listing = listing.only_once();
+    }
+    if let Some(age) = args.since {
+        listing = listing.since(age);
+    }
+    listing
+}
+
+/// One pass through the records.
+pub(super) struct Listing<'a> {
+    args: &'a LsArgs,
+    store: &'a Store,
+    records: Fuse<BoxStream<'a, leaselock::Result<LockInfo>>>,
+    /// How many records we have read, including those that we have left out.
+    records_read: u64,
+    hidden: Hidden,
+    /// Whether any record was to be shown.
+    has_found: bool,
+    /// We hold the last error back for the caller, who prints it after the table.
+    last_error: Option<CliError>,
+    quiet: bool,
+    spinner: Spinner,
+    next_frame: Timestamp,
+}
+
+impl<'a> Listing<'a> {
+    pub(super) fn new(global: &GlobalArgs, args: &'a LsArgs, store: &'a Store) -> Self {
+        Self {
+            args,
+            store,
+            records: selection(args, store).records().boxed().fuse(),
+            records_read: 0,
+            hidden: Hidden::default(),
+            has_found: false,
+            last_error: None,
+            quiet: global.quiet,
+            spinner: Spinner::default(),
+            next_frame: Timestamp::now().plus(DELAY),
+        }
+    }
+
+    /// The next record to show. `None` at the end.
+    pub(super) async fn next_shown(&mut self) -> Option<LockInfo> {
+        loop {
+            let info = self.next_record().await?;
+            if let Some(shown) = self.show_or_count(info) {
+                return Some(shown);
+            }
+        }
+    }
+
+    /// The rows for the next batch of records, of which there may be none. `None` at the end.
+    pub(super) async fn next_rows(&mut self) -> Option<Vec<Row>> {
+        if self.records.is_done() {
+            return None;
+        }
+        let mut rows = Vec::new();
+        for _ in 0..RECORDS_PER_BATCH {
+            let Some(info) = self.next_record().await else { break };
+            if let Some(shown) = self.show_or_count(info) {
+                rows.push(Row::new(&shown));
+            }
+        }
+        Some(rows)
+    }
+
+    /// The next record that could be read. `None` at the end.
+    async fn next_record(&mut self) -> Option<LockInfo> {
+        loop {
+            // `draw` does nothing unless stderr is a terminal. `next_frame` keeps a fast listing
+            // from redrawing for each record.
+            if !self.quiet && self.next_frame.reached(Timestamp::now()) {
+                self.spinner.draw(&format!("{} locks read", self.records_read));
+                self.next_frame = Timestamp::now().plus(TICK);
+            }
+            // The timeout only keeps the spinner moving. The stream keeps its request in flight.
+            let Some(next) = clock::timeout(TICK, self.records.next()).await else { continue };
+
+            match next? {
+                Ok(info) => {
+                    self.on_record_read();
+                    return Some(info);
+                }
+                Err(error) => self.on_error(CliError::from(error)),
+            }
+        }
+    }
+
+    fn on_record_read(&mut self) {
+        self.records_read += 1;
+        // The advice comes now, while it can still save the user the wait. `--watch` would clear
+        // it from the screen, so there it is one of the notes.
+        if self.records_read == MANY_RECORDS + 1
+            && !self.quiet
+            && !self.args.watch
+            && let Some(advice) = self.advice()
+        {
+            self.hide_spinner();
+            format::print_status(&advice);
+        }
+    }
+
+    fn on_error(&mut self, error: CliError) {
+        let earlier = self.last_error.replace(error);
+        // For `--watch` one error is enough, since more would push the table off the screen.
+        if !self.args.watch
+            && let Some(earlier) = earlier
+        {
+            self.hide_spinner();
+            earlier.print();
+        }
+    }
+
+    /// Returns the record if the options ask for it, and counts it if it is only too idle.
+    fn show_or_count(&mut self, info: LockInfo) -> Option<LockInfo> {
+        // What fails the filters is not counted, because `--all` would not show it.
+        if !passes_filters(self.args, &info) {
+            return None;
+        }
+        if is_idle(&info) && !shows_idle(self.args, &info) {
+            self.hidden.count(&info);
+            return None;
+        }
+        self.has_found = true;
+        Some(info)
+    }
+
+    /// How to list a large store faster. `None` for a small one, and if the user knows already.
+    fn advice(&self) -> Option<String> {
+        if self.records_read <= MANY_RECORDS || self.args.since.is_some() {
+            return None;
+        }
+        Some(format!(
+            "over {MANY_RECORDS} records to read: --since 1d and --names are faster, and \
+             `leaselock prune` removes old records"
+        ))
+    }
+
+    /// What a person should know beside the table: why it is empty, and what it leaves out.
+    pub(super) fn notes(&self) -> Vec<String> {
+        let mut notes = Vec::new();
+        // After an error we do not know that there is nothing.
+        if !self.has_found && self.last_error.is_none() {
+            notes.push(nothing_found(self.args, self.store, self.records_read));
+        }
+        if let Some(hidden) = self.hidden.describe() {
+            notes.push(format!("not shown: {hidden} (add --all)"));
+        }
+        if self.args.watch {
+            notes.extend(self.advice());
+        }
+        notes
+    }
+
+    pub(super) fn into_last_error(self) -> Option<CliError> {
+        self.last_error
+    }
+
+    /// Makes room for other output. The spinner returns only after another delay, so that it does
+    /// not flicker between lines that come quickly.
+    pub(super) fn hide_spinner(&mut self) {
+        // Dropping the old spinner erases its line.
+        self.spinner = Spinner::default();
+        self.next_frame = Timestamp::now().plus(DELAY);
+    }
+}
+
+/// Explains an empty answer. It names the store and the prefix, because a mistake in either looks
+/// just like a store in which nothing is held.
+pub(super) fn nothing_found(args: &LsArgs, store: &Store, records_read: u64) -> String {
+    let what = if args.once { "keys of --once" } else { "locks" };
+    let finding = if records_read == 0 {
+        match args.since {
+            Some(age) => format!("no {what} were used within {}", format::exact_duration(age)),
+            None => format!("there are no {what}"),
+        }
+    } else if args.stale || args.holder.is_some() {
+        format!("no {what} match")
+    } else {
+        "no locks are held".to_owned()
+    };
+
+    let store = store.url();
+    match args.prefix.as_str() {
+        "" => format!("{finding} in {store}"),
+        prefix => format!("{finding} with the prefix {prefix:?} in {store}"),
+    }
+}
+
+/// How many idle records of each sort the listing has left out.
+#[derive(Default)]
+struct Hidden {
+    locks: usize,
+    keys: usize,
+    latches: usize,
+}
+
+impl Hidden {
+    fn count(&mut self, info: &LockInfo) {
+        match info.kind {
+            Some(Kind::Once) => self.keys += 1,
+            Some(Kind::Latch) => self.latches += 1,
+            _ => self.locks += 1,
+        }
+    }
+
+    /// Such as `201 free locks, 1 latch`. `None` if nothing was left out.
+    fn describe(&self) -> Option<String> {
+        let sorts = [
+            (self.locks, "free lock", "free locks"),
+            (self.keys, "key of --once", "keys of --once"),
+            (self.latches, "latch", "latches"),
+        ];
+        let parts: Vec<_> = sorts
+            .into_iter()
+            .filter(|(count, _, _)| *count > 0)
+            .map(|(count, one, many)| format::counted(count, one, many))
+            .collect();
+        if parts.is_empty() { None } else { Some(parts.join(", ")) }
+    }
+}
+
+/// Whether the options ask for this record even if it is idle. Whoever asks what was used today
+/// means the work that has ended too.
+fn shows_idle(args: &LsArgs, info: &LockInfo) -> bool {
+    if args.all || args.since.is_some() {
+        return true;
+    }
+    if info.kind == Some(Kind::Once) { args.once } else { args.json }
+}
+
+/// Whether nobody holds the record or waits for it. An expired or unreadable one is not idle,
+/// because it may need the operator.
+fn is_idle(info: &LockInfo) -> bool {
+    matches!(info.state, LockState::Done | LockState::Free) && info.waiters.is_empty()
+}
+
+/// Whether the lock matches `--stale` and `--holder`, as far as they are given. `--stale` keeps the
+/// locks whose leases have expired without a release, as after a crash. `--holder` looks for its
+/// text in `label (host, pid 123)` of every holder, so it never matches a free lock.
+fn passes_filters(args: &LsArgs, info: &LockInfo) -> bool {
+    if args.stale && info.state != LockState::Expired {
+        return false;
+    }
+    let Some(text) = &args.holder else { return true };
+    info.holders.iter().any(|holder| format::owner(&holder.owner).contains(text.as_str()))
+}

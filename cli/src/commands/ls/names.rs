@@ -1,0 +1,39 @@
+//! `leaselock ls --names`: prints the names that the store lists, and reads no record.
+
+use futures::TryStreamExt;
+use leaselock::Store;
+
+use super::listing::{nothing_found, selection};
+use crate::args::{GlobalArgs, LsArgs};
+use crate::output::exit::{self, CliError};
+use crate::output::format;
+use crate::output::stdout::{self, Delivery};
+
+/// Prints each name as it arrives. An error ends the listing, and its exit code tells a script that
+/// the names are incomplete.
+pub(super) async fn print(
+    global: &GlobalArgs,
+    args: &LsArgs,
+    store: &Store,
+) -> Result<u8, CliError> {
+    let mut names = selection(args, store).names();
+    let mut has_found = false;
+    while let Some(listed) = names.try_next().await? {
+        has_found = true;
+        // A valid name has no control characters, so it is safe to print, and takes one line.
+        let line = if args.json {
+            serde_json::to_string(&listed)
+                .map_err(|error| CliError::new(exit::INTERNAL, error.to_string()))?
+        } else {
+            listed.name
+        };
+        if stdout::print(&line)? == Delivery::NoReader {
+            break;
+        }
+    }
+
+    if !has_found && !args.json && !global.quiet {
+        format::print_status(&nothing_found(args, store, 0));
+    }
+    Ok(0)
+}
