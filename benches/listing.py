@@ -6,7 +6,7 @@
 The store has the locks payments/0, payments/1 and so on. 50 of them were acquired today and are still held, and the
 others have been free for 60 days. It exists twice: in a fake S3 inside this script, which delays and counts the
 requests, and in a directory below TMPDIR. Each figure comes from one run. An old build may lack the fast forms, so
-it answers the same question with `ls --all`.
+it answers the same question by listing all locks.
 
 Memory is the peak of the resident set. It is also measured with 1,000 names, to show whether it grows.
 """
@@ -27,6 +27,7 @@ from email.utils import formatdate
 from pathlib import Path
 from urllib.parse import parse_qsl, urlsplit
 
+PARTS = ["s3", "directory", "prune"]
 RECENT = 50
 FEW = 1000
 PAGE = 1000
@@ -55,21 +56,30 @@ def main():
     options.add_argument("new", metavar="NEW")
     options.add_argument("--names", type=int, default=100_000)
     options.add_argument("--delay", type=float, default=20, metavar="MS", help="added to each request")
+    options.add_argument("--only", choices=PARTS, action="append", help="can be repeated; by default, all parts")
     given = options.parse_args()
-    sizes = [FEW, given.names]
+    parts = given.only or PARTS
     old, new = ("old", given.old), ("new", given.new)
+    # Builds without --all show free locks anyway.
+    has_all = "--all" in subprocess.check_output([given.old, "ls", "--help"], text=True)
+    old_ls = "ls --all" if has_all else "ls"
 
-    print(f"{given.names} names, load {os.getloadavg()[0]:.1f}\n\nS3, {given.delay:g} ms away")
-    buckets = [FakeS3(records(count), given.delay / 1000) for count in sizes]
-    report(buckets, (old, "ls --all"), (new, "ls --names"), (new, "ls --since 1d"))
-    report(buckets, (old, "ls --all payments/1999"), (new, "ls --all payments/1999"))
+    print(f"{given.names} names, load {os.getloadavg()[0]:.1f}")
+    if "s3" in parts:
+        print(f"\nS3, {given.delay:g} ms away")
+        buckets = [FakeS3(records(count), given.delay / 1000) for count in [FEW, given.names]]
+        report(buckets, (new, "ls --names"), (new, "ls --since 1d"), (old, old_ls))
+        report(buckets, (new, "ls --all payments/1999"), (old, f"{old_ls} payments/1999"))
 
-    with tempfile.TemporaryDirectory() as few, tempfile.TemporaryDirectory() as many:
-        print(f"\na directory in {tempfile.gettempdir()}")
-        directories = [Directory(root, records(count)) for root, count in zip([few, many], sizes, strict=True)]
-        report(directories, (old, "ls"), (new, "ls"), (new, "ls --all"))
-        # This comes last, because it deletes the old records.
-        report(directories, (new, "prune --older-than 30d"))
+    if "directory" in parts or "prune" in parts:
+        with tempfile.TemporaryDirectory() as few, tempfile.TemporaryDirectory() as many:
+            print(f"\na directory in {tempfile.gettempdir()}")
+            directories = [Directory(few, records(FEW)), Directory(many, records(given.names))]
+            if "directory" in parts:
+                report(directories, (new, "ls --all"), (new, "ls"), (old, old_ls))
+            # This comes last, because it deletes the old records.
+            if "prune" in parts:
+                report(directories, (new, "prune --older-than 30d"))
     print(f"\nload {os.getloadavg()[0]:.1f}")
 
 
