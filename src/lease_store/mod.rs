@@ -37,8 +37,9 @@ use crate::machine::wrong_kind;
 use crate::primitives::break_lease::{Break, BreakOutcome, Breaker, StoreClock};
 use crate::protocol::admission::Access;
 use crate::protocol::expiry::{Expiry, SessionStatus, Sessions, session};
+use crate::protocol::late_creation;
 use crate::protocol::lock::{self, AcquireDecision, AcquireParams, OwnEntry, Renewal};
-use crate::record::{Kind, Record, key};
+use crate::record::{EndReason, Kind, Record, key};
 use crate::runtime::clock::{CLOCK_CHECK_INTERVAL, Clock, ClockReading, SystemClock};
 #[cfg(doc)]
 use crate::types::error::ErrorKind;
@@ -161,6 +162,7 @@ impl LeaseStore {
         let mut id = self.ambiguous_ids.check_out(shape);
         let mut sessions = Sessions::new();
         let mut after_conflict = None;
+        let began = self.now();
 
         loop {
             let mut snapshot = match after_conflict.take() {
@@ -168,7 +170,9 @@ impl LeaseStore {
                 None => handle.load().await?,
             };
             fetch_store_time(store, &mut snapshot, DEFAULT_REQUEST_TIMEOUT).await;
-            let current = snapshot.readable(name)?;
+            let stored = snapshot.readable(name)?;
+            let cleaned = self.without_outdated_entry(stored, id.get());
+            let current = cleaned.as_ref().or(stored);
 
             // An earlier write with our id was applied, and that lease has ended or was broken
             // since. We need a new id: an entry must never return to a record, and renewing a
@@ -230,7 +234,13 @@ impl LeaseStore {
             };
 
             // After an error, `id` is kept for the next acquisition.
-            match handle.compare_and_swap(&snapshot, &next).await? {
+            let swap = handle.compare_and_swap(&snapshot, &next).await?;
+            let may_be_late = current.is_none()
+                && late_creation::may_be_late(&next, token_floor, self.now().since(began));
+            match swap {
+                // Only a read tells when the record was created, and whether our token is still
+                // good (hazard H65).
+                Swap::Applied if may_be_late => {}
                 Swap::Applied => {
                     // The id now belongs to the lease. Another acquisition would adopt its entry.
                     id.retire();
@@ -406,6 +416,21 @@ impl LeaseStore {
         let store = self.records.store();
         let key = key::key_of(Kind::Lock, &store.prefix, name)?;
         list::read(Arc::clone(store), name.to_owned(), key).await
+    }
+
+    /// `record` without the entry `id`, if that came with a creation that was applied late. Earlier
+    /// holders may have had larger tokens, so we must not adopt it (hazard H65).
+    fn without_outdated_entry(
+        &self,
+        record: Option<&Record>,
+        id: Option<HolderId>,
+    ) -> Option<Record> {
+        let record = record?;
+        let entry = record.entry(id?)?;
+        if !late_creation::is_outdated(record, entry) {
+            return None;
+        }
+        Some(lock::remove(record, entry.id, EndReason::Abandoned, self.now().wall))
     }
 
     /// The status of the session `id`, under which `lock` is held.

@@ -740,6 +740,7 @@ impl RecordMachine {
         if let WriteOutcome::Unknown(_) = outcome {
             self.in_flight.on_write_ambiguous(self.snapshot.version());
         }
+        let may_be_late = self.snapshot.may_have_created_late(&write.record, cx.now);
         // The write may have used the initial token, and a second creation with it could repeat
         // tokens.
         self.snapshot.discard_initial_token();
@@ -763,6 +764,12 @@ impl RecordMachine {
                 });
                 if is_update {
                     self.updates.finish_first(Ok(Some(start.at)), &self.snapshot, &mut self.outbox);
+                }
+                // Another record of this name may have come and gone meanwhile, with larger tokens.
+                // Only a read tells when ours was created, so we must not grant its entries or
+                // write over it before that (hazard H65).
+                if may_be_late {
+                    self.snapshot.forget();
                 }
             }
             // The update stays first in its queue, and is decided again on the record that has won.
@@ -792,6 +799,7 @@ impl RecordMachine {
     ) {
         self.snapshot = next(std::mem::take(&mut self.snapshot));
         self.snapshot.set_position(Some(start.last_op), self.outbox.last_op());
+        self.snapshot.set_requested_at(start.at);
 
         // This comes first, because acquisitions ask whether a write is still ambiguous.
         self.in_flight.on_snapshot(&self.snapshot);
@@ -987,7 +995,7 @@ impl RecordMachine {
                     self.leases.insert(lease);
                 }
                 // Its id is of no more use: it has lost or given up its ticket, or its entry
-                // was broken before it had a guard.
+                // was broken or outdated before it had a guard.
                 Resolution::Restart => self.restart_with_new_id(index, cx),
                 // The caller's own session is no longer held, or a request hangs for too long.
                 Resolution::Failed(error) => self.finish_acquisition(index, Err(error), cx),

@@ -14,6 +14,7 @@ use crate::inspect::LockInfo;
 use crate::machine::errors::unreadable;
 use crate::machine::op::OpId;
 use crate::protocol::expiry::{Evidence, Observations, Sessions, StoreTime, takeover_delay};
+use crate::protocol::late_creation;
 use crate::record::salvage::SalvagedFields;
 use crate::record::{HolderEntry, Record, RecordError};
 use crate::storage::{Read, StoreTimeBounds, Version};
@@ -57,6 +58,9 @@ pub struct Snapshot {
     has_queried_store_time: bool,
     /// Where the tokens start if we have to create the record.
     initial_token: Option<FencingToken>,
+    /// If there is no object: when the request that showed this was sent. It is boxed because most
+    /// snapshots have a record.
+    found_absent: Option<Box<ClockReading>>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -214,6 +218,16 @@ impl Snapshot {
         self.max_token.max(self.initial_token).unwrap_or(FencingToken::ZERO)
     }
 
+    /// Whether `record`, which we have written over this snapshot, is a creation that may have been
+    /// applied late. Its acknowledgement has arrived at `now`.
+    pub(super) fn may_have_created_late(&self, record: &Record, now: ClockReading) -> bool {
+        let (Some(initial_token), Some(found_absent)) = (self.initial_token, &self.found_absent)
+        else {
+            return false;
+        };
+        late_creation::may_be_late(record, initial_token, now.since(**found_absent))
+    }
+
     /// The facts by which the protocol decides whether an entry has expired.
     ///
     /// `margin` is the inaccuracy of the store's `Last-Modified` times. With `None`, the store's
@@ -284,7 +298,7 @@ impl Snapshot {
         let first_seen = if is_same_object { self.first_seen } else { read.received };
 
         let content = match (read.record, read.corruption) {
-            (Some(record), _) => Content::Valid(record),
+            (Some(record), _) => Content::Valid(lift_if_late(record, read.last_modified, read.now)),
             (None, Some(corruption)) => Content::Corrupt(corruption),
             (None, None) => Content::Absent,
         };
@@ -347,6 +361,14 @@ impl Snapshot {
         self.received_after = Some(received_after);
     }
 
+    /// Notes when the request for this snapshot was sent. That only matters if it has found no
+    /// record, because the delay of a creation is measured from there.
+    pub(super) fn set_requested_at(&mut self, sent: ClockReading) {
+        if self.version.is_none() {
+            self.found_absent = Some(Box::new(sent));
+        }
+    }
+
     /// Lets every operation try a write without reading first. This is for a record whose name is
     /// new, so that we know it to be absent.
     pub(super) fn skip_first_read(&mut self) {
@@ -398,6 +420,26 @@ impl Snapshot {
     }
 }
 
+/// Raises the counter of a record that has been read, if its creation was applied late. Every
+/// decision starts from a snapshot, so no write can keep the low counter (hazard H65).
+fn lift_if_late(
+    mut record: Arc<Record>,
+    last_modified: Option<WallTime>,
+    store_time: Option<StoreTimeBounds>,
+) -> Arc<Record> {
+    let Some(mut written) = last_modified else { return record };
+    // A date in the store's future would put the counter ahead of the store's clock, and tokens
+    // would then fall after the next deletion (hazard H23).
+    if let Some(store_time) = store_time {
+        written = written.min(store_time.at_most);
+    }
+
+    if let Some(counter) = late_creation::lifted_counter(&record, written) {
+        Arc::make_mut(&mut record).token = counter;
+    }
+    record
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -442,6 +484,18 @@ mod tests {
         assert!(snapshot.has_version(Some(&version(1))));
         assert_eq!(snapshot.first_seen(), START.boot);
         assert_eq!(snapshot.last_seen(), later);
+    }
+
+    #[test]
+    fn late_creation_is_lifted_no_further_than_the_stores_time() {
+        let hours = |count: u64| START.wall.plus(Duration::from_secs(3600 * count));
+        let creation = free_record(START.wall.micros() as u64);
+        let now = StoreTimeBounds { at_least: hours(1), at_most: hours(1), at: START.boot };
+        let read = Read { last_modified: Some(hours(9)), now: Some(now), ..found(creation, 1) };
+
+        let snapshot = Snapshot::default().after_read(read);
+
+        assert_eq!(snapshot.record().unwrap().token, token(hours(1).micros() as u64));
     }
 
     #[test]

@@ -14,6 +14,7 @@
 //! | [`lock`] | What does an acquisition, renewal, release or break write? |
 //! | [`admission`] | Who may hold the lock together, and whose turn is it? |
 //! | [`expiry`] | When does a lease end, for its holder and for others? |
+//! | [`late_creation`] | How do tokens keep rising if a record is created long after its first token was chosen? |
 //! | [`once`] | When may a run record its result? |
 //! | [`latch`] | When is a latch open? |
 //! | [`shards`] | Which member of a group works on which shard? |
@@ -26,6 +27,7 @@ pub mod admission;
 pub mod expiry;
 pub mod fencing;
 pub mod latch;
+pub mod late_creation;
 pub mod lock;
 pub mod once;
 pub mod prune;

@@ -32,6 +32,7 @@ mod hazards;
 mod holder_knowledge;
 mod identity;
 mod latch;
+mod late_creation;
 mod late_renewals;
 mod lease_store;
 mod listing;

@@ -27,13 +27,14 @@ use crate::machine::acquire::outage::{FailureStreak, tolerated_outage};
 use crate::machine::cleanup::{Cleanup, Traces};
 use crate::machine::context::Context;
 use crate::machine::in_flight::InFlight;
-use crate::machine::io::{AcquireRequest, Event, Reply, Wait};
+use crate::machine::io::{AcquireRequest, Event, Reply, Role, Wait};
 use crate::machine::leases::HeldLease;
 use crate::machine::op::OpId;
 use crate::machine::outbox::Outbox;
 use crate::machine::queueing::{OwnTickets, Queue, Waiter};
 use crate::protocol::admission::queue::is_crowded;
 use crate::protocol::expiry::until_first_renewal;
+use crate::protocol::late_creation;
 use crate::record::{HolderEntry, Kind, Mode, Record};
 use crate::types::error::{Error, ErrorKind};
 use crate::types::holder::HolderId;
@@ -318,6 +319,13 @@ impl PendingAcquire {
             // so the caller need not know: we give the entry up and try again. The same goes for an
             // entry under the ticket of another task, if that is lost.
             if record.break_of(entry.id).is_some() || entry.ticket_id().is_some_and(is_lost) {
+                return Resolution::Restart;
+            }
+            // The entry came with a creation that was applied late, so earlier holders may have had
+            // larger tokens (hazard H65). But the token of a join is old on purpose: a majority of
+            // the quorum has issued it.
+            let is_join = matches!(self.request.role, Role::Join(_));
+            if !is_join && late_creation::is_outdated(record, entry) {
                 return Resolution::Restart;
             }
             // A renewal of the ticket can make an entry ready while our own renewal of that entry
