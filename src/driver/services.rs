@@ -32,9 +32,6 @@ pub(super) struct Services {
     pub(super) sessions: OwnSessions,
     /// Set once the store has let us delete a ticket.
     pub(super) may_delete_tickets: OnceCell<()>,
-    /// Whether the store takes the update of a missing object for a creation, once we have had to
-    /// find that out.
-    pub(super) updates_create: OnceCell<bool>,
     /// One permit for each request of a release under a session.
     pub(super) release_permits: Semaphore,
     features: HostFeatures,
@@ -73,7 +70,6 @@ impl Services {
             guards: GuardList::default(),
             sessions: OwnSessions::default(),
             may_delete_tickets: OnceCell::new(),
-            updates_create: OnceCell::new(),
             release_permits: Semaphore::new(MAX_CONCURRENT_RELEASES),
             features,
             closing: watch::Sender::default(),

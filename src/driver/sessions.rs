@@ -4,7 +4,8 @@
 //! of its own, so it has a machine and a guard like any lock.
 //!
 //! An entry under a session has no renewals of its own. To learn whether its owner is alive, a
-//! contender looks at the session's record, with a [`SessionProbe`].
+//! contender looks at the session's record, with a [`SessionProbe`]. Whoever ends an expired session
+//! also deletes its record, because its owner no longer will.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,8 +21,9 @@ use crate::lease::options::LockOptions;
 use crate::machine::{AcquireRequest, Role, SessionLiveness, Snapshot, Update, Wait};
 use crate::protocol::admission::Access;
 use crate::protocol::expiry::{Expiry, SessionStatus, Sessions, session};
-use crate::record::{HolderEntry, Kind, RecordError};
+use crate::record::{HolderEntry, Kind, RecordError, key};
 use crate::runtime::clock::{BootTime, ClockReading};
+use crate::storage::RecordStore;
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
 
@@ -65,6 +67,7 @@ pub(super) async fn open_at(
     telemetry::report_if_busy(&outcome);
 
     let guard = outcome.into_guard(&id.to_string())?;
+    guard.state.mark_as_session();
     Ok(services.sessions.register(id, guard))
 }
 
@@ -166,9 +169,18 @@ impl SessionProbe<'_> {
             let ended = session::end(expired, now.wall);
             if record.replace(&snapshot, ended, update).await? {
                 tracing::info!(lock = %self.lock, session = %record.name(), "ended an expired session");
+                self.delete_in_background(record, snapshot);
                 return Ok(None);
             }
         }
+    }
+
+    /// Deletes the session that we have just ended, without making the takeover wait for that.
+    fn delete_in_background(&self, record: &RecordHandle, expired: Snapshot) {
+        let store = Arc::clone(&record.services().store);
+        let key = record.key().clone();
+        let timeout = self.timeout;
+        record.services().spawn(async move { delete_ended(&store, &key, &expired, timeout).await });
     }
 
     /// Whether the session in `snapshot` has ended, has expired, or may still be alive at `now`.
@@ -222,6 +234,26 @@ impl SessionProbe<'_> {
             record.store().clock.now().wall,
         ));
         Ok(())
+    }
+}
+
+/// Tries to delete the session at `key`, which the caller has found `expired` and has then ended.
+///
+/// A ticket stays for now. An entry under a missing ticket counts as given up in good order, so the
+/// lock's writer deletes it once the history shows the crash. Under any other session, an entry
+/// counts as expired either way.
+pub(crate) async fn delete_ended(
+    store: &RecordStore,
+    key: &Path,
+    expired: &Snapshot,
+    timeout: Duration,
+) {
+    if key::ticket_at(key).is_some() {
+        return;
+    }
+    let Some(version) = expired.version() else { return };
+    if let Err(error) = store.delete_ended_session(key, version, timeout).await {
+        tracing::debug!(%key, %error, "an ended session was not deleted");
     }
 }
 

@@ -15,7 +15,7 @@ use crate::lease::guard::{LeaseOp, LockGuard};
 use crate::lease::options::{LockOptions, request_allowance};
 use crate::machine::Wait;
 use crate::protocol::expiry::{holder_validity, until_first_renewal};
-use crate::record::{Mode, Ticket, key};
+use crate::record::{Ticket, key};
 use crate::runtime::tasks::Spawn;
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::HolderId;
@@ -39,7 +39,6 @@ pub(super) async fn open(lock: &RecordHandle, ticket: &Ticket) -> Result<()> {
     let began = store.clock.now();
     let options = LockOptions { ttl: Some(ticket.ttl), ..LockOptions::default() };
     let session = sessions::open_at(record, ticket.id, &options, Wait::Try).await?;
-    session.state.mark_as_ticket();
 
     // Others may have admitted the ticket before we knew that it exists. After a whole TTL they may
     // have ended it too, and our last attempt would have opened it again. They would go on believing
@@ -120,28 +119,18 @@ pub(crate) async fn remove_dead(lock: &RecordHandle, tickets: &[Ticket], timeout
 }
 
 async fn remove_if_dead(lock: &RecordHandle, ticket: &Ticket, timeout: Duration) -> Result<()> {
-    let services = lock.services();
-    // A shared holder may be under this ticket, and may try to continue it by a late renewal. Where
-    // that would create the ticket again, it has to stay, so that the renewal finds it ended.
-    let may_be_renewed_late = ticket.mode == Mode::Shared;
-    if may_be_renewed_late && services.updates_create.get() == Some(&true) {
+    let store = lock.store();
+    let record = lock.session(&ticket.address());
+    if store.keeps_ended_session(record.key()) {
         return Ok(());
     }
 
     // The listing proves nothing. If the owner is alive, a deletion would end its entry unnoticed.
-    let record = lock.session(&ticket.address());
     let probe = SessionProbe { lock: lock.name(), ttl: ticket.ttl, store_clock: true, timeout };
     if probe.run(&record, Freshness::MayBeCached).await?.is_some() {
         return Ok(());
     }
     let ended = record.snapshot();
     let Some(version) = ended.version() else { return Ok(()) };
-
-    if may_be_renewed_late {
-        let test = || services.store.do_updates_create(lock.key(), version, timeout);
-        if *services.updates_create.get_or_try_init(test).await? {
-            return Ok(());
-        }
-    }
-    services.store.delete_ticket(record.key(), timeout).await
+    store.delete_ended_session(record.key(), version, timeout).await
 }

@@ -18,7 +18,7 @@ use std::fs::File;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use rustix::fs::{FlockOperation, Mode, OFlags, flock};
@@ -44,6 +44,9 @@ const POLL_GAP: Duration = Duration::from_millis(50);
 /// How often a waiter tries to open a pipe that others keep removing. After that it only polls. Its
 /// record may be locked meanwhile, so it must not try forever.
 const OPEN_ATTEMPTS: u32 = 8;
+
+/// How the name of each pipe begins. The runtime directory also has the folders of queues.
+const PIPE_PREFIX: &str = "bell-";
 
 /// Whether a record wants to be woken. Its [`Listener`] runs until this is ended or dropped.
 #[derive(Default)]
@@ -104,7 +107,14 @@ impl Listener {
         forward_wakeups(&pipes, files, subscriber, clock, poll_now).await;
 
         // Our own files are closed by now, so our pipes go too, unless others listen at them.
-        pipes.remove_unused_pipes();
+        // Nobody may ever use the lock of a killed waiter again, so each process also looks at the
+        // pipes of all other locks. It does so only once, because there can be thousands.
+        static HAS_SWEPT: AtomicBool = AtomicBool::new(false);
+        if HAS_SWEPT.swap(true, Ordering::Relaxed) {
+            pipes.remove_unused_pipes();
+        } else {
+            pipes.remove_unused_pipes_of_all_locks();
+        }
         drop(permit);
     }
 }
@@ -160,7 +170,9 @@ impl WakePipes {
     pub(super) fn for_record(store: &RecordStore, key: &object_store::path::Path) -> Option<Self> {
         let mut hasher = DefaultHasher::new();
         (store.identity?.address, key).hash(&mut hasher);
-        Some(Self { shared: runtime_dir::path().join(format!("bell-{:016x}", hasher.finish())) })
+        Some(Self {
+            shared: runtime_dir::path().join(format!("{PIPE_PREFIX}{:016x}", hasher.finish())),
+        })
     }
 
     /// Wakes the waiters that gain from the write which has replaced `before` by `after`.
@@ -233,11 +245,21 @@ impl WakePipes {
 
     /// Removes the pipes of this lock at which nobody listens, including those of killed processes.
     fn remove_unused_pipes(&self) {
+        self.remove_unused(|path| path.file_stem() == self.shared.file_stem());
+    }
+
+    /// The same for all pipes in the directory.
+    fn remove_unused_pipes_of_all_locks(&self) {
+        self.remove_unused(|path| {
+            path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PIPE_PREFIX))
+        });
+    }
+
+    fn remove_unused(&self, is_chosen: impl Fn(&Path) -> bool) {
         let Some(Ok(entries)) = self.shared.parent().map(std::fs::read_dir) else { return };
         for entry in entries.flatten() {
             let path = entry.path();
-            // The directory also has the pipes of other locks, and the folders of queues.
-            if path.file_stem() != self.shared.file_stem() {
+            if !is_chosen(&path) {
                 continue;
             }
 
@@ -371,6 +393,24 @@ mod tests {
         drop(files);
         pipes.remove_unused_pipes();
         assert_eq!(count(), 0);
+    }
+
+    #[test]
+    fn sweep_removes_what_killed_waiters_of_other_locks_have_left() {
+        let (folder, pipes) = pipes();
+        let abandoned = folder.path().join("bell-2");
+        make_pipe(&abandoned);
+        let in_use = WakePipes { shared: folder.path().join("bell-3") };
+        let _files = in_use.open_for_listening().unwrap();
+        let queue = folder.path().join("queue");
+        std::fs::create_dir(&queue).unwrap();
+
+        pipes.remove_unused_pipes();
+        assert!(abandoned.exists());
+        pipes.remove_unused_pipes_of_all_locks();
+
+        assert!(!abandoned.exists());
+        assert!(in_use.shared.exists() && queue.exists());
     }
 
     #[test]

@@ -224,9 +224,10 @@ impl LockGuard {
     /// pause too. Their locks are freed as soon as the session is held again, even if you keep
     /// those guards.
     ///
-    /// A shard, or a reader or a permit among more than four holders, is kept alive by its ticket
-    /// from the queue. It is still lost if the pause begins before that ticket's first renewal, which
-    /// is usually a third of the TTL after it began to wait.
+    /// A lock under a session is still lost if the pause begins before that session's first
+    /// renewal, which is usually a third of the TTL after it was opened. The same goes for a shard,
+    /// and for a reader or a permit among more than four holders. Their session is the ticket that
+    /// they took when they began to wait.
     pub fn allow_pause(&self, limit: Duration) {
         self.state.allow_late_renewals(limit);
     }

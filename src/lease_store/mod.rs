@@ -22,6 +22,7 @@ use object_store::ObjectStore;
 use object_store::path::Path;
 
 use crate::driver::list;
+use crate::driver::sessions::delete_ended;
 use crate::driver::update::RecordAccess;
 use crate::driver::{fetch_store_time, initial_token};
 use crate::fencing::Objects;
@@ -455,6 +456,7 @@ impl LeaseStore {
 
             // A conflict may be a renewal, so we look again.
             if handle.save(&snapshot, &session::end(expired, now.wall)).await? {
+                delete_ended(store, handle.key(), &snapshot, DEFAULT_REQUEST_TIMEOUT).await;
                 return Ok(SessionStatus::Ended);
             }
         }

@@ -12,7 +12,8 @@
 //! response may come from a login page instead of the store. This file sorts such cases into the
 //! few results that callers can rely on, [`Read`] and [`WriteOutcome`].
 //!
-//! `RecordStore` has no changing state of its own. It holds three parts that do:
+//! `RecordStore` itself only remembers whether updates can create objects. Three parts have the rest
+//! of its changing state:
 //!
 //! - [`Transport`] sends single requests, chooses their timeouts and classifies their errors.
 //! - [`Capabilities`] knows whether the store has been verified to honour conditional writes.
@@ -65,8 +66,9 @@ use futures::stream::BoxStream;
 use leaselock_check::Depth;
 use object_store::ObjectMeta;
 use object_store::path::Path;
+use tokio::sync::OnceCell;
 
-use crate::record::{Kind, Record, RecordError, SalvagedFields, SessionAddress, Ticket, key};
+use crate::record::{Kind, Mode, Record, RecordError, SalvagedFields, SessionAddress, Ticket, key};
 use crate::runtime::backoff::Backoff;
 use crate::runtime::clock::{BootTime, Clock, WallTime};
 use crate::runtime::rng::Randomness;
@@ -106,6 +108,9 @@ pub(crate) struct RecordStore {
     transport: Transport,
     capabilities: Capabilities,
     store_clock: StoreClock,
+    /// Whether the store takes the update of a missing object for a creation, once we have had to
+    /// find that out.
+    updates_create: OnceCell<bool>,
 }
 
 impl RecordStore {
@@ -122,6 +127,7 @@ impl RecordStore {
             transport,
             capabilities,
             store_clock: StoreClock::default(),
+            updates_create: OnceCell::new(),
         }
     }
 
@@ -375,20 +381,53 @@ impl RecordStore {
         tickets::list(&self.transport, lock, timeout).await
     }
 
+    // The sessions and tickets of other processes.
+
+    /// Deletes the record of another owner's session or ticket, which a write must have ended.
+    /// `version` is any version that this record has had.
+    ///
+    /// No session's name is used twice, so the deletion needs no condition. But the owner may only
+    /// be paused, and send a late renewal. Where that would create the record again, we leave it,
+    /// so that the renewal finds it ended (hazard H66).
+    ///
+    /// # Errors
+    /// The record may still exist, which does no harm.
+    pub(crate) async fn delete_ended_session(
+        &self,
+        key: &Path,
+        version: &Version,
+        timeout: Duration,
+    ) -> Result<()> {
+        debug_assert_eq!(key::kind_of(key), Kind::Session, "a lock needs a conditional deletion");
+        if may_be_renewed_late(key) {
+            let test = || self.do_updates_create(key, version, timeout);
+            if *self.updates_create.get_or_try_init(test).await? {
+                return Ok(());
+            }
+        }
+        self.transport.delete(key, timeout).await
+    }
+
+    /// Whether we know already that [`delete_ended_session`](Self::delete_ended_session) would
+    /// leave the record at `key`.
+    pub(crate) fn keeps_ended_session(&self, key: &Path) -> bool {
+        may_be_renewed_late(key) && self.updates_create.get() == Some(&true)
+    }
+
     /// Finds out whether the store takes the update of a missing object for a creation, as MinIO
     /// did until 2025. It tries that under the name of a session that nobody uses, with a `version`
-    /// that the store has given to a ticket of the lock at `lock`.
+    /// that the store has given to the record at `model`.
     ///
     /// # Errors
     /// The store gave no clear answer.
-    pub(crate) async fn do_updates_create(
+    async fn do_updates_create(
         &self,
-        lock: &Path,
+        model: &Path,
         version: &Version,
         timeout: Duration,
     ) -> Result<bool> {
         let unused = SessionAddress { id: HolderId::from_random(self.rng.bits()), ticket: None };
-        let key = key::session_key(&self.prefix, lock, &unused);
+        let key = key::session_key(&self.prefix, model, &unused);
 
         let mut record = Record::free(Kind::Session, 1, FencingToken::ZERO);
         record.nonce = Nonce::from_random(self.rng.bits());
@@ -581,6 +620,12 @@ impl RecordStore {
     pub(crate) async fn pause_until(&self, resume: BootTime) {
         self.transport.pause_until(resume).await;
     }
+}
+
+/// Whether the owner of the session at `key` may try to continue it after its deadline. The ticket
+/// of an exclusive waiter is never continued, because its holder gets a lease of its own.
+fn may_be_renewed_late(key: &Path) -> bool {
+    key::ticket_at(key).is_none_or(|ticket| ticket.mode == Mode::Shared)
 }
 
 #[cfg(test)]

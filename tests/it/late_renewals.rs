@@ -22,6 +22,8 @@ async fn holder_of(under_session: bool) -> (CountingStore, ManualClock, LockGuar
     let (objects, clock) = (CountingStore::in_memory(), ManualClock::new());
     let store = clock.process(objects.as_store()).open().await.expect("opens");
     let session = store.session().ttl(TTL).open().await.expect("opens");
+    // Only a session that has been renewed in time can be renewed late.
+    clock.pass(TTL / 2).await;
     let guard = session.lock("x").acquire().await.expect("acquires");
     guard.watch().allow_late_renewals();
     (objects, clock, guard)

@@ -21,6 +21,7 @@ mod corpus;
 mod corruption;
 mod crowds;
 mod dead_if;
+mod dead_sessions;
 mod detached;
 mod diagnosis;
 mod election;

@@ -25,11 +25,19 @@ async fn holding(under_session: bool) -> (World, LockGuard) {
     let own = CountingStore::new(objects.as_store());
     let holder = clock.process(own.as_store()).open().await.expect("opens");
     let other = clock.process(objects.as_store()).open().await.expect("opens");
-    let session = holder.session().open().await.expect("opens");
+    let session = renewed_session(&holder, &clock).await;
     let lock = if under_session { session.lock("x") } else { holder.lock("x") };
     let guard = lock.acquire().await.expect("acquires");
     guard.allow_pause(MINUTE);
     (World { clock, own, holder, other, session }, guard)
+}
+
+/// A session that has just had its first renewal. It could not continue after a pause before that.
+async fn renewed_session(store: &Store, clock: &ManualClock) -> Session {
+    let session = store.session().open().await.expect("opens");
+    let mut watch = session.watch();
+    clock.passing(watch.changed()).await;
+    session
 }
 
 impl World {
@@ -104,7 +112,7 @@ async fn work_rests_during_a_pause_and_other_guards_of_the_session_end() {
 #[tokio::test]
 async fn locks_of_lost_guards_are_free_as_soon_as_their_session_is_held_again() {
     let (world, _unrelated) = holding(false).await;
-    let session = world.holder.session().open().await.expect("opens");
+    let session = renewed_session(&world.holder, &world.clock).await;
     let patient = session.lock("patient").acquire().await.expect("acquires");
     patient.allow_pause(MINUTE);
 

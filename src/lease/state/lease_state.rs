@@ -90,8 +90,8 @@ struct LeaseInner {
     renewals: Renewals,
     work_limits: WorkLimits,
     late_renewals: LateRenewals,
-    /// Whether this is the lease of a ticket in a queue.
-    is_ticket: bool,
+    /// Whether this is the lease of a session, which includes a ticket in a queue.
+    is_session: bool,
     breaks: Breaks,
     /// Since when another process has waited for the lock, as the record last showed.
     wanted_since: Option<WallTime>,
@@ -100,12 +100,12 @@ struct LeaseInner {
 impl LeaseInner {
     /// Whether the lease would only be overdue after its deadline, and not lost.
     ///
-    /// Others delete a ticket that they have ended, and a delayed copy of its creation can then
+    /// Others delete a session that they have ended, and a delayed copy of its creation can then
     /// bring it back. A late renewal only tells that copy from the original by the count of
-    /// renewals, so a ticket needs one renewal in time first (hazard H41).
+    /// renewals, so a session needs one renewal in time first (hazard H66).
     fn may_renew_late(&self) -> bool {
-        let is_new_ticket = self.is_ticket && self.renewals.count() == 0;
-        self.late_renewals.is_allowed() && !is_new_ticket
+        let is_new_session = self.is_session && self.renewals.count() == 0;
+        self.late_renewals.is_allowed() && !is_new_session
     }
 }
 
@@ -136,7 +136,7 @@ impl LeaseState {
             renewals: Renewals::new(now),
             work_limits: WorkLimits::new(now),
             late_renewals: LateRenewals::default(),
-            is_ticket: false,
+            is_session: false,
             breaks: Breaks::default(),
             wanted_since: None,
         };
@@ -689,6 +689,12 @@ impl LeaseState {
     /// lease is lost either way, and `reason` says more than `Expired` would.
     pub(crate) fn end(&self, reason: LossReason) {
         self.modify_if_live(|inner, now| {
+            // Contenders delete a session when they take its locks. The user must not be sent to
+            // look for a program that deletes records.
+            let reason = match reason {
+                LossReason::RecordDeleted if inner.is_session => LossReason::TakenOver { by: None },
+                other => other,
+            };
             self.lose(inner, reason.clone(), now);
 
             // The session of a shard worker ends with its entry, and for the same reason.
@@ -840,10 +846,10 @@ impl LeaseState {
         });
     }
 
-    /// Notes that this is the lease of a ticket, which a late renewal continues only if it has been
-    /// renewed before.
-    pub(crate) fn mark_as_ticket(&self) {
-        self.inner.lock().is_ticket = true;
+    /// Notes that this is the lease of a session, which a late renewal continues only if it has
+    /// been renewed before.
+    pub(crate) fn mark_as_session(&self) {
+        self.inner.lock().is_session = true;
     }
 
     /// Lets the lease last as long as its session does, even while that is overdue. This is for the

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use futures::future::try_join_all;
 
-use crate::driver::sessions::unreadable_session;
+use crate::driver::sessions::{delete_ended, unreadable_session};
 use crate::driver::update::RecordAccess;
 use crate::driver::{fetch_store_time, initial_token};
 use crate::inspect::HolderInfo;
@@ -314,9 +314,16 @@ impl<'a, R: RecordAccess> Breaker<'a, R> {
             };
 
             let Some(next) = next else { return Ok(fate) };
-            if handle.save(&snapshot, &next).await? {
-                return Ok(fate);
+            if !handle.save(&snapshot, &next).await? {
+                continue;
             }
+
+            // A session that we end by force may have a live owner, whose next renewal has to find
+            // it ended.
+            if matches!((change, fate), (SessionChange::AddBreaks(_), SessionFate::Ended)) {
+                delete_ended(self.store, &key, &snapshot, DEFAULT_REQUEST_TIMEOUT).await;
+            }
+            return Ok(fate);
         }
         Err(too_many_conflicts(&name))
     }

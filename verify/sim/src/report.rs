@@ -99,6 +99,7 @@ const SOMETIMES: &[&str] = &[
     "sessions released",
     "sessions told of a break",
     "sessions ended by contenders",
+    "dead sessions deleted by others",
     "sessions lost while holding",
     "takeovers through an ended session",
     "guards trusted after a break under a session",

@@ -74,7 +74,13 @@ impl World {
                 let id = AcquisitionId::session(process);
                 let open = Input::Acquire(id, Shared::new(Role::Single));
                 self.feed(&mut state, Address::owner_of(id), open);
-                self.serve(&mut state, 0, Fate::Complete);
+                // A copy of the creation can only matter after the session has been deleted.
+                let is_copied = state.budget.duplicates > 0;
+                self.serve(
+                    &mut state,
+                    0,
+                    if is_copied { Fate::ApplyTwice } else { Fate::Complete },
+                );
             }
         }
         for action in self.config.opening {

@@ -408,7 +408,7 @@ impl Driver<'_> {
         }
         let milestone = if judge.trusts(guard) { Milestone::Renewed } else { Milestone::Continued };
         guard.sent = sent;
-        guard.is_new_ticket = false;
+        guard.is_new_session = false;
         self.note(true, milestone);
         if self.circumstances.at.key.is_ticket() {
             self.note(milestone == Milestone::Renewed, Milestone::TicketRenewed);
@@ -418,8 +418,8 @@ impl Driver<'_> {
 
     fn lose(&mut self, number: OpId, reason: LossReason) {
         self.note(true, Milestone::Lost);
-        // A late renewal may find an old copy of its ticket, and is meant to disown that.
-        let may_be_copy = self.config.renews_late && self.circumstances.at.key.is_ticket();
+        // A late renewal may find an old copy of its session, and is meant to disown that.
+        let may_be_copy = self.config.renews_late && !self.circumstances.at.is_lock();
         self.check(reason != LossReason::Cloned || may_be_copy, Invariant::OwnWritesRecognised);
         let judge = self.judge;
         if let Some(guard) = self.guard(number) {
@@ -536,7 +536,8 @@ impl Driver<'_> {
             session: session.map(AcquisitionId::of),
             // A ticket only allows them once a guard under it does.
             renews_late: self.config.renews_late && !is_ticket,
-            is_new_ticket: is_ticket && !self.config.has(Mutant::NewTicketContinued),
+            is_new_session: !self.circumstances.at.is_lock()
+                && !self.config.has(Mutant::NewSessionContinued),
             is_released: false,
             loss: None,
             broken: None,

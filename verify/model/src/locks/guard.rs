@@ -27,8 +27,8 @@ pub(super) struct Guard {
     pub(super) session: Option<AcquisitionId>,
     /// Whether a renewal after its deadline continues it.
     pub(super) renews_late: bool,
-    /// Whether it is a ticket that has never been renewed, and so cannot be renewed late.
-    pub(super) is_new_ticket: bool,
+    /// Whether it is a session or a ticket that has never been renewed, and so cannot be renewed late.
+    pub(super) is_new_session: bool,
     pub(super) is_released: bool,
     /// The loss that the machine has reported.
     pub(super) loss: Option<LossReason>,
@@ -72,7 +72,7 @@ impl<'a> Judge<'a> {
 
     /// Whether its time is over for good. A lease with late renewals is only overdue.
     pub(super) fn has_expired(&self, guard: &Guard) -> bool {
-        let may_be_late = guard.renews_late && !guard.is_new_ticket;
+        let may_be_late = guard.renews_late && !guard.is_new_session;
         let session = guard.session.and_then(|id| self.session(id));
         session.is_some_and(|session| self.has_expired(session))
             || !self.measured_from(guard).is_some_and(|sent| may_be_late || self.lasts(sent))

@@ -64,6 +64,8 @@ pub(super) enum Note {
     Overridden(HolderId),
     /// The machine has finished with an acquisition that ended without a guard.
     Undone(AcquisitionId),
+    /// The session of a caller has been ended. A late write may have brought it back since.
+    Ended(AcquisitionId),
     /// The run with this token has had its result in the record, or has reported that it never
     /// will.
     Recorded(FencingToken),
@@ -278,8 +280,9 @@ fn check_removals(state: &mut State, writer: Option<u8>, before: &Body, new: &Re
         let Some(session) = *session else { continue };
         let is_removed = new.entry(entry.id).is_none() && !entry.is_final;
         if is_removed && writer.is_some_and(|writer| writer != session.process) {
-            let has_ended =
-                !state.is_open(session) || state.ticket(session).is_some_and(|it| it.has_ended);
+            let has_ended = !state.is_open(session)
+                || state.past.has(Note::Ended(session))
+                || state.ticket(session).is_some_and(|it| it.has_ended);
             state.past.check(has_ended, Invariant::OnlyDeadRemoved);
         }
     }

@@ -49,6 +49,8 @@ described! {
         AdmittedByWaiter: "admitted by another waiter",
         HandedToDeadWaiter: "handed over to a dead waiter",
         SessionEnded: "expired session ended",
+        SessionRemoved: "dead session removed",
+        EndedSessionKept: "ended session kept where updates create",
         EndRefused: "end of a renewed session refused",
         LateRenewalRefused: "renewal of an ended session refused",
         TakenFromEndedSession: "taken over from an ended session",

@@ -116,12 +116,12 @@ pub(super) enum Mutant {
     LaterRenewalCounts,
     /// A ticket is used although its creation has taken half of its TTL or more.
     SlowCreationUsed,
-    /// A late renewal continues a ticket that has never been renewed.
-    NewTicketContinued,
+    /// A late renewal continues a session or a ticket that has never been renewed.
+    NewSessionContinued,
     /// A ticket that a listing shows as expired is deleted without being read and ended.
     DeletedUnread,
-    /// An ended shared ticket is deleted although a late renewal would create it again.
-    SharedTicketRemoved,
+    /// An ended session or shared ticket is deleted although a late renewal would create it again.
+    RemovedWhereUpdatesCreate,
     /// A holder deletes its ticket when its lease is broken, although it may still be working.
     LostTicketDeleted,
     /// A ticket that the last listing did not show counts as deleted, without a read.

@@ -54,7 +54,7 @@ pub(super) enum Operation {
     List,
     /// The owner of a ticket deletes it.
     DeleteOwn,
-    /// A process deletes a ticket that it has found dead.
+    /// A process deletes a session or a ticket that it has found dead.
     DeleteDead,
 }
 
@@ -346,9 +346,9 @@ impl World {
             else {
                 continue;
             };
-            // A ticket is deleted in the end, and the store may then accept a write after all.
+            // A session is deleted in the end, and the store may then accept a write after all.
             let may_create = expected.is_none() || self.config.updates_create;
-            if *expected != state.version(at.key) && !(may_create && at.key.is_ticket()) {
+            if *expected != state.version(at.key) && !(may_create && !at.is_lock()) {
                 let is_undone =
                     body.acquisitions.iter().any(|acquisition| state.past.is_undone(*acquisition));
                 self.milestones.note(true, Milestone::LateWriteRefused);
@@ -369,11 +369,12 @@ impl World {
     }
 
     fn serve_deletion(&mut self, state: &mut State, request: &Request, fate: Fate) {
-        let id = request.at.key.session().expect("only tickets are deleted");
+        let id = request.at.key.session().expect("only sessions are deleted");
         let is_own = matches!(request.operation, Operation::DeleteOwn);
         let is_applied = fate != Fate::Fail;
         if is_applied {
-            self.milestones.note(!is_own, Milestone::TicketRemoved);
+            self.milestones.note(!is_own && id.is_ticket(), Milestone::TicketRemoved);
+            self.milestones.note(!id.is_ticket(), Milestone::SessionRemoved);
             self.delete_ticket(state, id);
         }
         if is_own && request.is_awaited() {

@@ -8,6 +8,8 @@
 //! - Any other process deletes it only after a read has shown that it has ended.
 //! - Even then a shared ticket stays, if the store takes the update of a missing object for a
 //!   creation.
+//!
+//! The last two rules also apply to the session of a caller, which is deleted by whoever ends it.
 
 use std::time::Duration;
 
@@ -19,6 +21,7 @@ use leaselock::internals::protocol::expiry::{session, takeover_delay};
 use leaselock::internals::record::{Mode, Record, Ticket};
 use leaselock::{Error, ErrorKind, FencingToken, Owner, Result};
 
+use crate::locks::invariants::Note;
 use crate::locks::milestones::Milestone;
 use crate::locks::mutants::Mutant;
 use crate::locks::node::{AcquisitionId, Address, Input, Key};
@@ -147,14 +150,32 @@ impl World {
     ) {
         self.milestones.note(matches!(verdict, Ok(SessionState::Open(_))), Milestone::TicketSpared);
         let has_ended = matches!(verdict, Ok(SessionState::Ended | SessionState::Closed));
-        let Some(dead) = at.key.session().and_then(|id| state.ticket(id)) else { return };
-        if !has_ended || state.object(at.key).is_none() {
+        if has_ended {
+            self.delete_ended(state, at);
+        }
+    }
+
+    /// Deletes the session of a caller, if a contender's check has left it ended. A ticket stays
+    /// until the machine of the lock asks for its removal.
+    pub(super) fn on_checked_for_query(&mut self, state: &mut State, at: Address) {
+        let has_ended = state.record(at.key).is_some_and(|record| record.holders.is_empty());
+        if has_ended && !at.key.is_ticket() {
+            self.delete_ended(state, at);
+        }
+    }
+
+    fn delete_ended(&mut self, state: &mut State, at: Address) {
+        if state.object(at.key).is_none() {
             return;
         }
-        let must_stay = dead.ticket.mode == Mode::Shared
+        let ticket = at.key.session().and_then(|id| state.ticket(id));
+        let may_be_renewed_late = ticket.is_none_or(|dead| dead.ticket.mode == Mode::Shared);
+        let must_stay = may_be_renewed_late
             && self.config.updates_create
-            && !self.config.has(Mutant::SharedTicketRemoved);
-        self.milestones.note(must_stay, Milestone::EndedTicketKept);
+            && !self.config.has(Mutant::RemovedWhereUpdatesCreate);
+        let kept =
+            if ticket.is_some() { Milestone::EndedTicketKept } else { Milestone::EndedSessionKept };
+        self.milestones.note(must_stay, kept);
         if !must_stay {
             self.send(state, at, Operation::DeleteDead);
         }
@@ -183,7 +204,7 @@ impl World {
         listing
     }
 
-    /// The deletion of a ticket reaches the store.
+    /// The deletion of a ticket, or of another session, reaches the store.
     pub(super) fn delete_ticket(&mut self, state: &mut State, id: AcquisitionId) {
         let key = Key::Session(id);
         if state.object(key).is_some() {
@@ -248,6 +269,8 @@ impl State {
         if let Some(ticket) = self.ticket_mut(id) {
             ticket.has_ended = true;
             self.allow_polls();
+        } else if !id.is_ticket() {
+            self.past.add(Note::Ended(id));
         }
     }
 

@@ -122,6 +122,7 @@ impl World {
                     self.feed(state, Address { key: Key::Session(*id), ..at }, Input::CheckSession)
                 }
                 Output::Verdict(Purpose::Query, verdict) => {
+                    self.on_checked_for_query(state, at);
                     let verdict = self.mutate_verdict(state, at, verdict);
                     self.feed(state, lock, Input::Verdict(verdict));
                 }
@@ -261,7 +262,7 @@ impl State {
         for (at, node) in own {
             let Some(guard) = node.guards.first() else { continue };
             let broken = guard.broken.map(|(id, sent)| (id, sent.boot));
-            let flags = (guard.renews_late, guard.is_new_ticket, guard.loss.is_some());
+            let flags = (guard.renews_late, guard.is_new_session, guard.loss.is_some());
             sum = fingerprint((sum, at, guard.sent.boot, broken, flags));
         }
         sum

@@ -387,10 +387,31 @@ fn sessions() -> Vec<Row> {
     let held =
         Config { processes: &[IN_SESSION, FAST], tick: LASTS_ONE, opening: FIRST_HOLDS, ..LOCK };
     let waiting = Config { processes: &[FAST, IN_SESSION], is_fair: true, ..held };
-    let late = Config { renews_late: true, ..held };
+    // Only a session that has been renewed in time can be renewed late.
+    const RENEWED: &[Action] =
+        &[Acquire(0), Tick, Wake(Address::owner_of(AcquisitionId::session(0)))];
+    let late = Config { renews_late: true, opening: RENEWED, ..held };
+    let paused = Config {
+        processes: &[IN_SESSION, FAST_TRY],
+        store_clock: Some(Duration::ZERO),
+        opening: &[],
+        ..late
+    };
     vec![
         ("sessions: slow renewals", Seen::EndRefused, held, budget!(ticks: 2, delays: 2)),
-        ("sessions: late renewals", Seen::Continued, late, budget!(ticks: 2, delays: 2)),
+        ("sessions: late renewals", Seen::Continued, late, budget!(ticks: 3, delays: 2)),
+        (
+            "sessions: older MinIO",
+            Seen::EndedSessionKept,
+            Config { updates_create: true, ..late },
+            budget!(ticks: 3, delays: 1),
+        ),
+        (
+            "sessions: a write sent twice",
+            Seen::SessionRemoved,
+            paused,
+            budget!(ticks: 3, duplicates: 1),
+        ),
         (
             "sessions: a fault",
             Seen::TakenFromEndedSession,
@@ -737,6 +758,8 @@ const MUTANTS: &[(&str, Mutant, &str)] = &[
     ("extended without an answer", M::ExtendedWithoutAnswer, "observation"),
     ("first write forgotten", M::FirstWriteForgotten, "fine tick, a fault"),
     ("id kept", M::IdKept, "a break"),
+    ("sessions: deleted on older MinIO", M::RemovedWhereUpdatesCreate, "sessions: older MinIO"),
+    ("sessions: a new one continued", M::NewSessionContinued, "sessions: a write sent twice"),
     ("hand-off: token not advanced", M::TokenNotAdvanced, "hand-off: tokens from acquisition"),
     ("hand-off: tokens not reserved", M::TokensNotReserved, "hand-off: tokens from a renewal"),
     ("hand-off: after the loss", M::HandedOnAfterLoss, "hand-off: tokens from acquisition"),
@@ -780,8 +803,8 @@ const MUTANTS: &[(&str, Mutant, &str)] = &[
     ("queue: entry with its ticket's id", M::TicketsOwnId, "queue: a short history"),
     ("crowd: listing taken for proof", M::ListingIsProof, "crowd: a false listing"),
     ("crowd: slow creation used", M::SlowCreationUsed, "crowd: broken while opening"),
-    ("crowd: new ticket continued", M::NewTicketContinued, "crowd: a late creation"),
-    ("crowd: shared ticket removed", M::SharedTicketRemoved, "crowd: older MinIO"),
+    ("crowd: new ticket continued", M::NewSessionContinued, "crowd: a late creation"),
+    ("crowd: shared ticket removed", M::RemovedWhereUpdatesCreate, "crowd: older MinIO"),
     ("crowd: broken holder's ticket deleted", M::LostTicketDeleted, "crowd: a mark"),
     ("quorum: no read phase", M::NoReadPhase, "quorum: two contend"),
     ("quorum: minority counts", M::MinorityCounts, "quorum: two contend"),

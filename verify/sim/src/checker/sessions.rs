@@ -260,7 +260,7 @@ impl Checker {
     }
 
     /// Checks the deletion of a session's record. Returns whether `key` is one. A session may only be
-    /// deleted by its owner after its end. For a ticket, one of the two is enough.
+    /// deleted after its end. The owner of a ticket may also end it in this way.
     pub(crate) fn session_deleted(
         &mut self,
         now: Time,
@@ -285,8 +285,11 @@ impl Checker {
 
         let what = || format!("p{process} deleted {session}");
         if ticket.is_none() {
-            if is_live || !is_own {
-                self.violate(now, "only a session that has ended is deleted, by its owner", what);
+            if is_live {
+                self.violate(now, "only a session that has ended is deleted", what);
+            }
+            if is_first && !is_own {
+                self.counts.add("dead sessions deleted by others");
             }
             return true;
         }

@@ -1,0 +1,171 @@
+//! Whoever ends the session of a dead process also deletes its record.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures::TryStreamExt;
+use leaselock::clock::Clock as _;
+use leaselock::{
+    Break, EndReason, ErrorKind, LeaseRequest, LeaseStore, LockGuard, LossReason, Store,
+    TaskRuntime,
+};
+use leaselock_test_support::busy::BusyResult;
+use leaselock_test_support::clock::ManualClock;
+use leaselock_test_support::counting::CountingStore;
+use leaselock_test_support::emulators::Backend;
+use leaselock_test_support::test_store::TestStore;
+use leaselock_test_support::timing::EXPIRING_TTL;
+use object_store::{ObjectStore, ObjectStoreExt};
+
+const TTL: Duration = Duration::from_secs(30);
+const MINUTE: Duration = Duration::from_secs(60);
+
+async fn sessions_in(objects: &dyn ObjectStore, folder: &object_store::path::Path) -> usize {
+    objects.list(Some(folder)).try_collect::<Vec<_>>().await.expect("lists").len()
+}
+
+/// A process that has held the locks "a" and "b" under a session, and has been silent for a minute.
+struct World {
+    clock: ManualClock,
+    objects: CountingStore,
+    /// Its clock stands still, so it renews nothing.
+    silent_clock: ManualClock,
+    guards: Vec<LockGuard>,
+    /// The first write of the session's record, with its key.
+    creation: (object_store::path::Path, Vec<u8>),
+}
+
+impl World {
+    /// The process has run for `lifetime` before.
+    async fn new(lifetime: Duration) -> Self {
+        let clock = ManualClock::new();
+        let objects = CountingStore::in_memory();
+        objects.stamp_by(&clock);
+        let first_write = Arc::new(OnceLock::new());
+        let seen = Arc::clone(&first_write);
+        objects.on_put(move |key, _, body| {
+            seen.get_or_init(|| (key.clone(), body.to_vec()));
+        });
+
+        let silent_clock = ManualClock::new();
+        let store = silent_clock.process(objects.as_store()).open().await.expect("opens");
+        let session = store.session().ttl(TTL).open().await.expect("opens");
+        let creation = first_write.get().expect("has created the session").clone();
+        let mut guards = Vec::new();
+        for name in ["a", "b"] {
+            let guard = session.lock(name).acquire().await.expect("acquires");
+            guard.allow_pause(MINUTE);
+            guards.push(guard);
+        }
+        silent_clock.pass(lifetime).await;
+        clock.advance(lifetime + MINUTE);
+
+        let world = Self { clock, objects, silent_clock, guards, creation };
+        assert_eq!(world.sessions().await, 1);
+        world
+    }
+
+    async fn process(&self) -> Store {
+        self.clock.process(self.objects.as_store()).open().await.expect("opens")
+    }
+
+    /// A new process takes the lock over, releases it and exits. Returns how the hold before ended.
+    async fn take_over(&self, name: &str) -> EndReason {
+        let store = self.process().await;
+        let guard = store.lock(name).try_acquire().await.expect("has expired");
+        let ended = guard.previous().expect("was held").ended;
+        guard.release().await.expect("releases");
+        store.shutdown().await;
+        ended
+    }
+
+    async fn sessions(&self) -> usize {
+        sessions_in(&*self.objects.as_store(), &".leaselock/sessions".into()).await
+    }
+}
+
+#[tokio::test]
+async fn takeover_deletes_the_session_and_its_other_locks_still_show_the_crash() {
+    let world = World::new(Duration::ZERO).await;
+
+    assert_eq!(world.take_over("a").await, EndReason::Expired);
+
+    assert_eq!(world.sessions().await, 0);
+    assert_eq!(world.take_over("b").await, EndReason::Expired);
+}
+
+#[tokio::test]
+async fn break_deletes_an_expired_session() {
+    let world = World::new(Duration::ZERO).await;
+    world.process().await.lock("a").break_lease(Break::force()).await.expect("breaks");
+    assert_eq!(world.sessions().await, 0);
+}
+
+#[tokio::test]
+async fn lease_store_deletes_the_session_that_it_ends() {
+    let world = World::new(Duration::ZERO).await;
+    let clock = world.clock.clone();
+    let leases = LeaseStore::with_clock(world.objects.as_store(), "", move || clock.now());
+    leases.acquire(&LeaseRequest::lock("a")).await.expect("has expired");
+    assert_eq!(world.sessions().await, 0);
+}
+
+#[tokio::test]
+async fn takeover_needs_no_right_to_delete() {
+    let world = World::new(Duration::ZERO).await;
+    world.objects.deny_deletes();
+    assert_eq!(world.take_over("a").await, EndReason::Expired);
+    assert_eq!(world.sessions().await, 1);
+}
+
+#[tokio::test]
+async fn paused_owner_of_a_deleted_session_learns_of_a_takeover() {
+    let world = World::new(TTL / 2).await;
+    world.take_over("a").await;
+
+    world.silent_clock.advance(MINUTE);
+
+    let reason = world.silent_clock.passing(world.guards[0].lost()).await;
+    assert_eq!(reason, LossReason::TakenOver { by: None });
+}
+
+#[tokio::test]
+async fn h66_copy_of_its_creation_does_not_continue_a_deleted_session() {
+    for lifetime in [Duration::ZERO, TTL / 2] {
+        let world = World::new(lifetime).await;
+        world.take_over("a").await;
+        let (key, body) = world.creation.clone();
+        world.objects.put(&key, body.into()).await.expect("writes");
+
+        world.silent_clock.advance(MINUTE);
+
+        let recovered = world.silent_clock.passing(world.guards[0].recover()).await;
+        assert_eq!(recovered.expect_err("another holder came").kind(), ErrorKind::Lost);
+    }
+}
+
+#[tokio::test]
+async fn h66_ended_session_stays_on_minio_where_a_late_renewal_would_create_it() {
+    let Some(test_store) = TestStore::on(Backend::Minio) else { return };
+    // The owner's clock stands still, so it renews nothing and no request of its own times out.
+    let paused = ManualClock::new();
+    let builder = test_store.builder().clock(Arc::new(paused.clone()));
+    let store = builder.runtime(TaskRuntime::Current).open().await.expect("opens");
+    let session = store.session().ttl(EXPIRING_TTL).open().await.expect("opens");
+    let guard = session.lock("x").acquire().await.expect("is free");
+    guard.allow_pause(MINUTE);
+    let mut watch = session.watch();
+    paused.advance(EXPIRING_TTL * 9 / 20);
+    watch.changed().await;
+
+    let other = test_store.open().await;
+    let next = other.lock("x").acquire_timeout(MINUTE).await.acquired();
+    next.expect("the session has expired").release().await.expect("releases");
+    other.shutdown().await;
+
+    let folder = test_store.path(".leaselock/sessions");
+    let left = sessions_in(&*test_store.object_store(), &folder).await;
+    assert_eq!(left, usize::from(test_store.recreates().await));
+    paused.advance(EXPIRING_TTL * 10);
+    assert_eq!(guard.recover().await.expect_err("another holder came").kind(), ErrorKind::Lost);
+}
