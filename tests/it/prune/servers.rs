@@ -6,14 +6,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
+use async_trait::async_trait;
 use futures::future::BoxFuture;
 use leaselock::clock::{BootTime, Clock, ClockReading, SystemClock};
-use leaselock::{ErrorKind, KeptReason, PruneOptions, PruneProgress, PrunedKind, Store, block_on};
+use leaselock::{
+    ErrorKind, KeptReason, PruneOptions, PruneProgress, PrunedKind, Store, StoreBuilder, block_on,
+};
 use leaselock_test_support::clock::eventually_async;
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::on_every_http_store;
 use leaselock_test_support::proxy::{Fault, FaultProxy, RequestView, http_date};
 use leaselock_test_support::test_store::TestStore;
+use object_store::CredentialProvider;
+use object_store::aws::AwsCredential;
 
 use crate::prune::{DAY, HOUR, counts, options, use_lock};
 
@@ -46,6 +51,14 @@ async fn open_tomorrow(
     test_store: &TestStore,
     fault: impl Fn(&RequestView) -> Option<Fault> + Send + Sync + 'static,
 ) -> (FaultProxy, Store) {
+    let (proxy, builder) = builder_for_tomorrow(test_store, fault);
+    (proxy, builder.open().await.expect("opens"))
+}
+
+fn builder_for_tomorrow(
+    test_store: &TestStore,
+    fault: impl Fn(&RequestView) -> Option<Fault> + Send + Sync + 'static,
+) -> (FaultProxy, StoreBuilder) {
     let (proxy, url) = test_store.url().expect("has a URL").proxied();
     proxy.plan(move |request| {
         let date = http_date(SystemTime::now() + DAY);
@@ -56,8 +69,7 @@ async fn open_tomorrow(
             None => Fault::StripResponseHeader("date"),
         }
     });
-    let store = Store::builder(url).check_preconditions(false).clock(Arc::new(Tomorrow));
-    (proxy, store.open().await.expect("opens"))
+    (proxy, Store::builder(url).check_preconditions(false).clock(Arc::new(Tomorrow)))
 }
 
 fn deletes_a_record(request: &RequestView) -> bool {
@@ -155,8 +167,9 @@ async fn used_today(backend: Backend, count: usize) -> Option<TestStore> {
 async fn delete_whose_answer_was_lost_counts_as_done() {
     for backend in [Backend::Ministack, Backend::Azurite] {
         let Some(test_store) = used_today(backend, 1).await else { continue };
-        let has_failed = AtomicBool::new(false);
-        let (proxy, store) = open_tomorrow(&test_store, move |request| {
+        let was_lost = Arc::new(AtomicBool::new(false));
+        let has_failed = Arc::clone(&was_lost);
+        let (_proxy, store) = open_tomorrow(&test_store, move |request| {
             if deletes_a_record(request) && !has_failed.swap(true, Ordering::SeqCst) {
                 return Some(Fault::CommitThenClose);
             }
@@ -167,7 +180,7 @@ async fn delete_whose_answer_was_lost_counts_as_done() {
         let report = store.prune("pay/", &options()).await.expect("prunes");
 
         assert_eq!(report.deleted, counts([(PrunedKind::Lock, 1)]), "{report:?}");
-        assert!(proxy.log().iter().any(|entry| entry.fault == Fault::CommitThenClose.name()));
+        assert!(was_lost.load(Ordering::SeqCst));
     }
 }
 
@@ -196,6 +209,43 @@ async fn first_denial_ends_the_run_with_a_hint() {
     assert_eq!(progress.report().total_deleted(), 0);
     let denied = proxy.log().iter().filter(|entry| entry.status == Some(403)).count();
     assert!(denied <= 16, "{denied} is more than were in flight together");
+}
+
+/// Credentials whose session token changes once they have been refused.
+#[derive(Debug, Default)]
+struct Login {
+    was_refused: AtomicBool,
+}
+
+#[async_trait]
+impl CredentialProvider for Login {
+    type Credential = AwsCredential;
+
+    async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
+        let token = if self.was_refused.load(Ordering::SeqCst) { "new" } else { "old" };
+        let [key_id, secret_key] = ["test", "test-secret"].map(str::to_owned);
+        Ok(Arc::new(AwsCredential { key_id, secret_key, token: Some(token.to_owned()) }))
+    }
+}
+
+#[tokio::test]
+async fn delete_with_expired_credentials_is_sent_again_with_new_ones() {
+    let Some(test_store) = used_today(Backend::Ministack, 1).await else { return };
+    let login = Arc::new(Login::default());
+    let refused = Arc::clone(&login);
+    let (_proxy, builder) = builder_for_tomorrow(&test_store, move |request| {
+        if deletes_a_record(request) && request.header("x-amz-security-token") != Some("new") {
+            refused.was_refused.store(true, Ordering::SeqCst);
+            return Some(Fault::Code(400, "ExpiredToken"));
+        }
+        None
+    });
+    let store = builder.aws_credentials(Arc::clone(&login) as _).open().await.expect("opens");
+
+    let report = store.prune("pay/", &options()).await.expect("prunes");
+
+    assert_eq!(report.deleted, counts([(PrunedKind::Lock, 1)]), "{report:?}");
+    assert!(login.was_refused.load(Ordering::SeqCst));
 }
 
 /// LocalStack answers like this.
