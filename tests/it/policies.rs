@@ -8,9 +8,10 @@ mod store;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::TryStreamExt;
-use leaselock::{Break, ErrorKind, LockGuard, Store};
+use leaselock::{Break, ErrorKind, LockGuard, LockState, PruneOptions, PruneReport, Store};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::eventually_async;
 use object_store::memory::InMemory;
@@ -62,7 +63,7 @@ fn policies_of(role: &str) -> Vec<(String, Arc<dyn Rules>)> {
 
 async fn open(objects: &PolicyStore) -> Store {
     let builder = Store::from_object_store(Arc::new(objects.clone())).prefix(PREFIX);
-    builder.open().await.expect("opens")
+    builder.conditional_delete(Arc::new(objects.clone())).open().await.expect("opens")
 }
 
 /// Uses every kind of lock.
@@ -214,6 +215,29 @@ async fn operator_policy_grants_exactly_what_operators_need() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pruner_policy_grants_exactly_what_pruners_need() {
+    let (inner, _) = store_with_locks().await;
+    let holder = open(&PolicyStore::new(Arc::clone(&inner), Arc::new(rules::AllowAll))).await;
+    holder.once("APP/close").forget(leaselock::Forget::force()).await.expect("has a result");
+    let rules = Arc::new(Aws::new(&[&json("aws/pruner.json"), &json("aws/bucket.json")]));
+    let objects = PolicyStore::new(inner, Arc::clone(&rules) as Arc<dyn Rules>);
+    let store = open(&objects).await;
+
+    // Even without a least age, a record has to be older than the margin of the store's clock.
+    let options = PruneOptions::new().allow_any_age().older_than(Duration::ZERO);
+    let has_pruned_all = async || {
+        let PruneReport { unfit, .. } = store.prune("", &options).await.expect("is permitted");
+        assert!(unfit.is_none(), "{unfit:?}");
+        let lock = holder.lock("APP/nightly").inspect().await.expect("reads");
+        let key = holder.once("APP/close").inspect().await.expect("reads");
+        lock.state == LockState::Absent && key.state == LockState::Absent
+    };
+    eventually_async("a lock and a key are deleted", has_pruned_all).await;
+
+    assert_exact("aws pruner", &objects, &*rules);
+}
+
 #[tokio::test]
 async fn bucket_policy_refuses_to_delete_or_overwrite_records() {
     let anything = serde_json::json!({
@@ -233,6 +257,33 @@ async fn bucket_policy_refuses_to_delete_or_overwrite_records() {
     let elsewhere = object_store::path::Path::from("reports/today.csv");
     objects.put(&elsewhere, PutPayload::from_static(b"1")).await.expect("is not a record");
     objects.delete(&elsewhere).await.expect("is not a record");
+}
+
+#[test]
+fn only_the_pruner_deletes_records_and_only_on_a_condition() {
+    let administrator = serde_json::json!({
+        "Statement": [{ "Effect": "Allow", "Action": "s3:*", "Resource": "*" }],
+    });
+    let azure = Azure::new(&json("azure/holder.json"), Some(&text("azure/condition.txt")));
+    // Google is missing, because there every role that may replace an object may also delete it.
+    let roles: [(&str, Box<dyn Rules>, bool); 5] = [
+        ("aws pruner", Box::new(Aws::new(&[&json("aws/pruner.json")])), true),
+        ("aws bucket", Box::new(Aws::new(&[&administrator, &json("aws/bucket.json")])), true),
+        ("aws holder", Box::new(Aws::new(&[&json("aws/holder.json")])), false),
+        ("aws operator", Box::new(Aws::new(&[&json("aws/operator.json")])), false),
+        ("azure holder", Box::new(azure), false),
+    ];
+
+    for (role, rules, may_prune) in roles {
+        for key in ["PREFIX/APP/nightly.lock", "PREFIX/APP/close.once"] {
+            assert_eq!(rules.permits(&Request::DeleteIf, key), may_prune, "{role}: {key}");
+            for request in [Request::Delete, Request::DeleteAnyVersion, Request::DeleteVersion] {
+                assert!(!rules.permits(&request, key), "{role}: {request:?} {key}");
+            }
+        }
+        let ticket = "PREFIX/.leaselock/queue/APP/nightly.lock/waiter.session";
+        assert!(rules.permits(&Request::Delete, ticket), "{role}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -288,7 +339,7 @@ fn every_policy_is_well_formed_and_named_in_the_guide() {
             }
         }
     }
-    assert!(files >= 11, "only {files} files were found");
+    assert!(files >= 12, "only {files} files were found");
 }
 
 fn assert_well_formed(cloud: &str, file: &str) {

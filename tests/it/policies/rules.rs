@@ -16,6 +16,12 @@ pub(crate) enum Request {
     Update,
     Overwrite,
     Delete,
+    /// A delete on the condition of one version.
+    DeleteIf,
+    /// A delete with `If-Match: *`, which any version satisfies.
+    DeleteAnyVersion,
+    /// A delete that names a version of a versioned bucket, and so uncovers the one before.
+    DeleteVersion,
     List,
 }
 
@@ -108,6 +114,14 @@ impl Aws {
             }
             Request::Overwrite => vec![of("s3:PutObject", vec![])],
             Request::Delete => vec![of("s3:DeleteObject", vec![])],
+            Request::DeleteIf => vec![
+                of("s3:DeleteObject", vec![("s3:if-match", "\"etag\"".to_owned())]),
+                of("s3:GetObject", vec![]),
+            ],
+            Request::DeleteAnyVersion => {
+                vec![of("s3:DeleteObject", vec![("s3:if-match", "*".to_owned())])]
+            }
+            Request::DeleteVersion => vec![of("s3:DeleteObjectVersion", vec![])],
             Request::List if key.is_empty() => vec![list(vec![])],
             Request::List => vec![list(vec![("s3:prefix", key.to_owned())])],
         }
@@ -163,6 +177,8 @@ impl Statement {
                     permission.context.iter().find(|(name, _)| name == key).map(|found| &found.1);
                 match operator.as_str() {
                     "Null" => found.is_none() == (wanted == "true"),
+                    "StringEquals" => found.is_some_and(|found| wanted == found),
+                    "StringNotEquals" => found.is_none_or(|found| wanted != found),
                     "StringLike" => found.is_some_and(|found| {
                         strings(wanted).iter().any(|pattern| matches_pattern(pattern, found))
                     }),
@@ -217,7 +233,10 @@ impl Rules for Google {
             Request::Update | Request::Overwrite => {
                 &["storage.objects.create", "storage.objects.delete"]
             }
-            Request::Delete => &["storage.objects.delete"],
+            Request::Delete
+            | Request::DeleteIf
+            | Request::DeleteAnyVersion
+            | Request::DeleteVersion => &["storage.objects.delete"],
             Request::List => &["storage.objects.list"],
         };
         let within = self.prefixes.as_ref().is_none_or(|(objects, listings)| match request {
@@ -262,9 +281,12 @@ impl Rules for Azure {
         let permission = match request {
             Request::Get { .. } | Request::List => "read",
             Request::Create | Request::Update | Request::Overwrite => "write",
-            Request::Delete => "delete",
+            Request::Delete
+            | Request::DeleteIf
+            | Request::DeleteAnyVersion
+            | Request::DeleteVersion => "delete",
         };
-        let deletes = *request == Request::Delete;
+        let deletes = permission == "delete";
         let within =
             !deletes || self.deletable.as_ref().is_none_or(|path| matches_pattern(path, key));
         within && granted(&self.actions, &[&format!("{BLOBS}/{permission}")], &self.grants)

@@ -7,11 +7,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use async_trait::async_trait;
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use leaselock::internals::ConditionalDelete;
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{
     CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta,
-    ObjectStore, PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
+    ObjectStore, ObjectStoreExt, PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult,
+    Result, UpdateVersion,
 };
 
 use super::rules::{Request, Rules};
@@ -22,6 +24,8 @@ pub(crate) struct PolicyStore {
     inner: Arc<InMemory>,
     rules: Arc<dyn Rules>,
     log: Arc<RequestLog>,
+    /// Keeps writes from coming between the two steps of a conditional delete.
+    writing: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Default)]
@@ -32,7 +36,7 @@ struct RequestLog {
 
 impl PolicyStore {
     pub(crate) fn new(inner: Arc<InMemory>, rules: Arc<dyn Rules>) -> Self {
-        Self { inner, rules, log: Arc::default() }
+        Self { inner, rules, log: Arc::default(), writing: Arc::default() }
     }
 
     /// The requests that the rules refused.
@@ -71,6 +75,18 @@ impl fmt::Display for PolicyStore {
 }
 
 #[async_trait]
+impl ConditionalDelete for PolicyStore {
+    async fn delete_if(&self, key: &Path, version: &UpdateVersion) -> Result<()> {
+        self.check(&Request::DeleteIf, key.as_ref())?;
+        let _writing = self.writing.lock().await;
+        if self.inner.head(key).await?.e_tag != version.e_tag {
+            return Err(Error::Precondition { path: key.to_string(), source: "changed".into() });
+        }
+        self.inner.delete(key).await
+    }
+}
+
+#[async_trait]
 impl ObjectStore for PolicyStore {
     async fn put_opts(
         &self,
@@ -84,6 +100,7 @@ impl ObjectStore for PolicyStore {
             PutMode::Overwrite => Request::Overwrite,
         };
         self.check(&request, location.as_ref())?;
+        let _writing = self.writing.lock().await;
         self.inner.put_opts(location, payload, options).await
     }
 
