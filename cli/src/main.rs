@@ -14,7 +14,8 @@ use clap::error::ErrorKind;
 
 use crate::args::Command;
 use crate::commands::{
-    break_lock, doctor, escape, forget, handle, history, hold, init, latch, ls, manual, run, show,
+    break_lock, doctor, escape, forget, handle, history, hold, init, latch, ls, manual, prune, run,
+    show,
 };
 use crate::config::log;
 use crate::output::{exit, format, stderr};
@@ -57,6 +58,7 @@ fn main() -> ExitCode {
         Command::History(args) => block_on(history::history(global, &args)),
         Command::Break(args) => block_on(break_lock::break_lock(global, &args)),
         Command::Forget(args) => block_on(forget::forget(global, &args)),
+        Command::Prune(args) => block_on(prune::prune(global, &args)),
         Command::Escape(args) => escape::escape(&args),
         Command::Latch(command) => block_on(latch::latch(global, &command)),
         Command::Barrier(command) => block_on(latch::barrier(global, &command)),

@@ -60,6 +60,8 @@ def matches(shown, output):
     # If the host stalls, even a free lock takes long enough for the command to say that it waits.
     if "waiting:" not in shown:
         output = re.sub(r"(?m)^leaselock: waiting:.*\n", "", output)
+    # Likewise, `prune` may take long enough to log its progress.
+    output = re.sub(r"(?m)^leaselock: pruning:.*\n", "", output)
     pattern = ""
     for line in normalized_lines(shown):
         if line == "...":

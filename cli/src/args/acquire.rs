@@ -169,7 +169,8 @@ pub(crate) struct RunArgs {
     pub(crate) once: bool,
 
     /// With --once: how long leaselock remembers that the work has succeeded, from 1s to 100 years.
-    /// After that time, a call with the same key runs CMD again [default: forever]
+    /// After that time, a call with the same key runs CMD again, and `leaselock prune` may delete
+    /// the key [default: forever]
     #[arg(long, value_name = "DUR", value_parser = duration, requires = "once")]
     #[arg(conflicts_with_all = ["shared", "exclusive", "limit"])]
     pub(crate) retention: Option<Duration>,
@@ -286,7 +287,8 @@ pub(crate) struct HoldArgs {
     pub(crate) once: bool,
 
     /// With --once: how long leaselock remembers that the work has succeeded, from 1s to 100 years.
-    /// After that time, a call with the same key runs the work again [default: forever]
+    /// After that time, a call with the same key runs the work again, and `leaselock prune` may
+    /// delete the key [default: forever]
     #[arg(long, value_name = "DUR", value_parser = duration, requires = "once")]
     #[arg(conflicts_with_all = ["shared", "exclusive", "limit", "fair"])]
     pub(crate) retention: Option<Duration>,

@@ -15,6 +15,7 @@ use crate::args::store::StoreSettings;
 mod acquire;
 mod inspect;
 mod latch;
+mod prune;
 pub(crate) mod store;
 mod values;
 
@@ -26,6 +27,7 @@ pub(crate) use inspect::{
     ManualArgs, ShowArgs,
 };
 pub(crate) use latch::{BarrierCommand, LatchCommand};
+pub(crate) use prune::{Also, PruneArgs};
 pub(crate) use values::{DEFAULT_TTL, TTL, duration};
 
 const EXAMPLES: &str = include_str!("help/examples.txt");
@@ -265,6 +267,13 @@ pub(crate) enum Command {
     /// In a terminal, this command shows the run that succeeded, and asks you to confirm. In a
     /// script it needs --expect-token or --force.
     Forget(ForgetArgs),
+    /// Delete the locks and keys that have not been used for a long time
+    ///
+    /// Every name leaves a small object in the store, so names such as payments/42 pile up. This
+    /// command deletes the old ones, and says what it has kept and why. You can run it while the
+    /// locks are in use.
+    #[command(after_help = EXIT_CODES, after_long_help = help!("prune"))]
+    Prune(PruneArgs),
     /// Turn any text into a valid part of a lock's name or of a key
     ///
     /// Use it for text that you do not control, such as an email address. Different texts never

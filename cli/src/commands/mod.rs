@@ -16,5 +16,6 @@ pub(crate) mod latch;
 mod lookup;
 pub(crate) mod ls;
 pub(crate) mod manual;
+pub(crate) mod prune;
 pub(crate) mod run;
 pub(crate) mod show;

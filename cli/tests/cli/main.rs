@@ -54,6 +54,7 @@ mod once;
 mod pause;
 mod process_limit;
 mod prompt;
+mod prune;
 mod quiet;
 mod restart;
 mod rwlock_and_semaphore;

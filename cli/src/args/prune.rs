@@ -1,0 +1,50 @@
+//! Options of `prune`.
+//!
+//! The doc comments of fields and variants are the text of `--help`.
+
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use leaselock::PruneOptions;
+
+use super::values::duration;
+
+#[derive(Args, Debug)]
+pub(crate) struct PruneArgs {
+    /// Delete only the names that begin with this text, such as payments/. Without it, `prune` also
+    /// deletes what dead processes have left in the store's folder .leaselock/
+    #[arg(default_value = "", hide_default_value = true)]
+    pub(crate) prefix: String,
+    /// Delete only what has been unused for this long; at least 1h
+    #[arg(long, value_name = "DUR", default_value = "30d", value_parser = age)]
+    pub(crate) older_than: Duration,
+    /// Also delete these old records, which are kept by default; separate several with commas
+    #[arg(long, value_name = "KIND", value_delimiter = ',')]
+    pub(crate) also: Vec<Also>,
+    /// Delete nothing, and only count what would be deleted and kept
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Print the report as one JSON object
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Also {
+    /// Locks with a payload, which is data that a holder has attached. The payload is lost
+    Payloads,
+    /// Locks whose last holder crashed or was broken. The next holder is not told that work may be
+    /// half done
+    Crashes,
+    /// Latches and the rounds of barriers. A deleted latch is closed again, and has no arrivals
+    Latches,
+}
+
+/// Parses `--older-than`. The library would refuse a short age too, but could not name the option.
+fn age(text: &str) -> Result<Duration, String> {
+    let age = duration(text)?;
+    if age < PruneOptions::MIN_AGE {
+        return Err("at least 1h is expected, so that delayed requests have arrived".to_owned());
+    }
+    Ok(age)
+}

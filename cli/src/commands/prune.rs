@@ -1,0 +1,160 @@
+//! `leaselock prune`: deletes old records, and reports what it has kept and why.
+//!
+//! The library decides what may go. We show its progress, and print its counts however the run
+//! ends, because an operator needs to know what an interrupted or failed run has already deleted.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use leaselock::{KeptReason, PruneOptions, PruneProgress, PruneReport, PrunedKind};
+
+use crate::args::{Also, GlobalArgs, PruneArgs};
+use crate::clock;
+use crate::config::open;
+use crate::output::exit::{self, CliError};
+use crate::output::format;
+use crate::output::spinner::{DELAY, Spinner, TICK};
+use crate::output::stdout;
+use crate::sys::signals::{self, Signals};
+
+/// The time between two lines of progress if stderr is no terminal. A run can take an hour, and
+/// whoever reads the log of a job should see that it is alive.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Prunes the store and prints the report. The exit code is 0 only if the run has dealt with every
+/// object, so that a script does not take a partial run for a complete one.
+pub(crate) async fn prune(global: &GlobalArgs, args: &PruneArgs) -> Result<u8, CliError> {
+    let mut signals = Signals::listen()?;
+    let store = open::open(global).await?;
+    let options = PruneOptions::new()
+        .older_than(args.older_than)
+        .payloads(args.also.contains(&Also::Payloads))
+        .crashes(args.also.contains(&Also::Crashes))
+        .latches(args.also.contains(&Also::Latches))
+        .dry_run(args.dry_run);
+
+    // A signal simply drops the run. That is safe, because each delete in flight has its condition.
+    let progress = PruneProgress::new();
+    let ended = tokio::select! {
+        biased;
+        ended = store.prune_with_progress(&args.prefix, &options, &progress) => {
+            ended.map_err(CliError::from)
+        }
+        signal = signals.termination_signal() => Err(interruption(signal)),
+        never = show_progress(&progress), if !global.quiet => match never {},
+    };
+
+    let report = progress.report();
+    // After an early failure, "deleted nothing, kept nothing" would read as if the store were empty.
+    let has_news = ended.is_ok() || objects_seen(&report) > 0;
+    if args.json {
+        stdout::print(&report.to_json())?;
+    } else if has_news && !global.quiet {
+        stdout::print(&lines(&report, args.older_than).join("\n"))?;
+    }
+
+    let report = ended?;
+    if let Some(unfit) = report.unfit {
+        return Err(unfit.into());
+    }
+    if report.unknown > 0 {
+        let message = format!("the store gave no clear answer about {}", objects(report.unknown));
+        return Err(CliError::new(exit::UNAVAILABLE, message)
+            .hint("no harm is done; run the command again to delete what is left"));
+    }
+    Ok(0)
+}
+
+fn interruption(signal: i32) -> CliError {
+    let message = format!("stopped by {} before the end", signals::name(signal));
+    CliError::new(exit::for_signal(signal), message)
+        .hint("no harm is done; run the command again to delete the rest")
+}
+
+/// Shows the counts on stderr until the future is dropped, which also erases the spinner.
+async fn show_progress(progress: &PruneProgress) -> Infallible {
+    let mut spinner = Spinner::default();
+    clock::sleep(DELAY).await;
+    while spinner.draw(&progress_line(&progress.report())) {
+        clock::sleep(TICK).await;
+    }
+
+    // There is no terminal, or we have been moved to its background.
+    loop {
+        clock::sleep(LOG_INTERVAL).await;
+        format::print_status(&progress_line(&progress.report()));
+    }
+}
+
+fn progress_line(report: &PruneReport) -> String {
+    if objects_seen(report) == 0 {
+        return "pruning: testing the store, and listing it".to_owned();
+    }
+    let deleted = if report.is_dry_run { "to delete" } else { "deleted" };
+    format!("pruning: {} {deleted}, {} kept", report.total_deleted(), report.total_kept())
+}
+
+fn objects_seen(report: &PruneReport) -> u64 {
+    report.total_deleted() + report.total_kept() + report.unknown
+}
+
+/// The report for people: the totals, each with a line for every kind or reason.
+fn lines(report: &PruneReport, older_than: Duration) -> Vec<String> {
+    let width = objects_seen(report).to_string().len();
+    let row = |count: u64, text: &str| format!("  {count:>width$}  {text}");
+    let deleted = if report.is_dry_run { "would delete" } else { "deleted" };
+    let kept = if report.is_dry_run { "would keep" } else { "kept" };
+
+    let mut lines = vec![format!("{deleted} {}", objects(report.total_deleted()))];
+    for (&kind, &count) in &report.deleted {
+        lines.push(row(count, kind_text(kind)));
+    }
+    lines.push(format!("{kept} {}", objects(report.total_kept())));
+    for (&reason, &count) in &report.kept {
+        lines.push(row(count, &reason_text(reason, older_than)));
+    }
+    if report.unknown > 0 {
+        lines.push(format!("got no clear answer about {}", objects(report.unknown)));
+    }
+    lines
+}
+
+fn objects(count: u64) -> String {
+    format::counted(usize::try_from(count).unwrap_or(usize::MAX), "object", "objects")
+}
+
+fn kind_text(kind: PrunedKind) -> &'static str {
+    match kind {
+        PrunedKind::Lock => "locks",
+        PrunedKind::Once => "keys of --once",
+        PrunedKind::Latch => "latches",
+        PrunedKind::Arrival => "arrivals at latches",
+        PrunedKind::Session => "ended sessions",
+        PrunedKind::Ticket => "tickets of dead waiters",
+        PrunedKind::Scratch => "scratch objects",
+        // A kind of a later version of the library.
+        other => other.as_str(),
+    }
+}
+
+/// Why objects were kept, and what would delete them if the user can do anything about it.
+fn reason_text(reason: KeptReason, older_than: Duration) -> String {
+    let text = match reason {
+        KeptReason::Recent => {
+            return format!("used within the last {}", format::exact_duration(older_than));
+        }
+        KeptReason::Held => "may still be held",
+        KeptReason::ResultRetained => "done, and the retention is not over",
+        KeptReason::ResultForever => "done, without a retention (see `leaselock forget`)",
+        KeptReason::Payload => "with a payload (see --also payloads)",
+        KeptReason::Crashed => "last holder crashed or was broken (see --also crashes)",
+        KeptReason::Latch => "latches (see --also latches)",
+        KeptReason::TokenAhead => "fencing token too close to the store's time (try again later)",
+        KeptReason::NoTime => "age unknown, because the store's times are missing or inconsistent",
+        KeptReason::Unreadable => "unreadable, or written by a newer version of leaselock",
+        KeptReason::UnfitStore => "old, but this store cannot delete safely",
+        // A reason of a later version of the library.
+        other => other.as_str(),
+    };
+    text.to_owned()
+}

@@ -1,0 +1,216 @@
+//! `prune`: its options, its report and its exit codes. The library's tests cover what may be
+//! deleted, and the races.
+//!
+//! Only what is older than an hour can be pruned. So `prune` runs with a clock that is 40 days
+//! ahead, behind a proxy that moves the dates of the store's responses just as far.
+
+use std::fs;
+use std::process::{Command, Output};
+use std::time::{Duration, SystemTime};
+
+use leaselock::{Payload, Store};
+use leaselock_test_support::emulators::{Backend, TestUrl};
+use leaselock_test_support::proxy::{Fault, FaultProxy, RequestView, http_date};
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+
+use crate::schema::Schema;
+use crate::support::{Running, Sandbox, assert_code, finish, leaselock, stderr, stdout, wait_for};
+
+const AHEAD: Duration = Duration::from_secs(40 * 24 * 60 * 60);
+
+/// A store on an emulator, in which `prune` finds everything 40 days old.
+struct OldStore {
+    url: TestUrl,
+    proxy: FaultProxy,
+    proxied_url: String,
+    sandbox: Sandbox,
+}
+
+impl OldStore {
+    /// A store in which these locks have been used.
+    fn with_locks(backend: Backend, locks: &[&str]) -> Option<Self> {
+        let url = backend.fresh_url()?;
+        let (proxy, proxied_url) = url.proxied();
+        let store = Self { url, proxy, proxied_url, sandbox: Sandbox::new() };
+        store.inject(|_| None);
+        for lock in locks {
+            store.succeed(&["run", lock, "--", "true"]);
+        }
+        Some(store)
+    }
+
+    /// Gives the requests of `prune` the faults that `plan` returns.
+    #[allow(clippy::disallowed_methods, reason = "the proxy stands in for the store's clock")]
+    fn inject(&self, plan: impl Fn(&RequestView) -> Option<Fault> + Send + Sync + 'static) {
+        self.proxy.plan(move |request| {
+            let date = http_date(SystemTime::now() + AHEAD);
+            plan(request).unwrap_or(Fault::AddResponseHeader("Date", date))
+        });
+    }
+
+    /// Runs a command at the real time, and returns what it has printed.
+    #[track_caller]
+    fn succeed(&self, arguments: &[&str]) -> String {
+        let mut command = leaselock(self.url.as_str(), self.sandbox.files());
+        let output = finish(command.arg("--no-check").args(arguments));
+        assert_code(&output, 0);
+        stdout(&output)
+    }
+
+    fn prune(&self, arguments: &[&str]) -> Command {
+        let mut command = leaselock(&self.proxied_url, self.sandbox.files());
+        command.env("LEASELOCK_TEST_CLOCK", format!("{} 0", AHEAD.as_millis()));
+        command.arg("prune").args(arguments);
+        command
+    }
+
+    /// The names of the locks that have a record.
+    fn locks(&self) -> Vec<String> {
+        let name = |line| {
+            let lock: Value = serde_json::from_str(line).unwrap();
+            lock["name"].as_str().unwrap().to_owned()
+        };
+        let listed = self.succeed(&["ls", "--json"]);
+        let mut names: Vec<_> = listed.lines().map(name).collect();
+        names.sort();
+        names
+    }
+}
+
+/// The output of `--json`, which must be as the reference describes it.
+#[track_caller]
+fn report(output: &Output) -> Value {
+    let report = serde_json::from_str(&stdout(output)).unwrap();
+    Schema::read().check("pruning", &report);
+    report
+}
+
+fn deletes_record(request: &RequestView) -> bool {
+    request.method == "DELETE" && request.path.ends_with(".lock")
+}
+
+#[test]
+fn report_says_what_was_deleted_and_why_the_rest_was_kept() {
+    let Some(store) = OldStore::with_locks(Backend::Ministack, &["a/1", "a/2", "b/1"]) else {
+        return;
+    };
+    store.succeed(&["run", "--once", "--retention=1d", "a/expired", "--", "true"]);
+    store.succeed(&["run", "--once", "--retention=50d", "a/retained", "--", "true"]);
+    store.succeed(&["run", "--once", "a/forever", "--", "true"]);
+
+    let dry_run = finish(&mut store.prune(&["a/", "--dry-run"]));
+    assert_code(&dry_run, 0);
+    assert!(stdout(&dry_run).starts_with("would delete 3 objects\n"), "{dry_run:?}");
+    let young = finish(&mut store.prune(&["a/", "--older-than=41d"]));
+    assert_eq!(
+        stdout(&young),
+        "deleted 0 objects\nkept 5 objects\n  5  used within the last 41days\n"
+    );
+    assert_eq!(store.locks(), ["a/1", "a/2", "b/1"]);
+
+    let output = finish(&mut store.prune(&["a/"]));
+    assert_code(&output, 0);
+    let expected = [
+        "deleted 3 objects",
+        "  2  locks",
+        "  1  keys of --once",
+        "kept 2 objects",
+        "  1  done, and the retention is not over",
+        "  1  done, without a retention (see `leaselock forget`)",
+    ];
+    assert_eq!(stdout(&output).lines().collect::<Vec<_>>(), expected);
+    assert_eq!(store.locks(), ["b/1"]);
+
+    let quiet = finish(&mut store.prune(&["--quiet"]));
+    assert_code(&quiet, 0);
+    assert_eq!(stdout(&quiet) + &stderr(&quiet), "");
+    assert_eq!(store.locks(), [""; 0]);
+}
+
+#[test]
+fn also_deletes_only_the_kinds_that_it_names() {
+    let Some(store) = OldStore::with_locks(Backend::Ministack, &[]) else { return };
+    // The command cannot set a payload.
+    leaselock::block_on(async {
+        let opened = Store::builder(store.url.as_str()).check_preconditions(false).open().await;
+        let lock = opened.unwrap().lock("a/payload").payload(Payload::from_json_str("1").unwrap());
+        lock.acquire().await.unwrap().release().await.unwrap();
+    });
+    store.succeed(&["acquire", "--ttl=1m", "a/crashed"]);
+    store.succeed(&["latch", "arrive", "a/latch", "--needed=1", "--member=only"]);
+
+    for (options, kept) in [
+        (&["--dry-run"][..], json!({ "payload": 1, "crashed": 1, "latch": 1 })),
+        (&["--dry-run", "--also=payloads"], json!({ "crashed": 1, "latch": 1 })),
+        (&["--also=crashes,latches"], json!({ "payload": 1 })),
+    ] {
+        let output = finish(store.prune(&["a/", "--json"]).args(options));
+        assert_code(&output, 0);
+        assert_eq!(report(&output)["kept"], kept, "{options:?}");
+    }
+    assert_eq!(store.locks(), ["a/payload"]);
+}
+
+#[test]
+fn store_that_ignores_the_condition_is_78_and_keeps_its_records() {
+    let Some(store) = OldStore::with_locks(Backend::Minio, &["a"]) else { return };
+
+    let output = finish(&mut store.prune(&["--json", "--no-check"]));
+
+    assert_code(&output, 78);
+    assert!(stderr(&output).contains("lifecycle rule"), "{}", stderr(&output));
+    let report = report(&output);
+    assert!(report["unfit"].is_string(), "{report}");
+    assert_eq!(report["deleted"].get("lock"), None);
+    assert_eq!(store.locks(), ["a"]);
+    assert!(
+        !store.proxy.log().iter().any(|it| it.method == "DELETE" && it.path.ends_with(".lock"))
+    );
+}
+
+#[test]
+fn denied_delete_is_77_and_an_unclear_one_69() {
+    let Some(store) = OldStore::with_locks(Backend::Ministack, &["a"]) else { return };
+    for (status, code, unknown) in [(403, 77, 0), (500, 69, 1)] {
+        store.inject(move |request| deletes_record(request).then_some(Fault::Status(status)));
+
+        let output = finish(&mut store.prune(&["a", "--json"]));
+
+        assert_code(&output, code);
+        assert!(stderr(&output).contains("hint:"), "{}", stderr(&output));
+        let report = report(&output);
+        assert_eq!((&report["deleted"], &report["unknown"]), (&json!({}), &json!(unknown)));
+    }
+    assert_eq!(store.locks(), ["a"]);
+}
+
+#[test]
+fn log_shows_the_progress_and_an_interrupted_run_still_reports() {
+    let Some(store) = OldStore::with_locks(Backend::Ministack, &["a/1", "a/2"]) else { return };
+    store.inject(|request| request.path.ends_with("a/2.lock").then_some(Fault::CommitThenHold));
+    let log = store.sandbox.file("log");
+    let pruning = Running::logging_to(&mut store.prune(&["a/"]), &log);
+    let logged = || fs::read_to_string(&log).unwrap();
+    wait_for("the progress", || logged().contains("pruning: 1 deleted, 0 kept").then_some(()));
+
+    pruning.signal(Signal::SIGTERM);
+
+    let output = pruning.output();
+    assert_code(&output, 143);
+    assert_eq!(stdout(&output), "deleted 1 object\n  1  locks\nkept 0 objects\n");
+    assert!(logged().contains("stopped by SIGTERM"), "{}", logged());
+
+    store.inject(|_| None);
+    assert_code(&finish(&mut store.prune(&["a/"])), 0);
+    assert_eq!(store.locks(), [""; 0]);
+}
+
+#[test]
+fn short_age_and_unknown_options_are_64() {
+    let sandbox = Sandbox::new();
+    for option in ["--older-than=59m", "--also=results", "--force"] {
+        assert_code(&sandbox.output(&["prune", option]), 64);
+    }
+    assert_code(&sandbox.output(&["prune", "--older-than=1h"]), 0);
+}
