@@ -17,9 +17,11 @@ Three things work together:
    would raise `Lost`, and the successful charge would count as failed.
 
 `python/tests/test_payment_service.py` runs this file on MinIO, with duplicates, kills and lost leases.
+`verify/payments.py` runs it while `leaselock prune` deletes its old records.
 """
 
 import os
+from datetime import timedelta
 from decimal import Decimal
 from typing import Annotated
 
@@ -32,6 +34,8 @@ import leaselock
 
 #: Seconds. After a crash, the retry of a payment waits about this long.
 TTL = float(os.environ.get("LEASE_TTL", 30))
+#: For this long, a repeated request gets its first receipt. Afterwards it is a new payment.
+RETENTION = timedelta(days=30)
 
 app = FastAPI()
 store = leaselock.open(os.environ["LEASELOCK_STORE"])
@@ -54,6 +58,7 @@ class Receipt(BaseModel):
     fingerprint=lambda key, payment: payment,
     encode=lambda receipt: receipt.model_dump(mode="json"),
     decode=Receipt.model_validate,
+    retention=RETENTION,
     ttl=TTL,
     timeout=10,
 )
