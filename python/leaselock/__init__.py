@@ -55,6 +55,7 @@ from ._leaselock import (
     Lock as Lock,
     Objects as Objects,
     Polling as Polling,
+    PruneProgress as PruneProgress,
     Quorum as Quorum,
     Run as Run,
     Session as Session,

@@ -48,6 +48,15 @@ class BreakOutcome(TypedDict):
     pending: Optional[float]
     repaired: bool
 
+class PruneReport(TypedDict):
+    """What `Store.prune` has deleted, by kind, and what it has kept, by reason."""
+
+    dry_run: bool
+    deleted: dict[str, int]
+    kept: dict[str, int]
+    unknown: int
+    unfit: Optional[str]
+
 class Leader(TypedDict):
     """The leader of an election."""
 
@@ -382,6 +391,11 @@ class Objects:
     ) -> Optional[bytes]: ...
 
 @final
+class PruneProgress:
+    def __new__(cls) -> PruneProgress: ...
+    def report(self) -> PruneReport: ...
+
+@final
 class Store:
     @property
     def url(self) -> str: ...
@@ -403,6 +417,24 @@ class Store:
     def list(self, prefix: str = "", *, since: Optional[Seconds] = None) -> Items[dict[str, Any]]: ...
     def list_once(self, prefix: str = "", *, since: Optional[Seconds] = None) -> Items[dict[str, Any]]: ...
     def objects(self) -> Objects: ...
+    def prune(
+        self,
+        prefix: str = "",
+        *,
+        older_than: Optional[Seconds] = None,
+        also: Sequence[Literal["payloads", "crashes", "latches"]] = (),
+        dry_run: bool = False,
+        progress: Optional[PruneProgress] = None,
+    ) -> PruneReport: ...
+    async def prune_async(
+        self,
+        prefix: str = "",
+        *,
+        older_than: Optional[Seconds] = None,
+        also: Sequence[Literal["payloads", "crashes", "latches"]] = (),
+        dry_run: bool = False,
+        progress: Optional[PruneProgress] = None,
+    ) -> PruneReport: ...
     def diagnose(self) -> dict[str, Any]: ...
     async def diagnose_async(self) -> dict[str, Any]: ...
     def shutdown(self) -> None: ...

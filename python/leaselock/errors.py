@@ -129,6 +129,9 @@ class UnfitStore(LeaselockError):
     When two processes write the same object at once, the store does not
     reliably refuse one of them, so a lock could have two holders. Run
     `leaselock doctor` for the details.
+
+    From `Store.prune`, it only means that the store cannot delete safely.
+    Locks may work on it all the same.
     """
 
 

@@ -55,6 +55,7 @@ mod _leaselock {
             lock::Lock,
             objects::Objects,
             once::NativeOnce,
+            prune::PruneProgress,
             run::Run,
             session::Session,
             shards::{Shard, ShardWorker, Shards},

@@ -104,6 +104,13 @@ def count(store: leaselock.Store) -> list[str]:
     return [info["name"] for info in store.list()]
 
 
+async def prune(store: leaselock.Store) -> int:
+    progress = leaselock.PruneProgress()
+    store.prune("users/", older_than=3600, also=["crashes"], progress=progress)
+    report = await store.prune_async(dry_run=True)
+    return sum(report["deleted"].values()) + progress.report()["unknown"]
+
+
 def pay_once(store: leaselock.Store) -> str:
     @store.once("pay/{order}", retention=3600)
     def pay(order: int) -> str:

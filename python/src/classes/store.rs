@@ -22,6 +22,7 @@ use crate::classes::election::Election;
 use crate::classes::latch::{Barrier, Latch};
 use crate::classes::lock::Lock;
 use crate::classes::objects::Objects;
+use crate::classes::prune::{self, PruneProgress};
 use crate::classes::session::Session;
 use crate::classes::shards::Shards;
 use crate::convert::options::{Keywords, Options, apply_options};
@@ -270,8 +271,8 @@ impl Store {
     ///   back. `decode(encode(result))` must equal the result.
     /// - retention: for how many seconds after a success the work counts as
     ///   done. After that time, the next caller runs the work again. With None,
-    ///   the default, the work counts as done forever. An expired result is not
-    ///   deleted from the store.
+    ///   the default, the work counts as done forever. An expired result stays
+    ///   in the store until `Store.prune` deletes it.
     /// - `Store.lock` explains the other options.
     #[pyo3(
         signature = (key, **options),
@@ -378,6 +379,71 @@ impl Store {
     fn list_once(&self, py: Python<'_>, prefix: &str, since: Option<Seconds>) -> PyResult<Items> {
         let keys = self.listing(py, prefix, since)?.only_once().records();
         Ok(Items::new(keys.boxed(), values::to_python))
+    }
+
+    /// Deletes the locks and the keys of `Store.once` that start with `prefix`
+    /// and have not been used for a long time. Without a prefix, it also
+    /// deletes what dead processes have left below `.leaselock/`.
+    ///
+    /// You can call it while the locks are in use, because an object is only
+    /// deleted if it has not changed since it was read. A deleted name can be
+    /// used again, and its fencing tokens go on rising. The result of a key
+    /// stays until its `retention` is over, and forever if it has none.
+    ///
+    /// - older_than: for how long a name must have been unused, in seconds or
+    ///   as a timedelta: at least an hour, and 30 days by default.
+    /// - also: a list of what else to delete. "payloads" are locks with a
+    ///   payload. "crashes" are locks whose last holder crashed or was broken,
+    ///   which the next holder then does not learn. "latches" are latches and
+    ///   rounds of barriers, which are closed again afterwards.
+    /// - dry_run: only count what would be deleted.
+    /// - progress: a `PruneProgress`, which shows the counts while the call
+    ///   runs, and after it has raised an exception.
+    ///
+    /// Returns a dict with the fields of `leaselock prune --json`. "deleted"
+    /// counts the objects by kind, and "kept" by the reason why they stay.
+    /// "unknown" counts those about which the store gave no clear answer.
+    ///
+    /// Ctrl-C or a cancellation ends the call without harm. Call it again to
+    /// delete the rest.
+    ///
+    /// Each call begins with a test of the store, which takes up to 15 s. If
+    /// the store cannot delete safely, as MinIO cannot, the call deletes no
+    /// lock and no key, and raises `UnfitStore`. It raises `PermissionDenied`
+    /// at the first request that the store denies.
+    #[pyo3(
+        signature = (
+            prefix = String::new(), *, older_than = None, also = Vec::new(), dry_run = false,
+            progress = None
+        ),
+        text_signature = "($self, prefix='', *, older_than=None, also=(), dry_run=False, \
+            progress=None)",
+    )]
+    fn prune(
+        &self,
+        py: Python<'_>,
+        prefix: String,
+        older_than: Option<Seconds>,
+        also: Vec<String>,
+        dry_run: bool,
+        progress: Option<PyRef<'_, PruneProgress>>,
+    ) -> PyResult<Call> {
+        let options = prune::options(older_than, &also, dry_run)?;
+        let progress = match progress {
+            Some(progress) => progress.get()?,
+            None => leaselock::PruneProgress::new(),
+        };
+        let store = self.shared.get_or_reopen(py)?;
+
+        let work = async move {
+            let report = store.prune_with_progress(&prefix, &options, &progress).await?;
+            // A nightly job rarely looks at the result, and would never notice that nothing goes.
+            match report.unfit {
+                Some(unfit) => Err(unfit),
+                None => Ok(report),
+            }
+        };
+        Ok(Call::new(work, values::to_python))
     }
 
     /// Tests whether the store is safe for locks. Returns the report as a dict,
