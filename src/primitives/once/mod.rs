@@ -132,9 +132,9 @@ impl Once {
     /// the record.
     ///
     /// The store's clock decides, with a margin of 3 s if its times are coarse. The wall clock must
-    /// agree. If the store's time is unknown, results stay forever. An expired result is not
-    /// deleted: it stays in the record until the next run replaces it, or you
-    /// [`forget`](Self::forget) it.
+    /// agree. If the store's time is unknown, results stay forever. An expired result stays in the
+    /// store until the next run replaces it, you [`forget`](Self::forget) it, or
+    /// [`Store::prune`](crate::Store::prune) deletes its record.
     #[must_use]
     pub fn retention(mut self, time: Duration) -> Self {
         self.retention = Some(time);
