@@ -170,6 +170,17 @@ fn store_that_ignores_the_condition_is_78_and_keeps_its_records() {
 }
 
 #[test]
+fn doctor_only_warns_about_a_store_that_cannot_be_pruned() {
+    let Some(store) = OldStore::with_locks(Backend::Minio, &[]) else { return };
+
+    let diagnosis: Value = serde_json::from_str(&store.succeed(&["doctor", "--json"])).unwrap();
+
+    let findings = diagnosis["findings"].as_array().unwrap();
+    let about_prune = |finding: &&Value| finding["consequence"].to_string().contains("prune");
+    assert_eq!(findings.iter().find(about_prune).unwrap()["verdict"], "warning", "{diagnosis}");
+}
+
+#[test]
 fn denied_delete_is_77_and_an_unclear_one_69() {
     let Some(store) = OldStore::with_locks(Backend::Ministack, &["a"]) else { return };
     for (status, code, unknown) in [(403, 77, 0), (500, 69, 1)] {
