@@ -18,7 +18,6 @@ import functools
 import json
 import os
 import subprocess
-import sys
 import tempfile
 import threading
 import time
@@ -86,7 +85,12 @@ def main():
 def report(stores, *runs):
     print(f"\n{'':28} requests  seconds  first line   lines     MB  MB with {FEW}  ratio")
     for (label, build), arguments in runs:
-        few, many = (measure([build, *arguments.split()], store) for store in stores)
+        try:
+            few, many = (measure([build, *arguments.split()], store) for store in stores)
+        except subprocess.CalledProcessError as error:
+            # That is a result too: an old build can run into its timeout in a large directory.
+            print(f"{label} {arguments:24} exited with {error.returncode}\n{error.stderr}", flush=True)
+            continue
         times = f"{many.requests or '-':>9} {many.seconds:8.2f} {many.first_line:11.2f} {many.lines:7}"
         memory = f"{many.megabytes:6.1f} {few.megabytes:13.1f} {many.megabytes / few.megabytes:6.2f}"
         print(f"{label} {arguments:24}{times} {memory}", flush=True)
@@ -107,7 +111,7 @@ def measure(command, store):
 
         if process.returncode != 0:
             messages.seek(0)
-            sys.exit(f"`{' '.join(command)}` exited with {process.returncode}:\n{messages.read()}")
+            raise subprocess.CalledProcessError(process.returncode, command, stderr=messages.read())
         return Result(store.requests, seconds, first_line, lines, int(usage.read()) * 1024 / 1e6)
 
 
