@@ -317,7 +317,7 @@ impl RecordStore {
     /// Tries to delete the record of a session that has ended, and ignores failures.
     ///
     /// Such a record means the same as none, so it does no harm if it stays. The record of a lock
-    /// must never be deleted, because it holds the counter of the fencing tokens.
+    /// must never be deleted in this way, because a holder may have entered it meanwhile.
     pub(crate) async fn delete(&self, key: &Path, timeout: Duration) {
         self.transport.delete_best_effort(key, timeout).await;
     }
@@ -368,7 +368,7 @@ impl RecordStore {
     /// # Errors
     /// The ticket may still exist.
     pub(crate) async fn delete_ticket(&self, key: &Path, timeout: Duration) -> Result<()> {
-        debug_assert!(key::ticket_at(key).is_some(), "the record of a lock must never be deleted");
+        debug_assert!(key::ticket_at(key).is_some(), "a record needs a conditional delete");
         self.transport.delete(key, timeout).await
     }
 

@@ -28,8 +28,8 @@ const PAUSE: Duration = Duration::from_millis(1100);
 /// How far this machine's clock may be off without a warning.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
 
-/// MinIO did that before the release of 2025-09-07. No process deletes the record of a lock, but such a server
-/// also ignores all conditions while too few of its drives have the object.
+/// MinIO did that before the release of 2025-09-07. No process deletes the record of a held lock, but such a
+/// server also ignores all conditions while too few of its drives have the object.
 const OLD_MINIO: &str = "two holders of one lock while nodes or drives of an old MinIO restart";
 
 /// The names of the scratch objects of [`Check::run`] begin with this. A check that is killed leaves
