@@ -1,7 +1,7 @@
 //! Explores every order of events in small worlds, with the code that ships.
 //!
 //! - [`locks`] runs the state machine of a record: locks, work that runs once, hand-offs, sessions, queues,
-//!   breaks and quorums.
+//!   breaks, quorums and pruning.
 //! - [`fence`] and [`latch`] run the functions of `leaselock::internals::protocol` for fenced objects, latches and barriers.
 //!   They restate the requests around those.
 //!

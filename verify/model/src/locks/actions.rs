@@ -34,6 +34,9 @@ pub(super) enum Action {
     Acquire(u8),
     /// Only in an opening: the same, but the creation of its ticket is applied without an answer.
     AcquireUnheard(u8),
+    /// Only in an opening: its first write of the lock fails, so that it takes a ticket, and its
+    /// second stays on its way.
+    AcquireRefused(u8),
     Cancel(u8, u8),
     Submit(u8, u8, u8),
     Exit(u8, u8, Ending),
@@ -55,6 +58,10 @@ pub(super) enum Action {
     /// An operator makes the next write of a break that waits.
     Mark,
     Delete,
+    /// A pruner reads the record at this member, and may send a conditional delete.
+    Prune(u8),
+    /// With the index of such a delete.
+    DeleteArrives(u8),
     /// The record forgets its history.
     Forget,
     /// The bystanders release, by deleting their ticket.
@@ -68,6 +75,9 @@ impl World {
         let mut state = State { budget: self.config.budget, ..State::default() };
         if self.config.has_bystanders {
             self.add_bystanders(&mut state);
+        }
+        if self.config.has_counter_ahead {
+            self.add_counter_ahead(&mut state);
         }
         for process in self.processes() {
             if self.config.program(process).has_session {
@@ -84,9 +94,28 @@ impl World {
             }
         }
         for action in self.config.opening {
-            self.act_undisturbed(&mut state, *action);
+            match *action {
+                Action::AcquireRefused(process) => self.acquire_refused(&mut state, process),
+                other => self.act_undisturbed(&mut state, other),
+            }
         }
         state
+    }
+
+    fn acquire_refused(&mut self, state: &mut State, process: u8) {
+        self.act(state, Action::AcquireRefused(process));
+        let mut fates_of_writes = [Fate::Fail, Fate::Delay].into_iter();
+        while let Some(index) = state.requests.iter().position(|it| matches!(it.stage, Stage::Sent))
+        {
+            let request = &state.requests[index];
+            let fate = match request.operation {
+                Operation::Write(..) if request.at.is_lock() => {
+                    fates_of_writes.next().expect("a process sends one write at a time")
+                }
+                _ => Fate::Complete,
+            };
+            self.act(state, Action::Request(request.at, index as u8, fate));
+        }
     }
 
     pub(super) fn actions(&mut self, state: &State) -> Vec<Action> {
@@ -142,6 +171,7 @@ impl World {
             (Action::Tick, state.tick < budget.ticks && is_running),
         ];
         actions.extend(others.into_iter().filter_map(|(action, may)| may.then_some(action)));
+        self.pruning_actions(state, &mut actions);
         actions
     }
 
@@ -229,7 +259,9 @@ impl World {
 
     fn apply(&mut self, state: &mut State, action: Action) {
         let (process, input) = match action {
-            Action::Acquire(process) | Action::AcquireUnheard(process) => {
+            Action::Acquire(process)
+            | Action::AcquireUnheard(process)
+            | Action::AcquireRefused(process) => {
                 state.process_mut(process).acquisitions += 1;
                 let id =
                     AcquisitionId { process, serial: state.process(process).acquisitions, part: 0 };
@@ -272,6 +304,8 @@ impl World {
             Action::Break => return self.force_break(state),
             Action::Mark => return self.mark(state),
             Action::Delete => return self.delete(state),
+            Action::Prune(member) => return self.prune(state, member),
+            Action::DeleteArrives(index) => return self.on_delete_arrived(state, index),
             Action::Forget => return self.forget_history(state),
             Action::Disperse => return self.delete_ticket(state, BYSTANDERS),
             Action::Tick => {

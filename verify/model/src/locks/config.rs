@@ -57,6 +57,8 @@ pub(crate) struct Config {
     pub(super) disturbs_queue: bool,
     /// Whether the record begins with four shared holders, so that a fifth makes a crowd.
     pub(super) has_bystanders: bool,
+    /// Whether the record begins with a counter that is ahead of the store's clock.
+    pub(super) has_counter_ahead: bool,
     /// Whether the update of a missing object creates it, as on older MinIO.
     pub(super) updates_create: bool,
     /// Whether only timers start polls and retries. Otherwise waiters poll at any time, and retry at once.
@@ -110,6 +112,8 @@ pub(super) struct Budget {
     pub(super) breaks: u8,
     pub(super) marks: u8,
     pub(super) deletions: u8,
+    /// The versions for which pruners send a conditional delete.
+    pub(super) prunes: u8,
     /// Attempts to add a member to a quorum lock that is held.
     pub(super) joins: u8,
 }

@@ -124,6 +124,10 @@ impl World {
     /// Whether a record has an entry that its process believes to have undone. One under a session
     /// that is no longer held does not count, because it ends with that.
     fn has_abandoned_entry(&self, state: &State) -> bool {
+        // A record voids a late creation only until it is pruned. The entry may then appear, and expires.
+        if !state.deletions.is_empty() {
+            return false;
+        }
         let bodies = state.objects.iter().map(|(_, object)| &object.body);
         let mut entries = bodies.flat_map(|body| body.acquisitions.iter().zip(&body.sessions));
         entries.any(|(acquisition, session)| {
@@ -201,10 +205,12 @@ impl World {
             let reopens = old.is_some_and(|old| old.holders.len() < new.holders.len());
             return state.past.check(!reopens, Invariant::SessionStaysEnded);
         }
+        // A late creation may bring old tokens and ids back after a record was pruned. No guard may
+        // be made for them, which `check_grant` sees to, and every later entry is checked here.
+        let may_be_late = old.is_none() && !state.deletions.is_empty();
+        let is_new = |id| !may_be_late && old.is_none_or(|old| old.entry(id).is_none());
         let past = &mut state.past;
-        for lease in
-            new.holders.iter().filter(|it| old.is_none_or(|old| old.entry(it.id).is_none()))
-        {
+        for lease in new.holders.iter().filter(|it| is_new(it.id)) {
             past.check(!past.has(Note::Left(lease.id)), Invariant::LeftNeverReturns);
             past.check(Some(lease.token) > past.counter, Invariant::TokensRise);
         }

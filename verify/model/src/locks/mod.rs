@@ -41,6 +41,7 @@ mod milestones;
 mod mutants;
 mod node;
 mod progress;
+mod pruning;
 mod quorum;
 mod shared;
 mod store;

@@ -50,6 +50,16 @@ pub(super) enum Mutant {
     TrustedUntilAcknowledged,
     /// A new record starts from token 1.
     TokenReset,
+    /// A pruner deletes whatever version the record has by then.
+    PlainDelete,
+    /// A pruner does not compare the counter with the store's time.
+    CounterNotTested,
+    /// Those who find the late creation of another process keep its counter.
+    NoLift,
+    /// An acquisition uses its entry in a late creation.
+    NoAbandon,
+    /// A creator relies on its record without a read, however late the answer is.
+    NoSecondRead,
     /// Equal contents have equal ETags.
     ETagReused,
     /// The store ignores If-Match.
@@ -159,7 +169,7 @@ impl Driver<'_> {
     pub(super) fn time_for_machine(&self) -> ClockReading {
         match (self.config.mutant, self.input) {
             (Some(M::HandedOnAfterLoss), Input::Release(..))
-            | (Some(M::LateVoteCounts), Input::Applied(_))
+            | (Some(M::LateVoteCounts | M::NoSecondRead), Input::Applied(_))
                 if !self.node.acquisitions.is_empty() =>
             {
                 self.config.clock(self.circumstances.at.process, 0)
@@ -203,7 +213,15 @@ impl Driver<'_> {
                 _ => {}
             }
         }
+        let has_own_entry =
+            record.holders.iter().any(|it| AcquisitionId::of(it.id).process == process);
         match mutant {
+            // No counter is lifted beyond the store's time, and nothing else here needs that bound.
+            M::NoLift | M::NoAbandon if has_own_entry == (mutant == M::NoAbandon) => {
+                if let Some(now) = &mut read.now {
+                    now.at_most = self.config.store_time(0);
+                }
+            }
             M::TimerFromSend => read.received = self.config.clock(process, sent).boot,
             M::ResultIgnored => record.done = None,
             M::NoRetentionMargin if record.done.is_some() => {

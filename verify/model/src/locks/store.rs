@@ -310,6 +310,9 @@ impl World {
             return false;
         }
         self.milestones.note(recreates, Milestone::TicketRecreated);
+        if expected.is_none() {
+            self.note_creation(state, at.process, body);
+        }
         self.replace(state, at.key, Some(at.process), body.clone());
         if self.config.has(Mutant::ReleaseByDelete) && body.record.holders.is_empty() {
             state.objects.retain(|(key, _)| *key != at.key);
@@ -346,9 +349,11 @@ impl World {
             else {
                 continue;
             };
-            // A session is deleted in the end, and the store may then accept a write after all.
+            // A session is deleted in the end, and so is a record that is pruned. The store may then
+            // accept a write after all.
+            let may_be_deleted = !at.is_lock() || self.config.has_pruners();
             let may_create = expected.is_none() || self.config.updates_create;
-            if *expected != state.version(at.key) && !(may_create && !at.is_lock()) {
+            if *expected != state.version(at.key) && !(may_create && may_be_deleted) {
                 let is_undone =
                     body.acquisitions.iter().any(|acquisition| state.past.is_undone(*acquisition));
                 self.milestones.note(true, Milestone::LateWriteRefused);

@@ -21,6 +21,7 @@ use crate::locks::invariants::{Note, Past};
 use crate::locks::milestones::{Milestone, Milestones};
 use crate::locks::mutants::Mutant;
 use crate::locks::node::{AcquisitionId, Address, Input, Key, Node, Output, Purpose, Transition};
+use crate::locks::pruning::Deletion;
 use crate::locks::quorum::Round;
 use crate::locks::shared::{Shared, fingerprint};
 use crate::locks::store::{Object, Request, Stage};
@@ -35,11 +36,12 @@ pub(super) struct State {
     /// What is left of it.
     pub(super) budget: Budget,
     pub(super) processes: [ProcessState; MOST_PROCESSES],
-    /// These four are sorted, so that the order of events leaves no trace.
+    /// These five are sorted, so that the order of events leaves no trace.
     pub(super) nodes: Vec<(Address, Shared<Node>)>,
     pub(super) objects: Vec<(Key, Object)>,
     pub(super) requests: Vec<Request>,
     pub(super) tickets: Vec<(AcquisitionId, TicketState)>,
+    pub(super) deletions: Vec<Deletion>,
     /// The lease that a process has left to others of its host.
     pub(super) offer: Option<Shared<HandoffOffer>>,
     /// The entry that a watchdog is going to free.
@@ -167,6 +169,13 @@ impl World {
 
     fn ask(&mut self, state: &mut State, at: Address, query: &Query) {
         match query {
+            Query::InitialToken(_) if self.config.has_pruners() => {
+                // Within a tick, each process asks a little later than the one before it. With equal
+                // counters, a late creation would not lower anything.
+                let micros = self.config.token_at(state.tick).get() + 1000 * u64::from(at.process);
+                let token = FencingToken::new(micros).expect("is a token");
+                self.tell(state, at, Ok(QueryResult::InitialToken(token)));
+            }
             Query::InitialToken(_) => {
                 // The store's time has passed all tokens when a record is deleted.
                 let deletions = self.config.budget.deletions - state.budget.deletions;

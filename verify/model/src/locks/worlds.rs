@@ -11,7 +11,7 @@ use leaselock::internals::machine::{LeaseOp, Wait};
 use leaselock::internals::record::{Kind, Mode};
 
 use crate::locks::actions::Action::{
-    self, Acquire, AcquireUnheard, Disperse, Exit, Quorum, Take, Tick, Wake,
+    self, Acquire, AcquireRefused, AcquireUnheard, Disperse, Exit, Quorum, Take, Tick, Wake,
 };
 use crate::locks::config::{ANY, BOOTED, Budget, Config, FAST_RATE, Program, SLOW_RATE};
 use crate::locks::milestones::{Milestone, Milestone as Seen};
@@ -32,6 +32,8 @@ const ENDS_ALL: Duration = Duration::from_millis(14_500);
 const LASTS_ONE: Duration = Duration::from_millis(8_400);
 /// Half of [`TICK`], for renewals and hand-offs in the middle of a lease.
 const FINE_TICK: Duration = Duration::from_millis(4_750);
+/// With this tick, a record that is not written is old enough to be pruned after one tick.
+const AGES_ALL: Duration = Duration::from_secs(70 * 60);
 /// The margin of a cloud's Last-Modified times.
 const STORE_MARGIN: Option<Duration> = Some(Duration::from_secs(3));
 
@@ -84,6 +86,7 @@ const NOTHING: Budget = Budget {
     breaks: 0,
     marks: 0,
     deletions: 0,
+    prunes: 0,
     joins: 0,
 };
 
@@ -103,6 +106,7 @@ const LOCK: Config = Config {
     is_fair: false,
     disturbs_queue: false,
     has_bystanders: false,
+    has_counter_ahead: false,
     updates_create: false,
     is_timed: false,
     renews_late: false,
@@ -126,8 +130,18 @@ type Row = (&'static str, Milestone, Config, Budget);
 
 /// Each world with its name, and the event that must happen in it. A `deep` world has one more fault.
 pub(crate) fn worlds(deep: bool) -> Vec<(&'static str, &'static str, Config)> {
-    let rows =
-        [locks(), once(), handoffs(), sessions(), queues(), crowds(), marks(), quorums()].concat();
+    let rows = [
+        locks(),
+        once(),
+        handoffs(),
+        sessions(),
+        queues(),
+        crowds(),
+        marks(),
+        quorums(),
+        pruning(),
+    ]
+    .concat();
     let world = |(name, event, config, mut budget): Row| {
         budget.faults += u8::from(deep);
         (name, event.text(), Config { budget, ..config })
@@ -721,6 +735,96 @@ fn quorums() -> Vec<Row> {
     ]
 }
 
+/// Pruners beside holders, waiters and each other, and creations that arrive after a deletion.
+fn pruning() -> Vec<Row> {
+    let short = Config { tick: AGES_ALL, store_clock: STORE_MARGIN, ..POLLING };
+    // These leases outlast all ticks, so a holder is still at work when its record is old.
+    let long = Config { ttl: Duration::from_secs(12 * 3600), ..short };
+    let returning = Config { processes: &[SLOW, FAST_TWICE], ..long };
+    // The third process has never seen the tokens of the second.
+    let tries = Config { processes: &[SLOW_TRY, FAST_TRY, FAST_TRY], ..short };
+    let session = Config { processes: &[IN_SESSION, FAST], opening: FIRST_HOLDS, ..short };
+    let queued = Config { may_queue: true, is_fair: true, opening: SECOND_WAITS, ..short };
+    // Two readers whose creations have failed wait in the queue. The first then admits the second.
+    let readers = Config {
+        kind: Kind::RwLock,
+        processes: &[SLOW_READER, SLOW_READER, FAST_TRY],
+        opening: &[AcquireRefused(1), AcquireRefused(0)],
+        may_queue: true,
+        is_fair: true,
+        ..long
+    };
+    let once = Config { kind: Kind::Once, retention: Some(AGES_ALL * 3 / 2), ..short };
+    // The first contender has proposed its token, and the second uses the same two members.
+    let quorum = Config {
+        members: 3,
+        processes: &[SLOW_TRY, FAST_TRY],
+        opening: &[
+            Quorum(0, PreVote(1)),
+            Quorum(0, PreVote(2)),
+            Quorum(1, PreVote(1)),
+            Quorum(1, PreVote(2)),
+            Quorum(1, Vote(1)),
+            Quorum(1, Vote(2)),
+        ],
+        ..long
+    };
+    vec![
+        ("prune: two pruners", Seen::LateDeleteRefused, returning, budget!(ticks: 2, prunes: 2)),
+        (
+            "prune: a paused creator",
+            Seen::CreatedLate,
+            returning,
+            budget!(ticks: 1, delays: 2, prunes: 1),
+        ),
+        (
+            "prune: a dead creator",
+            Seen::CreatedLate,
+            tries,
+            budget!(ticks: 2, delays: 1, crashes: 1, prunes: 1),
+        ),
+        (
+            "prune: giving up",
+            Seen::CreatedLate,
+            short,
+            budget!(ticks: 1, faults: 1, cancels: 1, prunes: 1),
+        ),
+        (
+            "prune: late renewals",
+            Seen::PrunedWithEntry,
+            Config { renews_late: true, ..short },
+            budget!(ticks: 2, delays: 2, prunes: 2),
+        ),
+        (
+            "prune: a counter ahead",
+            Seen::KeptByPruner,
+            Config { has_counter_ahead: true, ..short },
+            budget!(ticks: 1, delays: 1, prunes: 1),
+        ),
+        (
+            "prune: a dead session",
+            Seen::PrunedWithEntry,
+            session,
+            budget!(ticks: 1, delays: 2, prunes: 1),
+        ),
+        (
+            "prune: a live session",
+            Seen::KeptByPruner,
+            Config { ttl: long.ttl, ..session },
+            budget!(ticks: 2, delays: 1, prunes: 1),
+        ),
+        ("prune: a queue", Seen::PrunedWithEntry, queued, budget!(ticks: 1, delays: 1, prunes: 1)),
+        (
+            "prune: admitted by a late creation",
+            Seen::AdmittedByLateCreation,
+            readers,
+            budget!(ticks: 1, delays: 2, faults: 2, prunes: 1),
+        ),
+        ("prune: results", Seen::ResultPruned, once, budget!(ticks: 2, delays: 1, prunes: 2)),
+        ("prune: a quorum", Seen::CreatedLate, quorum, budget!(ticks: 1, delays: 1, prunes: 2)),
+    ]
+}
+
 /// Every mutant, in a world that keeps all invariants without it.
 pub(crate) fn mutants() -> Vec<(&'static str, Config)> {
     let worlds = worlds(false);
@@ -750,6 +854,11 @@ const MUTANTS: &[(&str, Mutant, &str)] = &[
         "hand-off: between processes",
     ),
     ("token reset", M::TokenReset, "a deletion"),
+    ("prune: a plain delete", M::PlainDelete, "prune: two pruners"),
+    ("prune: no test of the token", M::CounterNotTested, "prune: a counter ahead"),
+    ("prune: no lift", M::NoLift, "prune: a dead creator"),
+    ("prune: no abandon", M::NoAbandon, "prune: a paused creator"),
+    ("prune: no second read", M::NoSecondRead, "prune: a paused creator"),
     ("ETag reused", M::ETagReused, "giving up"),
     ("If-Match ignored", M::IfMatchIgnored, "observation"),
     ("no store-clock margin", M::NoStoreClockMargin, "store clock"),

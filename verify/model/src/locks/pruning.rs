@@ -1,0 +1,168 @@
+//! Pruners: they read the record of a lock, ask the real [`decide`], and delete that version.
+//!
+//! A pruner keeps nothing between its read and its delete, so it needs no node, and each
+//! [`Action::Prune`] may as well be another pruner. A delete stays on its way for ever. It can
+//! therefore arrive at any time and any number of times, also after the record has been created
+//! again.
+//!
+//! A tick of these worlds is longer than the least age of a pruned record. Tokens are the store's
+//! time, as they are in the library, and a creation may outlast any number of ticks and deletions.
+
+use std::time::Duration;
+
+use leaselock::FencingToken;
+use leaselock::clock::ClockReading;
+use leaselock::internals::protocol::expiry::{
+    Evidence, Expiry, Observations, SessionStatus, Sessions, StoreTime, session,
+};
+use leaselock::internals::protocol::late_creation::lifted_counter;
+use leaselock::internals::protocol::prune::{Rules, Verdict, decide};
+use leaselock::internals::record::Record;
+
+use crate::locks::actions::Action;
+use crate::locks::config::{BOOTED, Config};
+use crate::locks::invariants::{Invariant, Note};
+use crate::locks::milestones::Milestone;
+use crate::locks::mutants::Mutant;
+use crate::locks::node::{AcquisitionId, Key};
+use crate::locks::store::{Body, Object};
+use crate::locks::world::{State, World};
+
+/// Pruners delete as much as the options can allow.
+const RULES: Rules =
+    Rules { older_than: Duration::from_secs(3600), payloads: true, crashes: true, latches: true };
+
+/// A conditional delete that has been sent.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct Deletion {
+    key: Key,
+    version: u64,
+}
+
+impl Config {
+    pub(super) fn has_pruners(&self) -> bool {
+        self.budget.prunes > 0
+    }
+
+    /// The store's time at `tick`, as the counter of a new record.
+    pub(super) fn token_at(&self, tick: u8) -> FencingToken {
+        FencingToken::new(self.store_time(tick).micros().unsigned_abs()).expect("is a token")
+    }
+}
+
+impl World {
+    /// Begins with a free record whose counter is several ticks ahead of the store's clock, as a
+    /// quorum with a faster clock can leave it.
+    pub(super) fn add_counter_ahead(&mut self, state: &mut State) {
+        let counter = self.config.token_at(4);
+        let record = Record::free(self.config.kind, self.config.limit(), counter);
+        self.write_as_operator(state, Key::Lock(0), record);
+        state.past.granted = Some(counter);
+    }
+
+    pub(super) fn pruning_actions(&self, state: &State, actions: &mut Vec<Action>) {
+        for member in 0..self.config.members {
+            // A record of this tick is never old enough, and reading it would change nothing.
+            let object = state.object(Key::Lock(member));
+            if state.budget.prunes > 0 && object.is_some_and(|it| it.written < state.tick) {
+                actions.push(Action::Prune(member));
+            }
+        }
+        actions.extend((0..state.deletions.len() as u8).map(Action::DeleteArrives));
+    }
+
+    /// A pruner reads the record at this `member`, and sends a delete if it may go.
+    pub(super) fn prune(&mut self, state: &mut State, member: u8) {
+        let key = Key::Lock(member);
+        let object = state.object(key).expect("was listed").clone();
+        let mut record = Record::clone(&object.body.record);
+        if self.config.has(Mutant::CounterNotTested) {
+            record.token = self.config.token_at(0);
+        }
+
+        let time = self.times_of(state, &object);
+        let mut sessions = Sessions::new();
+        loop {
+            match decide(&record, Some(time), &sessions, &RULES) {
+                Verdict::Delete => break,
+                Verdict::Keep(_) => return self.milestones.note(true, Milestone::KeptByPruner),
+                Verdict::NeedsSessions(needed) => {
+                    for address in needed {
+                        let status = self.end_if_expired(state, AcquisitionId::of(address.id));
+                        sessions.insert(address.id, status);
+                    }
+                }
+            }
+        }
+
+        let deletion = Deletion { key, version: object.body.version };
+        if let Err(index) = state.deletions.binary_search(&deletion) {
+            state.deletions.insert(index, deletion);
+            state.budget.prunes -= 1;
+        }
+    }
+
+    /// The status of the session `id`, after the pruner has ended it if it has expired.
+    fn end_if_expired(&mut self, state: &mut State, id: AcquisitionId) -> SessionStatus {
+        let key = Key::Session(id);
+        let Some(object) = state.object(key).cloned() else { return session::how_ended(None) };
+        let time = self.times_of(state, &object);
+        let evidence = Evidence {
+            now: ClockReading { boot: time.at, wall: time.wall },
+            observations: &Observations::default(),
+            store: Some(time),
+            identity: None,
+            sessions: &Sessions::new(),
+        };
+
+        let status = session::status(Some(&object.body.record), &evidence);
+        if !matches!(status, SessionStatus::Open(Expiry::Expired(_))) {
+            return status;
+        }
+        self.write_as_operator(state, key, session::end(&object.body.record, time.wall));
+        SessionStatus::Ended
+    }
+
+    /// What a pruner learns about time from a read of `object`. Its wall clock is the store's.
+    fn times_of(&self, state: &State, object: &Object) -> StoreTime {
+        let margin = self.config.store_clock.expect("pruning needs the store's clock");
+        let now = self.config.store_time(state.tick);
+        let last_modified = self.config.store_time(object.written).minus(margin);
+        StoreTime { at_least: now, at: BOOTED, wall: now, last_modified, margin }
+    }
+
+    /// The delete at this `index`, or a copy of it, reaches the store.
+    pub(super) fn on_delete_arrived(&mut self, state: &mut State, index: u8) {
+        let Deletion { key, version } = state.deletions[usize::from(index)];
+        let Some(object) = state.object(key).cloned() else { return };
+        if object.body.version != version && !self.config.has(Mutant::PlainDelete) {
+            return self.milestones.note(true, Milestone::LateDeleteRefused);
+        }
+
+        let record = &object.body.record;
+        self.milestones.note(true, Milestone::Pruned);
+        self.milestones.note(!record.holders.is_empty(), Milestone::PrunedWithEntry);
+        if let Some(done) = &record.done {
+            let age = self.config.tick * u32::from(state.tick - object.written);
+            let has_expired = done.retention.is_some_and(|retention| age >= retention);
+            state.past.check(has_expired, Invariant::ResultStays);
+            self.milestones.note(true, Milestone::ResultPruned);
+        }
+
+        // Unlike a deletion by hand, this excuses no guard.
+        for entry in &record.holders {
+            state.past.add(Note::Left(entry.id));
+        }
+        state.objects.retain(|(other, _)| *other != key);
+    }
+
+    /// Notes what the creation of a record with this `body` brings, if it is late.
+    pub(super) fn note_creation(&mut self, state: &State, writer: u8, body: &Body) {
+        let now = self.config.store_time(state.tick);
+        if !state.deletions.is_empty() && lifted_counter(&body.record, now).is_some() {
+            let admits = body.acquisitions.iter().any(|it| it.process != writer);
+            self.milestones.note(true, Milestone::CreatedLate);
+            self.milestones.note(admits, Milestone::AdmittedByLateCreation);
+        }
+    }
+}
