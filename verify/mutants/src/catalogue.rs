@@ -178,6 +178,7 @@ pub(crate) const ALL: &[Mutant] = &[
     ),
     store("reused-etag", "equal contents have equal ETags"),
     store("ignored-if-match", "the store ignores If-Match"),
+    store("plain-delete", "a pruner deletes whatever version a record has by then"),
     library(
         "no-store-clock-margin",
         "a contender trusts the store's clock to the second",

@@ -11,6 +11,7 @@ mod latch;
 mod local_handoff;
 mod multi_lock;
 mod once;
+mod pruning;
 mod queue;
 mod quorum;
 mod sessions;
@@ -113,6 +114,10 @@ struct TrackedLock {
     highest_trusted: u64,
     /// Time of the last deletion of its record.
     deleted: Option<Time>,
+    /// Whether pruners have deleted it. No person does in the same run.
+    was_pruned: bool,
+    /// The entries that its last late creation has brought.
+    late_entries: Vec<HolderId>,
     recording: Recording,
     results: Results,
     /// Whether its history need not be that of a lock: several users may hold it, or its record was
@@ -299,12 +304,13 @@ impl Checker {
         }
     }
 
-    /// Whether this create is older than the record's last deletion. It may carry a token that is
-    /// too small, which is the documented limit of promise 2.
+    /// Whether this create is older than the record's last deletion by a person. It may carry a token
+    /// that is too small, which is the documented limit of promise 2.
     pub(crate) fn is_from_before_a_deletion(&self, operation: &Operation, sent: Time) -> bool {
         let Operation::Put { key, mode, .. } = operation else { return false };
         let tracked = self.locks.iter().find(|tracked| tracked.key == key.as_ref());
-        let deleted = tracked.and_then(|tracked| tracked.deleted);
+        let deleted =
+            tracked.filter(|tracked| !tracked.was_pruned).and_then(|tracked| tracked.deleted);
         *mode == object_store::PutMode::Create && deleted.is_some_and(|at| sent <= at)
     }
 
@@ -323,6 +329,8 @@ impl TrackedLock {
             highest: 0,
             highest_trusted: 0,
             deleted: None,
+            was_pruned: false,
+            late_entries: Vec::new(),
             recording: Recording::default(),
             results: Results::default(),
             history_unchecked: false,

@@ -49,6 +49,8 @@ pub(crate) enum FaultKind {
     ShutDown { process: usize, restart: Duration },
     /// A person deletes a record.
     Delete { lock: usize },
+    /// This process prunes the store.
+    Prune { process: usize },
     /// An operator breaks a lease, from this process.
     Break { process: usize, lock: usize, force: bool },
     /// The network is faulty for one process, or for all.

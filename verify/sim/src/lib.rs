@@ -2,7 +2,8 @@
 //!
 //! A few processes contend for a few locks on one store. Each process has its own clocks, with
 //! their own rates and times. The store answers late, twice, wrongly or not at all. Processes
-//! crash, pause and freeze. People delete records, and operators break leases.
+//! crash, pause and freeze. People delete records, operators break leases, and pruners delete old
+//! records.
 //!
 //! The seed determines everything: the same seed gives the same run to the last event. A checker
 //! sees everything and checks what `docs/PROTOCOL.md` promises.
@@ -31,6 +32,7 @@ mod objects;
 mod observations;
 mod plan;
 mod process;
+mod pruning;
 mod report;
 mod rng;
 mod route;
@@ -58,6 +60,9 @@ pub enum Mutant {
     ReusedEtag,
     /// The store applies updates without checking their condition (hazard H14).
     IgnoredIfMatch,
+    /// The store passes the check of its conditional delete, but then deletes records whatever their
+    /// version (hazard H59).
+    PlainDelete,
 }
 
 /// Options of a run.

@@ -57,6 +57,7 @@ struct Arguments {
 enum StoreFault {
     ReusedEtag,
     IgnoredIfMatch,
+    PlainDelete,
 }
 
 /// This many seeds show every event that must happen sometimes.
@@ -79,6 +80,7 @@ fn options(arguments: &Arguments) -> Options {
         mutant: arguments.mutant.map(|fault| match fault {
             StoreFault::ReusedEtag => Mutant::ReusedEtag,
             StoreFault::IgnoredIfMatch => Mutant::IgnoredIfMatch,
+            StoreFault::PlainDelete => Mutant::PlainDelete,
         }),
         timeline: arguments.seed.is_some(),
         histories_of: arguments.histories_of,

@@ -25,6 +25,7 @@ pub(crate) enum Operation {
     Put { key: Path, body: Bytes, attributes: Attributes, mode: PutMode },
     Get { key: Path, if_none_match: Option<String> },
     Delete { key: Path },
+    DeleteIf { key: Path, e_tag: Option<String> },
     List { prefix: String },
 }
 
@@ -75,7 +76,10 @@ pub(crate) struct Objects {
 impl Operation {
     pub(crate) fn key(&self) -> &str {
         match self {
-            Self::Put { key, .. } | Self::Get { key, .. } | Self::Delete { key } => key.as_ref(),
+            Self::Put { key, .. }
+            | Self::Get { key, .. }
+            | Self::Delete { key }
+            | Self::DeleteIf { key, .. } => key.as_ref(),
             Self::List { prefix } => prefix,
         }
     }
@@ -83,6 +87,11 @@ impl Operation {
     /// Whether it concerns the folder of a queue.
     pub(crate) fn is_in_queue(&self) -> bool {
         self.key().starts_with(".leaselock/queue/")
+    }
+
+    /// Whether it belongs to a check of the store.
+    pub(crate) fn is_check(&self) -> bool {
+        self.key().contains(".leaselock/check-")
     }
 
     /// Whether it concerns a record or the table.
@@ -122,6 +131,15 @@ impl Objects {
                 if operation.is_in_queue() {
                     self.queue_changes.push((now, key.clone(), None));
                 }
+                Ok(Answer::Deleted)
+            }
+            Operation::DeleteIf { key, e_tag } => {
+                let object = self.objects.get(key.as_ref()).ok_or_else(|| absent(key))?;
+                let is_ignored = self.mutant == Some(Mutant::PlainDelete) && !operation.is_check();
+                if e_tag.as_ref() != Some(&object.e_tag) && !is_ignored {
+                    return Err(failure(Failure::Precondition, key));
+                }
+                self.objects.remove(key.as_ref());
                 Ok(Answer::Deleted)
             }
             Operation::List { prefix } => Ok(Answer::Listed(self.list(prefix))),

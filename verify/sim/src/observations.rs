@@ -174,6 +174,10 @@ impl World {
         if self.now < made + self.youth() || self.plan.store.updates_create {
             return;
         }
+        // A creation that has been held back for a lull relies on the age of what is deleted.
+        if self.plan.pruning.is_some() {
+            return;
+        }
         self.objects.remove(&key);
         self.checker.deleted(self.now, which);
         self.count("deletions");

@@ -13,6 +13,7 @@ use rand::rngs::SmallRng;
 use crate::Options;
 use crate::clock::{ClockControl, EPOCH, Rate};
 use crate::faults::{self, Fault};
+use crate::pruning::PruningPlan;
 use crate::rng::{Draw, stream};
 
 /// Everything that is decided before a run begins.
@@ -36,6 +37,8 @@ pub(crate) struct Plan {
     pub(crate) latches: Option<u32>,
     /// Adds a group of workers that share this number of shards.
     pub(crate) shards: Option<u32>,
+    /// Adds lulls, and pruners at their ends.
+    pub(crate) pruning: Option<PruningPlan>,
     /// Whether some holders detach their leases and resume them.
     pub(crate) detaches: bool,
     /// Whether holders write a fenced table.
@@ -197,6 +200,7 @@ impl Plan {
             local_handoff: None,
             latches: None,
             shards: None,
+            pruning: None,
             detaches: stream(seed, &[19]).chance(30),
             table: stream(seed, &[9]).chance(30),
             is_calm: false,
@@ -227,6 +231,7 @@ impl Plan {
         plan.faults.extend(faults::queue_faults(&plan, &mut stream(seed, &[24])));
         plan.faults.extend(faults::crowd_faults(&plan, &mut stream(seed, &[25])));
         plan.faults.extend(faults::slow_table(&plan, &mut stream(seed, &[26])));
+        plan.add_pruning(&mut stream(seed, &[27]));
         plan
     }
 

@@ -11,7 +11,7 @@ use tokio::runtime::{Builder, Runtime};
 use crate::clock::SimClock;
 use crate::plan::Plan;
 use crate::rng::number;
-use crate::store::SimStore;
+use crate::store::{Role, SimStore};
 use crate::world::{Shared, lock};
 
 /// A live process.
@@ -25,6 +25,7 @@ pub(crate) struct Process {
     members: Vec<Store>,
     /// The store handle of an operator.
     operator: Option<Store>,
+    pruner: Option<Store>,
     pub(crate) clock: SimClock,
     pub(crate) incarnation: u32,
 }
@@ -55,10 +56,20 @@ impl Process {
         let clock = SimClock { world: Arc::clone(world), process };
         let handles = plan.processes[process].handles;
         let (stores, quorums, members) = (Vec::new(), Vec::new(), Vec::new());
-        let mut started =
-            Self { runtime, idle, stores, quorums, members, operator: None, clock, incarnation };
-        started.stores =
-            (0..handles).map(|handle| started.open(&plan, handle as u64, None, false)).collect();
+        let mut started = Self {
+            runtime,
+            idle,
+            stores,
+            quorums,
+            members,
+            operator: None,
+            pruner: None,
+            clock,
+            incarnation,
+        };
+        started.stores = (0..handles)
+            .map(|handle| started.open(&plan, handle as u64, None, Role::User))
+            .collect();
         if plan.quorum {
             (0..handles).for_each(|handle| started.open_quorum(&plan, handle as u64));
         }
@@ -71,7 +82,7 @@ impl Process {
                 plan,
                 100 + handle * 10 + store as u64,
                 Some(Plan::QUORUM_STORES[store]),
-                false,
+                Role::User,
             )
         };
         let members: Vec<_> = (0..Plan::QUORUM_STORES.len()).map(store).collect();
@@ -90,25 +101,30 @@ impl Process {
             return store.clone();
         }
         let plan = Arc::clone(&lock(&self.clock.world).plan);
-        let store = self.open(&plan, self.stores.len() as u64, None, true);
+        let store = self.open(&plan, self.stores.len() as u64, None, Role::Operator);
         self.operator.insert(store).clone()
     }
 
-    fn open(
-        &self,
-        plan: &Plan,
-        handle: u64,
-        prefix: Option<&'static str>,
-        operator: bool,
-    ) -> Store {
+    /// The store as a pruner opens it.
+    pub(crate) fn pruner(&mut self) -> Store {
+        if let Some(store) = &self.pruner {
+            return store.clone();
+        }
+        let plan = Arc::clone(&lock(&self.clock.world).plan);
+        let store = self.open(&plan, self.stores.len() as u64 + 1, None, Role::Pruner);
+        self.pruner.insert(store).clone()
+    }
+
+    fn open(&self, plan: &Plan, handle: u64, prefix: Option<&'static str>, role: Role) -> Store {
         let (process, incarnation) = (self.clock.process, self.incarnation);
         let world = Arc::clone(&self.clock.world);
-        let objects = SimStore { world, process, incarnation, operator };
+        let objects = Arc::new(SimStore { world, process, incarnation, role });
         let numbers = [6, process as u64, incarnation.into(), handle];
-        let opening = Store::from_object_store(Arc::new(objects))
+        let opening = Store::from_object_store(Arc::clone(&objects) as _)
+            .conditional_delete(objects)
             .clock(self.clock.shared())
             .seed(number(plan.seed, &numbers))
-            .check_preconditions(plan.store.checked)
+            .check_preconditions(plan.store.checked && role != Role::Pruner)
             .runtime(LibraryRuntime::Current)
             .prefix(prefix.unwrap_or_default())
             .open();

@@ -18,6 +18,7 @@ use crate::faults::{FaultKind, Target};
 use crate::host::State;
 use crate::plan::Plan;
 use crate::process::Process;
+use crate::pruning::prune;
 use crate::trace::{Kind, Timeline};
 use crate::workload::{User, break_lease, shut_down};
 use crate::world::{Shared, World, lock};
@@ -216,6 +217,12 @@ impl Sim<'_> {
                 let store = running.operator();
                 let (name, clock) = (self.plan.name_of(which), running.clock.clone());
                 running.spawn(break_lease(store, clock, name, force));
+                self.step(process);
+            }
+            FaultKind::Prune { process } => {
+                let Some(running) = &mut self.processes[process] else { return };
+                let store = running.pruner();
+                running.spawn(prune(store, running.clock.clone()));
                 self.step(process);
             }
             FaultKind::ShutDown { process, restart } => {

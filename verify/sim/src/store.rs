@@ -8,10 +8,12 @@ use std::fmt;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use leaselock::internals::ConditionalDelete;
 use object_store::path::Path;
 use object_store::{
     CopyOptions, Error, GetOptions, GetResult, GetResultPayload, ListResult, MultipartUpload,
     ObjectMeta, ObjectStore, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
+    UpdateVersion,
 };
 
 use crate::objects::{Answer, Operation};
@@ -23,8 +25,16 @@ pub(crate) struct SimStore {
     pub(crate) world: Shared,
     pub(crate) process: usize,
     pub(crate) incarnation: u32,
-    /// Whether an operator uses this handle, to break leases.
-    pub(crate) operator: bool,
+    pub(crate) role: Role,
+}
+
+/// Who uses a store handle.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    User,
+    /// It breaks leases.
+    Operator,
+    Pruner,
 }
 
 impl fmt::Debug for SimStore {
@@ -41,8 +51,16 @@ impl fmt::Display for SimStore {
 
 impl SimStore {
     async fn request(&self, operation: Operation) -> Result<Answer> {
-        let answer =
-            lock(&self.world).send(self.process, self.incarnation, self.operator, operation);
+        // The check before pruning takes hundreds of requests. On the network, they would make up a
+        // large part of the run, and the pruner would never meet the users that wake up with it.
+        if self.role == Role::Pruner && operation.is_check() {
+            let mut world = lock(&self.world);
+            let now = world.now;
+            return world.objects.serve(&operation, now, 0);
+        }
+
+        let operator = self.role == Role::Operator;
+        let answer = lock(&self.world).send(self.process, self.incarnation, operator, operation);
         match answer.await {
             Ok(reply) => reply,
             // No answer will ever come. A real connection may hang forever, too.
@@ -125,6 +143,15 @@ impl ObjectStore for SimStore {
 
     async fn copy_opts(&self, _from: &Path, _to: &Path, _options: CopyOptions) -> Result<()> {
         Err(Error::NotImplemented { operation: "copy".into(), implementer: "SimStore".into() })
+    }
+}
+
+#[async_trait]
+impl ConditionalDelete for SimStore {
+    async fn delete_if(&self, key: &Path, version: &UpdateVersion) -> Result<()> {
+        let e_tag = version.e_tag.clone();
+        self.request(Operation::DeleteIf { key: key.clone(), e_tag }).await?;
+        Ok(())
     }
 }
 

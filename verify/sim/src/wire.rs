@@ -128,7 +128,7 @@ impl World {
         let plan = Arc::clone(&self.plan);
         let host = &mut self.hosts[process];
         let writes = matches!(operation, Operation::Put { .. });
-        if is_check(operation) {
+        if operation.is_check() {
             host.check_began.get_or_insert(self.now);
             host.checks_until = host.checks_until.max(self.now);
         }
@@ -173,6 +173,9 @@ impl World {
                 }
             }
         }
+        if let Some(fault) = self.inject_pruning_fault(process, operation) {
+            route = route.with_fault(fault);
+        }
         if let Operation::List { .. } = operation {
             route = route.with_client_timeout(LISTING);
         }
@@ -184,7 +187,7 @@ impl World {
         if !route.plain || is_slow(&route, plan.ttl) {
             let host = &mut self.hosts[process];
             host.late_until = host.late_until.max(self.now + host.recovery);
-            if is_check(operation) {
+            if operation.is_check() {
                 host.checks_until = self.now + UNANSWERED_CHECK;
             }
         }
@@ -206,8 +209,8 @@ impl World {
         let skew = self.plan.store.skew;
         let ahead = rng.up_to(skew * 2).as_micros() as i64 - skew.as_micros() as i64;
         if self.checker.is_from_before_a_deletion(&operation, sent) {
-            // `docs/PROTOCOL.md` promises nothing for such a create: it may be applied with an old
-            // token. So it is dropped.
+            // `docs/PROTOCOL.md` promises nothing for a create that is only a little late, after a
+            // person has deleted the record. So it is dropped.
             self.counts.add("creates from before a deletion");
             self.note(Some(process), Kind::Lost, || format!("#{number} from before a deletion"));
             return;
@@ -244,9 +247,17 @@ impl World {
         if let (Operation::Delete { key }, true) = (&operation, operation.is_of_interest())
             && !self.checker.session_deleted(self.now, process, key.as_ref(), &self.hosts)
         {
-            self.checker.violate(self.now, "the protocol never deletes a record", || {
+            self.checker.violate(self.now, "no record is deleted without a condition", || {
                 format!("p{process} sent a deletion of {}", operation.key())
             });
+        }
+        if let Operation::DeleteIf { key, .. } = &operation {
+            match (&reply, &before) {
+                (Ok(_), _) => self.checker.pruned(self.now, process, key.as_ref(), &self.hosts),
+                (Err(_), Some(_)) if copy > 0 => self.counts.add("copies of a delete refused"),
+                (Err(_), Some(_)) => self.counts.add("conditional deletes refused"),
+                (Err(_), None) => self.counts.add("conditional deletes that found nothing"),
+            }
         }
         self.answer_of(number, copy, reply);
     }
@@ -363,7 +374,7 @@ impl World {
             self.counts.add("answers lost");
             let host = &mut self.hosts[process];
             host.late_until = host.late_until.max(self.now + host.recovery);
-            if is_check(&request.operation) {
+            if request.operation.is_check() {
                 host.checks_until = self.now + UNANSWERED_CHECK;
             }
             self.note(Some(process), Kind::Lost, || format!("the answer to #{number}"));
@@ -390,11 +401,6 @@ impl World {
     }
 }
 
-/// Whether a request belongs to the check of the store.
-fn is_check(operation: &Operation) -> bool {
-    operation.key().contains(".leaselock/check-")
-}
-
 /// Whether the round trip may need retries, even without a fault.
 fn is_slow(route: &Route, ttl: Duration) -> bool {
     let there = route.copies.iter().max().copied().unwrap_or_default();
@@ -415,6 +421,7 @@ fn describe(number: u64, operation: &Operation, nth: u64, route: &Route) -> Stri
             format!("{} {nth}", if if_none_match.is_some() { "poll" } else { "get" })
         }
         Operation::Delete { .. } => "delete".to_owned(),
+        Operation::DeleteIf { .. } => "conditional delete".to_owned(),
         Operation::List { .. } => "list".to_owned(),
     };
     let copies: Vec<_> =

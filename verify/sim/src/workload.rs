@@ -26,7 +26,7 @@ use leaselock::{
 use rand::rngs::SmallRng;
 
 use crate::checker::{HandoffGroup, Mode, Observer, Outcome};
-use crate::clock::SimClock;
+use crate::clock::{SimClock, scaled};
 use crate::plan::{Habits, Plan};
 use crate::rng::{Draw, stream};
 use crate::trace::Kind;
@@ -90,6 +90,7 @@ impl User {
         while !self.faults_ended() {
             let rest = self.rng.up_to(self.habits().idle);
             self.pause(rest).await;
+            self.sleep_through_lull().await;
             if self.faults_ended() || self.is_shut_down() {
                 break;
             }
@@ -516,6 +517,15 @@ impl User {
             biased;
             () = self.end_of_faults() => {}
             () = clock.sleep(time) => {}
+        }
+    }
+
+    /// Rests while the records of a run with pruners grow old.
+    async fn sleep_through_lull(&mut self) {
+        let Some(pruning) = self.plan.pruning else { return };
+        let now = self.with_world(|world| world.now);
+        if let Some(rest) = pruning.rest(now, &self.plan, &mut self.rng) {
+            self.pause(scaled(rest, self.plan.processes[self.process].rate)).await;
         }
     }
 

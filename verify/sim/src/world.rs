@@ -50,6 +50,8 @@ pub(crate) struct World {
     /// Requests by number.
     pub(crate) requests: BTreeMap<u64, Request>,
     pub(crate) fault_windows: Vec<FaultWindow>,
+    /// The end of the last lull for which the creation of a record has been held back.
+    pub(crate) late_creation_due: Option<Time>,
     /// Requests of the current step.
     pub(crate) outbox: Vec<QueuedRequest>,
     /// Number of requests sent.
@@ -80,6 +82,7 @@ impl World {
             enabled_faults,
             requests: BTreeMap::new(),
             fault_windows: Vec::new(),
+            late_creation_due: None,
             outbox: Vec::new(),
             sent: 0,
             readings: 0,

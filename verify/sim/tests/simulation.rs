@@ -33,7 +33,13 @@ const REGRESSIONS: &[u64] = &[
 ];
 
 /// Events that often do not happen in the first 300 seeds.
-const RARE: &[&str] = &["losses: NoProgress", "losses: Denied", "claims fenced out"];
+const RARE: &[&str] = &[
+    "losses: NoProgress",
+    "losses: Denied",
+    "claims fenced out",
+    "pruners kept: payload",
+    "pruners kept: result_forever",
+];
 
 fn first_violation(seeds: u64, options: &Options) -> Option<Outcome> {
     (0..seeds).map(|seed| run(seed, options)).find(|outcome| outcome.violation.is_some())
@@ -101,7 +107,7 @@ fn clocks_beyond_the_promised_margin_are_found_out() {
 
 #[test]
 fn stores_that_are_none_are_found_out() {
-    for mutant in [Mutant::ReusedEtag, Mutant::IgnoredIfMatch] {
+    for mutant in [Mutant::ReusedEtag, Mutant::IgnoredIfMatch, Mutant::PlainDelete] {
         let options = Options { mutant: Some(mutant), ..Options::default() };
         assert!(first_violation(2000, &options).is_some(), "{mutant:?}");
     }

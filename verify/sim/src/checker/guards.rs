@@ -60,6 +60,7 @@ impl Checker {
         if self.locks[lock].quorum_role == QuorumRole::Lock {
             self.wins(now, call, id, token);
         }
+        self.judge_not_late(now, lock, id);
         let group = self.calls[call].group;
         let acquisition = self.locks[lock].acquisitions.get(&id);
         let is_its = |acquisition: &Acquisition| match group {

@@ -67,7 +67,7 @@ impl Checker {
     }
 
     /// Checks that a result leaves the record only after its retention, by the store's clock.
-    fn judge_end_of_result(&mut self, now: Time, lock: usize, process: usize) {
+    pub(super) fn judge_end_of_result(&mut self, now: Time, lock: usize, process: usize) {
         let Some(result) = self.locks[lock].results.recorded.last_mut() else { return };
         result.until = Some(now);
         let micros =

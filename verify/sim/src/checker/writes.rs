@@ -78,7 +78,8 @@ impl Checker {
         if record.holders.len() > 1 && matches!(record.kind, Kind::Lock | Kind::Once) {
             self.violate(now, "one owner in the record", || super::summary(body));
         }
-        if record.token.get() < self.locks[lock].highest {
+        let is_late = self.note_late_creation(lock, &record);
+        if record.token.get() < self.locks[lock].highest && !is_late {
             let highest = self.locks[lock].highest;
             self.violate(now, "tokens rise", || {
                 format!("p{process} wrote {} after {highest}", record.token)
@@ -156,7 +157,9 @@ impl Checker {
         // An acquisition joins a member store with the token that it has. The store's counter may
         // be larger.
         let is_member = self.locks[lock].quorum_role == QuorumRole::Member;
-        if token <= highest && !(again && token == highest) && !is_member {
+        let is_late = self.locks[lock].late_entries.contains(&id);
+        let may_be_old = is_member || is_late || (again && token == highest);
+        if token <= highest && !may_be_old {
             self.violate(now, "tokens rise", || {
                 format!("p{process} entered with {token} after {highest}")
             });
@@ -182,7 +185,10 @@ impl Checker {
         if is_member {
             self.count_entry(call);
         }
-        self.watch_orphan(now, lock, id, events);
+        // Its process may have finished its cleanup before the record was pruned.
+        if !is_late {
+            self.watch_orphan(now, lock, id, events);
+        }
         true
     }
 
