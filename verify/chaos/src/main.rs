@@ -3,7 +3,7 @@
 //! Many `leaselock run` contend for a few locks on each store. Meanwhile this program kills and freezes
 //! wrappers, watchdogs and workers, sets clocks wrong, disturbs the network, and restarts the emulators.
 //! The workers report to a checker that accepts work by its fencing token and detects overlaps: see
-//! [`section`].
+//! [`section`]. Meanwhile, [pruners](pruner) delete the records that are not in use.
 //!
 //! Usage: `cargo run -p leaselock-chaos -- --seconds 60`, or `--minutes 30 --store gcs`.
 
@@ -27,6 +27,7 @@ use crate::emulators::Emulators;
 use crate::lock_kind::LockKind;
 use crate::network_faults::Network;
 use crate::process_tracker::ProcessTracker;
+use crate::pruner::PrunerProcess;
 use crate::report::Outcome;
 use crate::store_run::{ProcessFault, StoreRun};
 use crate::worker::WorkerProcess;
@@ -42,6 +43,7 @@ mod log;
 mod network_faults;
 mod process;
 mod process_tracker;
+mod pruner;
 mod report;
 mod section;
 mod store_run;
@@ -94,6 +96,9 @@ enum Role {
     /// The command that runs while it holds the lock.
     #[command(hide = true)]
     Worker(WorkerProcess),
+    /// Prunes a store once.
+    #[command(hide = true)]
+    Pruner(PrunerProcess),
 }
 
 fn parse_store(name: &str) -> Result<Backend, String> {
@@ -109,8 +114,12 @@ fn stores() -> impl Iterator<Item = Backend> {
 
 fn main() -> ExitCode {
     let chaos = Chaos::parse();
-    if let Some(Role::Worker(worker)) = &chaos.role {
-        return ExitCode::from(worker.run().unwrap_or(worker::NO_CHECKER));
+    match &chaos.role {
+        Some(Role::Worker(worker)) => {
+            return ExitCode::from(worker.run().unwrap_or(worker::NO_CHECKER));
+        }
+        Some(Role::Pruner(pruner)) => return ExitCode::from(pruner.run()),
+        None => {}
     }
     match chaos.run() {
         Ok(code) => code,
@@ -128,7 +137,7 @@ impl Chaos {
         for signal in [SIGINT, SIGTERM, SIGHUP] {
             signal_hook::flag::register(signal, Arc::clone(&interrupted))?;
         }
-        let time = Duration::from_secs(self.minutes.map_or(self.seconds, |minutes| minutes * 60));
+        let time = self.time();
         let backends = if self.store.is_empty() { stores().collect() } else { self.store.clone() };
         let processes = ProcessTracker::new()?;
         let directory = tempfile::Builder::new().prefix("leaselock-chaos-").tempdir()?;
@@ -172,6 +181,10 @@ impl Chaos {
             violations.push("commands did not end after TERM".to_owned());
         }
         Ok(self.judge(&stores, violations, interrupted.load(Ordering::SeqCst), directory))
+    }
+
+    fn time(&self) -> Duration {
+        Duration::from_secs(self.minutes.map_or(self.seconds, |minutes| minutes * 60))
     }
 
     /// The network and the URL of a store.
@@ -223,6 +236,12 @@ impl Chaos {
                     for contender in 0..CONTENDERS {
                         let seed = seed(2 + slot * CONTENDERS + contender);
                         scope.spawn(move || setup.contend(slot, seed));
+                    }
+                }
+                if self.mutant.is_none() {
+                    for number in 0..pruner::AT_ONCE {
+                        let seed = seed(2 + LockKind::AT_ONCE * CONTENDERS + number);
+                        scope.spawn(move || setup.prune(seed));
                     }
                 }
                 if self.mutant != Some(Mutant::NoLock) {
@@ -287,7 +306,7 @@ impl Chaos {
             }
         }
         if !interrupted {
-            let missing = report::missing(&outcomes).into_iter();
+            let missing = report::missing(&outcomes, self.time()).into_iter();
             violations.extend(missing.map(|what| format!("proves nothing: {what}")));
         }
         for text in &violations {

@@ -9,6 +9,7 @@ use leaselock_test_support::emulators::Backend;
 
 use crate::emulators::keeps_records;
 use crate::lock_kind::LockKind;
+use crate::pruner;
 use crate::section::{CalmWait, SectionResults};
 use crate::store_run::{ProcessFault, StoreRun};
 use crate::tally::{Counts, NamedCounts};
@@ -56,7 +57,7 @@ impl Outcome {
             this.violations.push(text);
         }
         if keeps_records(backend) && this.counts.records_deleted > 0 {
-            this.violations.push("the emulator lost records that it should keep".to_owned());
+            this.violations.push("a holder found its record deleted".to_owned());
         }
         this.missing = this.missing_events();
         this
@@ -143,13 +144,13 @@ fn absent(wanted: &[(&str, u64)]) -> impl Iterator<Item = String> {
 }
 
 /// Events that are missing on all stores. In one minute, a single store may not have each of them.
-pub(crate) fn missing(outcomes: &[Outcome]) -> Vec<String> {
+pub(crate) fn missing(outcomes: &[Outcome], time: Duration) -> Vec<String> {
     let sum = |count: fn(&SectionResults) -> u64| outcomes.iter().map(|one| one.sum(count)).sum();
     let of = |kind: LockKind, count: fn(&SectionResults) -> u64| {
         let sections = outcomes.iter().flat_map(|outcome| &outcome.sections);
         sections.filter(|(of, _)| *of == kind).map(|(_, results)| count(results)).sum()
     };
-    let wanted = [
+    let mut wanted = vec![
         ("stale work", sum(|results| results.stale)),
         ("recorded result", sum(|results| results.recorded)),
         ("run that found a result", sum(|results| results.already_done)),
@@ -162,6 +163,11 @@ pub(crate) fn missing(outcomes: &[Outcome]) -> Vec<String> {
             of(LockKind::TwoLocks, |results| results.acquisitions - results.both),
         ),
     ];
+    // MinIO ignores the condition of a delete, so its records stay.
+    let can_be_pruned = outcomes.iter().any(|outcome| outcome.backend != Backend::Minio);
+    if can_be_pruned && time >= pruner::ENOUGH_TIME {
+        wanted.push(("pruned record", outcomes.iter().map(|outcome| outcome.counts.pruned).sum()));
+    }
     let unused = |kind: &LockKind| of(*kind, |results| results.acquisitions) == 0_u64;
     let unused = LockKind::ALL.into_iter().filter(unused);
     absent(&wanted).chain(unused.map(|kind| format!("no acquisition of {}", kind.name()))).collect()
@@ -243,7 +249,8 @@ pub(crate) fn print(outcomes: &[Outcome]) -> String {
         let _ = writeln!(
             text,
             "{}: {}; {} commands, {} completed, {} with wrong clocks; {} pieces of work; {}; \
-             {} restarts{records}; {} crashes{}{}",
+             {} restarts{records}; {} crashes; {} pruners, {} refused the store, {} records \
+             pruned{}{}",
             outcome.backend,
             outcome.entries(),
             counts.runs,
@@ -253,6 +260,9 @@ pub(crate) fn print(outcomes: &[Outcome]) -> String {
             list(&counts.process_faults),
             counts.restarts,
             outcome.sum(|results| results.crashes),
+            counts.pruners,
+            counts.pruners_refused,
+            counts.pruned,
             if counts.network_faults.is_empty() { "" } else { "; network: " },
             list(&counts.network_faults),
         );

@@ -29,6 +29,11 @@ pub(crate) struct Counts {
     pub(crate) process_faults: NamedCounts,
     pub(crate) network_faults: NamedCounts,
     pub(crate) restarts: u64,
+    /// Pruners that ended, and those among them for which the store failed the check.
+    pub(crate) pruners: u64,
+    pub(crate) pruners_refused: u64,
+    /// The records that pruners have reported as deleted. Two can report the same.
+    pub(crate) pruned: u64,
     /// Violations that belong to no section.
     pub(crate) violations: Vec<String>,
 }
