@@ -547,8 +547,8 @@ pub(crate) const ALL: &[Mutant] = &[
         "crowds::dead_waiters_cost_one_ttl_together_and_their_tickets_are_deleted",
         &[edit(
             "src/driver/tickets.rs",
-            "services.store.delete_ticket(record.key(), timeout).await",
-            "Ok(())",
+            "store.delete_ended_session(record.key(), version, timeout).await",
+            "let _ = version; Ok(())",
         )],
     ),
     library(
