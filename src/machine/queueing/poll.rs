@@ -132,6 +132,9 @@ pub(in crate::machine) struct PollSchedule {
     /// The time of the next poll, before the rate limit. It is kept so that its jitter is drawn
     /// once, however often the machine asks.
     next_poll: Option<BootTime>,
+    /// The end of the longest pause since the last poll. A plan that keeps being replaced would
+    /// otherwise never come due, and an admitted waiter would never learn that it holds the lock.
+    due_by: Option<BootTime>,
 }
 
 impl PollSchedule {
@@ -145,6 +148,7 @@ impl PollSchedule {
             gap: policy.shortest,
             backoff: policy.shortest,
             next_poll: None,
+            due_by: None,
         }
     }
 
@@ -220,6 +224,8 @@ impl PollSchedule {
             (None, Some(outlook)) => now.plus(self.pause_in_queue(outlook, now, round_trip, rng)),
             (None, None) => self.plan_next_poll(now, rng),
         };
+        let due_by = *self.due_by.get_or_insert(now.plus(self.policy.longest));
+        let planned = planned.min(due_by);
         self.next_poll = Some(planned);
         let Some(limiter) = &self.limiter else { return planned };
 
@@ -289,6 +295,7 @@ impl PollSchedule {
     /// Counts a poll against the rate limit.
     pub(in crate::machine) fn on_polled(&mut self, now: BootTime) {
         self.next_poll = None;
+        self.due_by = None;
         if let Some(limiter) = &mut self.limiter {
             limiter.on_read(now);
         }
@@ -570,6 +577,16 @@ mod tests {
 
         schedule.on_outlook(outlook(1, 4001));
         assert_eq!(pause(&mut schedule, START.plus(ms(500))), planned - ms(500));
+    }
+
+    #[test]
+    fn plan_that_keeps_changing_comes_due_after_the_longest_pause() {
+        let mut schedule = unbounded();
+        for second in 0..5 {
+            let now = START.plus(ms(1000) * second);
+            schedule.on_outlook(outlook(second % 2, 60_000));
+            assert_eq!(schedule.next_poll(now, Duration::ZERO, LONGEST), START.plus(ms(5000)));
+        }
     }
 
     #[test]
