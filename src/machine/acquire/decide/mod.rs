@@ -342,6 +342,13 @@ impl Decider<'_> {
         if entry.ticket_id().is_some_and(|ticket| self.tickets.is_opening(ticket)) {
             return Next::Sleep;
         }
+        // An ambiguous write from before we took our ticket may have made the entry. Nothing in the
+        // record then shows that the ticket has had its turn, and we would seem to wait for ourselves.
+        if entry.ticket.is_none()
+            && let Some(ticket) = self.acquire.ticket_id()
+        {
+            self.queue.on_ticket_ended(ticket);
+        }
         let keeps_ticket = self.acquire.keeps_ticket(current, entry);
         let record = lock::activate_grant(current, &self.params(cx), keeps_ticket, cx.now.wall);
 
