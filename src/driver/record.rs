@@ -857,8 +857,15 @@ impl LockedRecord<'_> {
             // The entry has been broken, taken over or deleted, or has expired. A guard that was
             // not told would go on trusting its lease until its own deadline.
             Event::Lost(guard, reason) => {
+                // Contenders delete a session when they take its locks. The user must not be sent
+                // to look for a program that deletes records.
+                let is_session = key::kind_of(self.record.key()) == Kind::Session;
+                let reason = match reason {
+                    LossReason::RecordDeleted if is_session => LossReason::TakenOver { by: None },
+                    other => other.clone(),
+                };
                 if let Some(state) = self.bindings.guard(*guard) {
-                    state.end(reason.clone());
+                    state.end(reason);
                 }
             }
             // The machine has forgotten the guard, after a release, a hand-off, a loss or a detach.

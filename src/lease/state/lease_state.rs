@@ -689,12 +689,6 @@ impl LeaseState {
     /// lease is lost either way, and `reason` says more than `Expired` would.
     pub(crate) fn end(&self, reason: LossReason) {
         self.modify_if_live(|inner, now| {
-            // Contenders delete a session when they take its locks. The user must not be sent to
-            // look for a program that deletes records.
-            let reason = match reason {
-                LossReason::RecordDeleted if inner.is_session => LossReason::TakenOver { by: None },
-                other => other,
-            };
             self.lose(inner, reason.clone(), now);
 
             // The session of a shard worker ends with its entry, and for the same reason.
