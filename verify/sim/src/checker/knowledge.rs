@@ -95,10 +95,8 @@ impl Checker {
         match (writer.operator, lease.released_at) {
             (true, _) => Some(EndReason::Broken),
             // A break whose mark has reached only the session is not complete, and its caller was not told otherwise.
-            // The holder may not have read that mark yet, and contenders never do.
-            _ if self.sessions.is_marked(lease.id) => {
-                lease.session.is_none().then_some(EndReason::Broken)
-            }
+            // The holder may not have read that mark yet, or may have left its ticket before. Contenders never read it.
+            _ if self.sessions.is_marked(lease.id) => None,
             (false, Some(_)) => Some(EndReason::Released),
             (false, None) => (!is_own).then_some(EndReason::Expired),
         }

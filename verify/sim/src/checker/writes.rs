@@ -180,13 +180,15 @@ impl Checker {
             is_admitted: lease.ticket.is_some(),
             handoff,
         };
+        let was_sent_before_pruning = tracked.was_pruned && deleted.is_some_and(|at| sent < at);
         tracked.acquisitions.insert(id, acquisition);
         self.counts.add("acquisitions in the record");
         if is_member {
             self.count_entry(call);
         }
-        // Its process may have finished its cleanup before the record was pruned.
-        if !is_late {
+        // Its process may have finished its cleanup before the record was pruned. The entry then
+        // expires like that of a crash.
+        if !is_late && !was_sent_before_pruning {
             self.watch_orphan(now, lock, id, events);
         }
         true
