@@ -40,6 +40,8 @@ use crate::threads::{IsAwaited, Threads, abandoned};
 use crate::version::{NewVersion, last_modified};
 
 const SWEEP_EVERY_SECONDS: u64 = 60;
+/// This only bounds the memory. A directory that we forget is swept once more.
+const MAX_SWEPT_DIRECTORIES: usize = 1024;
 /// The clock of local file systems advances at least this often.
 const TICK: Duration = Duration::from_millis(10);
 /// The tick of file systems without fractions of a second: 2 s on FAT, 1 s on many others.
@@ -163,7 +165,7 @@ impl DirectoryStore {
             let failed = |error| file_error(&inner.root.0, error);
             let now = Staged::clock(&inner.root.0).map_err(failed)?;
             inner.has_fractions.store(now.mtime_nsec() != 0, Ordering::Relaxed);
-            inner.sweep(&inner.root.0, &now);
+            inner.try_sweep(&inner.root.0, &now);
             Ok(last_modified(&now))
         })
         .await
@@ -402,6 +404,16 @@ impl Directory {
     fn delete_if(&self, location: &Path, e_tag: &str) -> Result<()> {
         let object = self.object(location, false)?;
         let failed = |error| file_error(&object.path, error);
+
+        // A frozen creator could otherwise publish its version after the deletion, with the time at
+        // which it wrote it. Readers could then not tell that the creation has arrived late.
+        let parent = object.path.parent().unwrap_or(&self.root.0);
+        match Staged::clock(parent).and_then(|now| self.sweep(parent, &now)) {
+            // Without its folder there is no object, which we report below.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+            swept => swept.map_err(failed)?,
+        }
+
         // The deletion renames the reference of the observed version, and fails if a writer was faster.
         if let Some(observed) = object.observe().map_err(failed)?
             && observed.current().is_some_and(|tag| tag.e_tag() == e_tag)
@@ -420,23 +432,33 @@ impl Directory {
 
     fn sweep_beside(&self, object: &DirectoryObject<'_>) {
         if let (Some(parent), Ok(meta)) = (object.path.parent(), object.path.metadata()) {
-            self.sweep(parent, &meta);
+            self.try_sweep(parent, &meta);
         }
     }
 
-    /// Removes leftovers of killed processes, if the last sweep was long enough ago. Nothing depends on its
-    /// success.
-    fn sweep(&self, directory: &FilePath, now: &Metadata) {
-        let now = now.mtime();
-        let mut swept = self.swept.lock().unwrap_or_else(PoisonError::into_inner);
-        if swept.get(directory).is_some_and(|last| now.abs_diff(*last) < SWEEP_EVERY_SECONDS) {
-            return;
-        }
-        swept.insert(directory.to_owned(), now);
-        drop(swept);
-        if let Err(error) = object::sweep(directory, now) {
+    /// As `sweep`, for callers that do not depend on its success.
+    fn try_sweep(&self, directory: &FilePath, now: &Metadata) {
+        if let Err(error) = self.sweep(directory, now) {
             tracing::debug!(directory = %directory.display(), %error, "sweep failed");
         }
+    }
+
+    /// Removes leftovers of killed and frozen processes, if the last sweep was long enough ago.
+    fn sweep(&self, directory: &FilePath, now: &Metadata) -> std::io::Result<()> {
+        let now = now.mtime();
+        let swept = || self.swept.lock().unwrap_or_else(PoisonError::into_inner);
+        if swept().get(directory).is_some_and(|last| now.abs_diff(*last) < SWEEP_EVERY_SECONDS) {
+            return Ok(());
+        }
+        object::sweep(directory, now)?;
+
+        // We note the sweep only now, or a deletion in another thread could overtake it.
+        let mut swept = swept();
+        if swept.len() >= MAX_SWEPT_DIRECTORIES {
+            swept.clear();
+        }
+        swept.insert(directory.to_owned(), now);
+        Ok(())
     }
 }
 

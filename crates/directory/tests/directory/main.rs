@@ -550,3 +550,23 @@ async fn conditional_delete_removes_only_the_current_version() {
     assert!(matches!(store.head(&key).await, Err(Error::NotFound { .. })));
     assert!(matches!(store.delete_if(&key, &new).await, Err(Error::Precondition { .. })));
 }
+
+#[tokio::test]
+async fn conditional_delete_takes_away_the_version_of_a_frozen_creator() {
+    let (directory, store) = store();
+    let key = Path::from("folder/x");
+    let e_tag = store.put(&key, "1".into()).await.unwrap().e_tag.unwrap();
+
+    let staged = directory.path().join("folder/.leaselock-1.tmp");
+    fs::create_dir(&staged).unwrap();
+    let file = fs::File::open(&staged).unwrap();
+    let now = file.metadata().unwrap().modified().unwrap();
+    file.set_modified(now - Duration::from_secs(3600)).unwrap();
+
+    let pruner = DirectoryStore::open(directory.path()).unwrap();
+    pruner.delete_if(&key, &e_tag).await.unwrap();
+    assert!(!staged.exists());
+
+    let in_no_folder = pruner.delete_if(&Path::from("absent/x"), &e_tag).await;
+    assert!(matches!(in_no_folder, Err(Error::Precondition { .. })));
+}
