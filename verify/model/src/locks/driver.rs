@@ -347,8 +347,7 @@ impl Driver<'_> {
                 return self.outputs.push(Output::OpenTicket(Shared::new(ticket)));
             }
             Action::CloseTicket { ticket, deletes } => {
-                let id = AcquisitionId::of(ticket.id);
-                return self.outputs.push(Output::CloseTicket { id, deletes });
+                return self.outputs.push(Output::CloseTicket { id: ticket.id, deletes });
             }
             Action::ListTickets(..) => Operation::List,
             Action::RemoveTickets(dead, _) => {

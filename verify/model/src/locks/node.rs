@@ -124,7 +124,7 @@ pub(super) enum Output {
     Verdict(Purpose, Shared<Result<SessionState>>),
     OpenTicket(Shared<Ticket>),
     CloseTicket {
-        id: AcquisitionId,
+        id: HolderId,
         deletes: bool,
     },
     RemoveTicket(AcquisitionId),

@@ -19,7 +19,7 @@ use leaselock::internals::protocol::admission::queue::{
 };
 use leaselock::internals::protocol::expiry::{session, takeover_delay};
 use leaselock::internals::record::{Mode, Record, Ticket};
-use leaselock::{Error, ErrorKind, FencingToken, Owner, Result};
+use leaselock::{Error, ErrorKind, FencingToken, HolderId, Owner, Result};
 
 use crate::locks::invariants::Note;
 use crate::locks::milestones::Milestone;
@@ -105,12 +105,22 @@ impl World {
         self.respond(state, Address::lock(id.process), response);
     }
 
-    pub(super) fn close_ticket(&mut self, state: &mut State, id: AcquisitionId, deletes: bool) {
+    pub(super) fn close_ticket(&mut self, state: &mut State, ticket: HolderId, deletes: bool) {
         if self.config.has(Mutant::TicketLeft) {
             return;
         }
         let deletes = deletes || self.config.has(Mutant::LostTicketDeleted);
-        state.ticket_mut(id).expect("was opened").stage = TicketStage::Closing { deletes };
+        let id = AcquisitionId::of(ticket);
+        // An owner closes a ticket that it has left to expire once more, after its entry has gone. Others
+        // may have deleted it by then, and we have forgotten it.
+        let Some(own) = state.ticket_mut(id) else {
+            return self.respond(
+                state,
+                Address::lock(id.process),
+                Response::TicketClosed(ticket, true),
+            );
+        };
+        own.stage = TicketStage::Closing { deletes };
         self.feed(state, Address::owner_of(id), Input::StopRenewals);
     }
 
