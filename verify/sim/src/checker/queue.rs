@@ -181,6 +181,18 @@ impl Checker {
                 return Obstacles::Unbounded;
             }
 
+            // A newcomer whose clock is behind goes before earlier waiters, and starts its own timer. The
+            // holder's TTL is at most twice the usual one.
+            let is_new = |id| self.sessions.origin(id).is_some_and(|(_, opened)| opened > since);
+            let has_overtaken = self.tickets.iter().any(|(other, earlier)| {
+                earlier.lock == lock
+                    && !is_new(*other)
+                    && tracked.ticket.since < earlier.ticket.since
+            });
+            if is_new(*id) && has_overtaken {
+                cost += self.ttl.mul_f64(2.04) + POLL;
+            }
+
             let is_unused = tracked.unneeded_since.is_some() || self.sessions.is_copy(*id);
             if is_dead || is_unused || self.sessions.is_over(*id) {
                 cost += POLL + BENEFIT_OF_DOUBT + self.round_trip * 4;
