@@ -161,13 +161,14 @@ fn wait_without_a_terminal_prints_a_line_a_minute() {
     let holder = hold(&sandbox, "a", &["--owner", "crew", "--ttl", "1h"]);
     let begun = crate::support::boot();
     let messages = File::create(sandbox.file("messages")).unwrap();
-    // Its clock shows a minute after each second.
-    let mut command = sandbox.leaselock(&["run", "a", "--", "true"]);
+    // Its clock shows a minute after each second. With a short TTL, a stall of the machine would
+    // therefore look like a long outage.
+    let mut command = sandbox.leaselock(&["run", "--ttl", "1h", "a", "--", "true"]);
     command.env("LEASELOCK_TEST_CLOCK", "0 59000000").stderr(Stdio::from(messages));
     let mut waiting = command.spawn().unwrap();
     wait_for("three lines", || {
         let messages = std::fs::read_to_string(sandbox.file("messages")).unwrap();
-        (messages.lines().filter(|line| line.contains(SITUATION)).count() == 3).then_some(())
+        (messages.lines().filter(|line| line.contains(SITUATION)).count() >= 3).then_some(())
     });
     assert!(crate::support::boot() - begun >= std::time::Duration::from_secs(2));
     kill(nix::unistd::Pid::from_raw(waiting.id().cast_signed()), Signal::SIGTERM).unwrap();
