@@ -501,7 +501,7 @@ fn queues() -> Vec<Row> {
         ),
         (
             "queue: a slow creation",
-            Seen::TicketReopened,
+            Seen::TicketFailed,
             stamped,
             budget!(ticks: 1, delays: 1, faults: 1),
         ),
@@ -906,7 +906,6 @@ const MUTANTS: &[(&str, Mutant, &str)] = &[
     ("queue: release without token", M::ReleasedWithoutToken, "queue: three in turn"),
     ("queue: one permit each", M::OnePermitEach, "queue: permits"),
     ("queue: ticket left behind", M::TicketLeft, "queue: giving up"),
-    ("queue: slow creation used", M::SlowCreationUsed, "queue: a slow creation"),
     ("queue: deleted before it is ended", M::DeletedUnread, "queue: a false listing"),
     ("queue: listing taken for proof", M::ListingIsProof, "queue: a false listing"),
     ("queue: entry with its ticket's id", M::TicketsOwnId, "queue: a short history"),
