@@ -177,6 +177,7 @@ impl DirectoryStore {
     /// # Errors
     ///
     /// - [`Error::Precondition`]: the object has another version, or does not exist. Nothing was deleted.
+    /// - [`Error::NotFound`]: not even the object's folder exists.
     /// - [`Error::PermissionDenied`]: this user cannot change the object.
     /// - [`Error::Generic`]: any other failure of the file system. The object may be deleted or not.
     ///
@@ -408,11 +409,8 @@ impl Directory {
         // A frozen creator could otherwise publish its version after the deletion, with the time at
         // which it wrote it. Readers could then not tell that the creation has arrived late.
         let parent = object.path.parent().unwrap_or(&self.root.0);
-        match Staged::clock(parent).and_then(|now| self.sweep(parent, &now)) {
-            // Without its folder there is no object, which we report below.
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            swept => swept.map_err(failed)?,
-        }
+        let now = Staged::clock(parent).map_err(failed)?;
+        self.sweep(parent, &now).map_err(failed)?;
 
         // The deletion renames the reference of the observed version, and fails if a writer was faster.
         if let Some(observed) = object.observe().map_err(failed)?

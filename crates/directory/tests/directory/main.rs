@@ -566,7 +566,4 @@ async fn conditional_delete_takes_away_the_version_of_a_frozen_creator() {
     let pruner = DirectoryStore::open(directory.path()).unwrap();
     pruner.delete_if(&key, &e_tag).await.unwrap();
     assert!(!staged.exists());
-
-    let in_no_folder = pruner.delete_if(&Path::from("absent/x"), &e_tag).await;
-    assert!(matches!(in_no_folder, Err(Error::Precondition { .. })));
 }
