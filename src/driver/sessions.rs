@@ -21,6 +21,7 @@ use crate::lease::options::LockOptions;
 use crate::machine::{AcquireRequest, Role, SessionLiveness, Snapshot, Update, Wait};
 use crate::protocol::admission::Access;
 use crate::protocol::expiry::{Expiry, SessionStatus, Sessions, session};
+use crate::protocol::late_creation;
 use crate::record::{HolderEntry, Kind, RecordError, key};
 use crate::runtime::clock::{BootTime, ClockReading};
 use crate::storage::RecordStore;
@@ -36,8 +37,18 @@ pub(super) async fn open(
     options: &LockOptions,
     wait: Wait,
 ) -> Result<Arc<SessionHandle>> {
-    let id = HolderId::from_random(driver.services().store.rng.bits());
-    open_at(driver.session_record(id)?, id, options, wait).await
+    let store = &driver.services().store;
+    loop {
+        let id = HolderId::from_random(store.rng.bits());
+        let began = store.clock.now();
+        let session = open_at(driver.session_record(id)?, id, options, wait).await?;
+
+        // While we were paused, a pruner may have ended and deleted the session, and we would have
+        // created it again. The pruner takes that end for final, and would remove entries under it.
+        if store.clock.now().since(began) < late_creation::MAX_DELAY {
+            return Ok(session);
+        }
+    }
 }
 
 /// Opens the session `id` in its `record`, which nobody has used before.
