@@ -146,7 +146,8 @@ impl LockGuard {
     /// known to wait.
     ///
     /// The last renewal showed it, so this is up to a renewal interval old. A waiter becomes
-    /// visible when it joins the queue, or after it has waited for half of its TTL.
+    /// visible when it joins the queue, or after it has waited for half of its TTL. It can stay
+    /// visible after it has left, if it could not delete its ticket.
     pub fn wanted_since(&self) -> Option<SystemTime> {
         self.state.wanted_since()
     }

@@ -8,7 +8,9 @@ use leaselock_sim::{Counts, Mutant, Options, Outcome, draw, missing, run, shrink
 /// Seeds that once showed a fault of the library or the checker. 10,108: a loss was reported late. 8,560: a
 /// session was opened too late. 259: the store's time was carried forward too long. 18: the last worker of a
 /// group never slept. …600,000,094: an admitted waiter never polled. …600,009,161: a holder waited for itself.
+/// …700,038,951: a pruned session was opened again.
 const REGRESSIONS: &[u64] = &[
+    12_270_700_038_951,
     12_270_600_000_094,
     12_270_600_009_161,
     12_310_013_701,

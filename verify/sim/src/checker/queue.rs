@@ -153,8 +153,10 @@ impl Checker {
         since: WallTime,
         call: Option<usize>,
     ) -> bool {
+        // A call that has lost a ticket takes a new one. Others cannot tell that the old one was its own.
+        let has_old_ticket = self.tickets.values().filter(|ticket| ticket.call == call).count() > 1;
         self.tickets.values().any(|other| {
-            let is_of_another = other.call.is_none() || other.call != call;
+            let is_of_another = other.call.is_none() || other.call != call || has_old_ticket;
             other.lock == lock && other.ticket.since == since && is_of_another
         })
     }
@@ -193,7 +195,10 @@ impl Checker {
                 cost += self.ttl.mul_f64(2.04) + POLL;
             }
 
-            let is_unused = tracked.unneeded_since.is_some() || self.sessions.is_copy(*id);
+            // Its owner may have given it up, and have been denied the deletion.
+            let is_stale = self.sessions.last_renewal(*id).sent + tracked.ticket.ttl < since;
+            let is_unused =
+                is_stale || tracked.unneeded_since.is_some() || self.sessions.is_copy(*id);
             if is_dead || is_unused || self.sessions.is_over(*id) {
                 cost += POLL + BENEFIT_OF_DOUBT + self.round_trip * 4;
             }
