@@ -208,7 +208,7 @@ def pass_latch(latch, member, report):
 
 def take_turn(lock, hold, report):
     try:
-        guard = lock.acquire(forever=True)
+        guard = lock.acquire()
         report.entered = time.monotonic()
         time.sleep(hold)
         report.left = time.monotonic()
