@@ -501,9 +501,9 @@ fn queues() -> Vec<Row> {
         ),
         (
             "queue: a slow creation",
-            Seen::TicketFailed,
+            Seen::TicketReopened,
             stamped,
-            budget!(ticks: 1, delays: 1, faults: 1),
+            budget!(ticks: 2, delays: 1, faults: 1),
         ),
         (
             "queue: a write sent twice",
