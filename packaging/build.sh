@@ -2,17 +2,23 @@
 # Builds all packages in target/packages: packaging/build.sh [TARGET]
 #
 #   leaselock-VERSION-TARGET.tar.gz   the command, its manual pages and completions
-#   leaselock_VERSION_ARCH.deb        the same for Debian and Ubuntu; needs dpkg-dev
-#   leaselock-VERSION-….whl           the Python package
+#   leaselock_VERSION_ARCH.deb        the same for Debian and Ubuntu; needs dpkg-deb
+#   leaselock-VERSION-….whl           the Python package; on Windows (in Git Bash) the only one
 #   SHA256SUMS
 #
-# Then packaging/try.sh installs each package into an empty directory, and acquires a lock. The default TARGET is
-# static musl if it is installed (rustup target add, and musl-gcc), and otherwise the target of this machine.
-# This machine must be able to run programs of TARGET.
+# Then packaging/try.sh installs each package into an empty directory, and acquires a lock. TARGET is that of the
+# command. The default is static musl if it is installed (rustup target add, and musl-gcc), and otherwise the target
+# of this machine. This machine must be able to run programs of TARGET.
+#
+# The system's linker binds a program to the glibc of this machine, so that older distributions cannot load it.
+# Zig's linker can bind it to an older one. On Linux we therefore link with Zig, and packaging/check_glibc.py checks
+# the result.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 size_limit=15000000
+# That of manylinux2014, and the oldest that Rust supports.
+oldest_glibc=2.17
 host=$(rustc -vV | sed -n 's/^host: //p')
 target=${1:-}
 if [[ -z $target ]]; then
@@ -24,40 +30,65 @@ if [[ -z $target ]]; then
 fi
 packages=$PWD/target/packages
 stage=$packages/stage
-tools=$PWD/target/packaging-tools
-rm -rf "$packages"
-mkdir -p "$stage"/{man,completions}
-
-# On ARM, the C code of ring would look for a cross compiler.
-[[ $target != *-musl ]] || export "CC_${target//-/_}=musl-gcc"
-cargo build --locked --release -p leaselock-cli --target "$target"
 binary=target/$target/release/leaselock
-size=$(wc -c <"$binary")
-if ((size > size_limit)); then
-    echo "packaging/build.sh: $binary has $size bytes, which is more than $size_limit" >&2
-    exit 1
-fi
-version=$("$binary" --version | cut -d' ' -f2)
 
-cp "$binary" README.md CHANGELOG.md LICENSE-APACHE LICENSE-MIT "$stage"/
-packaging/licences.py "$target" >"$stage"/LICENSES-OF-DEPENDENCIES
-# Each command and each subcommand has its own page.
+install_tools() {
+    local folder=$PWD/target/packaging-tools tools=(maturin==1.16.0)
+    [[ $host != *-linux-gnu ]] || tools+=(cargo-zigbuild==0.24.0 ziglang==0.17.1)
+    python3 -m venv "$folder"
+    local programs=$folder/bin
+    [[ $host != *-windows-* ]] || programs=$folder/Scripts
+    "$programs/pip" install -q --disable-pip-version-check "${tools[@]}"
+    PATH=$programs:$PATH
+}
+
+build_command() {
+    # On ARM, the C code of ring would look for a cross compiler.
+    [[ $target != *-musl ]] || export "CC_${target//-/_}=musl-gcc"
+    if [[ $target == *-linux-gnu ]]; then
+        cargo zigbuild --locked --release -p leaselock-cli --target "$target.$oldest_glibc"
+    else
+        cargo build --locked --release -p leaselock-cli --target "$target"
+    fi
+
+    local size
+    size=$(wc -c <"$binary")
+    if ((size > size_limit)); then
+        echo "packaging/build.sh: $binary has $size bytes, which is more than $size_limit" >&2
+        exit 1
+    fi
+}
+
+# Prints the subcommands of the command, or of one of its subcommands.
 commands() { "$binary" "$@" --help | sed -n '/^Commands:/,/^$/s/^  \([a-z][a-z-]*\) .*/\1/p' | grep -vx help || true; }
-"$binary" man >"$stage"/man/leaselock.1
-for command in $(commands); do
-    "$binary" man "$command" >"$stage/man/leaselock-$command.1"
-    for subcommand in $(commands "$command"); do
-        "$binary" man "$command" "$subcommand" >"$stage/man/leaselock-$command-$subcommand.1"
-    done
-done
-gzip -9n "$stage"/man/*.1
-"$binary" completions bash >"$stage"/completions/leaselock
-"$binary" completions zsh >"$stage"/completions/_leaselock
-"$binary" completions fish >"$stage"/completions/leaselock.fish
 
-name=leaselock-$version-$target
-# The tar of macOS lacks the options for names and owners.
-python3 - "$stage" "$name" "$packages/$name.tar.gz" <<'ARCHIVE'
+# Collects the files that the archive and the Debian package have in common.
+stage_command() {
+    local command subcommand
+    mkdir -p "$stage"/{man,completions}
+    cp "$binary" README.md CHANGELOG.md LICENSE-APACHE LICENSE-MIT "$stage"/
+    packaging/licences.py "$target" >"$stage"/LICENSES-OF-DEPENDENCIES
+
+    # Each command and each subcommand has its own page.
+    "$binary" man >"$stage"/man/leaselock.1
+    for command in $(commands); do
+        "$binary" man "$command" >"$stage/man/leaselock-$command.1"
+        for subcommand in $(commands "$command"); do
+            "$binary" man "$command" "$subcommand" >"$stage/man/leaselock-$command-$subcommand.1"
+        done
+    done
+    gzip -9n "$stage"/man/*.1
+    "$binary" completions bash >"$stage"/completions/leaselock
+    "$binary" completions zsh >"$stage"/completions/_leaselock
+    "$binary" completions fish >"$stage"/completions/leaselock.fish
+}
+
+pack_command() {
+    local version name
+    version=$("$binary" --version | cut -d' ' -f2)
+    name=leaselock-$version-$target
+    # The tar of macOS lacks the options for names and owners.
+    python3 - "$stage" "$name" "$packages/$name.tar.gz" <<'ARCHIVE'
 import sys, tarfile
 
 def of_root(member):
@@ -70,17 +101,34 @@ with tarfile.open(path, "w:gz") as archive:
     archive.add(stage, name, filter=of_root)
 ARCHIVE
 
-if [[ $target == *-linux-* ]] && command -v dpkg-shlibdeps >/dev/null; then
-    packaging/debian.sh "$stage" "$version" "$packages"
-else
-    echo "packaging/build.sh: no .deb, which needs Linux and dpkg-dev" >&2
+    if [[ $target != *-linux-* ]] || ! command -v dpkg-deb >/dev/null; then
+        echo "packaging/build.sh: no .deb, which needs Linux and dpkg-deb" >&2
+    elif [[ $target == *-gnu ]]; then
+        # dpkg-shlibdeps would ask for the glibc of this machine, even for a program that needs an older one.
+        packaging/debian.sh "$stage" "$version" "$packages" "libc6 (>= $oldest_glibc)"
+    else
+        packaging/debian.sh "$stage" "$version" "$packages"
+    fi
+}
+
+build_wheel() {
+    local options=(--locked --release --manifest-path python/Cargo.toml --out "$packages")
+    [[ $host != *-linux-gnu ]] || options+=(--zig --compatibility manylinux2014)
+    maturin build -q "${options[@]}"
+}
+
+rm -rf "$packages"
+mkdir -p "$packages"
+install_tools
+if [[ $host != *-windows-* ]]; then
+    build_command
+    stage_command
+    pack_command
 fi
+build_wheel
 
-python3 -m venv "$tools"
-"$tools/bin/pip" install -q --disable-pip-version-check maturin==1.16.0
-"$tools/bin/maturin" build -q --locked --release --manifest-path python/Cargo.toml --out "$packages"
-
+[[ $host != *-linux-gnu ]] || packaging/check_glibc.py "$oldest_glibc" "$packages"/leaselock*
 packaging/try.sh "$packages"
 cd "$packages"
-if command -v shasum >/dev/null; then shasum -a 256 leaselock*; else sha256sum leaselock*; fi >SHA256SUMS
+if command -v sha256sum >/dev/null; then sha256sum leaselock*; else shasum -a 256 leaselock*; fi >SHA256SUMS
 ls -l leaselock* SHA256SUMS

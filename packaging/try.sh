@@ -17,9 +17,13 @@ check_run() {
 }
 
 mkdir archive locks
-tar -xzf "$packages"/*.tar.gz -C archive
-check_run archive/*/leaselock
-echo "works: the archive"
+# Windows has only the wheel.
+for package in "$packages"/*.tar.gz; do
+    [[ -e $package ]] || continue
+    tar -xzf "$package" -C archive
+    check_run archive/*/leaselock
+    echo "works: the archive"
+done
 
 for package in "$packages"/*.deb; do
     [[ -e $package ]] || continue
@@ -32,8 +36,11 @@ for package in "$packages"/*.deb; do
 done
 
 python3 -m venv python
-python/bin/pip install -q --disable-pip-version-check --no-index "$packages"/*.whl
-isolated python/bin/python - <<'CHECK'
+python=python/bin/python
+[[ ! -d python/Scripts ]] || python=python/Scripts/python
+$python -m pip install -q --disable-pip-version-check --no-index "$packages"/*.whl
+# -I ignores PYTHONPATH, which could lead to another copy of the package.
+$python -I - <<'CHECK'
 import leaselock
 
 with leaselock.open("memory:").lock("demo") as guard:

@@ -92,7 +92,6 @@ has_package() { # package
             ;;
         build-essential) program=cc ;;
         default-jre-headless) program=java ;;
-        dpkg-dev) program=dpkg-shlibdeps ;;
         openssh-server) program=sshd ;;
         procps) program='ps' ;;
         slurm-client) program=squeue ;;

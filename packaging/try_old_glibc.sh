@@ -1,0 +1,55 @@
+#!/usr/bin/env bash
+# Acquires a lock with the command and the wheel on a real glibc 2.17: packaging/try_old_glibc.sh PACKAGES OLD_LINUX
+#
+# PACKAGES has the results of packaging/build.sh. OLD_LINUX has conda-forge's sysroot of CentOS 7, a Python that runs
+# on it, and patchelf. We point copies of the programs at the loader and the libraries of that sysroot, which needs
+# neither root nor a container. The kernel is still that of this machine.
+set -euo pipefail
+
+check_glibc=$(realpath "$(dirname "$0")/check_glibc.py")
+packages=$(realpath "$1")
+old_linux=$(realpath "$2")
+glibc=$old_linux/x86_64-conda-linux-gnu/sysroot/lib64
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+cd "$work"
+
+on_old_glibc() { # program arguments…
+    cp "$1" patched
+    # The second folder has libgcc, without which an ordinary build would fail for the wrong reason.
+    "$old_linux/bin/patchelf" --force-rpath --set-rpath "$glibc:$old_linux/lib" patched
+    "$old_linux/bin/patchelf" --set-interpreter "$glibc/ld-linux-x86-64.so.2" patched
+    env -i HOME="$work" LEASELOCK_STORE="file://$work/locks" PATH="$PATH" PYTHONHOME="$old_linux" ./patched "${@:2}"
+}
+fail() { echo "packaging/try_old_glibc.sh: $1" >&2; exit 1; }
+
+# If an ordinary build passed too, then neither check would prove anything about the packages.
+echo 'fn main() {}' | rustc -o ordinary -
+"$check_glibc" 2.17 ordinary 2>refusal && fail "check_glibc.py accepts an ordinary build"
+grep -q 'needs GLIBC_' refusal || fail "check_glibc.py failed for another reason: $(<refusal)"
+on_old_glibc ./ordinary 2>refusal && fail "the old glibc loads an ordinary build"
+grep -q 'GLIBC_.* not found' refusal || fail "the old glibc failed for another reason: $(<refusal)"
+echo "refused, as it should be: an ordinary build"
+
+mkdir locks
+# The archive and the Debian package have this same file.
+command=$packages/stage/leaselock
+if [[ $(readelf --program-headers "$command") == *INTERP* ]]; then
+    [[ $(on_old_glibc "$command" run demo -- echo held) == held ]] || fail "the command did not acquire a lock"
+    echo "works on glibc 2.17: the command"
+else
+    echo "needs no glibc: the command, which is static"
+fi
+
+python3 -m zipfile --extract "$packages"/*.whl .
+on_old_glibc "$old_linux/bin/python3" - <<'CHECK'
+import os
+
+import leaselock
+
+assert os.confstr("CS_GNU_LIBC_VERSION") == "glibc 2.17"
+with leaselock.open(os.environ["LEASELOCK_STORE"]).lock("demo") as guard:
+    guard.renew()
+    assert guard.is_held
+CHECK
+echo "works on glibc 2.17: the wheel"
