@@ -469,14 +469,14 @@ impl StoreBuilder {
     /// Gets the credentials of an `s3://` store from this provider, which must renew them at least
     /// 5 minutes before they expire. It is asked at most every 5 seconds, and again when the store
     /// refuses its credentials. Region and endpoint still come from the environment. Other stores
-    /// ignore it.
+    /// ignore it. This method needs the feature `aws`.
     #[cfg(feature = "aws-base")]
     pub fn aws_credentials(mut self, provider: object_store::aws::AwsCredentialProvider) -> Self {
         self.options.credentials.aws = Some(provider);
         self
     }
 
-    /// As `aws_credentials`, for an `az://` store.
+    /// As `aws_credentials`, for an `az://` store. This method needs the feature `azure`.
     #[cfg(feature = "azure-base")]
     pub fn azure_credentials(
         mut self,
@@ -486,7 +486,7 @@ impl StoreBuilder {
         self
     }
 
-    /// As `aws_credentials`, for a `gs://` store.
+    /// As `aws_credentials`, for a `gs://` store. This method needs the feature `gcp`.
     #[cfg(feature = "gcp-base")]
     pub fn gcp_credentials(mut self, provider: object_store::gcp::GcpCredentialProvider) -> Self {
         self.options.credentials.gcp = Some(provider);

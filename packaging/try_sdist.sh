@@ -1,0 +1,24 @@
+#!/usr/bin/env bash
+# Checks that the source distribution (sdist) of the Python package builds on its own: packaging/try_sdist.sh
+#
+# pip builds from the sdist on a system for which there is no wheel. It then has only the files of that archive, so
+# we unpack it outside the repository, where cargo finds neither our workspace nor our configuration.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+repository=$PWD
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+
+python3 -m venv "$work/tools"
+"$work/tools/bin/pip" install -q --disable-pip-version-check maturin==1.16.0
+"$work/tools/bin/maturin" sdist --manifest-path python/Cargo.toml --out "$work"
+
+cd "$work"
+mkdir source
+tar -xzf leaselock-*.tar.gz -C source --strip-components=1
+# An optimised build would take much longer, and need the same files. The shared folder keeps the compiled
+# dependencies for the next run.
+CARGO_TARGET_DIR=$repository/target/sdist MATURIN_PEP517_ARGS="--profile dev" \
+    tools/bin/pip wheel -q --disable-pip-version-check --no-cache-dir --wheel-dir wheels ./source
+"$repository/packaging/try.sh" wheels
