@@ -75,11 +75,12 @@ jobs:
         env:
           MATURIN_PEP517_ARGS: --locked --profile dev
       # Python itself calls a fork without exec unsafe on macOS, because the system's libraries may crash the child.
+      # And a port that is reserved without a listener does not refuse connections there.
       - if: runner.os == 'macOS'
         run: |
           pip install pytest==9.2.0 boto3==1.43.117 eventlet==0.41.4 gevent==26.9.0 httpx==0.29.0 joblib==1.6.0 \
             obstore==0.12.1
-          CI=false pytest python/tests -k 'not fork'
+          CI=false pytest python/tests -k 'not fork and not unreachable_store_is_reported'
       - if: runner.os == 'Windows'
         run: |
           pip install pytest==9.2.0

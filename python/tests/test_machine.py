@@ -11,6 +11,8 @@ import pytest
 
 from conftest import PATIENCE, SHORT_TTL, eventually
 
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has wake-ups and host queues")
+
 # Evaluates each line of its input, and prints the result.
 PROGRAM = """
 import os, signal, sys, time, leaselock

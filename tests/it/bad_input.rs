@@ -131,6 +131,7 @@ fn port_without_listener() -> (tokio::net::TcpSocket, u16) {
     (socket, port)
 }
 
+#[cfg_attr(target_os = "macos", ignore = "a reserved port does not refuse connections there")]
 #[tokio::test]
 async fn unreachable_store_is_unavailable() {
     let (_reserved, port) = port_without_listener();
@@ -181,6 +182,7 @@ impl CredentialProvider for Provider {
     }
 }
 
+#[cfg_attr(target_os = "macos", ignore = "a reserved port does not refuse connections there")]
 #[tokio::test]
 async fn credentials_of_the_program_are_used() {
     let (_reserved, port) = port_without_listener();
@@ -203,6 +205,7 @@ async fn credentials_of_the_program_are_used() {
     assert!(error.hint().is_some_and(|hint| hint.contains("provider of this program")));
 }
 
+#[cfg_attr(target_os = "macos", ignore = "a reserved port does not refuse connections there")]
 #[tokio::test]
 async fn missing_credentials_have_a_specific_error() {
     // No server listens at the address of the cloud's credential service.

@@ -725,6 +725,7 @@ async fn acquire_at(port: &Port, ttl: Duration) -> LockGuard {
     lock.acquire().await.expect("acquires")
 }
 
+#[cfg_attr(target_os = "macos", ignore = "a reserved port does not refuse connections there")]
 #[tokio::test]
 async fn release_waits_until_the_store_is_back() {
     let port = Port::new();
@@ -742,6 +743,7 @@ async fn release_waits_until_the_store_is_back() {
     assert_eq!(releasing.await.expect("no panic").expect("releases"), ReleaseOutcome::Released);
 }
 
+#[cfg_attr(target_os = "macos", ignore = "a reserved port does not refuse connections there")]
 #[tokio::test]
 async fn release_to_an_unreachable_store_is_unconfirmed() {
     let port = Port::new();

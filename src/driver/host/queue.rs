@@ -509,6 +509,8 @@ fn unlock(file: &File) {
     let _ = flock(file, FlockOperation::Unlock);
 }
 
+// Only Linux has host queues, which need its `/proc`.
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use super::*;

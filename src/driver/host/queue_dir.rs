@@ -40,7 +40,7 @@ impl HostQueueDir {
         Some(Self { folder: runtime_dir::path(), compatibility: hasher.finish() })
     }
 
-    #[cfg(test)]
+    #[cfg(all(test, target_os = "linux"))]
     pub(super) fn at(folder: &'static Path) -> Self {
         Self { folder, compatibility: 0 }
     }
