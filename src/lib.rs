@@ -77,6 +77,13 @@
 //!
 //! Dropping a future abandons no write: the library completes or undoes it in the background.
 //!
+//! # Platforms
+//!
+//! The library works on Unix and on Windows. Windows has no directory store: a `file://` URL fails
+//! with [`ErrorKind::InvalidUrl`] there, and the module `directory` is missing. Only on Linux does a
+//! release wake the waiters in other processes of the host. Elsewhere they notice it at their next
+//! poll.
+//!
 //! # Features
 //!
 //! `aws`, `azure` and `gcp` add the cloud stores. None is on by default. The library always emits
@@ -87,10 +94,11 @@
 //! not in libraries: the first store that is opened installs ring for the process, unless a
 //! provider is already installed.
 
-#[cfg(not(unix))]
-compile_error!(
-    "leaselock supports Unix only, so far: its clock and its directory store use Unix system calls"
-);
+// Much of the library serves the directory store, or the hand-off between processes.
+#![cfg_attr(windows, allow(dead_code, reason = "the build for Unix finds code that nothing uses"))]
+
+#[cfg(not(any(unix, windows)))]
+compile_error!("leaselock needs Unix or Windows, for a clock that counts suspend");
 
 #[cfg(all(
     any(feature = "aws-base", feature = "azure-base", feature = "gcp-base"),
@@ -112,6 +120,7 @@ mod lease_store;
 // The items of some private modules are `pub` only so that `internals` can export them.
 #[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
 mod machine;
+mod platform;
 mod primitives;
 #[cfg_attr(not(feature = "__internals"), allow(unreachable_pub))]
 mod protocol;
@@ -132,6 +141,7 @@ pub use lease::guard::{LockGuard, ReleaseOutcome};
 pub use lease::options::PollPolicy;
 pub use lease::state::{LeasePhase, LeaseStatus, LeaseWatch, LossReason};
 pub use lease_store::{LeaseGrant, LeaseRequest, LeaseStore};
+#[cfg(unix)]
 pub use leaselock_directory as directory;
 pub use primitives::break_lease::{Break, BreakOutcome};
 pub use primitives::detached::DetachedLease;

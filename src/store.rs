@@ -46,7 +46,7 @@ use crate::types::error::{Error, ErrorKind, Result};
 ///
 /// The URL is `s3://bucket/prefix`, `gs://bucket/prefix`, `az://container/prefix`,
 /// `file:///directory`, or `memory:///` for tests. Other forms that `object_store` accepts also
-/// work. Its options can follow as `?key=value`.
+/// work. Its options can follow as `?key=value`. On Windows, a directory is refused.
 ///
 /// Credentials come from the usual environment variables, from `AWS_PROFILE` and `~/.aws`, or from
 /// the host's role. Opening a cloud store sends no request: the first use of a lock does.
@@ -594,8 +594,9 @@ impl StoreBuilder {
         // Processes of one host can wake each other through pipes, and hand leases to each other.
         // For that they must know that they use the same store, and a store in memory or of the
         // user's own has no identity to compare. They must also have the same clocks, because a
-        // lease is handed off together with the timestamp from which it is valid.
-        let is_shared_with_host = store.identity.is_some() && !self.has_custom_clock;
+        // lease is handed off together with the timestamp from which it is valid. Windows has
+        // neither wake-ups nor hand-offs.
+        let is_shared_with_host = cfg!(unix) && store.identity.is_some() && !self.has_custom_clock;
         // The program's own runtime may have no I/O driver for the pipes. It may also be blocked or
         // shut down, and nobody would then release a lease that we offered but no process took.
         let has_wakeups = is_shared_with_host && self.runtime == TaskRuntime::Dedicated;

@@ -2,6 +2,9 @@
 //!
 //! This test has its own process, because it would starve other tests.
 
+// Its store is a directory.
+#![cfg(unix)]
+
 use leaselock::ReleaseOutcome;
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::timing::SHORT_TTL;

@@ -7,15 +7,21 @@
 //! Each folder imports only those that come after it in this list, which a test checks:
 //! [`commands`], [`supervisor`], [`watchdog`], [`acquire`], [`config`], [`metrics`], [`args`],
 //! [`sys`], [`output`], [`clock`].
+//!
+//! Supervising a child takes Unix's forks, process groups and signals. The build for Windows
+//! therefore lacks `run`, `elect` and `--dead-if`.
+
+#![cfg_attr(windows, allow(dead_code, reason = "the build for Unix finds code that nothing uses"))]
 
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 
 use crate::args::Command;
+#[cfg(unix)]
+use crate::commands::run;
 use crate::commands::{
-    break_lock, doctor, escape, forget, handle, history, hold, init, latch, ls, manual, prune, run,
-    show,
+    break_lock, doctor, escape, forget, handle, history, hold, init, latch, ls, manual, prune, show,
 };
 use crate::config::log;
 use crate::output::{exit, format, stderr};
@@ -28,8 +34,10 @@ mod commands;
 mod config;
 mod metrics;
 mod output;
+#[cfg(unix)]
 mod supervisor;
 mod sys;
+#[cfg(unix)]
 mod watchdog;
 
 fn main() -> ExitCode {
@@ -47,8 +55,12 @@ fn main() -> ExitCode {
     let result = match cli.command {
         // These two fork their watchdog, so nothing up to here may start a thread or a runtime.
         // They return in both processes.
+        #[cfg(unix)]
         Command::Run(args) => run::run(global, &args),
+        #[cfg(unix)]
         Command::Elect(args) => run::elect(global, args),
+        #[cfg(windows)]
+        Command::Run(_) | Command::Elect(_) => Err(needs_unix()),
         Command::Hold(args) => block_on(hold::hold(global, args)),
         Command::Acquire(args) => block_on(handle::acquire(global, &args)),
         Command::Renew(args) => block_on(handle::renew(global, &args)),
@@ -81,6 +93,13 @@ fn main() -> ExitCode {
     metrics::finish();
     stderr::flush();
     ExitCode::from(exit_code)
+}
+
+/// The error of `run` and `elect` on Windows.
+#[cfg(windows)]
+fn needs_unix() -> exit::CliError {
+    exit::CliError::new(exit::USAGE, "`run` and `elect` need Unix, to stop a command at a loss")
+        .hint("let your program start `leaselock hold`: see `leaselock hold --help`")
 }
 
 /// Prints what clap has to say, which may also be the help or the version, and returns the exit

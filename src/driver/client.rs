@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::driver::acquire::AcquireHandle;
 use crate::driver::dead_if::DeadIf;
 pub use crate::driver::guards::ShutdownReport;
+#[cfg(unix)]
 use crate::driver::host::QueueHandoff;
 use crate::driver::list::Selection;
 use crate::driver::outcome::AcquireOutcome;
@@ -74,8 +75,11 @@ impl Client {
             });
         }
 
+        #[cfg(unix)]
         let host_handoff: Option<&'static dyn HostHandoff> =
             if has_host_handoff { Some(&QueueHandoff) } else { None };
+        #[cfg(windows)]
+        let host_handoff: Option<&'static dyn HostHandoff> = None;
         let driver = Arc::new(Driver::new(Arc::clone(&services), execute::start, host_handoff));
 
         Self { store, url, detached_tasks: tasks, services, driver }

@@ -30,12 +30,14 @@ pub(crate) mod dead_if;
 mod environment;
 mod execute;
 mod guards;
+#[cfg(unix)]
 mod host;
 pub(crate) mod list;
 mod outcome;
 mod own_sessions;
 mod panics;
 mod record;
+#[cfg(unix)]
 mod runtime_dir;
 mod services;
 pub(crate) mod sessions;
@@ -45,6 +47,7 @@ mod telemetry;
 pub(crate) mod tickets;
 mod timer;
 pub(crate) mod update;
+#[cfg_attr(windows, path = "wakeup_windows.rs")]
 mod wakeup;
 
 pub(crate) use crate::driver::acquire::waiting_methods;

@@ -13,6 +13,7 @@ use std::time::{Duration, SystemTime};
 
 use futures::future::BoxFuture;
 
+use crate::platform;
 use crate::runtime::tasks::with_timers;
 pub use crate::types::time::{BootTime, ClockReading, WallTime};
 
@@ -42,12 +43,7 @@ pub(crate) const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 impl SystemClock {
     /// Reads the monotonic clock that counts suspend.
     fn boot() -> BootTime {
-        #[cfg(any(target_os = "linux", target_os = "android"))]
-        let id = rustix::time::ClockId::Boottime;
-        // On macOS and iOS, CLOCK_MONOTONIC counts suspend.
-        #[cfg(not(any(target_os = "linux", target_os = "android")))]
-        let id = rustix::time::ClockId::Monotonic;
-        BootTime::new(Duration::try_from(rustix::time::clock_gettime(id)).unwrap_or_default())
+        BootTime::new(platform::time_since_boot())
     }
 }
 

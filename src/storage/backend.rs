@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use leaselock_directory::DirectoryStore;
 use object_store::ObjectStore;
 use object_store::list::PaginatedListStore;
 use object_store::path::Path;
 
+use crate::platform::DirectoryStore;
 use crate::storage::conditional_delete::Deleter;
 use crate::storage::identity::StoreIdentity;
 use crate::storage::transport::queue::RequestQueue;

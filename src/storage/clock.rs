@@ -16,9 +16,9 @@
 
 use std::time::Duration;
 
-use leaselock_directory::DirectoryStore;
 use object_store::PutMode;
 
+use crate::platform::DirectoryStore;
 use crate::runtime::clock::{self, ClockReading, WallTime};
 use crate::runtime::mutex::Mutex;
 use crate::storage::backend::Backend;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use http::{Extensions, Uri};
+#[cfg(unix)]
 use leaselock_directory::DirectoryStore;
 use object_store::memory::InMemory;
 use object_store::path::Path;
@@ -85,6 +86,7 @@ pub(crate) fn not_current(key: &Path) -> Error {
     Error::Precondition { path: key.to_string(), source: "that version is not current".into() }
 }
 
+#[cfg(unix)]
 #[async_trait]
 impl ConditionalDelete for DirectoryStore {
     async fn delete_if(&self, key: &Path, version: &UpdateVersion) -> Result<()> {

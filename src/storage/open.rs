@@ -4,10 +4,8 @@
 //! settings that are unknown or ambiguous. We are strict about those, because two processes that
 //! end up in different places would both acquire "the" lock, and neither would see an error.
 
-use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
-use leaselock_directory::DirectoryStore;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreScheme};
 use url::Url;
@@ -17,11 +15,10 @@ use crate::storage::RecordStore;
 use crate::storage::backend::{Backend, OpenedStore};
 use crate::storage::capabilities::Capabilities;
 use crate::storage::conditional_delete::{Deleter, MemoryStore};
-use crate::storage::identity::StoreIdentity;
 pub(crate) use crate::storage::options::OpenOptions;
 #[cfg(feature = "__http")]
 pub(crate) use crate::storage::options::RefusalHook;
-use crate::storage::transport::{Timers, Transport, hints};
+use crate::storage::transport::{Timers, Transport};
 pub(crate) use crate::storage::urls::redacted;
 use crate::storage::urls::{
     azure_domain, before_query, invalid_url, option_name, options_in, prefix_in, remove_secrets,
@@ -161,7 +158,9 @@ fn not_a_url(text: &str, error: url::ParseError) -> Error {
 
     // With one of these characters it may be a mistyped URL, whose secrets the hint would repeat.
     // The two conversions fail only in odd cases, such as an empty text, and then we give no hint.
-    if !text.contains([':', '@', '?', '#'])
+    // Nor do we on Windows, which would refuse the URL.
+    if cfg!(unix)
+        && !text.contains([':', '@', '?', '#'])
         && let Ok(path) = std::path::absolute(text)
         && let Ok(url) = Url::from_file_path(path)
     {
@@ -268,7 +267,13 @@ fn open_memory(url: &Url, options: &OpenOptions) -> Result<OpenedStore> {
 ///
 /// # Errors
 /// There is another option, or the directory is missing or cannot hold locks.
+#[cfg(unix)]
 fn open_directory(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
+    use std::os::unix::fs::MetadataExt;
+
+    use crate::platform::DirectoryStore;
+    use crate::storage::identity::StoreIdentity;
+
     // A missing directory may be a share that is not mounted. If we created it unasked, it would
     // hold locks that exclude the processes of this host only.
     let may_create = match options.store_options.remove("create").as_deref() {
@@ -305,12 +310,23 @@ fn open_directory(url: &Url, options: &mut OpenOptions) -> Result<OpenedStore> {
     })
 }
 
+/// Refuses the URL. The directory store's conditional writes are only known to be atomic with the
+/// file operations of Unix.
+#[cfg(windows)]
+fn open_directory(url: &Url, _options: &mut OpenOptions) -> Result<OpenedStore> {
+    let hint = "use a bucket (s3://, az:// or gs://), or memory:/// for locks within one process";
+    Err(invalid_url(url.as_str(), "a directory cannot hold locks on Windows").with_hint(hint))
+}
+
 /// The error for a directory that cannot be opened or created.
 ///
 /// `hints::explain` recognises common causes, such as a full disk, and returns an error with a
 /// message and a hint for each.
+#[cfg(unix)]
 fn unusable_directory(root: &std::path::Path, error: object_store::Error) -> Error {
     use object_store::Error::{NotFound, NotSupported, PermissionDenied};
+
+    use crate::storage::transport::hints;
 
     let kind = match error {
         PermissionDenied { .. } => ErrorKind::PermissionDenied,
@@ -355,6 +371,7 @@ fn reject_remaining_options(options: &OpenOptions, complaint: &str) -> Result<()
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::storage::identity::StoreIdentity;
 
     fn identity(text: &str) -> Option<StoreIdentity> {
         let (store, _) = url(text, OpenOptions::default()).unwrap();
@@ -367,6 +384,15 @@ mod tests {
     }
 
     #[test]
+    #[cfg(windows)]
+    fn directory_is_refused_on_windows() {
+        let error = url("file:///C:/locks", OpenOptions::default()).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::InvalidUrl);
+        assert!(error.to_string().contains("on Windows"), "{error}");
+    }
+
+    #[test]
+    #[cfg(unix)]
     fn each_directory_has_an_identity_of_its_own() {
         let [one, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let [one, other] = [&one, &other].map(|root| format!("file://{}", root.path().display()));

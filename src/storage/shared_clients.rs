@@ -13,12 +13,12 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 use url::Url;
 
+use crate::platform::{self, FileVersion};
 use crate::runtime::mutex::Mutex;
 use crate::runtime::process_local::ProcessLocal;
 use crate::storage::backend::OpenedStore;
@@ -36,8 +36,10 @@ const TRACE_VARIABLE: &str = "_X_AMZN_TRACE_ID";
 const FILE_VARIABLES: [&str; 5] = ["AWS_", "AZURE_", "GOOGLE_", "SERVICE_ACCOUNT", "SSL_"];
 
 /// The files below the home directory that are read although no variable names them.
-const HOME_FILES: [&str; 3] =
-    [".aws/config", ".aws/credentials", ".config/gcloud/application_default_credentials.json"];
+const HOME_FILES: [&str; 2] = [".aws/config", ".aws/credentials"];
+
+/// The file that `gcloud auth application-default login` writes into the folder of `gcloud`.
+const GCLOUD_LOGIN: &str = "application_default_credentials.json";
 
 /// A forked child starts without clients. Those of its parent have sockets that the parent goes on
 /// using, and belong to a runtime that has no threads in the child (hazard H22).
@@ -97,7 +99,7 @@ struct ClientKey {
 impl ClientKey {
     fn new(url: &Url, options: &OpenOptions) -> Self {
         let variables: BTreeMap<_, _> =
-            env::vars_os().filter(|(name, _)| name != TRACE_VARIABLE).collect();
+            platform::variables().filter(|(name, _)| name != TRACE_VARIABLE).collect();
 
         // We do not know which settings are paths. Any other value just names no file.
         let mut paths: Vec<PathBuf> = options.store_options.values().map(PathBuf::from).collect();
@@ -108,7 +110,10 @@ impl ClientKey {
             }
         }
         if let Some(folder) = env::var_os("CLOUDSDK_CONFIG") {
-            paths.push(Path::new(&folder).join("application_default_credentials.json"));
+            paths.push(Path::new(&folder).join(GCLOUD_LOGIN));
+        }
+        if let Some(parent) = env::var_os(platform::GCLOUD_PARENT_VARIABLE) {
+            paths.push(Path::new(&parent).join(platform::GCLOUD_FOLDER).join(GCLOUD_LOGIN));
         }
         if let Some(home) = env::home_dir() {
             // Amazon's tools allow a path to begin with a tilde.
@@ -128,31 +133,15 @@ impl ClientKey {
             own_credentials: options.credentials.identity(),
             variables,
             directory: env::current_dir().ok(),
-            files: paths.iter().map(|path| FileVersion::of(path)).collect(),
+            files: paths.iter().map(|path| version_of(path)).collect(),
         }
     }
 }
 
-/// Changes when a file is written or replaced.
-#[derive(PartialEq, Eq)]
-struct FileVersion {
-    inode: u64,
-    size: u64,
-    changed_seconds: i64,
-    changed_nanoseconds: i64,
-}
-
-impl FileVersion {
-    /// `None` if there is no regular file at `path`.
-    fn of(path: &Path) -> Option<Self> {
-        let metadata = fs::metadata(path).ok().filter(fs::Metadata::is_file)?;
-        Some(Self {
-            inode: metadata.ino(),
-            size: metadata.size(),
-            changed_seconds: metadata.ctime(),
-            changed_nanoseconds: metadata.ctime_nsec(),
-        })
-    }
+/// `None` if there is no regular file at `path`.
+fn version_of(path: &Path) -> Option<FileVersion> {
+    let metadata = fs::metadata(path).ok().filter(fs::Metadata::is_file)?;
+    Some(FileVersion::of(&metadata))
 }
 
 /// At most [`CAPACITY`] clients, with the one that was asked for last at the end.

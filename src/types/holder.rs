@@ -13,6 +13,7 @@ use std::sync::OnceLock;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use crate::platform;
 use crate::types::error::{Error, ErrorKind};
 use crate::types::token::FencingToken;
 
@@ -150,9 +151,7 @@ impl Owner {
     pub(crate) fn of_this_process(label: String, note: Option<String>) -> Self {
         // We look up the host once, but the pid every time, because a forked child has another.
         static HOST: OnceLock<String> = OnceLock::new();
-        let host = HOST
-            .get_or_init(|| rustix::system::uname().nodename().to_string_lossy().into_owned())
-            .clone();
+        let host = HOST.get_or_init(platform::host_name).clone();
         Self { label, host, pid: Some(std::process::id()), note }
     }
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use leaselock_test_support::imports::Imports;
 
 /// The modules of `src/`, from the top. Each imports only modules further down.
-const LAYERS: [&str; 17] = [
+const LAYERS: [&str; 18] = [
     "internals",
     "blocking",
     "testing",     // a fake store for the tests of users
@@ -24,6 +24,7 @@ const LAYERS: [&str; 17] = [
     "record",      // the format of records
     "runtime",     // clocks, random numbers, tasks, metrics
     "types",       // tokens, identities, errors
+    "platform",    // what differs between Unix and Windows
 ];
 
 fn root() -> &'static Path {
@@ -71,7 +72,7 @@ pub(crate) fn sources(folder: &str) -> Vec<(PathBuf, String)> {
 fn offenders(folder: &str, words: &[&str], allowed: &[&str]) -> Vec<String> {
     let mut offenders = Vec::new();
     for (path, code) in sources(folder) {
-        let path = path.display().to_string();
+        let path = path.display().to_string().replace('\\', "/");
         if allowed.iter().any(|allowed| path.contains(allowed)) {
             continue;
         }
@@ -171,6 +172,20 @@ fn clocks_and_random_numbers_have_one_source() {
     );
     let random = ["getrandom", "new_v4", "rand::"];
     assert_eq!(offenders("src", &random, &["src/runtime/rng.rs"]), [""; 0]);
+}
+
+#[test]
+fn only_the_platform_and_what_windows_lacks_call_the_system() {
+    let calls = ["rustix", "windows_sys", "std::os::", "net::unix", "vars_os"];
+    let allowed = [
+        "src/platform/",
+        "src/driver/host/",
+        "src/driver/runtime_dir.rs",
+        "src/driver/wakeup.rs",
+        // It opens directories.
+        "src/storage/open.rs",
+    ];
+    assert_eq!(offenders("src", &calls, &allowed), [""; 0]);
 }
 
 #[test]

@@ -23,6 +23,7 @@ async fn each_invalid_url_has_a_specific_error() {
         ("s3://bucket?no_such_option=1", "no_such_option"),
         ("az://container?no_such_option=1", "no_such_option"),
         ("gs://bucket?no_such_option=1", "no_such_option"),
+        #[cfg(unix)]
         ("file:///tmp/x?ttl=3", "has no options"),
         ("memory:///?x=1", "has no options"),
         ("file://host/dir", "use s3, gs"),
@@ -68,6 +69,7 @@ async fn secrets_in_a_url_are_never_shown() {
 }
 
 #[tokio::test]
+#[cfg(unix)]
 async fn file_instead_of_a_directory_is_an_absent_store() {
     let file = tempfile::NamedTempFile::new().expect("is made");
     let error = fails_to_open(&format!("file://{}", file.path().display())).await;
@@ -75,6 +77,7 @@ async fn file_instead_of_a_directory_is_an_absent_store() {
 }
 
 #[tokio::test]
+#[cfg(unix)]
 async fn invalid_names_and_options_write_nothing() {
     let directory = tempfile::tempdir().expect("is made");
     let url = format!("file://{}", directory.path().display());
@@ -101,6 +104,7 @@ async fn invalid_names_and_options_write_nothing() {
     assert_eq!(entries(directory.path()), before, "nothing was written");
 }
 
+#[cfg(unix)]
 fn entries(directory: &std::path::Path) -> Vec<String> {
     let entries = std::fs::read_dir(directory).expect("is readable");
     let name = |entry: std::io::Result<std::fs::DirEntry>| {
@@ -112,6 +116,7 @@ fn entries(directory: &std::path::Path) -> Vec<String> {
 }
 
 #[tokio::test]
+#[cfg(unix)]
 async fn link_out_of_the_directory_is_not_followed() {
     let directory = tempfile::tempdir().expect("is made");
     let outside = tempfile::tempdir().expect("is made");
@@ -266,6 +271,7 @@ async fn wrong_credentials_are_denied() {
 }
 
 #[tokio::test]
+#[cfg(unix)]
 async fn directory_without_write_permission_is_denied() {
     use std::os::unix::fs::PermissionsExt;
     let directory = tempfile::tempdir().expect("is made");

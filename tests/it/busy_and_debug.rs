@@ -63,9 +63,10 @@ async fn debug_of_a_handle_is_one_short_line_without_secrets() {
     let quorum = Quorum::new([memory().await, memory().await, memory().await]).expect("are three");
     let leases = LeaseStore::new(std::sync::Arc::new(InMemory::new()), "locks");
     let request = LeaseRequest::lock("x");
+    #[cfg(unix)]
     let directory = tempfile::tempdir().expect("is made");
 
-    let handles: [&dyn Debug; 30] = [
+    let handles: &[&dyn Debug] = &[
         &store,
         &Store::builder("s3://bucket/locks?aws_secret_access_key=hunter2")
             .option("aws_token", "hunter2"),
@@ -96,6 +97,7 @@ async fn debug_of_a_handle_is_one_short_line_without_secrets() {
         &leases,
         &request,
         &leases.acquire(&request).await.expect("is free"),
+        #[cfg(unix)]
         &leaselock::directory::DirectoryStore::open(directory.path()).expect("opens"),
     ];
     for handle in handles {

@@ -120,6 +120,7 @@ async fn renewal_continues_after_a_panic_at_any_step() {
 
 #[cfg(not(target_os = "macos"))] // rustix has no `mkfifoat` there.
 #[tokio::test]
+#[cfg(unix)]
 async fn open_times_out_on_a_hanging_credentials_file() {
     let directory = tempfile::tempdir().expect("is made");
     let pipe = directory.path().join("key.json");

@@ -612,6 +612,7 @@ async fn bodies_are_padded_only_if_etags_may_repeat() {
 /// No proxy between a process and its directory could repeat a write. A refusal therefore needs no further
 /// check.
 #[tokio::test]
+#[cfg(unix)]
 async fn refusal_without_a_network_is_final() {
     let folder = tempfile::tempdir().expect("a folder");
     for url in [format!("file://{}", folder.path().display()), "memory:///".to_owned()] {

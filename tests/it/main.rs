@@ -1,5 +1,10 @@
 //! The library, from outside. One program: each would link every cloud's client.
 
+#![cfg_attr(
+    windows,
+    allow(dead_code, unused_imports, reason = "the tests of directories are missing")
+)]
+
 #[allow(dead_code, unreachable_pub, reason = "the fuzz targets' own library")]
 #[path = "../../fuzz/src/lib.rs"]
 mod checks;

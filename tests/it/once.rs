@@ -441,6 +441,7 @@ async fn key_with_another_fingerprint_is_an_error() {
 }
 
 #[tokio::test]
+#[cfg(unix)]
 async fn work_that_calls_its_own_key_is_told_so() {
     let directory = tempfile::tempdir().expect("is made");
     let url = format!("file://{}", directory.path().display());

@@ -647,7 +647,11 @@ async fn even_numbers_and_repeated_stores_are_refused() {
     assert!(Quorum::new([store.clone()]).is_ok());
     let clones = Quorum::new([store.clone(), store.clone(), store]).expect_err("is one store");
     assert_eq!(clones.kind(), ErrorKind::InvalidOptions);
+}
 
+#[tokio::test]
+#[cfg(unix)]
+async fn directory_that_was_opened_twice_is_no_quorum() {
     let test_stores: Vec<_> =
         (0..2).map(|_| TestStore::on(Backend::File).expect("a directory")).collect();
     let (one, other) = (test_stores[0].open().await, test_stores[1].open().await);
@@ -726,6 +730,7 @@ async fn assert_mutual_exclusion(stores: Vec<Vec<Store>>, rounds: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg(unix)]
 async fn concurrent_holders_are_excluded_in_directories() {
     for members in [1, 3, 5] {
         let test_stores: Vec<_> =

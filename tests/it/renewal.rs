@@ -690,7 +690,11 @@ impl Port {
 
 fn reusable() -> tokio::net::TcpSocket {
     let socket = tokio::net::TcpSocket::new_v4().expect("is made");
+    #[cfg(unix)]
     socket.set_reuseport(true).expect("is set");
+    // On Windows, this option also lets two sockets have one port.
+    #[cfg(windows)]
+    socket.set_reuseaddr(true).expect("is set");
     socket
 }
 

@@ -9,11 +9,14 @@ use leaselock_test_support::clock::{ManualClock, eventually};
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::proxy::Fault;
 use leaselock_test_support::test_store::TestStore;
-use rustix::process::{Resource, getrlimit};
 
 /// How many writes may be in flight beside those of holders, as `store-errors.md` describes it.
 fn max_writes() -> usize {
-    let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    #[cfg(unix)]
+    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+    #[cfg(windows)]
+    let limit = None;
+    let descriptors = limit.unwrap_or(u64::MAX);
     (descriptors / 8).clamp(16, 256) as usize / 4 * 3
 }
 

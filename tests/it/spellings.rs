@@ -180,6 +180,7 @@ async fn spellings_of_a_bucket_at_google_lead_to_one_record() {
 }
 
 #[tokio::test]
+#[cfg(unix)]
 async fn spellings_of_a_directory_lead_to_one_record() {
     // A directory store keeps `#` for its own files.
     for prefix in PREFIXES.map(|prefix| prefix.replace('#', "")) {
@@ -252,6 +253,7 @@ async fn spelling_that_could_mean_two_places_is_refused() {
 
 /// Such a quorum would seem to survive the failure of one store, and would not.
 #[tokio::test]
+#[cfg(unix)]
 async fn quorum_refuses_two_spellings_of_one_store() {
     let proxy = RecordingProxy::start().await;
     let root = tempfile::tempdir().expect("a temporary directory");

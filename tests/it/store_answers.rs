@@ -259,6 +259,7 @@ async fn failed_listing_is_not_taken_for_a_listed_object() {
 }
 
 #[tokio::test]
+#[cfg(unix)]
 async fn name_that_a_directory_cannot_hold_ends_the_call() {
     let folder = tempfile::tempdir().expect("makes a folder");
     std::fs::write(folder.path().join("file"), "").expect("writes");

@@ -7,8 +7,10 @@
 //! `run`, `elect`, `hold` and `acquire` share this code. It runs in the process that the user
 //! started, and the watchdog never acquires a lock.
 
+#[cfg(unix)]
 pub(crate) mod dead_if;
 pub(crate) mod guard;
+#[cfg(unix)]
 pub(crate) mod identity;
 pub(crate) mod nested;
 pub(crate) mod request;

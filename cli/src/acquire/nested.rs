@@ -12,11 +12,9 @@ use std::env;
 use std::ffi::OsString;
 
 use leaselock::{FencingToken, HolderInfo, LockInfo, LockState, Mode};
-use nix::unistd::getppid;
 
 use crate::acquire::guard::Tokens;
 use crate::acquire::request::{AcquireRequest, Records};
-use crate::sys::procfs::{self, ProcessInfo};
 
 /// The variable that has a line `NAME=TOKEN` for each lock of the outer commands.
 pub(crate) const HELD: &str = "LEASELOCK_HELD";
@@ -99,7 +97,12 @@ impl SelfDeadlock {
 /// The lines of [`HELD`] that outer commands have given to their children, read from `/proc`.
 ///
 /// Our own environment is not enough, because `sudo` and `env -i` remove the variable.
+#[cfg(unix)]
 fn held_by_ancestors() -> String {
+    use nix::unistd::getppid;
+
+    use crate::sys::procfs::{self, ProcessInfo};
+
     let mut lines = String::new();
 
     // In the `/proc` of another pid namespace, our parent's pid means an unrelated process. We
@@ -128,6 +131,12 @@ fn held_by_ancestors() -> String {
         }
     }
     lines
+}
+
+/// Windows has no `run`, so no ancestor can be one.
+#[cfg(windows)]
+fn held_by_ancestors() -> String {
+    String::new()
 }
 
 /// Parses `NAME=TOKEN`. A token has no `=`, so we split at the last one. Returns `None` for

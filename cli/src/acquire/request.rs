@@ -15,6 +15,7 @@ use leaselock::{
     Semaphore, Store,
 };
 
+#[cfg(unix)]
 use crate::acquire::dead_if;
 use crate::acquire::guard::AnyGuard;
 use crate::acquire::shards::ShardGroup;
@@ -154,10 +155,12 @@ impl AcquireRequest {
         macro_rules! with_options {
             ($builder:expr) => {{
                 let builder = with_lease_options!($builder);
-                match &args.owner.dead_if {
+                #[cfg(unix)]
+                let builder = match &args.owner.dead_if {
                     Some(command) => builder.dead_if(dead_if::callback(command)),
                     None => builder,
-                }
+                };
+                builder
             }};
         }
         macro_rules! with_min_hold {

@@ -89,6 +89,7 @@ pub(crate) struct OwnerArgs {
     ///
     /// --owner "$JOB" --dead-if './job-has-ended && echo gone'
     #[arg(long, value_name = "CHECK")]
+    #[cfg_attr(windows, arg(value_parser = super::values::unix_only))]
     pub(crate) dead_if: Option<String>,
 }
 

@@ -26,6 +26,12 @@ pub(super) fn interval(text: &str) -> Result<Duration, String> {
     Ok(interval)
 }
 
+/// Refuses any value, for an option that Windows lacks.
+#[cfg(windows)]
+pub(super) fn unix_only(_text: &str) -> Result<String, String> {
+    Err("this option needs Unix".to_owned())
+}
+
 /// Refuses an empty fingerprint. It usually comes from a shell variable that is not set, and would
 /// make different requests look equal.
 pub(super) fn not_empty(text: &str) -> Result<String, String> {

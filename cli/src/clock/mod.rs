@@ -11,19 +11,10 @@
 use std::future::Future;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use nix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
 #[cfg(feature = "test-clock")]
 pub(crate) mod skewed;
-
-/// The boot clock, which keeps counting while the host is suspended. It must be the clock that the
-/// library uses, because we compare it with the library's deadlines.
-#[cfg(any(target_os = "linux", target_os = "android"))]
-const BOOT: ClockId = ClockId::CLOCK_BOOTTIME;
-/// On macOS this clock counts during sleep.
-#[cfg(not(any(target_os = "linux", target_os = "android")))]
-const BOOT: ClockId = ClockId::CLOCK_MONOTONIC;
 
 /// A point in time on both clocks. It has no order, because the two clocks may disagree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,10 +31,7 @@ impl Timestamp {
 
     #[allow(clippy::disallowed_methods, reason = "this is where the command reads the clocks")]
     pub(crate) fn now() -> Self {
-        // Without the boot clock we cannot tell that a lease is still valid. We then report the end
-        // of time, so that every deadline is reached.
-        let boot = clock_gettime(BOOT).map_or(Duration::MAX, Duration::from);
-        let now = Self { boot, wall: since_epoch(SystemTime::now()) };
+        let now = Self { boot: boot_clock(), wall: since_epoch(SystemTime::now()) };
         #[cfg(feature = "test-clock")]
         let now = now.skewed(skewed::Skew::get());
         now
@@ -124,6 +112,31 @@ pub(crate) fn age(then: SystemTime) -> Duration {
 /// The time until `then`, or zero if it has passed. Like [`age`], it is only good for display.
 pub(crate) fn ahead(then: SystemTime) -> Duration {
     since_epoch(then).saturating_sub(Timestamp::now().wall)
+}
+
+/// Reads the boot clock, which keeps counting while the host is suspended. It must be the clock that
+/// the library uses, because we compare it with the library's deadlines.
+#[cfg(unix)]
+fn boot_clock() -> Duration {
+    use nix::time::{ClockId, clock_gettime};
+
+    #[cfg(any(target_os = "linux", target_os = "android"))]
+    const BOOT: ClockId = ClockId::CLOCK_BOOTTIME;
+    // On macOS this clock counts during sleep.
+    #[cfg(not(any(target_os = "linux", target_os = "android")))]
+    const BOOT: ClockId = ClockId::CLOCK_MONOTONIC;
+
+    // Without the boot clock we cannot tell that a lease is still valid. We then report the end of
+    // time, so that every deadline is reached.
+    clock_gettime(BOOT).map_or(Duration::MAX, Duration::from)
+}
+
+/// On Windows the clock cannot fail, so the library's reading will do.
+#[cfg(windows)]
+fn boot_clock() -> Duration {
+    use leaselock::clock::{Clock, SystemClock};
+
+    SystemClock.now().boot.since_origin()
 }
 
 /// A time before 1970 counts as 1970.

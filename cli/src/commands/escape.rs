@@ -1,7 +1,5 @@
 //! `leaselock escape`: turns any text into a valid part of a name.
 
-use std::os::unix::ffi::OsStrExt;
-
 use crate::args::EscapeArgs;
 use crate::output::exit::{self, CliError};
 use crate::output::stdout;
@@ -16,6 +14,6 @@ pub(crate) fn escape(args: &EscapeArgs) -> Result<u8, CliError> {
             CliError::new(exit::USAGE, "TEXT is empty").hint("check that its variable is set")
         );
     }
-    stdout::print(&leaselock::escape(args.text.as_bytes()))?;
+    stdout::print(&leaselock::escape(args.text.as_encoded_bytes()))?;
     Ok(0)
 }

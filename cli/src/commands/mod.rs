@@ -17,5 +17,6 @@ mod lookup;
 pub(crate) mod ls;
 pub(crate) mod manual;
 pub(crate) mod prune;
+#[cfg(unix)]
 pub(crate) mod run;
 pub(crate) mod show;

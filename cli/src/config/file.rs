@@ -10,11 +10,9 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
 use std::ops::Range;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use etcetera::BaseStrategy;
-use nix::unistd::{Uid, geteuid};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
@@ -80,7 +78,9 @@ pub(super) fn settings(global: &GlobalArgs) -> Result<Vec<Setting>, CliError> {
     Ok(settings)
 }
 
-/// The path of the user's own file, below `XDG_CONFIG_HOME` or `~/.config`. It need not exist.
+/// The path of the user's own file, below `XDG_CONFIG_HOME` or `~/.config`, and on Windows below
+/// `APPDATA`. It need not exist.
+///
 /// `None` if the home is unknown, and we then read no file. A relative `HOME` gives none either,
 /// because it would lead into the current directory, whose files may come from anyone.
 fn user_path() -> Option<PathBuf> {
@@ -110,10 +110,10 @@ impl ConfigFile {
             // The user trusts a file by naming it, in `--config` or in `LEASELOCK_CONFIG`.
             Some(_) => File::open(&path).map_err(OpenError::Unreadable),
             // Nobody has named this file, and `sudo` may have left `HOME` pointing at its caller's.
-            // So `owned_file::open` refuses it unless it belongs to root or to us, and also if
+            // So `owned_file` refuses it unless it belongs to root or to us, and also if
             // every user may write to it. Another user's settings could choose our store, or make
             // root read and send files that they may not read themselves.
-            None => owned_file::open(&path, &[Uid::from_raw(0), geteuid()]),
+            None => owned_file::open_own_or_roots(&path),
         };
         let file = match opened {
             Ok(file) => file,
@@ -136,9 +136,9 @@ impl ConfigFile {
             return Err(unreadable(io::Error::other("it is larger than 64 KiB")));
         }
 
-        // The mode of a pipe, as in `--config <(…)`, says nothing about who sees its content. The
-        // two bits let the group and all other users read.
-        let is_readable_by_others = metadata.is_file() && metadata.mode() & 0o044 != 0;
+        // The mode of a pipe, as in `--config <(…)`, says nothing about who sees its content.
+        let is_readable_by_others =
+            metadata.is_file() && owned_file::is_readable_by_others(&metadata);
         Ok(Some(Self { name, text, is_readable_by_others }))
     }
 

@@ -4,11 +4,9 @@
 //! `leaselock run` work without any setup, but it only excludes the same user on the same host.
 
 use std::fs::DirBuilder;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use leaselock::Store;
-use nix::unistd::{User, geteuid};
 
 use crate::args::GlobalArgs;
 use crate::output::exit::{self, CliError};
@@ -36,8 +34,11 @@ pub(crate) async fn open(global: &GlobalArgs) -> Result<Store, CliError> {
                 let scope = "locks are local to this user on this machine";
                 format::print_status(&format!("no store is set: {scope} ({path})"));
             }
+            let mut builder = DirBuilder::new();
             // Other users must not see names of locks.
-            DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(|error| {
+            #[cfg(unix)]
+            std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+            builder.recursive(true).create(&directory).map_err(|error| {
                 no_default_error(&format!("cannot create {}: {error}", directory.display()))
             })?;
             open_at(global, &url).await
@@ -88,7 +89,10 @@ pub(crate) async fn open_at(global: &GlobalArgs, url: &str) -> Result<Store, Cli
 /// The home comes from the user database and not from `HOME`, which cron, `sudo` and CI change. If
 /// a sandbox hides it, we fail instead of trying another place. Either would give one user two
 /// stores, and so one lock two holders.
+#[cfg(unix)]
 pub(crate) fn default_store() -> Result<(String, PathBuf), CliError> {
+    use nix::unistd::{User, geteuid};
+
     let uid = geteuid();
     let home = User::from_uid(uid).ok().flatten().map(|user| user.dir);
     #[cfg(feature = "test-clock")]
@@ -102,6 +106,13 @@ pub(crate) fn default_store() -> Result<(String, PathBuf), CliError> {
     })?;
     let directory = home.join(".local/state/leaselock/locks");
     Ok((file_url(&directory)?, directory))
+}
+
+/// Windows has no default store, because a directory cannot hold locks there.
+#[cfg(windows)]
+pub(crate) fn default_store() -> Result<(String, PathBuf), CliError> {
+    Err(no_default_error("a directory cannot hold locks on Windows")
+        .hint("set --store or LEASELOCK_STORE, for example to s3://BUCKET/locks"))
 }
 
 /// The error for a user who has set no store, when the default store is unusable because of `why`.

@@ -5,12 +5,10 @@
 //! and renames a new one over it.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::PermissionsExt;
 use std::path::{self, Path};
 
-use rustix::fs::{FlockOperation, flock};
 use tempfile::NamedTempFile;
 
 /// The values of counters by their series, such as `name{lock="a"}`.
@@ -25,10 +23,8 @@ pub(super) fn add_increase(path: &Path, before: &Samples, now: &Samples) -> io::
     let path = path::absolute(path)?;
     let directory = path.parent().unwrap_or(&path);
 
-    // Without a lock, two processes could read the same values, and one increase would be lost. We
-    // lock the directory, because a lock on the file would not outlast its replacement.
-    let locked = File::open(directory)?;
-    flock(&locked, FlockOperation::LockExclusive)?;
+    // Without a lock, two processes could read the same values, and one increase would be lost.
+    let _locked = lock(directory)?;
 
     // A wrong path must not make us replace something else, such as `/dev/null`, a link, or the
     // metrics of another program.
@@ -47,10 +43,43 @@ pub(super) fn add_increase(path: &Path, before: &Samples, now: &Samples) -> io::
     // The exporter ignores the temporary file, whose name does not end in `.prom`. It runs as
     // another user, so the file must be readable for all.
     let mut temporary = NamedTempFile::new_in(directory)?;
-    temporary.as_file().set_permissions(Permissions::from_mode(0o644))?;
+    #[cfg(unix)]
+    temporary.as_file().set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o644))?;
     temporary.write_all(format(&samples).as_bytes())?;
     temporary.persist(&path)?;
     Ok(())
+}
+
+/// Locks the directory until the result is dropped. A lock on the file of metrics would not outlast
+/// its replacement.
+#[cfg(unix)]
+fn lock(directory: &Path) -> io::Result<File> {
+    use rustix::fs::{FlockOperation, flock};
+
+    let locked = File::open(directory)?;
+    flock(&locked, FlockOperation::LockExclusive)?;
+    Ok(locked)
+}
+
+/// Windows cannot lock a directory. We open an empty file in it instead, in a mode that lets no
+/// other process open it meanwhile. The file stays, and the exporter ignores it.
+#[cfg(windows)]
+fn lock(directory: &Path) -> io::Result<File> {
+    use std::os::windows::fs::OpenOptionsExt;
+
+    const ERROR_SHARING_VIOLATION: i32 = 32;
+    /// An update is a few file operations, so the other process is soon done.
+    const RETRY_INTERVAL: std::time::Duration = std::time::Duration::from_millis(10);
+
+    let path = directory.join("leaselock-metrics.lock");
+    loop {
+        match File::options().append(true).create(true).share_mode(0).open(&path) {
+            Err(error) if error.raw_os_error() == Some(ERROR_SHARING_VIOLATION) => {
+                std::thread::sleep(RETRY_INTERVAL);
+            }
+            result => return result,
+        }
+    }
 }
 
 /// Returns `None` if any line is neither a header nor a sample of one of our metrics. The file is

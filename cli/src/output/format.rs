@@ -6,6 +6,7 @@
 use std::time::{Duration, SystemTime};
 
 use leaselock::{HolderInfo, Kind, LockInfo, LockState, Mode, Owner, QuorumInfo, WaiterInfo};
+#[cfg(unix)]
 use nix::unistd::{User, gethostname, getuid};
 use unicode_width::UnicodeWidthStr;
 
@@ -201,7 +202,28 @@ fn own_position(waiters: &[WaiterInfo]) -> Option<usize> {
 /// Whether `owner` has our pid and host name. That is good enough for display, but it proves
 /// nothing: two containers can have both in common.
 pub(crate) fn is_this_process(owner: &Owner) -> bool {
-    owner.pid == Some(std::process::id()) && gethostname().is_ok_and(|host| *owner.host == *host)
+    owner.pid == Some(std::process::id()) && is_this_host(&owner.host)
+}
+
+#[cfg(unix)]
+fn is_this_host(name: &str) -> bool {
+    host().is_some_and(|host| host == name)
+}
+
+/// Records have the host's full name, while ours is in capitals and has at most 15 characters.
+#[cfg(windows)]
+fn is_this_host(name: &str) -> bool {
+    host().is_some_and(|host| name.to_uppercase().starts_with(&host.to_uppercase()))
+}
+
+#[cfg(unix)]
+fn host() -> Option<String> {
+    Some(gethostname().ok()?.to_string_lossy().into_owned())
+}
+
+#[cfg(windows)]
+fn host() -> Option<String> {
+    std::env::var("COMPUTERNAME").ok()
 }
 
 /// Replaces control characters. Any client of the store can write labels and notes, and their
@@ -288,6 +310,16 @@ pub(crate) fn user() -> String {
     }
 
     // The user database comes last, because it may be remote (LDAP) and slow.
+    account_name()
+}
+
+#[cfg(windows)]
+fn account_name() -> String {
+    std::env::var("USERNAME").unwrap_or_else(|_| "unknown".to_owned())
+}
+
+#[cfg(unix)]
+fn account_name() -> String {
     match User::from_uid(getuid()) {
         Ok(Some(user)) => user.name,
         // Containers often run under a uid that has no entry. That must not fail the command.
@@ -298,9 +330,9 @@ pub(crate) fn user() -> String {
 /// `user@host`, or `user` if the host is unknown. `break` and `forget` write it into the history,
 /// to show who did it.
 pub(crate) fn user_at_host() -> String {
-    match gethostname() {
-        Ok(host) => format!("{}@{}", user(), host.to_string_lossy()),
-        Err(_) => user(),
+    match host() {
+        Some(host) => format!("{}@{host}", user()),
+        None => user(),
     }
 }
 

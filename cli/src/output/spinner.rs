@@ -3,13 +3,11 @@
 //! We draw it ourselves, through [`stderr`], because the spinners of other crates block when the
 //! terminal is paused with Ctrl-S.
 
-use std::io::{self, IsTerminal};
+use std::io;
 use std::time::Duration;
 
-use nix::unistd::{getpgrp, tcgetpgrp};
-use rustix::termios::tcgetwinsize;
-
 use crate::output::format;
+use crate::output::screen;
 use crate::output::stderr;
 
 /// How long to wait before the first frame, so that quick commands do not flicker.
@@ -28,16 +26,9 @@ pub(crate) struct Spinner {
 }
 
 impl Spinner {
-    /// Whether stderr is a terminal that we may draw on. A dumb one would print the escape
-    /// sequences. If we are in the background, we would overwrite the shell's prompt. Without
-    /// `TERM` we do not know that it understands them, and in a file or a pipe each frame would
-    /// stay in the log.
+    /// Whether stderr is a terminal that we may draw on.
     pub(crate) fn is_possible() -> bool {
-        std::env::var_os("TERM").is_some_and(|name| name != "dumb")
-            && io::stderr().is_terminal()
-            // An error means that it is not our controlling terminal, so we cannot be in its
-            // background.
-            && tcgetpgrp(io::stderr()).map_or(true, |group| group == getpgrp())
+        screen::may_draw_on_stderr()
     }
 
     /// Draws the next frame with `text`. Returns false, and draws nothing, if that is not possible.
@@ -52,7 +43,7 @@ impl Spinner {
 
         // If the line wrapped, the next frame would erase only its last row. A width of 0 means
         // unknown, for which we assume 80 columns.
-        let columns = tcgetwinsize(io::stderr()).map_or(0, |size| size.ws_col);
+        let columns = screen::size(io::stderr()).map_or(0, |size| size.columns);
         let line = format::cut_before_times(line, columns);
 
         // We move the cursor back, because at the right edge the terminal would print ^C on a new

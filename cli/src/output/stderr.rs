@@ -10,14 +10,9 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
-
-use nix::errno::Errno;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::signal::{SigSet, SigmaskHow, Signal};
 
 /// How many messages may wait for the reader. Beyond that we drop the oldest, because the last one
 /// says how the command ended.
@@ -49,8 +44,7 @@ pub(crate) fn allow_thread() {
 pub(crate) fn write(text: String) {
     // It is too early for a thread, or none could be started, so nobody would empty the queue.
     if !ensure_writer() {
-        let timeout = ORDERING_TIMEOUT.try_into().unwrap_or(PollTimeout::ZERO);
-        write_when_ready(&text, timeout);
+        write_when_ready(&text, Some(ORDERING_TIMEOUT));
         return;
     }
 
@@ -96,7 +90,10 @@ fn wait_until_written(messages: MutexGuard<'_, VecDeque<String>>, timeout: Durat
 /// changes its settings, or writes to it under `stty tostop`. It would stop our renewals too. While
 /// it is blocked, the terminal lets the call through instead. Only this thread's mask changes, and
 /// only for the call.
+#[cfg(unix)]
 pub(crate) fn without_stopping<T>(call: impl FnOnce() -> nix::Result<T>) -> nix::Result<T> {
+    use nix::sys::signal::{SigSet, SigmaskHow, Signal};
+
     let before = SigSet::from(Signal::SIGTTOU).thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
     let result = call();
     before.thread_set_mask()?;
@@ -116,7 +113,7 @@ fn run_writer() {
         let text = std::mem::take(&mut queue[0]);
         // The write may block, and senders must not block on the mutex meanwhile.
         drop(queue);
-        write_when_ready(&text, PollTimeout::NONE);
+        write_when_ready(&text, None);
 
         messages().pop_front();
         CHANGED.notify_all();
@@ -126,7 +123,17 @@ fn run_writer() {
 /// Writes `text`, and drops the rest of it as soon as stderr is not ready within `timeout`.
 ///
 /// We poll instead of making stderr non-blocking, because the child shares that flag with us.
-fn write_when_ready(text: &str, timeout: PollTimeout) {
+#[cfg(unix)]
+fn write_when_ready(text: &str, timeout: Option<Duration>) {
+    use std::os::fd::AsFd;
+
+    use nix::errno::Errno;
+    use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+
+    let timeout = match timeout {
+        Some(timeout) => timeout.try_into().unwrap_or(PollTimeout::ZERO),
+        None => PollTimeout::NONE,
+    };
     let stderr = io::stderr();
     // A larger write could block in spite of the poll, which only matters if there is a timeout.
     let max_chunk = if timeout.is_none() { usize::MAX } else { MIN_PIPE_BUF };
@@ -150,4 +157,14 @@ fn write_when_ready(text: &str, timeout: PollTimeout) {
             _ => return,
         }
     }
+}
+
+/// Windows cannot tell whether a write would block, so this waits for as long as it takes. A direct
+/// write then delays its sender, but once a store is open the writer takes over.
+#[cfg(windows)]
+fn write_when_ready(text: &str, _timeout: Option<Duration>) {
+    use std::io::Write;
+
+    // There is nowhere to report a failure.
+    let _ = io::stderr().write_all(text.as_bytes());
 }

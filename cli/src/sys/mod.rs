@@ -3,9 +3,14 @@
 //! These modules know nothing of locks. Every process of the command uses them, including the
 //! watchdog, and the child between its fork and its exec.
 
+#[cfg_attr(windows, path = "owned_file_windows.rs")]
 pub(crate) mod owned_file;
+#[cfg(unix)]
 pub(crate) mod process;
+#[cfg(unix)]
 pub(crate) mod procfs;
 pub(crate) mod runtime;
+#[cfg_attr(windows, path = "signals_windows.rs")]
 pub(crate) mod signals;
+#[cfg(unix)]
 pub(crate) mod terminal;

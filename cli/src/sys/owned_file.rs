@@ -11,7 +11,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use nix::fcntl::OFlag;
-use nix::unistd::Uid;
+use nix::unistd::{Uid, geteuid};
 
 /// The bit of a mode that lets every user write. We allow the group to write, because it is often
 /// the user's own, or shares a project.
@@ -27,9 +27,24 @@ pub(crate) enum OpenError {
     Untrusted(String),
 }
 
+/// Opens a file of this user for reading, with the checks of [`open`].
+pub(crate) fn open_own(path: &Path) -> Result<File, OpenError> {
+    open(path, &[geteuid()])
+}
+
+/// Like [`open_own`], but the file may also belong to root.
+pub(crate) fn open_own_or_roots(path: &Path) -> Result<File, OpenError> {
+    open(path, &[Uid::from_raw(0), geteuid()])
+}
+
+/// Whether the file's group or all other users may read it.
+pub(crate) fn is_readable_by_others(metadata: &Metadata) -> bool {
+    metadata.mode() & 0o044 != 0
+}
+
 /// Opens a regular file for reading, if only `owners` and its group can have written it. We check
 /// the file and, if `path` is one, the link to it, but not the directories above them.
-pub(crate) fn open(path: &Path, owners: &[Uid]) -> Result<File, OpenError> {
+fn open(path: &Path, owners: &[Uid]) -> Result<File, OpenError> {
     let entry = match fs::symlink_metadata(path) {
         Ok(entry) => entry,
         Err(error) if proves_absence(&error) => return Err(OpenError::Absent),
@@ -97,8 +112,6 @@ pub(crate) fn replace(path: &Path, temporary: &Path, text: impl Display) -> io::
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::PermissionsExt;
-
-    use nix::unistd::geteuid;
 
     use super::*;
 

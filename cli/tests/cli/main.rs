@@ -2,6 +2,8 @@
 //!
 //! Tests wait for conditions, with generous timeouts.
 
+// Nearly all of them use `run` or a shell. `verify/windows.py` tests the command for Windows.
+#![cfg(unix)]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 /// Runs each function as a test on every store.

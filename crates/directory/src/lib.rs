@@ -1,4 +1,6 @@
 #![doc = include_str!("../README.md")]
+// Elsewhere the crate is empty, so that a portable program can depend on it and on its dependents.
+#![cfg(unix)]
 
 mod file_system;
 #[cfg(test)]

@@ -152,7 +152,8 @@ pub(super) fn is_true(value: &str) -> bool {
 /// The path in a variable, or else the `default`. It is `None` if it needs a home, and there is none.
 fn file_path(name: &str, default: &str) -> Option<PathBuf> {
     let path = variable(name).unwrap_or_else(|| default.to_owned());
-    match path.strip_prefix("~/") {
+    // On Windows, a backslash may follow the tilde.
+    match path.strip_prefix('~').and_then(|rest| rest.strip_prefix(std::path::is_separator)) {
         Some(below_home) => Some(std::env::home_dir()?.join(below_home)),
         None => Some(path.into()),
     }

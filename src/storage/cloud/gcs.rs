@@ -6,6 +6,7 @@ use std::sync::Arc;
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use url::Url;
 
+use crate::platform::{GCLOUD_FOLDER, GCLOUD_PARENT_VARIABLE};
 use crate::storage::backend::{Backend, BucketListing, OpenedStore};
 use crate::storage::cloud::build::{build_store, configured_builder, finish};
 use crate::storage::cloud::conditional_delete::{Google, deleter};
@@ -95,7 +96,7 @@ fn default_credentials_file(settings: &Settings<GoogleConfigKey>) -> Option<Stri
     }
     let folder = match variable("CLOUDSDK_CONFIG") {
         Some(folder) => PathBuf::from(folder),
-        None => PathBuf::from(variable("HOME")?).join(".config/gcloud"),
+        None => PathBuf::from(variable(GCLOUD_PARENT_VARIABLE)?).join(GCLOUD_FOLDER),
     };
     let file = folder.join("application_default_credentials.json");
     if file.exists() { file.to_str().map(str::to_owned) } else { None }

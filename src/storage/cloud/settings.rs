@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
+use crate::platform;
 use crate::storage::urls::option_name;
 use crate::types::error::{Error, ErrorKind, Result};
 
@@ -90,7 +91,7 @@ impl<K: FromStr + AsRef<str>> Settings<K> {
     fn add_environment(&mut self, variables: &Variables) -> Result<()> {
         // Sorted, so that all processes choose the same one of two variables for one setting. The
         // later name wins.
-        let environment: BTreeMap<_, _> = std::env::vars_os().collect();
+        let environment: BTreeMap<_, _> = platform::variables().collect();
 
         for (variable, value) in &environment {
             // A name that is not UTF-8 cannot be that of a setting.

@@ -17,6 +17,7 @@
 
 use std::error::Error as StdError;
 
+#[cfg(unix)]
 use leaselock_directory::DirectoryError;
 use object_store::path::Path;
 
@@ -131,6 +132,7 @@ impl RequestError {
 
             // The directory store refuses some things itself, such as a link that leads outside.
             // Those are not a matter of permissions, and have kinds of their own.
+            #[cfg(unix)]
             E::PermissionDenied { .. } | E::Generic { .. }
                 if is_caused_by::<DirectoryError>(&error) =>
             {

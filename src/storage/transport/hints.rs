@@ -12,9 +12,10 @@
 use std::error::Error as StdError;
 use std::io;
 
+#[cfg(unix)]
 use leaselock_directory::DirectoryError;
-use rustix::process::{Resource, getrlimit};
 
+use crate::platform;
 use crate::storage::transport::answers::{self, Outlook, WRONG_REGION};
 use crate::storage::transport::error_text::ErrorText;
 use crate::types::error::{Error, ErrorKind, chain, with_causes};
@@ -75,6 +76,7 @@ fn explain_by_type(cause: &(dyn StdError + 'static)) -> Option<Error> {
     if let Some(UnusableResponse(explanation)) = cause.downcast_ref() {
         return Some(explanation.clone());
     }
+    #[cfg(unix)]
     if let Some(error) = cause.downcast_ref::<DirectoryError>() {
         return Some(explain_directory_error(error));
     }
@@ -89,6 +91,7 @@ fn explain_by_type(cause: &(dyn StdError + 'static)) -> Option<Error> {
 
 /// Adds a kind and a hint to a refusal of the directory store, whose message is good as it is. None
 /// of these kinds is transient: a person has to act, so callers fail at once.
+#[cfg(unix)]
 fn explain_directory_error(error: &DirectoryError) -> Error {
     use ErrorKind::{InvalidName, OutsideRoot, StoreAbsent, UnfitStore, UnreadableRecord};
 
@@ -134,7 +137,8 @@ fn explain_directory_error(error: &DirectoryError) -> Error {
 fn explain_io_error(error: &io::Error) -> Option<Error> {
     use ErrorKind::{PermissionDenied, Unavailable};
 
-    // `io::ErrorKind` has no names for these. Linux and macOS use the same numbers.
+    // `io::ErrorKind` has no names for these. Linux and macOS use the same numbers. On Windows,
+    // they mean something else.
     const EIO: i32 = 5;
     const ENFILE: i32 = 23;
     const EMFILE: i32 = 24;
@@ -163,8 +167,10 @@ fn explain_io_error(error: &io::Error) -> Option<Error> {
         (io::ErrorKind::StaleNetworkFileHandle, _) => {
             (Unavailable, "the network file system has lost the directory", "mount it again")
         }
-        (_, Some(ENFILE | EMFILE)) => return Some(too_many_open_files()),
-        (_, Some(EIO)) => (Unavailable, "the disk reports an error", "see `dmesg` for its cause"),
+        (_, Some(ENFILE | EMFILE)) if cfg!(unix) => return Some(too_many_open_files()),
+        (_, Some(EIO)) if cfg!(unix) => {
+            (Unavailable, "the disk reports an error", "see `dmesg` for its cause")
+        }
         // We have no advice. The caller shows the error as it is, with the kind it had.
         _ => return None,
     };
@@ -173,7 +179,7 @@ fn explain_io_error(error: &io::Error) -> Option<Error> {
 
 /// The explanation for a process that can open no further file or connection.
 fn too_many_open_files() -> Error {
-    let message = match getrlimit(Resource::Nofile).current {
+    let message = match platform::max_open_files() {
         Some(limit) => format!("too many files are open: this process may have {limit}"),
         None => "too many files are open".to_owned(),
     };
@@ -251,13 +257,13 @@ fn explain_no_connection(error: &NoConnection) -> Error {
         let hint = "check HTTP_PROXY, HTTPS_PROXY and the option proxy_url; list hosts without a \
                     proxy in NO_PROXY";
         (ErrorKind::Unavailable, message, hint)
-    } else if says(UNKNOWN_HOST) {
+    } else if says(platform::UNKNOWN_HOST) {
         let hint = "check the endpoint, the region and the account name for typing errors";
         (ErrorKind::Unavailable, format!("the host {store} does not exist"), hint)
     } else if says(&["failed to lookup address", "dns error"]) {
-        let hint = "is this host online? Its DNS servers are in /etc/resolv.conf";
+        let hint = platform::RESOLVER_HINT;
         (ErrorKind::Unavailable, format!("the host name of {store} cannot be resolved"), hint)
-    } else if says(&["Connection refused"]) {
+    } else if says(&[platform::CONNECTION_REFUSED]) {
         let hint = "is the store running, and is the port right?";
         (ErrorKind::Unavailable, format!("no connection to {store}: nothing listens there"), hint)
     } else {
@@ -266,10 +272,6 @@ fn explain_no_connection(error: &NoConnection) -> Error {
     };
     Error::new(kind, message).with_hint(hint)
 }
-
-/// What resolvers say if a name does not exist. An outage of the resolver reads differently.
-const UNKNOWN_HOST: &[&str] =
-    &["Name or service not known", "Name does not resolve", "nodename nor servname"];
 
 /// Explains an error that quotes the response of a store. `None` if that is none of the known
 /// answers, and the error then keeps its general message and its kind.
@@ -302,6 +304,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[cfg(unix)]
     fn disk_errors_have_causes_of_their_own() {
         for (number, kind, message) in [
             (28, ErrorKind::Unavailable, "the disk is full"),
@@ -339,10 +342,11 @@ mod tests {
     }
 
     #[test]
+    #[cfg(unix)]
     fn lack_of_file_descriptors_is_not_blamed_on_the_network() {
         let error =
             no_connection(&format!("tcp open error: {}", io::Error::from_raw_os_error(24)), true);
-        let limit = getrlimit(Resource::Nofile).current.unwrap();
+        let limit = platform::max_open_files().unwrap();
         assert!(error.to_string().ends_with(&format!("may have {limit}")), "{error}");
         assert!(error.hint().unwrap().contains("ulimit -n"));
     }

@@ -24,9 +24,9 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use rustix::process::{Resource, getrlimit};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+use crate::platform;
 use crate::runtime::clock::{self, Clock, TimedOut};
 use crate::runtime::mutex::Mutex;
 
@@ -36,7 +36,7 @@ use crate::runtime::mutex::Mutex;
 /// the three stores of a quorum. It is at least 16, which leaves renewals four slots of their own.
 /// Beyond 256, more connections would mainly get us throttled. These numbers are judgment calls.
 pub(in crate::storage) fn max_in_flight() -> usize {
-    let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let descriptors = platform::max_open_files().unwrap_or(u64::MAX);
     (descriptors / 8).clamp(16, 256) as usize
 }
 

@@ -122,6 +122,7 @@ async fn young_records_are_not_read(test_store: TestStore) {
 }
 
 #[tokio::test]
+#[cfg(unix)]
 async fn free_records_in_memory_and_in_a_directory_go() {
     for backend in [Backend::Memory, Backend::File] {
         let url = backend.fresh_url().expect("needs no emulator");

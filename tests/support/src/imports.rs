@@ -83,6 +83,7 @@ fn sources(src: &Path) -> Sources {
             }
 
             let file = path.strip_prefix(src).expect("is below it").to_string_lossy();
+            let file = file.replace('\\', "/");
             let module = match file.strip_suffix(".rs") {
                 Some("lib" | "main") => "",
                 Some(module) if !module.ends_with("tests") => module.trim_end_matches("/mod"),

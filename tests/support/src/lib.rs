@@ -4,6 +4,7 @@
 pub mod busy;
 pub mod clock;
 pub mod counting;
+#[cfg(unix)]
 pub mod directory_object;
 pub mod emulators;
 pub mod exclusion;

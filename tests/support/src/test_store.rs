@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+#[cfg(unix)]
 use leaselock::directory::DirectoryStore;
 use leaselock::{Store, StoreBuilder};
 use object_store::memory::InMemory;
@@ -111,6 +112,7 @@ impl TestStore {
             return (Arc::clone(&self.memory) as _, Path::from(key));
         };
         let url = url::Url::parse(url.as_str()).expect("the test's URL is one");
+        #[cfg(unix)]
         if url.scheme() == "file" {
             let root = url.to_file_path().expect("a directory");
             return (Arc::new(DirectoryStore::open(root).expect("opens")), Path::from(key));
@@ -149,11 +151,13 @@ pub fn install_crypto_provider() {
     let _ = rustls::crypto::ring::default_provider().install_default();
 }
 
-/// Makes a test of each async function on every store, in a module named after the store.
+/// Makes a test of each async function on every store, in a module named after the store. Windows has no
+/// directory store.
 #[macro_export]
 macro_rules! on_every_store {
     ($($body:ident),* $(,)?) => {
         $crate::on_every_store!(@ memory Memory test_store test_store; $($body)*);
+        #[cfg(unix)]
         $crate::on_every_store!(@ file File test_store test_store; $($body)*);
         $crate::on_every_http_store!(test_store => test_store; $($body),*);
     };

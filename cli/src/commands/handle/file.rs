@@ -11,7 +11,6 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use leaselock::{FencingToken, HolderId};
-use nix::unistd::geteuid;
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 use url::Url;
@@ -61,7 +60,7 @@ impl Handle {
         let unreadable = |error| io_error("read", path, &error);
 
         // This refuses a file or a link of another user, and a file that every user may write to.
-        let file = match owned_file::open(path, &[geteuid()]) {
+        let file = match owned_file::open_own(path) {
             Ok(file) => file,
             Err(OpenError::Absent) => return Err(unreadable(io::ErrorKind::NotFound.into())),
             Err(OpenError::Unreadable(error)) => return Err(unreadable(error)),
@@ -179,7 +178,7 @@ impl<'a> TempHandleFile<'a> {
         // the handle there, so we try it out with a temporary file. Any other failure to open that
         // file says nothing about the mount, and we go on.
         let trial = create_beside(path).map_err(|error| io_error("write", path, &error))?;
-        if let Err(OpenError::Untrusted(fault)) = owned_file::open(trial.path(), &[geteuid()]) {
+        if let Err(OpenError::Untrusted(fault)) = owned_file::open_own(trial.path()) {
             let message = format!("`release` would refuse {}: {fault}", shown(path));
             return Err(CliError::new(exit::CONFIGURATION, message)
                 .hint("use a file on another file system, or no --handle"));

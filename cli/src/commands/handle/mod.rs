@@ -12,6 +12,7 @@ use std::time::Duration;
 use leaselock::{DetachedLease, ErrorKind, HolderId, LockGuard, Store};
 use serde_json::json;
 
+#[cfg(unix)]
 use crate::acquire::dead_if;
 use crate::acquire::guard::AnyGuard;
 use crate::acquire::request::{AcquireOutcome, AcquireRequest};
@@ -49,6 +50,7 @@ pub(crate) async fn acquire(global: &GlobalArgs, args: &AcquireArgs) -> Result<u
     }
     // `--dead-if` is a shell command that can declare the current holder dead. We then take over
     // without waiting for its lease to expire.
+    #[cfg(unix)]
     if let Some(command) = &args.owner.dead_if {
         lock = lock.dead_if(dead_if::callback(command));
     }

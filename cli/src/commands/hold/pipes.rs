@@ -5,11 +5,9 @@
 //! must not keep us from noticing a signal or the loss of the lease.
 
 use std::io::{self, BufRead, BufReader, Read};
-use std::os::fd::AsFd;
 use std::thread;
 use std::time::Duration;
 
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use serde_json::Value;
 use tokio::sync::{mpsc, oneshot};
 
@@ -122,10 +120,15 @@ fn read_lines(lines: &mpsc::Sender<Line>) -> io::Result<()> {
 /// we must not go on holding the lock for them.
 struct Input;
 
+#[cfg(unix)]
 impl Read for Input {
     /// Blocks until stdin has something or stdout is closed. For the latter it returns 0, like the
     /// end of the input, but only once nothing is left to read.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        use std::os::fd::AsFd;
+
+        use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+
         let stdin = io::stdin();
         let stdout = io::stdout();
 
@@ -146,5 +149,14 @@ impl Read for Input {
             // which.
             _ => Ok(nix::unistd::read(&stdin, buffer)?),
         }
+    }
+}
+
+/// Windows cannot wait for the reader of a pipe to go away, so only the end of stdin counts there.
+/// A program that dies closes both pipes.
+#[cfg(windows)]
+impl Read for Input {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        io::stdin().read(buffer)
     }
 }

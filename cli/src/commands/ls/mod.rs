@@ -11,7 +11,6 @@ mod table;
 use std::io::{self, IsTerminal};
 
 use leaselock::Store;
-use rustix::termios::{Winsize, tcgetwinsize};
 
 use self::listing::Listing;
 use self::table::Table;
@@ -20,6 +19,7 @@ use crate::clock;
 use crate::config::open;
 use crate::output::exit::{self, CliError};
 use crate::output::format;
+use crate::output::screen::{self, Size};
 use crate::output::stdout::{self, Delivery};
 
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
@@ -92,8 +92,8 @@ async fn watch(global: &GlobalArgs, args: &LsArgs, store: &Store) -> Result<u8, 
         let mut listing = Listing::new(global, args, store);
         // The heading, a notice and the cursor take three rows, so with fewer there is nothing to
         // show. That includes a terminal of unknown size, which reports 0.
-        let delivery = match tcgetwinsize(io::stdout()) {
-            Ok(size) if size.ws_row > 2 => replace_screen(&mut listing, size).await?,
+        let delivery = match screen::size(io::stdout()) {
+            Some(size) if size.rows > 2 => replace_screen(&mut listing, size).await?,
             _ => append_round(&mut listing).await?,
         };
         // Without a reader, we would otherwise go on listing the store forever.
@@ -109,9 +109,9 @@ async fn watch(global: &GlobalArgs, args: &LsArgs, store: &Store) -> Result<u8, 
 }
 
 /// One round of `--watch` in a terminal: as many lines as fit replace the previous round.
-async fn replace_screen(listing: &mut Listing<'_>, size: Winsize) -> Result<Delivery, CliError> {
+async fn replace_screen(listing: &mut Listing<'_>, size: Size) -> Result<Delivery, CliError> {
     // We keep the first names of all batches, so that a lock has the same place in each round.
-    let height = usize::from(size.ws_row);
+    let height = usize::from(size.rows);
     let mut rows = Vec::new();
     let mut more = 0;
     while let Some(batch) = listing.next_rows().await {
@@ -129,7 +129,7 @@ async fn replace_screen(listing: &mut Listing<'_>, size: Winsize) -> Result<Deli
         more += lines.split_off(height - 2).len();
         lines.push(format!("{more} more lines: choose with PREFIX, --since, --stale or --holder"));
     }
-    let lines: Vec<_> = lines.into_iter().map(|line| format::cut(line, size.ws_col)).collect();
+    let lines: Vec<_> = lines.into_iter().map(|line| format::cut(line, size.columns)).collect();
     stdout::print(&(CLEAR_SCREEN.to_owned() + &lines.join("\n")))
 }
 
@@ -149,8 +149,8 @@ async fn append_round(listing: &mut Listing<'_>) -> Result<Delivery, CliError> {
 /// The width that the table has to fit into. There is none in a file or a pipe, where each lock
 /// must stay on one line for tools such as `grep`.
 fn terminal_width() -> Option<usize> {
-    let size = tcgetwinsize(io::stdout()).ok()?;
-    Some(format::columns_or_default(size.ws_col))
+    let size = screen::size(io::stdout())?;
+    Some(format::columns_or_default(size.columns))
 }
 
 /// Puts the library's indented JSON on a single line, so that a script can read one record from

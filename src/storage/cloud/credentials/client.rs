@@ -21,6 +21,7 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
 
+use crate::platform::CONNECTION_REFUSED;
 use crate::runtime::clock::{Clock, timeout};
 use crate::runtime::mutex::Mutex;
 use crate::storage::cloud::connections::{Certificates, new_client};
@@ -120,7 +121,7 @@ impl HttpService for CredentialClient {
             let may_be_starting = is_for_metadata_service(&request)
                 && result
                     .as_ref()
-                    .is_err_and(|error| with_causes(error).contains("Connection refused"));
+                    .is_err_and(|error| with_causes(error).contains(CONNECTION_REFUSED));
             if !may_be_starting || !observed.lock().try_begin_startup_retry() {
                 return result;
             }

@@ -17,6 +17,7 @@ use reqsign_core::{
 };
 use ring::{digest, hmac};
 
+use crate::platform;
 use crate::storage::cloud::credentials::Expiry;
 use crate::storage::cloud::credentials::client::CredentialConnector;
 use crate::storage::cloud::settings::Settings;
@@ -36,7 +37,7 @@ pub(super) fn context(variables: HashMap<String, String>, http: impl HttpSend) -
 /// empty value is unset. Otherwise `reqsign` would look for a file with an empty name.
 pub(super) fn environment() -> HashMap<String, String> {
     let mut variables = HashMap::new();
-    for (name, value) in std::env::vars_os() {
+    for (name, value) in platform::variables() {
         if let (Some(name), Some(value)) = (name.to_str(), value.to_str())
             && !value.trim().is_empty()
         {
@@ -132,8 +133,8 @@ fn output_of(command: &mut Command) -> io::Result<CommandOutput> {
         // A child that a signal has ended has no code. Any but zero makes `reqsign` report a
         // failure, instead of reading output that may be cut short.
         Ok(status) => status.code().unwrap_or(-1),
-        // `ECHILD`: the child has been reaped already, and its exit code is lost.
-        Err(error) if error.raw_os_error() == Some(rustix::io::Errno::CHILD.raw_os_error()) => 0,
+        // Its exit code is lost.
+        Err(error) if platform::is_already_reaped(&error) => 0,
         Err(error) => return Err(error),
     };
     // The join fails only if the reader has panicked. The credentials are in the other pipe.

@@ -1,0 +1,156 @@
+//! Windows.
+
+#![allow(unsafe_code, reason = "three calls of the system; each block says why it is sound")]
+
+use std::ffi::OsString;
+use std::fs::Metadata;
+use std::io;
+use std::os::windows::fs::MetadataExt;
+use std::time::Duration;
+
+use chrono::{DateTime, Utc};
+use futures::stream::BoxStream;
+use object_store::ObjectMeta;
+use object_store::path::Path;
+use windows_sys::Win32::System::Performance::{QueryPerformanceCounter, QueryPerformanceFrequency};
+use windows_sys::Win32::System::SystemInformation::{
+    ComputerNamePhysicalDnsHostname, GetComputerNameExW,
+};
+
+/// What the text of an error contains if nothing listens at a port: `WSAECONNREFUSED`. Windows
+/// translates its messages, so we go by the number that Rust adds to them.
+pub(crate) const CONNECTION_REFUSED: &str = "(os error 10061)";
+
+/// The same for a name that does not exist: `WSAHOST_NOT_FOUND`.
+pub(crate) const UNKNOWN_HOST: &[&str] = &["(os error 11001)"];
+
+/// Where a person finds out why no name can be resolved.
+pub(crate) const RESOLVER_HINT: &str = "is this host online? `ipconfig /all` shows its DNS servers";
+
+/// `gcloud` keeps its login in the folder [`GCLOUD_FOLDER`], below the one that this variable names.
+pub(crate) const GCLOUD_PARENT_VARIABLE: &str = "APPDATA";
+pub(crate) const GCLOUD_FOLDER: &str = "gcloud";
+
+/// The time since the host booted, including the time for which it was suspended (hazard H7).
+///
+/// According to Microsoft, the performance counter has "the total number of ticks that have occurred
+/// since the Windows operating system was started, including the time when the machine was in a
+/// sleep state such as standby, hibernate, or connected standby":
+/// <https://learn.microsoft.com/windows/win32/sysinfo/acquiring-high-resolution-time-stamps>.
+/// `Instant` reads the same counter at present, but does not promise to count suspend.
+pub(crate) fn time_since_boot() -> Duration {
+    let mut ticks = 0;
+    let mut ticks_per_second = 0;
+    // SAFETY: Each call writes one `i64` through a pointer to a local variable. Neither can fail
+    // since Windows XP.
+    unsafe {
+        QueryPerformanceCounter(&raw mut ticks);
+        QueryPerformanceFrequency(&raw mut ticks_per_second);
+    }
+    duration_of(ticks.cast_unsigned(), ticks_per_second.cast_unsigned())
+}
+
+/// Whole seconds are split off first. At the usual 10 MHz, the ticks of half an hour would overflow
+/// if they were multiplied by the nanoseconds of a second.
+fn duration_of(ticks: u64, ticks_per_second: u64) -> Duration {
+    let nanoseconds = (ticks % ticks_per_second) * 1_000_000_000 / ticks_per_second;
+    Duration::from_secs(ticks / ticks_per_second) + Duration::from_nanos(nanoseconds)
+}
+
+/// The host's name in DNS, without its domain. Unlike `COMPUTERNAME`, it is neither in capitals nor
+/// cut to 15 characters. It is empty if the call fails.
+pub(crate) fn host_name() -> String {
+    // DNS allows 255 characters, and the call adds a zero.
+    const CAPACITY: u32 = 256;
+    let mut name = [0; CAPACITY as usize];
+    let mut length = CAPACITY;
+
+    // SAFETY: The call writes at most `length` characters, which is the size of `name`.
+    let succeeded = unsafe {
+        GetComputerNameExW(ComputerNamePhysicalDnsHostname, name.as_mut_ptr(), &raw mut length)
+    };
+    if succeeded == 0 {
+        return String::new();
+    }
+    String::from_utf16_lossy(&name[..length as usize])
+}
+
+/// The environment variables of this process, with their names in capitals.
+///
+/// Windows ignores the case of names, so the providers' tools obey `Aws_Endpoint_Url` too. If we
+/// overlooked it, we would lock on another server than the user means.
+pub(crate) fn variables() -> impl Iterator<Item = (OsString, OsString)> {
+    std::env::vars_os().map(|(name, value)| (name.to_ascii_uppercase(), value))
+}
+
+/// Windows has no setting that limits the files and connections of a process.
+pub(crate) fn max_open_files() -> Option<u64> {
+    None
+}
+
+/// Never, because the exit code of a child stays for as long as we have its handle.
+pub(crate) fn is_already_reaped(_error: &io::Error) -> bool {
+    false
+}
+
+/// Changes when a file is written, or is replaced by one that was written at another time.
+#[derive(PartialEq, Eq)]
+pub(crate) struct FileVersion {
+    size: u64,
+    created: u64,
+    written: u64,
+}
+
+impl FileVersion {
+    pub(crate) fn of(metadata: &Metadata) -> Self {
+        Self {
+            size: metadata.file_size(),
+            created: metadata.creation_time(),
+            written: metadata.last_write_time(),
+        }
+    }
+}
+
+/// Takes the place of the directory store. It has no values, so the code that treats directories
+/// compiles, but can never run.
+#[derive(Clone, Debug)]
+pub(crate) enum DirectoryStore {}
+
+impl DirectoryStore {
+    pub(crate) fn share(&self) -> Option<String> {
+        match *self {}
+    }
+
+    pub(crate) fn tick(&self) -> Duration {
+        match *self {}
+    }
+
+    pub(crate) async fn store_time(&self) -> object_store::Result<DateTime<Utc>> {
+        match *self {}
+    }
+
+    pub(crate) fn list_pages(
+        &self,
+        _folder: &Path,
+        _start: &str,
+    ) -> BoxStream<'static, object_store::Result<Vec<ObjectMeta>>> {
+        match *self {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ticks_of_many_years_do_not_overflow() {
+        let century = 100 * 365 * 24 * 3_600;
+        assert_eq!(duration_of(century * 10_000_000 + 7, 10_000_000), Duration::new(century, 700));
+    }
+
+    #[test]
+    fn host_has_a_name() {
+        let name = host_name();
+        assert!(!name.is_empty() && !name.contains('\0'), "{name:?}");
+    }
+}
