@@ -135,6 +135,8 @@ class Template:
             return escape(value)  # Users may write anything, even "None".
         if isinstance(value, datetime.datetime) and value.tzinfo and not (spec or conversion):
             value = value.astimezone(datetime.timezone.utc)  # One instant has many texts.
+        if isinstance(value, pathlib.PurePath) and not conversion:
+            value = value.as_posix()  # With backslashes, Windows would get another name than Linux.
         if conversion:
             value = string.Formatter().convert_field(value, conversion)
         elif not (has_fixed_form(value) or isinstance(value, (str, pathlib.PurePath))):

@@ -4,6 +4,7 @@ import logging
 import os
 import shutil
 import signal
+import sys
 import time
 import uuid
 from pathlib import Path
@@ -28,6 +29,20 @@ SHORT_TTL = 10
 #: Seconds: a renewal interval with which a holder notices a loss soon, however long its TTL is.
 FAST_RENEWAL = 0.5
 
+#: For tests that need a directory store, a fork, or a signal of Unix.
+unix_only = pytest.mark.skipif(sys.platform == "win32", reason="needs Unix")
+
+# These files test what only Unix has, or need packages and programs that we do not install for Windows.
+if sys.platform == "win32":
+    collect_ignore = [
+        "test_credentials.py",
+        "test_file_descriptors.py",
+        "test_greenlets.py",
+        "test_machine.py",
+        "test_payment_service.py",
+        "test_pickle.py",
+    ]
+
 # Our log thread would otherwise create this logger at its first warning. pytest 9.2 iterates over all
 # loggers before each test, and fails with a RuntimeError if one is added at that moment.
 logging.getLogger("leaselock")
@@ -45,6 +60,8 @@ def tmp_path(tmp_path):
 
 def url_on(name, tmp_path):
     if name == "file":
+        if sys.platform == "win32":
+            pytest.skip("Windows has no directory store")
         return f"file://{tmp_path}/locks"
     url = os.environ.get(f"LEASELOCK_TEST_{name.upper()}")
     if not url:
@@ -61,8 +78,16 @@ def url(request, tmp_path):
 
 
 @pytest.fixture
+def shared_url(tmp_path):
+    """A store that other processes can open too: a directory, or on Windows a bucket."""
+    return url_on("ministack" if sys.platform == "win32" else "file", tmp_path)
+
+
+@pytest.fixture
 def store(tmp_path):
-    """A new directory, for tests that need only one kind of store."""
+    """A new directory, for tests that need only one kind of store. On Windows it is a store in memory."""
+    if sys.platform == "win32":
+        return leaselock.open("memory:///")
     return leaselock.open(url_on("file", tmp_path))
 
 

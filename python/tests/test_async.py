@@ -108,7 +108,9 @@ def test_cancellation_right_after_acquiring_releases_the_lock(store):
     run(main())
 
 
-def test_end_of_the_event_loop_releases_the_lock(store):
+def test_end_of_the_event_loop_releases_the_lock(shared_url):
+    store = leaselock.open(shared_url)
+
     async def main():
         tasks.append(asyncio.ensure_future(store.lock("x").acquire_async()))
         await asyncio.sleep(0)
@@ -438,7 +440,8 @@ def test_work_is_cancelled_when_a_shutdown_or_its_session_releases_the_lock(stor
     run(main())
 
 
-def test_worker_leaves_after_a_shutdown_although_its_shard_lives_on(store):
+def test_worker_leaves_after_a_shutdown_although_its_shard_lives_on(shared_url):
+    store = leaselock.open(shared_url)
     with pytest.raises(leaselock.Lost, match="the worker"), store.shards("s", 1).join() as worker:
         with pytest.raises(leaselock.Lost, match="the lease of"), next(worker) as shard:
             store.shutdown()

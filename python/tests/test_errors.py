@@ -7,6 +7,7 @@ import re
 import pytest
 
 import leaselock
+from conftest import unix_only
 
 
 def test_exceptions_have_one_hierarchy():
@@ -52,6 +53,7 @@ def test_help_fits_into_a_terminal():
             assert not [member for member in members if not inspect.getdoc(getattr(thing, member))], name
 
 
+@unix_only
 def test_damaged_record_stays_unchanged(store, tmp_path):
     record = tmp_path / "locks" / "x.lock"
     record.parent.mkdir(exist_ok=True)

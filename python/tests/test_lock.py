@@ -9,7 +9,7 @@ from urllib.request import urlopen
 import pytest
 
 import leaselock
-from conftest import FAST_RENEWAL, PATIENCE, eventually, url_on
+from conftest import FAST_RENEWAL, PATIENCE, eventually, unix_only, url_on
 
 
 def test_lock_excludes_others_and_tokens_rise(url):
@@ -165,6 +165,7 @@ def test_times_are_seconds_or_timedeltas(store):
             store.lock("x", ttl=wrong)
 
 
+@unix_only
 def test_detached_lease_resumes_in_another_process(store, tmp_path):
     left = store.lock("x", ttl=60, auto_renew=False).acquire().detach()
     other = leaselock.open(f"file://{tmp_path}/locks")
@@ -272,6 +273,7 @@ def renew(guard):
         guard.renew()
 
 
+@unix_only
 def test_none_means_default_and_bool_is_no_time(store, tmp_path):
     for nonsense in [True, False]:
         with pytest.raises(TypeError, match="try_acquire"):

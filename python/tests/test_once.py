@@ -8,6 +8,7 @@ import inspect
 import pickle
 import uuid
 from decimal import Decimal
+from pathlib import PurePosixPath, PureWindowsPath
 
 import pytest
 
@@ -261,6 +262,12 @@ def test_two_calls_cannot_split_one_key_differently(store):
         pay("x/y", "z")
     with pytest.raises(ValueError, match="between its fields"):
         store.once("pay/{shop}{order}")(lambda shop, order: None)
+
+
+def test_path_gives_the_same_key_on_windows_and_unix(store):
+    load = store.once("load/{file}")(lambda file: type(file).__name__)
+    assert load(PurePosixPath("in/a.csv")) == "PurePosixPath"
+    assert load(PureWindowsPath("in\\a.csv")) == "PurePosixPath"
 
 
 def test_escaped_texts_get_locks_of_their_own(url):

@@ -15,9 +15,10 @@ from urllib.parse import parse_qsl
 import pytest
 
 import leaselock
-from conftest import PATIENCE, eventually, url_on
+from conftest import PATIENCE, eventually, unix_only, url_on
 
 
+@unix_only
 def test_missing_directory_is_created_only_on_request(tmp_path):
     """If a share is not mounted, each machine would get its own locks."""
     url = f"file://{tmp_path}/share/locks"
@@ -105,6 +106,7 @@ def test_options_of_adlfs_and_gcsfs_are_known(tmp_path):
         leaselock.open("gs://locks", storage_options={"token": "/no/such/key.json"})
 
 
+@unix_only
 def test_store_of_obstore_opens_the_same_place(tmp_path):
     from obstore.store import LocalStore, MemoryStore, from_url
 

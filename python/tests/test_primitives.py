@@ -7,7 +7,7 @@ import uuid
 import pytest
 
 import leaselock
-from conftest import FAST_RENEWAL, PATIENCE, eventually, url_on
+from conftest import FAST_RENEWAL, PATIENCE, eventually, unix_only, url_on
 
 
 def test_readers_share_and_writers_exclude(store):
@@ -66,6 +66,7 @@ def test_election_has_one_leader(store):
     assert isinstance(store.election("x"), leaselock.Lock)
 
 
+@unix_only
 def test_fair_lock_serves_in_order_of_arrival(store, tmp_path):
     order = []
     held = store.lock("x", fair=True).acquire()
@@ -100,6 +101,7 @@ def test_closed_session_releases_its_locks(store):
     assert store.lock("shard/0", timeout=PATIENCE).acquire().is_held
 
 
+@unix_only
 def test_quorum_locks_a_majority_of_stores(tmp_path):
     stores = [leaselock.open(f"file://{tmp_path}/{name}?create=true") for name in "abc"]
     quorum = leaselock.Quorum(stores)
@@ -211,6 +213,7 @@ def test_contradictory_polling_is_refused(store):
         store.lock("x", polling=leaselock.Polling(shortest=2, longest=1)).acquire()
 
 
+@unix_only
 def test_lost_session_raises_and_calls_back(store, tmp_path):
     def delete_sessions():
         shutil.rmtree((tmp_path / "locks/.leaselock/sessions").rename(tmp_path / "gone"))

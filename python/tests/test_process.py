@@ -14,7 +14,7 @@ import time
 import pytest
 
 import leaselock
-from conftest import PATIENCE, SHORT_TTL, eventually
+from conftest import PATIENCE, SHORT_TTL, eventually, unix_only
 
 
 def python(code, *arguments, **more):
@@ -23,10 +23,17 @@ def python(code, *arguments, **more):
     return subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, **more)
 
 
+def keep_gil(seconds):
+    """Sleeps in a call of C. Unlike CDLL, PyDLL keeps the GIL."""
+    if sys.platform == "win32":
+        ctypes.PyDLL("kernel32").Sleep(seconds * 1000)
+    else:
+        ctypes.PyDLL(None).sleep(seconds)
+
+
 def test_held_gil_does_not_stop_renewal(store):
     with store.lock("x", ttl=SHORT_TTL) as guard:
-        # Unlike CDLL, PyDLL keeps the GIL.
-        ctypes.PyDLL(None).sleep(SHORT_TTL + 1)
+        keep_gil(SHORT_TTL + 1)
         assert guard.is_held
         guard.check()
     assert store.lock("x").inspect()["history"][-1]["ended"] == "released"
@@ -40,7 +47,7 @@ def test_held_gil_does_not_stop_renewal_with_a_waiter_in_asyncio(store):
         guard = await store.lock("x", ttl=SHORT_TTL).acquire_async()
         waiting = asyncio.ensure_future(store.lock("x").acquire_async(timeout=0.5))
         await asyncio.sleep(0)
-        ctypes.PyDLL(None).sleep(SHORT_TTL + 1)
+        keep_gil(SHORT_TTL + 1)
         assert guard.is_held
         with pytest.raises(leaselock.Timeout):
             await waiting
@@ -49,6 +56,7 @@ def test_held_gil_does_not_stop_renewal_with_a_waiter_in_asyncio(store):
     asyncio.run(main())
 
 
+@unix_only
 def test_forked_child_gets_its_own_store_and_no_guards(store):
     with store.lock("held") as guard, store.shards("x", 1).join() as worker:
         pid = os.fork()
@@ -85,6 +93,7 @@ def in_a_child(work):
     return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
 
 
+@unix_only
 def test_forked_child_does_not_release_the_lock_of_its_parent(store):
     def work():
         assert not lock.is_held and lock.locked()
@@ -97,6 +106,7 @@ def test_forked_child_does_not_release_the_lock_of_its_parent(store):
     assert lock.release() is True
 
 
+@unix_only
 def test_forked_child_cannot_acquire_with_the_identity_of_its_parent(store):
     """Each child would take its siblings for its dead predecessor, and enter at once."""
 
@@ -116,6 +126,7 @@ def test_forked_child_cannot_acquire_with_the_identity_of_its_parent(store):
     assert in_a_child(work) == 0
 
 
+@unix_only
 def test_exception_in_a_forked_child_leaves_the_block(store):
     def work():
         with store.lock("x"):
@@ -126,6 +137,7 @@ def test_exception_in_a_forked_child_leaves_the_block(store):
     assert in_a_child(work) == 7
 
 
+@unix_only
 def test_threads_of_a_forked_child_share_its_store(store):
     def work():
         guards, begin = [], threading.Barrier(8)
@@ -169,17 +181,16 @@ def count_in(rounds, name):
     count_on(STORE, rounds, name)
 
 
-@pytest.mark.parametrize("method", ["fork", "spawn"])
-def test_processes_exclude_each_other(tmp_path, method):
+@pytest.mark.parametrize("method", [pytest.param("fork", marks=unix_only), "spawn"])
+def test_processes_exclude_each_other(tmp_path, shared_url, method):
     global STORE
     name = tmp_path / "count"
     name.write_text("0")
-    url = f"file://{tmp_path}/locks"
-    STORE = leaselock.open(url)
+    STORE = leaselock.open(shared_url)
     with STORE.lock("before"):
         pass
     context = multiprocessing.get_context(method)
-    target, arguments = (count_in, (5, name)) if method == "fork" else (count, (url, 5, name))
+    target, arguments = (count_in, (5, name)) if method == "fork" else (count, (shared_url, 5, name))
     processes = [context.Process(target=target, args=arguments) for _ in range(4)]
     for process in processes:
         process.start()
@@ -189,6 +200,7 @@ def test_processes_exclude_each_other(tmp_path, method):
     assert name.read_text() == "20"
 
 
+@unix_only
 def test_ctrl_c_interrupts_a_wait(tmp_path):
     url = f"file://{tmp_path}/locks"
     lock = leaselock.open(url).lock("x")
@@ -211,6 +223,7 @@ def test_ctrl_c_interrupts_a_wait(tmp_path):
     assert holder.is_held
 
 
+@unix_only
 def test_ctrl_c_ends_a_worker_and_its_threads(tmp_path):
     code = """
         import sys, threading, time, leaselock
@@ -238,20 +251,20 @@ def test_ctrl_c_ends_a_worker_and_its_threads(tmp_path):
 
 
 @pytest.mark.parametrize("ending", ["pass", "sys.exit(3)", "raise ValueError"])
-def test_exit_of_the_interpreter_releases_the_lock(tmp_path, ending):
-    url = f"file://{tmp_path}/locks"
+def test_exit_of_the_interpreter_releases_the_lock(shared_url, ending):
     code = """
         import sys, leaselock
         store = leaselock.open(sys.argv[1])
         guard = store.lock("x", ttl=60).acquire()
         exec(sys.argv[2])
     """
-    python(code, url, ending)
-    assert leaselock.open(url).lock("x").inspect()["state"] == "free"
+    python(code, shared_url, ending)
+    assert leaselock.open(shared_url).lock("x").inspect()["state"] == "free"
 
 
 @pytest.mark.parametrize("register", ["atexit.register(work)", "weakref.finalize(sys, work)"])
-def test_exit_handlers_work_before_the_release(store, register):
+def test_exit_handlers_work_before_the_release(shared_url, register):
+    store = leaselock.open(shared_url)
     code = f"""
         import atexit, sys, weakref
         def work():
@@ -263,7 +276,7 @@ def test_exit_handlers_work_before_the_release(store, register):
         guard = store.lock("x", ttl=600).acquire()
         {register}
     """
-    done = python(code, store.url)
+    done = python(code, shared_url)
     assert (done.stdout, done.stderr) == ("True True\n" * 2, "")
     assert not store.lock("x").locked()
 
@@ -325,10 +338,12 @@ def test_busy_threads_do_not_crash_the_exit(tmp_path, what):
     """
     code = textwrap.dedent(begin) + textwrap.dedent(BUSY[what]) + "sys.exit(3)"
     for round in range(4):
-        output = python(code, f"file://{tmp_path}/{round}?create=true")
+        url = "memory:///" if sys.platform == "win32" else f"file://{tmp_path}/{round}?create=true"
+        output = python(code, url)
         assert output.returncode == 3 and "Fatal" not in output.stderr, output
 
 
+@unix_only
 def test_unresponsive_store_does_not_block_the_exit(tmp_path):
     code = """
         import os, signal, sys, time, leaselock
@@ -366,7 +381,7 @@ def test_second_interpreter_gets_a_clear_error():
     assert "interpreters" in said and "imported" not in output.stdout.splitlines(), said
 
 
-def test_log_messages_reach_python(tmp_path):
+def test_log_messages_reach_python(shared_url):
     code = """
         import logging, sys, time, leaselock
         said = []
@@ -385,7 +400,7 @@ def test_log_messages_reach_python(tmp_path):
             time.sleep(0.01)
         print("\\n".join(said))
     """
-    output = python(code, f"file://{tmp_path}/locks", str(PATIENCE / 2))
+    output = python(code, shared_url, str(PATIENCE / 2))
     assert "leaselock INFO acquired" in output.stdout, output
     assert "leaselock WARNING broke a lease" in output.stdout, output
 
@@ -399,6 +414,7 @@ def test_import_is_quick():
     assert ours < 2 * theirs, f"{ours * 1000:.1f} ms against {theirs * 1000:.1f} ms"
 
 
+@unix_only
 def test_command_and_python_see_the_same_locks(store, command, tmp_path):
     url = f"file://{tmp_path}/locks"
     environment = {**os.environ, "LEASELOCK_STORE": url}
@@ -420,6 +436,7 @@ def test_command_and_python_see_the_same_locks(store, command, tmp_path):
     assert leaselock_("run", "-n", "x", "--", "true").returncode == 0
 
 
+@unix_only
 def test_command_and_python_exclude_each_other(url, command, tmp_path):
     """Commands and Python processes increment a number in one file. Only the lock protects it."""
     name = tmp_path / "count"
@@ -440,6 +457,7 @@ def test_command_and_python_exclude_each_other(url, command, tmp_path):
     assert name.read_text().strip() == "12"
 
 
+@unix_only
 def test_forked_child_can_drop_a_store_before_the_fork_hook(tmp_path):
     code = """
         import os, sys, threading

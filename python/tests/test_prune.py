@@ -1,7 +1,6 @@
 """`Store.prune`, blocking and in asyncio."""
 
 import asyncio
-import os
 import signal
 import socket
 import threading
@@ -108,7 +107,7 @@ def test_ctrl_c_ends_the_call_and_leaves_the_counts(silent):
 
     def interrupt():
         await_request()
-        os.kill(os.getpid(), signal.SIGINT)
+        signal.raise_signal(signal.SIGINT)
 
     user = threading.Thread(target=interrupt)
     with pytest.raises(KeyboardInterrupt):

@@ -9,7 +9,7 @@ import warnings
 import pytest
 
 import leaselock
-from conftest import FAST_RENEWAL, PATIENCE, SHORT_TTL, eventually
+from conftest import FAST_RENEWAL, PATIENCE, SHORT_TTL, eventually, unix_only
 
 
 def is_free(store, name="x"):
@@ -152,6 +152,7 @@ def test_used_locks_are_dropped_without_a_warning(store):
         gc.collect()
 
 
+@unix_only
 def test_thread_that_waits_for_itself_gets_a_warning(store, tmp_path):
     guard = store.lock("x").acquire()
     again = leaselock.open(f"file://{tmp_path}/locks")  # as in a notebook cell that runs twice

@@ -14,7 +14,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 
 import leaselock
-from conftest import PATIENCE
+from conftest import PATIENCE, unix_only
 
 KEYS = {"SecretAccessKey": "b", "Token": "c", "Expiration": "2100-01-01T00:00:00Z"}
 
@@ -49,7 +49,7 @@ def server(monkeypatch, tmp_path):
             if name.startswith("AWS_"):
                 monkeypatch.delenv(name)
         endpoint = f"http://127.0.0.1:{server.server_port}"
-        monkeypatch.setenv("HOME", str(tmp_path))
+        monkeypatch.setenv("USERPROFILE" if sys.platform == "win32" else "HOME", str(tmp_path))
         monkeypatch.setenv("AWS_ENDPOINT_URL", endpoint)
         monkeypatch.setenv("AWS_ALLOW_HTTP", "true")
         monkeypatch.setenv("AWS_CONTAINER_CREDENTIALS_FULL_URI", f"{endpoint}/credentials")
@@ -139,6 +139,7 @@ assert os.waitpid(child, 0)[1] == 0
 """
 
 
+@unix_only
 def test_forked_child_has_connections_of_its_own(server):
     subprocess.run([sys.executable, "-c", FORK], check=True, timeout=PATIENCE)
     assert server.ports[0] != server.ports[-1]
