@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
 """Installs packages of conda-forge: conda-install.py DIRECTORY PACKAGE==VERSION…
 
-Needs py-rattler.
+Needs py-rattler. As for conda, the variable CONDA_SUBDIR chooses another platform, such as win-64.
 """
 
 import asyncio
+import os
 import sys
 import tempfile
 
@@ -12,11 +13,14 @@ import rattler
 
 
 async def install(directory, specs):
-    host = rattler.VirtualPackage.detect()
+    subdir = os.environ.get("CONDA_SUBDIR")
+    platform = rattler.Platform(subdir) if subdir else rattler.Platform.current()
+    # These describe this host, for example its C library.
+    host = [] if subdir else rattler.VirtualPackage.detect()
     with tempfile.TemporaryDirectory(dir=directory) as cache:
         gateway = rattler.Gateway(cache_dir=cache)
-        records = await rattler.solve(["conda-forge"], specs, gateway, virtual_packages=host)
-        await rattler.install(records, directory, cache_dir=cache, show_progress=False)
+        records = await rattler.solve(["conda-forge"], specs, gateway, [platform, "noarch"], virtual_packages=host)
+        await rattler.install(records, directory, cache_dir=cache, platform=platform, show_progress=False)
 
 
 asyncio.run(install(sys.argv[1], sys.argv[2:]))

@@ -79,6 +79,32 @@ install_prometheus() {
     )
 }
 
+# Starts Wine with a Windows of its own in target/wine, and stops it when the caller exits. A step
+# therefore calls this in a subshell.
+start_wine() {
+    # The overrides keep Wine from offering to download Mono and Gecko, and from adding to the
+    # desktop's menu.
+    export WINEPREFIX=$PWD/target/wine WINEDEBUG=-all WINEDLLOVERRIDES='mscoree,mshtml,winemenubuilder.exe='
+    mkdir -p "$WINEPREFIX"
+    trap 'wineserver --kill || true' EXIT
+    # Otherwise the first program of each test would start the server and Wine's services. They would
+    # inherit its pipes, and keep them open after its end.
+    wineserver --persistent </dev/null &>/dev/null
+    wineboot </dev/null &>target/wine.log
+
+    local random=$WINEPREFIX/drive_c/windows/system32/bcryptprimitives.dll
+    [[ -e $random ]] || x86_64-w64-mingw32-gcc -shared -o "$random" verify/wine_random.c -ladvapi32
+}
+
+# Installs Python for Windows, with pytest, in target/windows-python. pytest is pure Python, so the
+# pip of this host can install it. That pip does not know that it needs colorama on Windows.
+install_windows_python() (
+    CONDA_SUBDIR=win-64 from_conda windows-python python==3.11.9
+    local packages=$PWD/target/windows-python/Lib/site-packages
+    [[ -d $packages/pytest ]] ||
+        pip install -q --disable-pip-version-check --no-compile --target "$packages" colorama==0.4.6 pytest==9.2.0
+)
+
 # --- system packages ---------------------------------------------------------
 
 # Whether the host has what we need from a Debian package. We look for the program instead of asking
@@ -92,6 +118,8 @@ has_package() { # package
             ;;
         build-essential) program=cc ;;
         default-jre-headless) program=java ;;
+        dpkg-dev) program=dpkg-shlibdeps ;;
+        gcc-mingw-w64-x86-64-win32) program=x86_64-w64-mingw32-gcc ;;
         openssh-server) program=sshd ;;
         procps) program='ps' ;;
         slurm-client) program=squeue ;;
