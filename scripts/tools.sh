@@ -118,7 +118,6 @@ has_package() { # package
             ;;
         build-essential) program=cc ;;
         default-jre-headless) program=java ;;
-        dpkg-dev) program=dpkg-shlibdeps ;;
         gcc-mingw-w64-x86-64-win32) program=x86_64-w64-mingw32-gcc ;;
         openssh-server) program=sshd ;;
         procps) program='ps' ;;
