@@ -4,9 +4,28 @@
 //! and drive the state machine directly. They turn on the feature `__internals` and find what they
 //! need here. Nothing in this module is part of the public API, and any release may change it.
 
+use std::sync::Arc;
+
+use object_store::ObjectStore;
+use object_store::path::Path;
+
 #[cfg(feature = "__http")]
 pub use crate::storage::cloud::connector::date_of;
 pub use crate::storage::conditional_delete::ConditionalDelete;
+use crate::storage::open;
+use crate::types::error::Result;
+
+/// The client that the library builds for `url`, and the prefix that the URL names.
+///
+/// Tests use it to send raw requests to a real bucket, because `object_store` alone lacks some
+/// logins and forms of URLs. The client has no timeouts, and repeats no request that was answered.
+///
+/// # Errors
+/// The URL or one of its options is invalid.
+pub fn raw_client(url: &str) -> Result<(Arc<dyn ObjectStore>, Path)> {
+    let (store, _) = open::url(url, open::OpenOptions::default())?;
+    Ok((store.raw_client(), store.prefix.clone()))
+}
 
 /// The state machine of one record, and the types of its inputs and outputs.
 pub mod machine {

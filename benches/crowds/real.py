@@ -12,7 +12,11 @@ the writes of each object. `python3` must be able to import the package, for exa
 Expect longer times than in the simulation: the proxy delays a read as long as a write, and all processes and the
 emulator share this host's processors. The proxy counts requests by their method, so a listing counts as a GET.
 
-Exits with 1 if two processes held the lock at once, or if one passed the latch before all had arrived.
+With --bucket, they talk directly to the store in LEASELOCK_TEST_BUCKET, and nothing counts their requests.
+`./test bucket` does that, and deletes their objects afterwards.
+
+Exits with 1 if two processes held the lock at once, or if one passed the latch before all had arrived. With --bucket,
+also if a process has not finished or has not got its lock.
 """
 
 import argparse
@@ -78,7 +82,11 @@ def main():
         default=ROOT / "target/benches/cargo/release/leaselock-peers",
         help="the program of benches/peers",
     )
+    parser.add_argument("--bucket", action="store_true", help="use $LEASELOCK_TEST_BUCKET, without a proxy")
     options = parser.parse_args()
+    if options.bucket:
+        return run_on_bucket(os.environ["LEASELOCK_TEST_BUCKET"], options)
+
     endpoint = re.search(r"aws_endpoint=http://([\d.]+:\d+)", options.emulator)
     if not endpoint:
         parser.error("--emulator needs a URL with an aws_endpoint")
@@ -86,28 +94,44 @@ def main():
         parser.error(f"{options.peers} is missing; --help says how to build it")
 
     is_safe = True
-    with run_proxy(options.peers, endpoint[1], options.store) as proxy:
+    with run_proxy(options.peers, endpoint[1], STORES[options.store]) as proxy:
         bucket, query = options.emulator.replace(endpoint[1], proxy).split("?", 1)
         for scene in options.scene or HOLDS:
             # The path of a bulk deletion does not name the objects, whose writes the proxy must limit.
             url = f"{bucket}/crowds-{uuid.uuid4().hex}?{query}&aws_disable_bulk_delete=true"
             check_store(url)
             before = count_requests(proxy)
-            reports = run_crowd(scene, url, options.size, options.limit)
+            reports = run_crowd(scene, url, options.size, HOLDS[scene], options.limit)
             requests = count_requests(proxy) - before
-            print_summary(scene, options, reports, requests)
+            print_summary(scene, options.store, options, reports, requests)
             if violation := find_violation(scene, reports):
                 print(f"  UNSAFE: {violation}")
                 is_safe = False
     return 0 if is_safe else 1
 
 
+def run_on_bucket(url, options):
+    """Runs the scenes one after the other below the prefix of `url`, and returns the exit code."""
+    has_passed = True
+    check_store(url)
+    for scene in options.scene or HOLDS:
+        # Two holders that do no work would hardly ever be seen to overlap.
+        reports = run_crowd(scene, url, options.size, max(HOLDS[scene], 0.2), options.limit)
+        print_summary(scene, "bucket", options, reports, requests=None)
+        if violation := find_violation(scene, reports):
+            print(f"  UNSAFE: {violation}")
+            has_passed = False
+        if sum(report.entered is not None for report in reports) < options.size:
+            has_passed = False
+    return 0 if has_passed else 1
+
+
 @contextlib.contextmanager
-def run_proxy(peers, upstream, store):
-    """Runs the proxy on a free port, and yields its address."""
+def run_proxy(peers, upstream, arguments):
+    """Runs the proxy on a free port, and yields its address. `STORES` has examples of its arguments."""
     with socket.create_server(("127.0.0.1", 0)) as placeholder:
         address = f"127.0.0.1:{placeholder.getsockname()[1]}"
-    with subprocess.Popen([peers, "latency-proxy", address, upstream, *STORES[store]]) as proxy:
+    with subprocess.Popen([peers, "latency-proxy", address, upstream, *arguments]) as proxy:
         try:
             while not is_listening(address):
                 if proxy.poll() is not None:
@@ -149,12 +173,12 @@ def check_store(url):
         sys.exit("the first lock has failed")
 
 
-def run_crowd(scene, url, size, limit):
+def run_crowd(scene, url, size, hold, limit):
     """Returns the reports of the processes that have finished within the limit."""
     start = PROCESSES.Barrier(size)
     finished = PROCESSES.Queue()
     crowd = [
-        PROCESSES.Process(target=run_process, args=(scene, url, number, size, start, finished), daemon=True)
+        PROCESSES.Process(target=run_process, args=(scene, url, number, size, hold, start, finished), daemon=True)
         for number in range(size)
     ]
     for process in crowd:
@@ -175,7 +199,7 @@ def run_crowd(scene, url, size, limit):
     return reports
 
 
-def run_process(scene, url, number, size, start, finished):
+def run_process(scene, url, number, size, hold, start, finished):
     # Processes of one host wake each other through this directory. With one of its own, each is like a host.
     with tempfile.TemporaryDirectory() as runtime_directory:
         os.environ["XDG_RUNTIME_DIR"] = runtime_directory
@@ -185,10 +209,10 @@ def run_process(scene, url, number, size, start, finished):
 
         report = Report(started=time.monotonic())
         if scene == "latch":
-            pass_latch(store.latch("x", size), f"p{number}", report)
+            pass_latch(store.latch(scene, size), f"p{number}", report)
         else:
-            lock = store.read_lock("x") if scene == "readers" else store.lock("x")
-            take_turn(lock, HOLDS[scene], report)
+            lock = store.read_lock(scene) if scene == "readers" else store.lock(scene)
+            take_turn(lock, hold, report)
         report.returned = time.monotonic()
         store.shutdown()
     finished.put(report)
@@ -232,8 +256,8 @@ def find_violation(scene, reports):
     return None
 
 
-def print_summary(scene, options, reports, requests):
-    print(f"{scene}, {options.size} processes, {options.store}:")
+def print_summary(scene, store, options, reports, requests):
+    print(f"{scene}, {options.size} processes, {store}:")
     if len(reports) < options.size:
         print(f"  not done after {options.limit:g} s: {len(reports)} have finished")
     else:
@@ -244,8 +268,9 @@ def print_summary(scene, options, reports, requests):
     if scene != "latch":
         print(f"  at most {most_holders(reports)} held at once")
 
-    each = (f"{count / options.size:.1f} {kind}" for kind, count in sorted(requests.items()))
-    print(f"  requests of each process: {', '.join(each)}")
+    if requests is not None:
+        each = (f"{count / options.size:.1f} {kind}" for kind, count in sorted(requests.items()))
+        print(f"  requests of each process: {', '.join(each)}")
     failures = collections.Counter(failure for report in reports for failure in report.failures)
     print(f"  failures: {', '.join(f'{count} {reason}' for reason, count in failures.items()) or 'none'}")
     print(f"  load of this host: {os.getloadavg()[0]:.1f}", flush=True)

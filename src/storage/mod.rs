@@ -131,6 +131,12 @@ impl RecordStore {
         }
     }
 
+    /// The client below the transport, for the tests of real buckets.
+    #[cfg(feature = "__internals")]
+    pub(crate) fn raw_client(&self) -> Arc<dyn object_store::ObjectStore> {
+        self.transport.raw_client()
+    }
+
     // Records.
 
     /// Reads the record at `key`, or only confirms that it still has the version `cached`.

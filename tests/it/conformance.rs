@@ -14,12 +14,13 @@ use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::exclusion::ExclusionChecker;
 use leaselock_test_support::on_every_store;
 use leaselock_test_support::test_store::TestStore;
-use leaselock_test_support::timing::{BEYOND_STALL, EXPIRING_TTL, FAST_RENEWAL, SHORT_TTL};
+use leaselock_test_support::timing::{BEYOND_STALL, SHORT_TTL};
 
 /// Long enough for a slow and busy host.
 const LONG: Duration = Duration::from_secs(60);
 
 on_every_store!(
+    and_bucket:
     tasks_exclude_each_other_and_tokens_rise,
     crashed_holder_is_replaced_by_a_waiter,
     crashed_holder_is_replaced_by_the_stores_clock,
@@ -46,8 +47,8 @@ async fn acquire(store: &Store, name: &str) -> LockGuard {
 }
 
 /// Acquires the lock for a holder that notices a loss soon.
-async fn acquire_with_fast_renewal(store: &Store, name: &str) -> LockGuard {
-    store.lock(name).renew_every(FAST_RENEWAL).acquire().await.expect("acquires")
+async fn acquire_with_fast_renewal(test_store: &TestStore, store: &Store, name: &str) -> LockGuard {
+    store.lock(name).renew_every(test_store.fast_renewal()).acquire().await.expect("acquires")
 }
 
 async fn is_busy(store: &Store, name: &str) -> bool {
@@ -97,7 +98,7 @@ async fn crashed_holder_is_replaced_by_a_waiter(test_store: TestStore) {
         .open()
         .await
         .lock("x")
-        .ttl(EXPIRING_TTL)
+        .ttl(test_store.expiring_ttl())
         .auto_renew(false)
         .acquire()
         .await
@@ -120,7 +121,7 @@ async fn crashed_holder_is_replaced_by_the_stores_clock(test_store: TestStore) {
         .open()
         .await
         .lock("x")
-        .ttl(EXPIRING_TTL)
+        .ttl(test_store.expiring_ttl())
         .auto_renew(false)
         .acquire()
         .await
@@ -135,7 +136,7 @@ async fn crashed_holder_is_replaced_by_the_stores_clock(test_store: TestStore) {
         assert!(began.elapsed() < LONG, "no new store acquires the lock");
         pause(Duration::from_millis(100)).await;
     };
-    assert!(began.elapsed() >= EXPIRING_TTL, "the lease has ended too early");
+    assert!(began.elapsed() >= test_store.expiring_ttl(), "the lease has ended too early");
     assert!(guard.is_held());
 }
 
@@ -214,7 +215,7 @@ async fn forced_release_notifies_the_holder(test_store: TestStore) {
     let store = test_store.open().await;
     let error = store.lock("x").break_lease(Break::force()).await.expect_err("is not held");
     assert_eq!(error.kind(), ErrorKind::NotHeld);
-    let guard = acquire_with_fast_renewal(&store, "x").await;
+    let guard = acquire_with_fast_renewal(&test_store, &store, "x").await;
     let operator = test_store.open().await.lock("x");
     let wrong = "7".parse().expect("a token");
     let refused = operator.break_lease(Break::expecting(wrong)).await.expect_err("another token");
@@ -260,7 +261,7 @@ async fn deleted_record_ends_the_lease_and_tokens_still_rise(test_store: TestSto
     // The tokens of a new record start from the store's time. Some stores report it in whole seconds.
     drop(acquire(&store, "x").await);
     pause(Duration::from_millis(2100)).await;
-    let guard = acquire_with_fast_renewal(&store, "x").await;
+    let guard = acquire_with_fast_renewal(&test_store, &store, "x").await;
     test_store.delete("x.lock").await;
     if test_store.recreates().await {
         guard.renew().await.expect("writes the record again");
@@ -276,7 +277,7 @@ async fn deleted_record_ends_the_lease_and_tokens_still_rise(test_store: TestSto
 
 async fn unreadable_record_ends_the_lease(test_store: TestStore) {
     let store = test_store.open().await;
-    let guard = acquire_with_fast_renewal(&store, "x").await;
+    let guard = acquire_with_fast_renewal(&test_store, &store, "x").await;
     test_store.put("x.lock", b"oops").await;
     let reason = tokio::time::timeout(LONG, guard.lost()).await.expect("is notified");
     assert_eq!(reason, LossReason::RecordUnreadable);
@@ -374,7 +375,7 @@ async fn shutdown_releases_every_lock(test_store: TestStore) {
 
 async fn with_holds_the_lock_while_work_runs(test_store: TestStore) {
     let store = test_store.open().await;
-    let lock = store.lock("x").renew_every(FAST_RENEWAL);
+    let lock = store.lock("x").renew_every(test_store.fast_renewal());
     let busy_inside = lock.with(async |guard| {
         assert!(guard.is_held());
         is_busy(&test_store.open().await, "x").await

@@ -178,6 +178,11 @@ impl Transport {
         }
     }
 
+    #[cfg(feature = "__internals")]
+    pub(super) fn raw_client(&self) -> Arc<dyn ObjectStore> {
+        Arc::clone(&self.objects)
+    }
+
     pub(super) fn backend(&self) -> &Backend {
         &self.backend
     }

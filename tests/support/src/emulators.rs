@@ -29,6 +29,8 @@ pub enum Backend {
     Gcs,
     /// LocalStack, if it runs.
     Localstack,
+    /// The bucket of `./test bucket`. It may be in a real cloud, so no other test uses it.
+    Bucket,
 }
 
 impl Backend {
@@ -48,6 +50,7 @@ impl Backend {
             Self::Gcs => "gcs",
             Self::Minio => "minio",
             Self::Localstack => "localstack",
+            Self::Bucket => "bucket",
         }
     }
 
@@ -60,6 +63,7 @@ impl Backend {
             Self::Gcs => Some("LEASELOCK_TEST_GCS"),
             Self::Minio => Some("LEASELOCK_TEST_MINIO"),
             Self::Localstack => Some("LEASELOCK_TEST_LOCALSTACK"),
+            Self::Bucket => Some("LEASELOCK_TEST_BUCKET"),
         }
     }
 

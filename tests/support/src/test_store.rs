@@ -1,6 +1,7 @@
 //! A part of one store, for the locks of one test.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 #[cfg(unix)]
 use leaselock::directory::DirectoryStore;
@@ -10,6 +11,7 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutPayload, UpdateVersion};
 
 use crate::emulators::{Backend, TestUrl};
+use crate::timing::{EXPIRING_TTL, FAST_RENEWAL, SHORT_TTL};
 
 /// A new prefix on a backend. Every [`open`](Self::open) acts like another process.
 #[derive(Debug)]
@@ -43,13 +45,24 @@ impl TestStore {
         self.url.as_ref()
     }
 
+    /// [`EXPIRING_TTL`], or more for a real bucket, whose requests would time out under it.
+    pub fn expiring_ttl(&self) -> Duration {
+        if self.backend == Backend::Bucket { SHORT_TTL } else { EXPIRING_TTL }
+    }
+
+    /// [`FAST_RENEWAL`], or more for a real bucket, where an object may take only one write a second.
+    pub fn fast_renewal(&self) -> Duration {
+        if self.backend == Backend::Bucket { Duration::from_secs(3) } else { FAST_RENEWAL }
+    }
+
     /// Writes an object below the prefix, without the library's client.
     ///
     /// # Panics
     /// When it cannot be written.
     pub async fn put(&self, key: &str, body: &[u8]) {
         let (objects, path) = self.objects(key);
-        objects.put(&path, body.to_vec().into()).await.expect("the test's object is written");
+        let put = || objects.put(&path, body.to_vec().into());
+        self.with_retries(put).await.expect("the test's object is written");
     }
 
     /// Reads an object below the prefix, without the library's client.
@@ -77,7 +90,23 @@ impl TestStore {
     /// When it cannot be deleted.
     pub async fn delete(&self, key: &str) {
         let (objects, path) = self.objects(key);
-        objects.delete(&path).await.expect("the test's object is deleted");
+        self.with_retries(|| objects.delete(&path)).await.expect("the test's object is deleted");
+    }
+
+    /// Repeats a write that a real bucket has refused, which it may do right after another write.
+    #[allow(clippy::disallowed_methods, reason = "a bucket throttles in real time")]
+    async fn with_retries<T, F>(&self, write: impl Fn() -> F) -> object_store::Result<T>
+    where
+        F: Future<Output = object_store::Result<T>>,
+    {
+        let retries = if self.backend == Backend::Bucket { 10 } else { 0 };
+        for _ in 0..retries {
+            if let Ok(written) = write().await {
+                return Ok(written);
+            }
+            tokio::time::sleep(Duration::from_millis(1_100)).await;
+        }
+        write().await
     }
 
     /// Whether an update of a missing object creates it, as in MinIO before the release of 2025-09-07.
@@ -88,10 +117,10 @@ impl TestStore {
         let (objects, path) = self.objects("missing");
         let version = UpdateVersion { e_tag: Some("\"0\"".to_owned()), version: None };
         let update = PutMode::Update(version).into();
-        let is_new = self.backend == Backend::Minio
+        let is_new = matches!(self.backend, Backend::Minio | Backend::Bucket)
             && objects.put_opts(&path, PutPayload::new(), update).await.is_ok();
         if is_new {
-            objects.delete(&path).await.expect("the test's object is deleted");
+            self.delete("missing").await;
         }
         is_new
     }
@@ -111,6 +140,11 @@ impl TestStore {
         let Some(url) = &self.url else {
             return (Arc::clone(&self.memory) as _, Path::from(key));
         };
+        if self.backend == Backend::Bucket {
+            // Only the library knows all the logins that a user may have.
+            let (objects, prefix) = leaselock::internals::raw_client(url.as_str()).expect("opens");
+            return (objects, prefix.parts().chain(Path::from(key).parts()).collect());
+        }
         let url = url::Url::parse(url.as_str()).expect("the test's URL is one");
         #[cfg(unix)]
         if url.scheme() == "file" {
@@ -153,8 +187,25 @@ pub fn install_crypto_provider() {
 
 /// Makes a test of each async function on every store, in a module named after the store. Windows has no
 /// directory store.
+///
+/// With `and_bucket:` before the functions, there is also a module `bucket`. Its tests are ignored, because
+/// they may cost money, and `./test bucket` runs them.
 #[macro_export]
 macro_rules! on_every_store {
+    (and_bucket: $($body:ident),* $(,)?) => {
+        $crate::on_every_store!($($body),*);
+        mod bucket {
+            $(
+                #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+                #[ignore = "needs the bucket of ./test bucket"]
+                async fn $body() {
+                    let backend = $crate::emulators::Backend::Bucket;
+                    let test_store = $crate::test_store::TestStore::on(backend);
+                    super::$body(test_store.expect("./test bucket names the bucket")).await;
+                }
+            )*
+        }
+    };
     ($($body:ident),* $(,)?) => {
         $crate::on_every_store!(@ memory Memory test_store test_store; $($body)*);
         #[cfg(unix)]

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 use fastrand::Rng;
+use leaselock_test_support::emulators::Backend;
 
 use crate::lock_kind::LockKind;
 use crate::log::CommandLog;
@@ -38,7 +39,7 @@ pub(crate) struct StoreSetup<'a> {
     /// The number of the store for the checker.
     pub(crate) number: usize,
     pub(crate) url: String,
-    /// `None` for a directory.
+    /// `None` for a directory, and for a real bucket.
     pub(crate) network: Option<Network>,
     pub(crate) processes: &'a ProcessTracker,
     /// The path of the command.
@@ -80,15 +81,22 @@ struct Plan {
 }
 
 impl Plan {
-    fn draw(kind: LockKind, rng: &mut Rng) -> Self {
-        let ttl = Duration::from_secs(2 + [0, 0, 0, 1, 1, 3][rng.usize(..6)]);
+    fn draw(kind: LockKind, backend: Backend, rng: &mut Rng) -> Self {
+        // A real bucket is far away, and its objects may take only one write a second.
+        let shortest_ttl = if backend == Backend::Bucket { 6 } else { 2 };
+        let ttl = Duration::from_secs(shortest_ttl + [0, 0, 0, 1, 1, 3][rng.usize(..6)]);
         let hold = match rng.u8(..10) {
             0..4 => Duration::from_millis(rng.u64(50..300)),
             4..7 => ttl.mul_f64(0.3 + 0.7 * rng.f64()),
             _ => ttl.mul_f64(1.2 + rng.f64()),
         };
         let hour = 3_600_000;
-        let offsets = [0, 0, hour, -hour, 24 * hour, -24 * hour, rng.i64(-5_000..5_000)];
+        let slight = rng.i64(-5_000..5_000);
+        let offsets: &[i64] = match backend {
+            // Temporary credentials would seem to have expired on a clock that is hours ahead.
+            Backend::Bucket => &[0, slight],
+            _ => &[0, 0, hour, -hour, 24 * hour, -24 * hour, slight],
+        };
         let rates = [0, 0, 5_000, -5_000, 30_000, -30_000];
         let clock = (offsets[rng.usize(..offsets.len())], rates[rng.usize(..rates.len())]);
         let permits = kind.draw_permits(rng);
@@ -109,7 +117,7 @@ impl StoreSetup<'_> {
         let mut rng = Rng::with_seed(seed);
         while !self.over.load(Ordering::SeqCst) {
             let kind = self.kind(slot);
-            let mut plan = Plan::draw(kind, &mut rng);
+            let mut plan = Plan::draw(kind, self.store.backend, &mut rng);
             let user = self.store.request(kind.section(), plan.permits);
             if self.mutant.is_some() {
                 // The next worker must find this one inside.
@@ -188,7 +196,11 @@ impl StoreSetup<'_> {
         command.env("LEASELOCK_TEST_CLOCK", format!("{offset} {rate}"));
         command.env("XDG_RUNTIME_DIR", &self.directory);
         command.env("LEASELOCK_STORE", &self.url).env("LEASELOCK_CONFIG", "");
-        command.args([kind.subcommand(), "--quiet", "--json", "--no-check"]);
+        command.args([kind.subcommand(), "--quiet", "--json"]);
+        // `./test bucket` has left the result of the check in the bucket, and some servers need it.
+        if self.store.backend != Backend::Bucket {
+            command.arg("--no-check");
+        }
         command.args(["--ttl", &format!("{}ms", plan.ttl.as_millis())]);
         command.args(["--owner", &user.to_string()]);
         if self.mutant == Some(Mutant::NoWatchdog) {

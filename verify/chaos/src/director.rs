@@ -6,6 +6,7 @@ use std::thread::{Scope, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
+use leaselock_test_support::emulators::Backend;
 
 use crate::clock;
 use crate::contender::StoreSetup;
@@ -142,7 +143,9 @@ impl<'a> Director<'a> {
         if fault.is_freeze() {
             frozen.push(freeze(fault, target, rng));
         }
-        Some(Duration::from_millis(rng.u64(400..1_200)))
+        // Leases on a real bucket are about three times as long. At the usual pace, no run would finish.
+        let slowdown = if store.backend == Backend::Bucket { 3 } else { 1 };
+        Some(Duration::from_millis(rng.u64(400..1_200)) * slowdown)
     }
 
     fn resume_if_due(&self, run: &Frozen, now: Instant) -> bool {

@@ -9,6 +9,11 @@ use leaselock_test_support::emulators::Backend;
 
 use crate::process_tracker::ProcessTracker;
 
+/// Whether we start this store ourselves, and put a proxy in front of it.
+pub(crate) fn is_emulated(backend: &Backend) -> bool {
+    backend.is_http() && *backend != Backend::Bucket
+}
+
 /// Whether a store keeps its records when it is killed.
 ///
 /// Azurite writes its files up to 5 s late. A restart from these files would restore old records, which no

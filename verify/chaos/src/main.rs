@@ -6,9 +6,12 @@
 //! [`section`]. Meanwhile, [pruners](pruner) delete the records that are not in use.
 //!
 //! Usage: `cargo run -p leaselock-chaos -- --seconds 60`, or `--minutes 30 --store gcs`.
+//!
+//! `./test bucket` runs it with `--store bucket`. A real bucket cannot be restarted, and no proxy of ours
+//! can read its encrypted connections, so only the processes get faults there.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -75,9 +78,14 @@ struct Chaos {
     #[arg(long, conflicts_with = "seconds")]
     minutes: Option<u64>,
 
-    /// Only use this store: file, ministack, minio, azurite or gcs (repeatable) [default: all]
+    /// Only use this store: file, ministack, minio, azurite, gcs, or bucket for the URL in
+    /// LEASELOCK_TEST_BUCKET (repeatable) [default: all but bucket]
     #[arg(long, value_name = "NAME", value_parser = parse_store)]
     store: Vec<Backend>,
+
+    /// The command to test, built with the feature test-clock [default: build it]
+    #[arg(long, value_name = "PATH")]
+    command: Option<PathBuf>,
 
     /// Chooses the faults
     #[arg(long, default_value_t = 1)]
@@ -103,8 +111,9 @@ enum Role {
 
 fn parse_store(name: &str) -> Result<Backend, String> {
     stores()
+        .chain([Backend::Bucket])
         .find(|backend| backend.name() == name)
-        .ok_or_else(|| "file, ministack, minio, azurite or gcs".to_owned())
+        .ok_or_else(|| "file, ministack, minio, azurite, gcs or bucket".to_owned())
 }
 
 /// The stores that several processes can share.
@@ -141,9 +150,13 @@ impl Chaos {
         let backends = if self.store.is_empty() { stores().collect() } else { self.store.clone() };
         let processes = ProcessTracker::new()?;
         let directory = tempfile::Builder::new().prefix("leaselock-chaos-").tempdir()?;
-        let command = command::build(&processes, directory.path())?;
-        let http: Vec<_> = backends.iter().copied().filter(Backend::is_http).collect();
-        let mut emulators = Emulators::start(&processes, &directory.path().join("stores"), &http)?;
+        let command = match &self.command {
+            Some(command) => command.canonicalize()?,
+            None => command::build(&processes, directory.path())?,
+        };
+        let emulated: Vec<_> = backends.iter().copied().filter(emulators::is_emulated).collect();
+        let mut emulators =
+            Emulators::start(&processes, &directory.path().join("stores"), &emulated)?;
         let stores: Vec<_> =
             backends.iter().map(|backend| Arc::new(StoreRun::new(*backend))).collect();
         let checker = Checker::start(stores.clone())?;
@@ -194,6 +207,11 @@ impl Chaos {
         emulators: &Emulators<'_>,
         directory: &Path,
     ) -> io::Result<(Option<Network>, String)> {
+        if store.backend == Backend::Bucket {
+            let url = store.backend.url();
+            let url = url.ok_or_else(|| io::Error::other("LEASELOCK_TEST_BUCKET is not set"))?;
+            return Ok((None, url));
+        }
         if !store.backend.is_http() {
             let locks = directory.join("locks");
             std::fs::create_dir_all(&locks)?;
@@ -238,7 +256,9 @@ impl Chaos {
                         scope.spawn(move || setup.contend(slot, seed));
                     }
                 }
-                if self.mutant.is_none() {
+                // The leases on a real bucket are longer, and so are the freezes. They would exceed the
+                // age at which pruners delete a record.
+                if self.mutant.is_none() && setup.store.backend != Backend::Bucket {
                     for number in 0..pruner::AT_ONCE {
                         let seed = seed(2 + LockKind::AT_ONCE * CONTENDERS + number);
                         scope.spawn(move || setup.prune(seed));

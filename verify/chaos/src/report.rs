@@ -7,7 +7,7 @@ use std::time::Duration;
 use leaselock_history::NotLinearizable;
 use leaselock_test_support::emulators::Backend;
 
-use crate::emulators::keeps_records;
+use crate::emulators::{is_emulated, keeps_records};
 use crate::lock_kind::LockKind;
 use crate::pruner;
 use crate::section::{CalmWait, SectionResults};
@@ -50,7 +50,9 @@ impl Outcome {
         }
         let (backend, missing) = (store.backend, Vec::new());
         let mut this = Self { backend, counts, events, sections, violations, missing };
+        // The bound assumes a store that answers at once, whereas a real one may throttle.
         if let Some(CalmWait { waited, bound }) = this.calm_wait()
+            && backend != Backend::Bucket
             && waited > bound + SLACK
         {
             let text = format!("the next holder acquired {waited:?} after a crash, not {bound:?}");
@@ -80,13 +82,19 @@ impl Outcome {
         let counts = &self.counts;
         let mut wanted = vec![
             ("acquisition", self.sum(|results| results.acquisitions)),
-            ("completed run", counts.completed),
             ("piece of work", self.sum(|results| results.work)),
             ("takeover", counts.takeovers),
+        ];
+        // The run on a real bucket is too short and slow to be sure of the other events.
+        if self.backend == Backend::Bucket {
+            return absent(&wanted).collect();
+        }
+        wanted.extend([
+            ("completed run", counts.completed),
             ("loss", counts.losses),
             ("command with a wrong clock", counts.wrong_clocks),
             ("crash followed by an entry", u64::from(!self.longest_wait().is_zero())),
-        ];
+        ]);
         for fault in ProcessFault::ALL {
             let count = counts.process_faults.get(fault.name()).copied().unwrap_or_default();
             wanted.push((fault.name(), count));
@@ -145,6 +153,9 @@ fn absent(wanted: &[(&str, u64)]) -> impl Iterator<Item = String> {
 
 /// Events that are missing on all stores. In one minute, a single store may not have each of them.
 pub(crate) fn missing(outcomes: &[Outcome], time: Duration) -> Vec<String> {
+    if outcomes.iter().all(|outcome| outcome.backend == Backend::Bucket) {
+        return Vec::new();
+    }
     let sum = |count: fn(&SectionResults) -> u64| outcomes.iter().map(|one| one.sum(count)).sum();
     let of = |kind: LockKind, count: fn(&SectionResults) -> u64| {
         let sections = outcomes.iter().flat_map(|outcome| &outcome.sections);
@@ -241,7 +252,7 @@ pub(crate) fn print(outcomes: &[Outcome]) -> String {
             let each = counts.iter().map(|(what, count)| format!("{what} {count}"));
             each.collect::<Vec<_>>().join(", ")
         };
-        let records = match (outcome.backend.is_http(), keeps_records(outcome.backend)) {
+        let records = match (is_emulated(&outcome.backend), keeps_records(outcome.backend)) {
             (false, _) => "",
             (true, true) => " (records kept)",
             (true, false) => " (records lost)",

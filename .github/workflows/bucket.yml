@@ -1,0 +1,67 @@
+# Runs `./test bucket` on a real cloud, which costs a few cents. CONTRIBUTING.md says how to set up the logins.
+name: bucket
+on:
+  workflow_dispatch:
+    inputs:
+      cloud:
+        description: The cloud, and the environment with its variables
+        type: choice
+        options: [aws, google, azure]
+        required: true
+permissions:
+  contents: read
+defaults:
+  run:
+    shell: bash
+jobs:
+  bucket:
+    runs-on: ubuntu-24.04
+    # The logins last for about an hour.
+    timeout-minutes: 50
+    environment: ${{ inputs.cloud }}
+    permissions:
+      contents: read
+      id-token: write
+    env:
+      LEASELOCK_TEST_BUCKET: ${{ vars.BUCKET_URL }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Check that the environment is set up
+        run: verify/bucket/run.py announce
+
+      - if: inputs.cloud == 'aws'
+        uses: aws-actions/configure-aws-credentials@v5
+        with:
+          role-to-assume: ${{ vars.AWS_ROLE_ARN }}
+          aws-region: ${{ vars.AWS_REGION }}
+
+      - if: inputs.cloud == 'google'
+        uses: google-github-actions/auth@v3
+        with:
+          workload_identity_provider: ${{ vars.GOOGLE_IDENTITY_PROVIDER }}
+          service_account: ${{ vars.GOOGLE_SERVICE_ACCOUNT }}
+
+      - if: inputs.cloud == 'azure'
+        uses: azure/login@v2
+        with:
+          client-id: ${{ vars.AZURE_CLIENT_ID }}
+          tenant-id: ${{ vars.AZURE_TENANT_ID }}
+          allow-no-subscriptions: true
+      # GitHub's token expires within minutes, so we exchange it for one of Azure Storage before the build.
+      - if: inputs.cloud == 'azure'
+        name: Get a token for Azure Storage
+        env:
+          ACCOUNT: ${{ vars.AZURE_STORAGE_ACCOUNT_NAME }}
+        run: |
+          token=$(az account get-access-token --resource https://storage.azure.com/ --query accessToken --output tsv)
+          echo "::add-mask::$token"
+          printf 'AZURE_STORAGE_TOKEN=%s\nAZURE_STORAGE_ACCOUNT_NAME=%s\n' "$token" "$ACCOUNT" >>"$GITHUB_ENV"
+
+      # A cancellation signals only the step's own process, and kills it after 10 seconds. That may be too soon for
+      # the cleanup, so the log names the folder.
+      - run: exec ./test bucket
+      - if: ${{ !cancelled() && hashFiles('target/bucket-report.md') != '' }}
+        name: Show the report
+        run: cat target/bucket-report.md >>"$GITHUB_STEP_SUMMARY"

@@ -1,0 +1,270 @@
+#!/usr/bin/env python3
+"""Tests `./test bucket` itself, on servers of this host: rehearsal.py PEERS [SCENARIO…]
+
+PEERS is the program of benches/peers. Its proxy counts the requests of each run, and gives a server the latency and
+the write limit of a cloud. `./test bucket-rehearsal` starts the emulators, and puts SeaweedFS's `weed` into PATH.
+"""
+
+import contextlib
+import json
+import os
+import re
+import secrets
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+from urllib.parse import parse_qsl, urlsplit
+
+import psutil
+
+ROOT = Path(__file__).resolve().parents[2]
+sys.path += [str(ROOT / "benches/crowds"), str(ROOT / "localstack")]
+
+import real as crowds
+import run
+import stores
+
+NO_DELAY = ["0"]
+# The user's prefix, and objects that must survive: in it, beside it, and of another run that is still going on.
+PREFIX = "prod"
+NEIGHBOURS = {"prod/x.lock", "prod/.leaselock/checked-1", "prod2", f"prod/leaselock-test-{'0' * 32}/x.lock"}
+
+
+def main():
+    scenarios = [refusals, secrets_in_errors, minio, azurite, seaweedfs, distant_gcs, counted_refusals, failure, ctrl_c]
+    by_name = {scenario.__name__: scenario for scenario in scenarios}
+    for name in sys.argv[2:] or by_name:
+        print(f"-- {name}", flush=True)
+        by_name[name]()
+
+
+# --- scenarios ---------------------------------------------------------------
+
+
+def refusals():
+    for url in ["", "locks", "s3://", "s3:/locks?aws_secret_access_key=hidden", "memory://", "file:///tmp"]:
+        code, output = finish(start(url))
+        assert code == os.EX_USAGE and "must name a bucket" in output, output
+        assert "== step" not in output and "hidden" not in output, output
+
+    with new_bucket(emulator("MINIO"), NO_DELAY) as bucket:
+        code, output = finish(start(f"{bucket.url}&aws_colour=red"))
+        assert code != 0 and "aws_colour" in output and "has not begun" in output, output
+
+        code, output = finish(start(bucket.url_without_keys()))
+        assert code != 0 and "AWS_ACCESS_KEY_ID" in output and "has not begun" in output, output
+        assert bucket.requests() == 0
+
+        code, output = finish(start(bucket.url.replace("secret_access_key=", "secret_access_key=wrong-")))
+        assert code != 0 and "has not begun" in output, output
+        bucket.assert_no_secret_in(output)
+
+
+def secrets_in_errors():
+    known = run.secrets_in("az://a?azure_storage_account_key=first%2Bkey&x=ordinary", {"AWS_SESSION_TOKEN": "2nd token"})
+    error = "first+key first%2Bkey ordinary 2nd token https://a/b?sv=1&sig=third <AWSAccessKeyId>fourth</AWSAccessKeyId>"
+    expected = "… … ordinary … https://a/b?sv=1&sig=… <AWSAccessKeyId>…</AWSAccessKeyId>"
+    assert run.without_secrets(error, known) == expected
+
+
+def minio():
+    """The credentials are in a profile, as those of many users are."""
+    with new_bucket(emulator("MINIO"), NO_DELAY) as bucket, tempfile.NamedTemporaryFile("w") as file:
+        file.write("[rehearsal]\n")
+        file.writelines(f"{name} = {value}\n" for name, value in bucket.options.items() if "access_key" in name)
+        file.flush()
+        login = {"AWS_SHARED_CREDENTIALS_FILE": file.name, "AWS_PROFILE": "rehearsal"}
+        assert_passes(start(bucket.url_without_keys(), login), bucket)
+
+
+def azurite():
+    with new_bucket(emulator("AZURITE"), NO_DELAY) as bucket:
+        assert_passes(start(bucket.url), bucket)
+
+
+def seaweedfs():
+    with run_seaweedfs() as server, new_bucket(server, NO_DELAY) as bucket:
+        assert_passes(start(bucket.url), bucket)
+
+
+def distant_gcs():
+    """The slowest store that the test is meant for: 300 ms for a request, and one write a second."""
+    with new_bucket(emulator("GCS"), ["300", "1", "429"]) as bucket:
+        report = assert_passes(start(bucket.url), bucket)
+    assert_limit(report, 1, refused_writes_count="No.")
+    fastest = re.search(r"\| conditional update \| \d+ of \d+ \| ([\d.]+) ms", report)
+    assert float(fastest[1]) >= 300
+
+
+def counted_refusals():
+    with new_bucket(emulator("GCS"), ["20", "3", "503", "count-refused"]) as bucket:
+        environment = os.environ | {"LEASELOCK_TEST_BUCKET": bucket.url.replace("?", f"/leaselock-test-{'1' * 32}?")}
+        program = run.PROGRAMS / "leaselock-bucket"
+        report = subprocess.check_output([program, "write-limit"], env=environment, text=True)
+        subprocess.run([program, "clean"], env=environment, check=True)
+    print(report)
+    assert_limit(report, 3, refused_writes_count="Yes.")
+
+
+def failure():
+    """The first part crashes, and leaves objects."""
+    with new_bucket(emulator("AZURITE"), ["300"]) as bucket:
+        test = start(bucket.url)
+        wait_until(lambda: bucket.keys() != NEIGHBOURS, test)
+        (doctor,) = psutil.Process(test.pid).children()
+        doctor.kill()
+        code, output = finish(test)
+        assert code == 1 and "Check of the store: FAILED" in output, output
+        assert "Cleanup: passed" in output and "deleted 0 objects" not in output, output
+
+
+def ctrl_c():
+    """The interruption comes when the most processes run."""
+    with new_bucket(emulator("AZURITE"), NO_DELAY) as bucket:
+        test = start(bucket.url)
+        wait_until(lambda: any("/chaos/" in key for key in bucket.keys()), test)
+        descendants = psutil.Process(test.pid).children(recursive=True)
+        os.killpg(test.pid, signal.SIGINT)
+        # An impatient second one must not end the cleanup.
+        next(line for line in test.stdout if "-- Cleanup" in line)
+        os.killpg(test.pid, signal.SIGINT)
+
+        code, output = finish(test)
+        assert code == 130 and "Chaos: not run" in output and "Cleanup: passed" in output, output
+        assert descendants and not any(process.is_running() for process in descendants)
+
+
+# --- running ./test bucket ---------------------------------------------------
+
+
+def start(url, login=None):
+    """Starts the test in a process group of its own, as a shell would, and without this user's credentials."""
+    environment = {name: value for name, value in os.environ.items() if not name.startswith(("AWS_", "LEASELOCK_"))}
+    environment |= {"AWS_CONFIG_FILE": os.devnull, "AWS_SHARED_CREDENTIALS_FILE": os.devnull}
+    # Nothing listens there, so the host has no role.
+    environment |= {"AWS_EC2_METADATA_SERVICE_ENDPOINT": "http://127.0.0.1:1"}
+    return subprocess.Popen(
+        [ROOT / "test", "bucket", url],
+        env=environment | (login or {}),
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        process_group=0,
+    )
+
+
+def finish(test):
+    """Returns the exit code and the output. The test limits the time of its parts itself."""
+    output = test.stdout.read()
+    return test.wait(), output
+
+
+def wait_until(condition, test):
+    while not condition():
+        assert test.poll() is None, finish(test)[1]
+        time.sleep(0.5)
+
+
+def assert_passes(test, bucket):
+    """Returns the report."""
+    code, output = finish(test)
+    print(f"{output}\nThe proxy has counted {bucket.requests():,} requests.", flush=True)
+    assert code == 0 and ": not run" not in output
+    bucket.assert_no_secret_in(output)
+    announced = re.search(r"up to about ([\d,]+) requests", output)
+    assert 0 < bucket.requests() <= int(announced[1].replace(",", ""))
+
+    report = output[output.index("## `./test bucket") :]
+    assert bucket.name not in report and "127.0.0.1" not in report
+    return report
+
+
+def assert_limit(report, writes_per_second, refused_writes_count):
+    # A stall of this host lowers the measured rates, so the upper end of the range may be below the limit.
+    assert float(re.search(r"take\?\*\* Between ([\d.]+) and", report)[1]) <= writes_per_second
+    assert f"count against the limit?** {refused_writes_count}" in report
+
+
+# --- servers -----------------------------------------------------------------
+
+
+class Bucket:
+    """A new bucket. We look into it with requests of our own, which do not go through the proxy."""
+
+    def __init__(self, server, address, proxy):
+        self.name = f"rehearsal-{secrets.token_hex(4)}"
+        self.proxy = proxy
+        self.scheme, _, _, query, _ = urlsplit(server)
+        self.options = dict(parse_qsl(query))
+        self.url = f"{self.scheme}://{self.name}/{PREFIX}?{query.replace(address, proxy)}"
+        self.client = {"s3": stores.S3, "az": stores.Azure, "gs": stores.Gcs}[self.scheme](self.name, self.options)
+        self.client.make_bucket()
+
+    def url_without_keys(self):
+        return re.sub(r"&aws_\w*access_key\w*=[^&]*", "", self.url)
+
+    def requests(self):
+        return crowds.count_requests(self.proxy).total()
+
+    def keys(self):
+        if self.scheme == "gs":
+            _, listing = stores.send(self.client.base, "GET", f"/storage/v1/b/{self.name}/o", {})
+            return {item["name"] for item in json.loads(listing)["items"]}
+        if self.scheme == "az":
+            _, listing = self.client.request("GET", f"/{self.name}", query=[("comp", "list"), ("restype", "container")])
+            return set(re.findall("<Name>([^<]*)", listing.decode()))
+        _, listing = self.client.request("GET", f"/{self.name}")
+        return set(re.findall("<Key>([^<]*)", listing.decode()))
+
+    def assert_no_secret_in(self, output):
+        (secret,) = (value for name, value in self.options.items() if name.endswith("_key"))
+        # The longest word of a secret is the same in every encoding of it.
+        assert max(re.findall(r"[\w-]+", secret), key=len) not in output
+
+
+@contextlib.contextmanager
+def new_bucket(server, proxy_arguments):
+    """Yields a bucket that has the neighbours. It must have these and nothing else at the end."""
+    address = re.search(r"127\.0\.0\.1:\d+", server)[0]
+    with crowds.run_proxy(sys.argv[1], address, proxy_arguments) as proxy:
+        bucket = Bucket(server, address, proxy)
+        # Just after its start, SeaweedFS can leave a write unanswered for longer than our client waits.
+        for key in [*NEIGHBOURS] * 3:
+            with contextlib.suppress(TimeoutError):
+                bucket.client.create(key)
+        assert bucket.keys() == NEIGHBOURS
+        yield bucket
+        assert bucket.keys() == NEIGHBOURS, bucket.keys()
+
+
+def emulator(name):
+    return os.environ[f"LEASELOCK_TEST_{name}"]
+
+
+@contextlib.contextmanager
+def run_seaweedfs():
+    """Yields the URL of a SeaweedFS that checks signatures."""
+    names = [f"{part}.port{protocol}" for part in ("s3", "master", "volume", "filer") for protocol in ("", ".grpc")]
+    ports = dict(zip(names, stores.free_ports(len(names)), strict=True))
+    url = stores.url("seaweedfs", ports["s3.port"])
+    options = dict(parse_qsl(urlsplit(url).query))
+    keys = {name.upper(): value for name, value in options.items() if "access_key" in name}
+
+    with tempfile.TemporaryDirectory() as folder, open(ROOT / "target/seaweedfs.log", "w") as log:
+        command = ["weed", "server", "-s3", "-ip=127.0.0.1", f"-dir={folder}", "-s3.port.iceberg=0"]
+        command += ["-volume.max=64", "-master.volumeSizeLimitMB=16"]
+        command += [f"-{part}.localSocket={folder}/{part}.sock" for part in ("s3", "filer")]
+        command += [f"-{name}={port}" for name, port in ports.items()]
+        with subprocess.Popen(command, env=os.environ | keys, cwd=folder, stdout=log, stderr=log) as server:
+            try:
+                stores.wait(url, 120, [server.pid])
+                yield url
+            finally:
+                server.kill()
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,367 @@
+#!/usr/bin/env python3
+"""Tests the bucket in LEASELOCK_TEST_BUCKET, below a fresh prefix. `./test bucket URL` calls this three times:
+
+    announce    refuses what cannot be the URL of a bucket, and says what a run sends; needs no build
+    connect     sends one listing, to try the credentials; needs only the command
+    run TESTS   runs all parts, deletes their objects and prints the report; TESTS is the program of tests/it
+
+Each part is another program, whose output we filter, because a store's errors can quote a key or a signed URL. The
+report never quotes an error. Exits with 1 if a part fails or objects are left, and with 130 after an interruption.
+"""
+
+import contextlib
+import dataclasses
+import datetime
+import json
+import os
+import re
+import secrets
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+from urllib.parse import unquote
+
+ROOT = Path(__file__).resolve().parents[2]
+PROGRAMS = ROOT / "target/debug"
+REPORT = ROOT / "target/bucket-report.md"
+SCHEMES = ["s3", "s3a", "gs", "az", "azure", "adl", "abfs", "abfss", "https"]
+
+# An estimate with a margin. `./test bucket-rehearsal` counts the requests of real runs, and compares them with it.
+REQUESTS = 12_000
+# For writes and listings, which are the dearest requests. The announcement names the source.
+DOLLARS_PER_REQUEST = 0.005 / 1000
+
+CROWD_SIZE = 16
+CHAOS_SECONDS = 75
+CONFORMANCE_TESTS_AT_ONCE = 4
+# The seconds after which a program counts as hung, and those that it has to end after SIGTERM. Chaos needs up to 65
+# to end its own processes.
+TIME_LIMIT = 600
+TERM_PATIENCE = 70
+
+# The conformance tests that cannot pass on every store that is fit, and why.
+SKIPPED_TESTS = {
+    "lease_without_auto_renewal_lasts_while_it_is_renewed": "stops the clock, so it would never repeat a throttled write",
+}
+LEFT_OUT = """\
+- Network faults and restarts of the store, because no proxy can read the encrypted connections to a real bucket.
+- Leases shorter than 6 s and renewals more often than about every 2 s, because an object may take one write a second.
+- Clocks that are more than 5 s off, under which temporary credentials could seem to have expired.
+- Pruning during chaos, and the limit on the wait after a crash.
+- Clients on several hosts or in several regions, which `leaselock doctor --meet` tests."""
+
+
+class Interrupted(Exception):
+    """A signal has asked us to stop."""
+
+
+class Unusable(Exception):
+    """No further part should run. The message is for the report."""
+
+
+@dataclasses.dataclass
+class Output:
+    """What a program has left, without secrets."""
+
+    code: int
+    stdout: str
+    stderr: str
+
+
+@dataclasses.dataclass
+class Section:
+    """The result of one part: "passed", "measured", "FAILED" or "not run", and the details in Markdown."""
+
+    result: str
+    text: str = ""
+
+
+def main():
+    url = os.environ.get("LEASELOCK_TEST_BUCKET", "")
+    match sys.argv[1:]:
+        case ["announce"]:
+            return announce(url)
+        case ["connect"]:
+            return Run(url).connect()
+        case ["run", tests]:
+            return Run(url).test(tests)
+    sys.exit(__doc__)
+
+
+def announce(url):
+    # We do not quote the URL, because a mistyped one may have a secret anywhere.
+    if not re.fullmatch(rf"({'|'.join(SCHEMES)})://[^/?#\s]+[^#]*", url):
+        say("usage: ./test bucket URL")
+        say("The URL must name a bucket, as in s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX.")
+        say("To test a directory, use `leaselock doctor`.")
+        return os.EX_USAGE
+    say(
+        f"This test sends up to about {REQUESTS:,} requests in about five minutes, after its build.\n"
+        f"They cost about ${REQUESTS * DOLLARS_PER_REQUEST:.2f} if all are priced as writes to S3 Standard in us-east-1: "
+        f"${DOLLARS_PER_REQUEST * 1000:g} for 1,000,\n"
+        "by AWS's price list of 2026-11-21 (https://aws.amazon.com/s3/pricing/). Other clouds, regions and\n"
+        "storage classes differ. It writes only below a new folder leaselock-test-…, and deletes its objects\n"
+        "at the end, also after Ctrl-C."
+    )
+    return 0
+
+
+class Run:
+    """One use of the bucket, below a prefix of its own."""
+
+    def __init__(self, url):
+        self.folder = f"leaselock-test-{secrets.token_hex(16)}"
+        location, mark, options = url.partition("?")
+        self.url = f"{location.rstrip('/')}/{self.folder}{mark}{options}"
+        self.secrets = secrets_in(url, os.environ)
+        self.is_interrupted = False
+        self.wants_bare_etags = False
+
+        # The user's own settings of leaselock could name another store, or change what the tests assume.
+        self.environment = {name: value for name, value in os.environ.items() if not name.startswith("LEASELOCK_")}
+        # Arguments would show the URL's secrets to every user of the host.
+        self.environment.update(LEASELOCK_TEST_BUCKET=self.url, LEASELOCK_STORE=self.url, LEASELOCK_CONFIG="")
+
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+            # Under nohup, a hangup is to be ignored.
+            if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:
+                signal.signal(number, self.on_signal)
+
+    def on_signal(self, _number, _frame):
+        # An exception from here could come between the start of a program and its bookkeeping, or in the cleanup.
+        self.is_interrupted = True
+
+    def connect(self):
+        try:
+            listing = self.call([PROGRAMS / "leaselock", "ls"])
+        except Interrupted:
+            return 130
+        if listing.code != 0:
+            say("The bucket cannot be listed, so the test has not begun, and has written nothing.")
+        return listing.code
+
+    def test(self, tests):
+        parts = {
+            "Check of the store": self.check_store,
+            "Latencies": lambda: self.measure("latencies"),
+            "Writes to one object": lambda: self.measure("write-limit"),
+            "Conformance tests": lambda: self.run_conformance(tests),
+            "Crowds": self.run_crowds,
+            "Chaos": self.run_chaos,
+        }
+        sections = {title: Section("not run") for title in parts}
+        say(f"Testing below the folder {self.folder}. If this process is killed, delete that folder.")
+        try:
+            for title, part in parts.items():
+                say(f"-- {title}")
+                try:
+                    sections[title] = part()
+                except Unusable as error:
+                    sections[title] = Section("FAILED", str(error))
+                    break
+        except Interrupted:
+            say("Interrupted.")
+        finally:
+            sections["Cleanup"] = self.clean()
+
+        report = write_report(self.url.partition(":")[0], sections)
+        REPORT.write_text(report)
+        say(f"The report is also in {REPORT.relative_to(ROOT)}.\n")
+        say(report, file=sys.stdout)
+        if self.is_interrupted:
+            return 130
+        return int(any(section.result == "FAILED" for section in sections.values()))
+
+    # --- the parts -----------------------------------------------------------
+
+    def check_store(self):
+        doctor = self.call([PROGRAMS / "leaselock", "doctor", "--json"])
+        findings = json.loads(doctor.stdout)["findings"] if doctor.stdout else []
+        table = "| step of `leaselock doctor` | result |\n| --- | --- |\n"
+        for finding in findings:
+            if finding["verdict"] == "passed":
+                table += f"| {finding['check']} | {finding['seen']} |\n"
+            else:
+                # What it has seen may be the store's error, with the names of accounts and hosts.
+                say(f"{finding['check']}: {finding['seen']}")
+                risk = f"; risk: {finding['consequence']}" if finding["consequence"] else ""
+                table += f"| {finding['check']} | **{finding['verdict']}**{risk} |\n"
+
+        if doctor.code != 0:
+            raise Unusable(table)
+        if not any(finding["check"] == "delete it" and finding["verdict"] == "passed" for finding in findings):
+            raise Unusable(f"{table}\nThe other parts could not have deleted their objects.")
+        self.wants_bare_etags = any("without its quotes" in finding["seen"] for finding in findings)
+        return Section("passed", table)
+
+    def without_dialect(self):
+        """The result of a part that does without the library's check, if the store needs what that finds out."""
+        return Section("not run", "This part sends ETags with their quotes, which this store does not accept.")
+
+    def measure(self, what):
+        if self.wants_bare_etags:
+            return self.without_dialect()
+        measurement = self.call([PROGRAMS / "leaselock-bucket", what])
+        return Section("measured" if measurement.code == 0 else "FAILED", measurement.stdout)
+
+    def run_conformance(self, tests):
+        if self.wants_bare_etags:
+            return self.without_dialect()
+        module = "conformance::bucket::"
+        listed = self.call([tests, "--list", "--ignored", module])
+        names = [name for name in re.findall(rf"{module}(\w+): test", listed.stdout) if name not in SKIPPED_TESTS]
+
+        # Each test has a process of its own, as under nextest.
+        commands = [[tests, "--ignored", "--exact", module + name] for name in names]
+        outputs = self.call_all(commands, at_once=CONFORMANCE_TESTS_AT_ONCE)
+        failed = [name for name, output in zip(names, outputs, strict=True) if "ok. 1 passed" not in output.stdout]
+        lines = [f"{len(names) - len(failed)} of {len(names)} tests passed.\n"]
+        lines += [f"- **Failed:** `{name}`" for name in failed]
+        lines += [f"- Left out: `{name}` {reason}." for name, reason in SKIPPED_TESTS.items()]
+        return Section("passed" if names and not failed else "FAILED", "\n".join(lines))
+
+    def run_crowds(self):
+        script = ROOT / "benches/crowds/real.py"
+        crowds = self.call([sys.executable, script, "--bucket", "--size", str(CROWD_SIZE), "--limit", "180"])
+        return Section("passed" if crowds.code == 0 else "FAILED", f"```text\n{crowds.stdout}```")
+
+    def run_chaos(self):
+        options = ["--store", "bucket", "--seconds", str(CHAOS_SECONDS), "--command", PROGRAMS / "leaselock"]
+        chaos = self.call([PROGRAMS / "leaselock-chaos", *options])
+        # The violations quote the logs of commands, so the report has only the table and the line of counts.
+        table = chaos.stdout.partition("\n\n")[0]
+        counts = "".join(re.findall(r"^bucket: (.*); 0 restarts", chaos.stdout, re.MULTILINE))
+        text = f"Processes were killed and frozen for {CHAOS_SECONDS} s: {counts}.\n\n```text\n{table}\n```"
+        return Section("passed" if chaos.code == 0 else "FAILED", text)
+
+    def clean(self):
+        say("-- Cleanup")
+        cleanup = self.call([PROGRAMS / "leaselock-bucket", "clean"], is_interruptible=False)
+        if cleanup.code != 0:
+            return Section("FAILED", f"Objects may be left below the folder `{self.folder}`. Please delete them.")
+        return Section("passed", f"The test {cleanup.stdout.strip()}, and its folder is empty.")
+
+    # --- running programs ----------------------------------------------------
+
+    def call(self, command, is_interruptible=True):
+        return self.call_all([command], at_once=1, is_interruptible=is_interruptible)[0]
+
+    def call_all(self, commands, at_once, is_interruptible=True):
+        """Returns the outputs, and shows those of failures. No program is left running, even after an exception."""
+        programs = []
+        try:
+            while True:
+                if self.is_interrupted and is_interruptible:
+                    raise Interrupted
+                running = [program for program in programs if program.is_running()]
+                if len(programs) < len(commands) and len(running) < at_once:
+                    programs.append(Program(commands[len(programs)], self.environment))
+                    continue
+                if not running:
+                    break
+                for program in running:
+                    if time.monotonic() > program.deadline:
+                        say(f"Stopping a program that has not ended in {TIME_LIMIT} s.")
+                        program.stop()
+                time.sleep(0.05)
+        finally:
+            for program in programs:
+                program.stop()
+
+        outputs = [program.output(self.secrets) for program in programs]
+        for output in outputs:
+            if output.code != 0:
+                say((output.stdout + output.stderr).strip())
+        return outputs
+
+
+class Program:
+    """A program in a session of its own, so that Ctrl-C reaches only us, and cannot end the cleanup."""
+
+    def __init__(self, command, environment):
+        self.deadline = time.monotonic() + TIME_LIMIT
+        self.stdout = tempfile.TemporaryFile()
+        self.stderr = tempfile.TemporaryFile()
+        self.process = subprocess.Popen(
+            command,
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            stdout=self.stdout,
+            stderr=self.stderr,
+            start_new_session=True,
+        )
+
+    def is_running(self):
+        return self.process.poll() is None
+
+    def stop(self):
+        for number in (signal.SIGTERM, signal.SIGKILL):
+            if self.is_running():
+                os.killpg(self.process.pid, number)
+                with contextlib.suppress(subprocess.TimeoutExpired):
+                    self.process.wait(TERM_PATIENCE)
+
+    def output(self, known_secrets):
+        def read(file):
+            with file:
+                file.seek(0)
+                return without_secrets(file.read().decode(errors="replace"), known_secrets)
+
+        return Output(self.process.returncode, read(self.stdout), read(self.stderr))
+
+
+def secrets_in(url, environment):
+    """The values of the options and variables whose names suggest a secret, the longest first."""
+    options = [option.partition("=")[::2] for option in url.partition("?")[2].split("&")]
+    found = set()
+    for name, value in [*options, *environment.items()]:
+        if re.search("key|secret|token|password|sas|sig|connection_string", name, re.IGNORECASE):
+            found |= {value, unquote(value)}
+    # A short value, such as `true`, would also match ordinary words.
+    return sorted((value for value in found if len(value) >= 8), key=len, reverse=True)
+
+
+def without_secrets(text, known_secrets):
+    for secret in known_secrets:
+        text = text.replace(secret, "…")
+    # Credentials may also come from files and token services. Errors show those in signed URLs, and S3 repeats a
+    # request whose signature it has refused.
+    text = re.sub(r"(?i)\b(sig|signature|credential|security-token)([=:])[^&\s<\"\\]+", r"\1\2…", text)
+    return re.sub(r"<(AWSAccessKeyId|SignatureProvided|CanonicalRequestBytes|Token-0)>[^<]*", r"<\1>…", text)
+
+
+def write_report(scheme, sections):
+    version = subprocess.run([PROGRAMS / "leaselock", "--version"], capture_output=True, text=True, check=True).stdout
+    today = datetime.datetime.now(datetime.UTC).date()
+    lines = [
+        f"## `./test bucket {scheme}://…` on {today}",
+        "",
+        f"{version.strip()}{describe_commit()}. The store, its region, and where the test ran: *please fill in*.",
+    ]
+    for title, section in sections.items():
+        lines += ["", f"### {title}: {section.result}"]
+        if section.text:
+            lines += ["", section.text.strip()]
+    lines += ["", "### Left out", "", LEFT_OUT]
+    return "\n".join(lines) + "\n"
+
+
+def describe_commit():
+    try:
+        commit = subprocess.check_output(["git", "describe", "--always", "--dirty"], cwd=ROOT, stderr=subprocess.DEVNULL)
+    except (OSError, subprocess.CalledProcessError):
+        return ""
+    return f", commit {commit.decode().strip()}"
+
+
+def say(text, file=sys.stderr):
+    # After a hangup, or a Ctrl-C that has ended `tee`, the cleanup must still run.
+    with contextlib.suppress(OSError):
+        print(text, file=file, flush=True)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

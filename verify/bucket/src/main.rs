@@ -1,0 +1,43 @@
+//! The parts of `./test bucket` that need raw requests, without the library's retries and pacing.
+//!
+//! `run.py` starts this program with the URL of a fresh prefix in `LEASELOCK_TEST_BUCKET`. The
+//! measurements print a section of the report, in Markdown. Errors go to standard error, and may
+//! quote a signed URL, so `run.py` filters them.
+
+#![allow(clippy::disallowed_methods, reason = "measures a real store in real time")]
+
+use std::process::ExitCode;
+
+use leaselock_test_support::emulators::Backend;
+
+use crate::prefix::{Result, TestPrefix};
+
+mod latencies;
+mod prefix;
+mod write_limit;
+
+const USAGE: &str = "usage: LEASELOCK_TEST_BUCKET=URL leaselock-bucket latencies|write-limit|clean";
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> ExitCode {
+    match run().await {
+        Ok(text) => {
+            println!("{text}");
+            ExitCode::SUCCESS
+        }
+        Err(error) => {
+            eprintln!("leaselock-bucket: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+async fn run() -> Result<String> {
+    let prefix = TestPrefix::open(&Backend::Bucket.url().ok_or(USAGE)?)?;
+    match std::env::args().nth(1).as_deref() {
+        Some("latencies") => latencies::measure(&prefix).await,
+        Some("write-limit") => write_limit::measure(&prefix).await,
+        Some("clean") => Ok(format!("deleted {} objects", prefix.delete_all().await?)),
+        _ => Err(USAGE.into()),
+    }
+}
