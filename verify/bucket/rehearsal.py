@@ -249,7 +249,7 @@ def run_seaweedfs():
     """Yields the URL of a SeaweedFS that checks signatures."""
     names = [f"{part}.port{protocol}" for part in ("s3", "master", "volume", "filer") for protocol in ("", ".grpc")]
     ports = dict(zip(names, stores.free_ports(len(names)), strict=True))
-    url = stores.url("seaweedfs", ports["s3.port"])
+    url = stores.url("seaweedfs", ports["s3.port"], secret_key=secrets.token_hex(16))
     options = dict(parse_qsl(urlsplit(url).query))
     keys = {name.upper(): value for name, value in options.items() if "access_key" in name}
 
