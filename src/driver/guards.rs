@@ -1,4 +1,4 @@
-//! The list of all guards of a store.
+//! The list of all guards of a store, except those of its tickets.
 //!
 //! Guards belong to the program, but a shutdown and the end of a session have to reach them without
 //! its help. The list has only weak references, so dropping a guard works as if it were not listed.
@@ -105,7 +105,10 @@ impl GuardList {
         &self,
         is_chosen: impl Fn(Kind, &LeaseState) -> bool,
     ) -> ShutdownReport {
-        let mut replies = Vec::new();
+        // Every guard must stop trusting its lease before any release is sent, because the next
+        // holder may start as soon as that is applied. One release can free the locks of several
+        // guards: that of a shard worker frees all its shards.
+        let mut ended = Vec::new();
         for guard in self.copy() {
             // If its state or its backend is gone, the guard was dropped or detached, and is not
             // ours to release.
@@ -114,23 +117,34 @@ impl GuardList {
                 continue;
             }
             let Some(backend) = guard.backend.upgrade() else { continue };
+            let beginning = state.begin_release();
+            ended.push((state, backend, beginning));
+        }
 
-            // The guard must stop trusting its lease before the release is sent, because the next
-            // holder may start as soon as that is applied. The release is not `Started` if the
-            // lease was lost or released before. Unless it was broken, there is then nothing for us
-            // to send.
-            if state.begin_release() == BeginRelease::Started {
-                let (reply_to, reply) = oneshot::channel();
-                let release = GuardCommand::Release(ReleaseKind::Release, Some(reply_to));
-                backend.submit(release, Spawn::Background);
-                replies.push(reply);
-            } else if state.acknowledge_break() {
-                // A broken guard is lost, and does not count. But its entry is still in the record,
-                // and waiters would have to wait for it to expire (hazard H47). We need no outcome
-                // for the report. A shutdown still waits for this write, as for all that a record
-                // has left.
-                let release = GuardCommand::Release(ReleaseKind::Release, None);
-                backend.submit(release, Spawn::Background);
+        let mut replies = Vec::new();
+        for (state, backend, beginning) in ended {
+            match beginning {
+                BeginRelease::Started => {
+                    let (reply_to, reply) = oneshot::channel();
+                    let release = GuardCommand::Release(ReleaseKind::Release, Some(reply_to));
+                    backend.submit(release, Spawn::Background);
+                    replies.push(reply);
+                }
+                BeginRelease::AlreadyReleased => {}
+                BeginRelease::Lost(_) => {
+                    if state.acknowledge_break() {
+                        // A broken guard is lost, and does not count. But its entry is still in the
+                        // record, and waiters would have to wait for it to expire (hazard H47). We
+                        // need no outcome for the report. A shutdown still waits for this write, as
+                        // for all that a record has left.
+                        let release = GuardCommand::Release(ReleaseKind::Release, None);
+                        backend.submit(release, Spawn::Background);
+                    } else {
+                        // An overdue guard is only lost now. Unless its record hears of that, the
+                        // guard's ticket goes on being renewed.
+                        backend.handle_loss();
+                    }
+                }
             }
         }
 

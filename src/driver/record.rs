@@ -1007,7 +1007,15 @@ impl LockedRecord<'_> {
             can_detach: session.is_none() && !request.can_hand_off(),
             has_released: AtomicBool::new(false),
         };
-        record.services().guards.new_guard(request.kind, state, Arc::new(backend))
+        let backend = Arc::new(backend);
+
+        // A shutdown releases every listed guard. But only the machine of a ticket's lock knows
+        // whether the ticket may go. If the release of its holder has failed, it has to expire, or
+        // the next holder would not learn that this hold has ended badly.
+        if key::ticket_at(record.key()).is_some() {
+            return LockGuard { state, backend };
+        }
+        record.services().guards.new_guard(request.kind, state, backend)
     }
 }
 

@@ -28,9 +28,9 @@ pub(crate) trait LeaseBackend: fmt::Debug + Send + Sync {
 
     /// Tells the backend that the lease was lost, so that it can remove an entry that a session
     /// would otherwise keep alive (hazard H36). A lost guard submits nothing by itself, unless it
-    /// was broken. The driver calls this when the session comes back from a pause, and when such a
-    /// guard is dropped. The default does nothing, which suits a shard, which has no entry of its
-    /// own, and a quorum, whose task watches the lease itself.
+    /// was broken. The driver calls this when the session comes back from a pause, when such a
+    /// guard is dropped, and at a shutdown. The default does nothing, which suits a shard, which
+    /// has no entry of its own, and a quorum, whose task watches the lease itself.
     fn handle_loss(&self) {}
 
     /// Whether the lease belongs to this guard alone, so that another process can resume it. That

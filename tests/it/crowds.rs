@@ -10,8 +10,8 @@ use futures::future::{join_all, try_join_all};
 use leaselock::clock::Clock as _;
 use leaselock::internals::record::{Record, Ticket};
 use leaselock::{
-    Break, EndReason, ErrorKind, LockGuard, LockState, LossReason, ReleaseOutcome, Result, Store,
-    TaskRuntime,
+    Break, EndReason, ErrorKind, LeasePhase, LockGuard, LockState, LossReason, ReleaseOutcome,
+    Result, Store, TaskRuntime,
 };
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::ManualClock;
@@ -342,6 +342,57 @@ async fn waiter_that_left_does_not_hide_an_earlier_crash() {
     assert!(history.iter().any(|hold| hold.ended == EndReason::Abandoned), "{history:?}");
     let previous = guard.previous().expect("has one");
     assert_eq!((previous.token, previous.ended), (crashed.token(), EndReason::Expired));
+}
+
+/// Without its ticket, the entry would count as one that no work had ever used.
+#[tokio::test]
+async fn shutdown_leaves_the_ticket_of_a_holder_that_could_not_release() {
+    let world = World::new();
+    let (_holder, first) = world.holder().await;
+    let records = CountingStore::new(world.objects.as_store()).ignoring(".leaselock/");
+    let store = world.clock.process(records.as_store()).seed(99).open().await.expect("opens");
+    let lock = store.lock("x").fair();
+    let waiting = tokio::spawn(async move { lock.acquire().await });
+    world.pass(SECOND).await;
+    world.release(first).await;
+    let guard = world.within(5 * SECOND, waiting).await.expect("no panic").expect("acquires");
+    assert!(world.record().holders[0].ticket.is_some());
+
+    records.fail_next_puts(u64::MAX, FailKind::BeforeDenied);
+    let report = world.within(2 * TTL, store.shutdown()).await;
+    assert_eq!(report.unconfirmed, 1);
+
+    let lock = world.process().await.store.lock("x");
+    let next = world.within(2 * TTL, lock.acquire()).await.expect("takes over");
+    let previous = next.previous().expect("has one");
+    assert_eq!((previous.token, previous.ended), (guard.token(), EndReason::Expired));
+}
+
+#[tokio::test]
+async fn shutdown_stops_the_ticket_of_readers_that_are_overdue() {
+    let world = World::new();
+    let process = world.process().await;
+    let table = process.store.rwlock("x");
+    let reading = try_join_all((0..6).map(|_| table.read()));
+    let readers = world.within(5 * SECOND, reading).await.expect("is free");
+    let under_ticket = readers.iter().find(|reader| reader.watch().is_under_session());
+    let under_ticket = under_ticket.expect("six readers are a crowd");
+    for reader in &readers {
+        reader.allow_pause(100 * TTL);
+    }
+    world.pass(TTL / 2).await;
+    process.crash();
+    world.pass(TTL).await;
+    assert!(!under_ticket.is_held());
+    assert_eq!(under_ticket.watch().status().phase, LeasePhase::AtRisk);
+
+    world.within(2 * TTL, process.store.shutdown()).await;
+    // Attempts to remove the entries may outlast the shutdown for a while.
+    world.pass(2 * TTL).await;
+
+    process.objects.reset();
+    world.pass(2 * TTL).await;
+    assert_eq!(process.objects.counts().writes(), 0);
 }
 
 #[tokio::test]

@@ -396,6 +396,22 @@ async fn worker_that_is_shut_down_in_a_crowd_does_not_count_as_crashed() {
     assert_eq!(group.record().await.history[0].ended, EndReason::Released);
 }
 
+/// Other members may take the shards as soon as the store has applied that write.
+#[tokio::test]
+async fn shutdown_ends_the_shards_before_it_gives_up_the_membership() {
+    let group = Group::new(1);
+    let store = group.process().await;
+    let mut worker = group.clock.passing(store.shards("x", 1).join()).await.expect("joins");
+    let shard = group.clock.passing(worker.next()).await.expect("is a member");
+
+    let held_at_writes = Arc::new(Mutex::new(Vec::new()));
+    let observed = Arc::clone(&held_at_writes);
+    group.objects.on_put(move |_, _, _| observed.lock().expect("no panic").push(shard.is_held()));
+    group.clock.passing(store.shutdown()).await;
+
+    assert_eq!(*held_at_writes.lock().expect("no panic"), [false]);
+}
+
 #[tokio::test]
 async fn label_that_is_too_long_for_a_ticket_is_not_cut() {
     let label = "/".repeat(128);

@@ -119,6 +119,13 @@ impl LocalShards {
         }
     }
 
+    /// Ends the guards of all held shards, although the user has not finished them.
+    pub(super) fn end_guards(&self) {
+        for shard in self.held.values() {
+            let _ = shard.state.begin_release();
+        }
+    }
+
     /// Notes that a guard has ended, so that the next write gives its shard up.
     pub(super) fn on_guard_ended(&mut self, guard: GuardId, reply: ReleaseReply) {
         // A guard that had lost its shard must not give it up: a newer guard may have it by now.

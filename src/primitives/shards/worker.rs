@@ -328,6 +328,10 @@ impl WorkerTask {
         // A successful write has completed these releases already, so any that remain were not
         // written.
         self.shards.complete_releases(ReleaseOutcome::Unconfirmed);
+
+        // A shutdown may get us here before it has ended the guards of our shards. Other members
+        // can take those as soon as our entry has gone, so no guard may still claim to be held.
+        self.shards.end_guards();
         let _ = self.membership.release().await;
 
         // The program may exit as soon as we reply. A ticket that it left behind would look like a
