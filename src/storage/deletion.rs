@@ -7,17 +7,16 @@
 
 use std::time::Duration;
 
+use object_store::PutMode;
 use object_store::path::Path;
-use object_store::{ObjectMeta, PutMode};
 
 use crate::record::key;
-use crate::runtime::clock::WallTime;
 use crate::storage::RecordStore;
 use crate::storage::conditional_delete::DeleteTarget;
 use crate::storage::outcome::{Read, RetryPolicy};
 use crate::storage::retry::Retries;
 use crate::storage::transport::error::RequestError;
-use crate::storage::version::{Version, last_modified};
+use crate::storage::version::Version;
 use crate::types::error::{Error, ErrorKind, Result};
 
 /// The timeout of each request. No lease depends on these requests, so they can be patient.
@@ -109,11 +108,6 @@ impl RecordStore {
             return Err(Error::new(ErrorKind::Internal, message));
         }
         self.with_retries(|timeout| self.transport.delete(key, timeout)).await
-    }
-
-    /// When a listed object was written by the store's clock, if the listing says.
-    pub(crate) fn listed_time(object: &ObjectMeta) -> Option<WallTime> {
-        last_modified(object)
     }
 
     /// The limits for the attempts of one request that begins now.

@@ -89,7 +89,7 @@ pub(crate) use crate::storage::transport::queue::Priority;
 pub(crate) use crate::storage::transport::rtt::MIN_TIMEOUT as USUAL_REQUEST;
 use crate::storage::transport::{FetchedObject, Transport, uncached};
 pub use crate::storage::version::Version;
-use crate::storage::version::last_modified;
+pub(crate) use crate::storage::version::last_modified;
 use crate::types::error::{Error, ErrorKind, Result};
 use crate::types::holder::{HolderId, Nonce};
 use crate::types::token::FencingToken;

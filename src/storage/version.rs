@@ -106,7 +106,7 @@ impl From<Version> for UpdateVersion {
 ///
 /// `object_store` reports a missing header as the year 1970. If we believed that, every lease would
 /// seem to have expired half a century ago, and be taken over at once (hazard H23).
-pub(super) fn last_modified(meta: &ObjectMeta) -> Option<WallTime> {
+pub(crate) fn last_modified(meta: &ObjectMeta) -> Option<WallTime> {
     // Any limit between 1970 and the first real write would do.
     const YEAR_2000: WallTime = WallTime::from_micros(946_684_800_000_000);
 

@@ -313,8 +313,16 @@ async fn ticket_that_shows_a_crash_stays_with_its_record() {
         let report = prune(&bucket, options().payloads(true)).await;
         assert_eq!(report.kept, counts([(KeptReason::Crashed, 2)]));
     }
-    prune(&bucket, everything()).await;
+    // Crashes may go now, but the record stays for its payload.
+    let before = bucket.keys();
+    let report = prune(&bucket, options().crashes(true)).await;
+    assert_eq!(report.kept, counts([(KeptReason::Payload, 1)]));
+    assert_eq!(bucket.keys(), before);
 
+    for options in [everything().dry_run(true), everything()] {
+        let report = prune(&bucket, options).await;
+        assert_eq!(report.deleted, counts([(PrunedKind::Lock, 1), (PrunedKind::Ticket, 1)]));
+    }
     assert_eq!(bucket.keys(), [""; 0]);
 }
 

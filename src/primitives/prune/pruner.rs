@@ -1,5 +1,6 @@
 //! Prunes one object: reads it, has the protocol decide, and deletes it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,11 +18,11 @@ use crate::protocol::expiry::{SessionStatus, Sessions, StoreTime, session};
 use crate::protocol::latch::is_open;
 use crate::protocol::prune::{KeptReason, Rules, Verdict, decide};
 use crate::record::key::{self, OwnObject};
-use crate::record::{Kind, Mode, Record, Ticket};
+use crate::record::{HolderEntry, Kind, Mode, Record, Ticket};
 use crate::runtime::mutex::Mutex;
 use crate::storage::deletion::Deletion;
 use crate::storage::deletion_check::DeletionCheck;
-use crate::storage::{Read, RecordStore, StoreTimeBounds};
+use crate::storage::{Read, RecordStore, StoreTimeBounds, last_modified};
 use crate::types::error::{ErrorKind, Result};
 use crate::types::holder::{HolderId, Nonce};
 
@@ -111,6 +112,7 @@ impl Pruner {
         // The record goes first. Arrivals without it count for no other latch (hazard H57), whereas
         // a latch that stayed without its arrivals would never open.
         self.delete_arrivals(&arrivals).await?;
+        self.delete_tickets_of_holders(key, record).await?;
 
         Ok(Fate::Deleted(match record.kind {
             Kind::Once => PrunedKind::Once,
@@ -205,20 +207,50 @@ impl Pruner {
         }
 
         // An entry whose ticket is gone counts as released or abandoned. So the dead ticket of a holder
-        // is the only trace of its crash.
+        // is the only trace of its crash. Even if crashes may go, the record may stay for another
+        // reason, and its history would then be wrong. Such a ticket only goes after its record.
         let state = self.read_session(&listed.location).await?;
         let is_dead =
             matches!(state, SessionState::Expired(_) | SessionState::Ended { stays: None, .. });
         if is_dead
-            && !self.rules.crashes
             && let Some(found) = self.store().read_candidate(lock).await?
             && found.read.record.is_some_and(|record| record.has_entry_under(ticket.id))
         {
-            return Ok(Fate::Kept(KeptReason::Crashed));
+            return Ok(match (self.rules.crashes, &self.check.unfit) {
+                (false, _) => Fate::Kept(KeptReason::Crashed),
+                (true, Some(_)) => Fate::Kept(KeptReason::UnfitStore),
+                (true, None) => Fate::LeftToRecord,
+            });
         }
 
         let record = self.lock_at(lock)?.session(&ticket.address());
         self.end_and_delete(record, state, PrunedKind::Ticket).await
+    }
+
+    /// Deletes the ended tickets of the entries in `record`, which has just been deleted at the key
+    /// `lock`, and counts them.
+    async fn delete_tickets_of_holders(&self, lock: &Path, record: &Record) -> Result<()> {
+        // A set, because the readers of one process share a ticket.
+        let mut tickets = BTreeSet::new();
+        for address in record.holders.iter().filter_map(HolderEntry::session_address) {
+            if address.ticket.is_some() {
+                tickets.insert(key::session_key(&self.store().prefix, lock, &address));
+            }
+        }
+
+        for key in tickets {
+            let has_ended = match self.read_session(&key).await? {
+                SessionState::Ended { .. } => true,
+                // A dry run has only pretended to end it.
+                SessionState::Expired(_) => self.is_dry_run,
+                SessionState::Absent | SessionState::MayBeLive(_) => false,
+            };
+            if has_ended {
+                self.delete_own_object(&key).await?;
+                self.progress.count(Fate::Deleted(PrunedKind::Ticket));
+            }
+        }
+        Ok(())
     }
 
     async fn read_session(&self, key: &Path) -> Result<SessionState> {
@@ -339,7 +371,7 @@ impl Pruner {
     /// because it has to agree to every deletion.
     fn is_listed_as_young(&self, listed: &ObjectMeta) -> bool {
         let now = self.store().clock.now().wall;
-        let written = RecordStore::listed_time(listed);
+        let written = last_modified(listed);
         written.is_some_and(|written| now.since(written) < self.rules.older_than)
     }
 

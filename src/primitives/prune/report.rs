@@ -120,7 +120,7 @@ impl PruneProgress {
             Fate::Deleted(kind) => *report.deleted.entry(kind).or_default() += 1,
             Fate::Kept(reason) => *report.kept.entry(reason).or_default() += 1,
             Fate::Unknown => report.unknown += 1,
-            Fate::Absent => {}
+            Fate::Absent | Fate::LeftToRecord => {}
         }
     }
 }
@@ -134,6 +134,8 @@ pub(super) enum Fate {
     Unknown,
     /// It has gone since it was listed.
     Absent,
+    /// It is the ticket of a crashed holder, which is deleted and counted if the lock's record is.
+    LeftToRecord,
 }
 
 fn message_or_null<S: Serializer>(error: &Option<Error>, serializer: S) -> Result<S::Ok, S::Error> {
