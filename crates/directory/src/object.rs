@@ -455,7 +455,7 @@ fn inherit_owner(path: &Path, parent: &Metadata) -> io::Result<()> {
 }
 
 /// Removes temporary names that killed processes left in `directory`. `now` is the file system's time in
-/// seconds since the epoch.
+/// seconds since the epoch. It fails if one of them may have stayed, because a deletion relies on that.
 pub(crate) fn sweep(directory: &Path, now: i64) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
@@ -463,17 +463,27 @@ pub(crate) fn sweep(directory: &Path, now: i64) -> io::Result<()> {
         let is_temporary = name
             .to_str()
             .is_some_and(|name| name.starts_with(RESERVED) && name.ends_with(TEMPORARY));
-        let is_old = |meta: Metadata| meta.mtime() < now.saturating_sub(STALE_SECONDS);
-        if !is_temporary || !entry.metadata().is_ok_and(is_old) {
+        if !is_temporary {
             continue;
         }
-        tracing::debug!(path = %entry.path().display(), "removing what a killed process left");
-        // The rename takes it away in one step. Its creator may only be frozen, and must not publish it half
-        // removed.
-        let aside = Staged::new(directory);
-        let _ = fs::rename(entry.path(), &aside.path);
+        match remove_if_stale(&entry, directory, now) {
+            // Its creator or another sweep has been faster.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            result => result?,
+        }
     }
     Ok(())
+}
+
+fn remove_if_stale(entry: &fs::DirEntry, directory: &Path, now: i64) -> io::Result<()> {
+    if entry.metadata()?.mtime() >= now.saturating_sub(STALE_SECONDS) {
+        return Ok(());
+    }
+    tracing::debug!(path = %entry.path().display(), "removing what a killed process left");
+    // The rename takes it away in one step. Its creator may only be frozen, and must not publish it half
+    // removed.
+    let aside = Staged::new(directory);
+    fs::rename(entry.path(), &aside.path)
 }
 
 pub(crate) fn sync(directory: &Path) -> io::Result<()> {
