@@ -43,8 +43,9 @@ pub(super) async fn open(
         let began = store.clock.now();
         let session = open_at(driver.session_record(id)?, id, options, wait).await?;
 
-        // While we were paused, a pruner may have ended and deleted the session, and we would have
-        // created it again. The pruner takes that end for final, and would remove entries under it.
+        // If we were paused after a creation that got no response, a pruner may have ended and deleted
+        // the session, and our retry would have created it again. The pruner takes that end for final,
+        // and would remove entries under it.
         if store.clock.now().since(began) < late_creation::MAX_DELAY {
             return Ok(session);
         }

@@ -320,7 +320,9 @@ impl RecordMachine {
                 &mut self.outbox,
             );
             self.pass_on_ticket_ends();
-            self.tickets.delete_expiring(self.snapshot.record(), !self.leases.is_empty());
+            // A renewal that was in flight when its lease was lost may move the entry off its ticket.
+            let expects_news = !self.leases.is_empty() || self.in_flight.is_writing();
+            self.tickets.delete_expiring(self.snapshot.record(), expects_news);
 
             let is_used = |id| self.acquirers.uses_ticket(id) || self.leases.uses_ticket(id);
             for id in self.tickets.close_unused(is_used, &mut self.outbox) {

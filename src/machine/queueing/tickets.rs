@@ -207,18 +207,18 @@ impl OwnTickets {
 
     /// Lets `close_unused` delete the tickets that we have left to expire, once `record` has no entry
     /// under them any more, as after the release of a broken lease. Such a ticket would look like the
-    /// oldest waiter for the rest of its TTL. Without `has_leases`, we will learn nothing more of the
-    /// record, and forget the others.
+    /// oldest waiter for the rest of its TTL. Without `expects_news`, we will learn nothing more of
+    /// the record, and forget the others.
     pub(in crate::machine) fn delete_expiring(
         &mut self,
         record: Option<&Record>,
-        has_leases: bool,
+        expects_news: bool,
     ) {
         let is_free = |ticket: &mut Ticket| record.is_some_and(|it| !it.has_entry_under(ticket.id));
         for ticket in self.expiring.extract_if(.., is_free) {
             self.tickets.push(OwnTicket::new(ticket, Stage::Failed));
         }
-        if !has_leases {
+        if !expects_news {
             self.expiring.clear();
         }
     }

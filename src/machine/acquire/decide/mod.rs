@@ -344,6 +344,7 @@ impl Decider<'_> {
         }
         // An ambiguous write from before we took our ticket may have made the entry. Nothing in the
         // record then shows that the ticket has had its turn, and we would seem to wait for ourselves.
+        // So we take the ticket out of our view of the queue, although its object still exists.
         if entry.ticket.is_none()
             && let Some(ticket) = self.acquire.ticket_id()
         {
