@@ -62,6 +62,9 @@ enum Origin {
 pub(super) struct Traces {
     /// Its ticket, from which its entry may have got another id.
     pub(super) ticket: Option<HolderId>,
+    /// Whether it had sent its entry with a lease of its own before it sent one under a ticket. That
+    /// earlier write may still arrive, and its entry would not end with the ticket.
+    pub(super) has_sent_own_lease: bool,
     /// The value of the record's `wanted_since` that stands for it. That sign carries no id, so we
     /// recognise ours by its time.
     pub(super) mark: Option<WallTime>,
@@ -199,10 +202,12 @@ impl Cleanup {
         retry: &RetryState,
         cx: &mut Context<'_>,
     ) -> bool {
-        let Some(session) = self.session else {
-            // After this time, others may take the lock over without our help.
-            return !cx.poll_deadline(self.due.plus(takeover_delay(self.config.ttl)));
-        };
+        // After this time, others may take over from an entry with its own lease without our help.
+        let may_have_own_lease = self.session.is_none() || self.traces().has_sent_own_lease;
+        if may_have_own_lease && !cx.poll_deadline(self.due.plus(takeover_delay(self.config.ttl))) {
+            return true;
+        }
+        let Some(session) = self.session else { return false };
 
         // The id stays valid for as long as its session does. An overdue session counts too,
         // because a late renewal may continue it.
@@ -332,7 +337,8 @@ mod tests {
 
     #[test]
     fn only_our_own_sign_passes_to_the_next_waiter() {
-        let traces = Traces { ticket: None, mark: Some(wall(2)), next_waiter: Some(wall(3)) };
+        let traces =
+            Traces { mark: Some(wall(2)), next_waiter: Some(wall(3)), ..Traces::default() };
         let sign_after_cleanup = |sign| {
             let mut record = Record::free(Kind::Lock, 1, token(1));
             record.wanted_since = Some(sign);

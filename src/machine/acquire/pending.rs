@@ -50,6 +50,8 @@ pub(in crate::machine) struct PendingAcquire {
     started_op: OpId,
     /// The ticket under which it has last tried to write its entry: its own, or another task's.
     under_ticket: Option<HolderId>,
+    /// Whether it had sent its entry with a lease of its own before that.
+    has_sent_own_lease: bool,
     presence: Presence,
     /// When the request for the latest snapshot was sent. The record may have changed ever since.
     snapshot_requested: ClockReading,
@@ -108,6 +110,7 @@ impl PendingAcquire {
             op,
             started_op,
             under_ticket: None,
+            has_sent_own_lease: false,
             presence: Presence::NeverSent,
             snapshot_requested: request.since,
             renews_in: request.config.until_renewal(cx.env.rng()),
@@ -188,6 +191,9 @@ impl PendingAcquire {
 
     /// Notes that its entry is about to be written under the ticket `id`, which has to stay open.
     pub(super) fn on_put_under_ticket(&mut self, id: HolderId) {
+        if self.under_ticket.is_none() && self.may_be_in_record() {
+            self.has_sent_own_lease = true;
+        }
         self.under_ticket = Some(id);
     }
 
@@ -274,6 +280,7 @@ impl PendingAcquire {
         // are timing, and could mistake a new entry for that old one. We therefore continue under a
         // new id (hazard H2).
         self.under_ticket = None;
+        self.has_sent_own_lease = false;
         self.request.id = self.id().next_incarnation(cx.env.rng().bits());
         self.presence = Presence::NeverSent;
     }
@@ -502,6 +509,7 @@ impl PendingAcquire {
             others.map(|listed| &listed.ticket).find(|other| Some(other.id) != ticket);
         let traces = Traces {
             ticket,
+            has_sent_own_lease: self.has_sent_own_lease,
             mark: self.waiter.mark(),
             next_waiter: next_waiter.map(|it| it.since),
         };

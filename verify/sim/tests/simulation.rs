@@ -10,6 +10,7 @@ use leaselock_sim::{Counts, Mutant, Options, Outcome, draw, missing, run, shrink
 /// group never slept. …600,000,094: an admitted waiter never polled. …600,009,161: a holder waited for itself.
 /// …700,038,951: a pruned session was opened again.
 const REGRESSIONS: &[u64] = &[
+    12_270_800_060_844,
     12_270_800_000_483,
     12_270_700_043_882,
     12_270_700_049_797,
