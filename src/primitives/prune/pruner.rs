@@ -227,22 +227,20 @@ impl Pruner {
         self.end_and_delete(record, state, PrunedKind::Ticket).await
     }
 
-    /// Deletes the ended tickets of the entries in `record`, which has just been deleted at the key
+    /// Deletes the dead tickets of the entries in `record`, which has just been deleted at the key
     /// `lock`, and counts them.
     async fn delete_tickets_of_holders(&self, lock: &Path, record: &Record) -> Result<()> {
         // A set, because the readers of one process share a ticket.
-        let mut tickets = BTreeSet::new();
-        for address in record.holders.iter().filter_map(HolderEntry::session_address) {
-            if address.ticket.is_some() {
-                tickets.insert(key::session_key(&self.store().prefix, lock, &address));
-            }
-        }
+        let sessions = record.holders.iter().filter_map(HolderEntry::session_address);
+        let tickets: BTreeSet<_> = sessions.filter(|address| address.ticket.is_some()).collect();
 
-        for key in tickets {
+        for address in tickets {
+            let record = self.lock_at(lock)?.session(&address);
+            let key = record.key().clone();
             let has_ended = match self.read_session(&key).await? {
                 SessionState::Ended { .. } => true,
-                // A dry run has only pretended to end it.
-                SessionState::Expired(_) => self.is_dry_run,
+                // The entry of a broken holder expires by itself, so its ticket was not ended for it.
+                SessionState::Expired(ttl) => self.end(&ExpiredSession { record, ttl }).await?,
                 SessionState::Absent | SessionState::MayBeLive(_) => false,
             };
             if has_ended {
