@@ -42,7 +42,9 @@ impl Checker {
             false => "records of dead holders pruned",
         });
 
-        let mut sessions = record.holders.iter().filter_map(|entry| entry.session);
+        // A final entry ends by time, so it is checked against the deadline of its guard below.
+        let under_sessions = record.holders.iter().filter(|entry| !entry.is_final);
+        let mut sessions = under_sessions.filter_map(|entry| entry.session);
         if let Some(open) = sessions.find(|session| !self.sessions.is_over(*session)) {
             self.violate(now, "a holder with an open session stays in the record", || {
                 format!("p{process} pruned {key} under {open}")

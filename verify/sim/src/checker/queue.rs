@@ -291,7 +291,10 @@ impl Checker {
             let is_limited = acquisition
                 .call
                 .is_some_and(|call| self.calls[call].limited || self.calls[call].with.is_some());
-            acquisition.session == Some(id) && (is_limited || self.sessions.is_marked(*entry))
+            // The holder of a record that a person has deleted works on until its next renewal.
+            let is_deleted = lock.deleted.is_some() && acquisition.left == lock.deleted;
+            let may_be_lost = is_limited || is_deleted || self.sessions.is_marked(*entry);
+            acquisition.session == Some(id) && may_be_lost
         });
         host.troubled_until() <= tracked.sent && !may_be_lost
     }
