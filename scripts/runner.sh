@@ -77,7 +77,8 @@ select_steps() { # steps…
     local name
     for name; do
         if ! contains "$name" "${step_names[@]}"; then
-            echo "$name is no step of ./test:" >&2
+            # Somebody who has forgotten the word `bucket` may have passed a URL with a secret.
+            echo "${name/:\/\/*/://…} is no step of ./test:" >&2
             # The usage is the first paragraph of ./test.
             sed -n '2,/^#$/s/^# //p' test >&2
             exit 64

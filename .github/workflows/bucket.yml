@@ -24,12 +24,15 @@ jobs:
       id-token: write
     env:
       LEASELOCK_TEST_BUCKET: ${{ vars.BUCKET_URL }}
+      # Warnings are errors, and each new clippy has new ones.
+      RUSTUP_TOOLCHAIN: 1.95.0
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
       - name: Check that the environment is set up
         run: verify/bucket/run.py announce
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy
 
       - if: inputs.cloud == 'aws'
         uses: aws-actions/configure-aws-credentials@v5

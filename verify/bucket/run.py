@@ -44,7 +44,7 @@ TERM_PATIENCE = 70
 
 # The conformance tests that cannot pass on every store that is fit, and why.
 SKIPPED_TESTS = {
-    "lease_without_auto_renewal_lasts_while_it_is_renewed": "stops the clock, so it would never repeat a throttled write",
+    "lease_without_auto_renewal_lasts_while_it_is_renewed": "stops its clock, so a throttled write would wait for ever",
 }
 LEFT_OUT = """\
 - Network faults and restarts of the store, because no proxy can read the encrypted connections to a real bucket.
@@ -81,9 +81,14 @@ class Section:
 
 def main():
     url = os.environ.get("LEASELOCK_TEST_BUCKET", "")
+    # Every call checks the URL. After a `#`, our folder would not be part of the prefix, and the tests would write
+    # and delete among the user's own objects.
+    if not re.fullmatch(rf"({'|'.join(SCHEMES)})://[^/?#\s]+[^#]*", url):
+        return refuse_url()
+
     match sys.argv[1:]:
         case ["announce"]:
-            return announce(url)
+            return announce()
         case ["connect"]:
             return Run(url).connect()
         case ["run", tests]:
@@ -91,13 +96,15 @@ def main():
     sys.exit(__doc__)
 
 
-def announce(url):
+def refuse_url():
     # We do not quote the URL, because a mistyped one may have a secret anywhere.
-    if not re.fullmatch(rf"({'|'.join(SCHEMES)})://[^/?#\s]+[^#]*", url):
-        say("usage: ./test bucket URL")
-        say("The URL must name a bucket, as in s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX.")
-        say("To test a directory, use `leaselock doctor`.")
-        return os.EX_USAGE
+    say("usage: ./test bucket URL")
+    say("The URL must name a bucket, as in s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX.")
+    say("To test a directory, use `leaselock doctor`.")
+    return os.EX_USAGE
+
+
+def announce():
     say(
         f"This test sends up to about {REQUESTS:,} requests in about five minutes, after its build.\n"
         f"They cost about ${REQUESTS * DOLLARS_PER_REQUEST:.2f} if all are priced as writes to S3 Standard in us-east-1: "
@@ -125,7 +132,7 @@ class Run:
         # Arguments would show the URL's secrets to every user of the host.
         self.environment.update(LEASELOCK_TEST_BUCKET=self.url, LEASELOCK_STORE=self.url, LEASELOCK_CONFIG="")
 
-        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        for number in (signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGHUP):
             # Under nohup, a hangup is to be ignored.
             if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:
                 signal.signal(number, self.on_signal)
@@ -197,19 +204,19 @@ class Run:
         self.wants_bare_etags = any("without its quotes" in finding["seen"] for finding in findings)
         return Section("passed", table)
 
-    def without_dialect(self):
+    def skipped_for_bare_etags(self):
         """The result of a part that does without the library's check, if the store needs what that finds out."""
         return Section("not run", "This part sends ETags with their quotes, which this store does not accept.")
 
     def measure(self, what):
         if self.wants_bare_etags:
-            return self.without_dialect()
+            return self.skipped_for_bare_etags()
         measurement = self.call([PROGRAMS / "leaselock-bucket", what])
         return Section("measured" if measurement.code == 0 else "FAILED", measurement.stdout)
 
     def run_conformance(self, tests):
         if self.wants_bare_etags:
-            return self.without_dialect()
+            return self.skipped_for_bare_etags()
         module = "conformance::bucket::"
         listed = self.call([tests, "--list", "--ignored", module])
         names = [name for name in re.findall(rf"{module}(\w+): test", listed.stdout) if name not in SKIPPED_TESTS]
@@ -233,6 +240,7 @@ class Run:
         chaos = self.call([PROGRAMS / "leaselock-chaos", *options])
         # The violations quote the logs of commands, so the report has only the table and the line of counts.
         table = chaos.stdout.partition("\n\n")[0]
+        # The line ends with the restarts of the store, of which a real bucket has none.
         counts = "".join(re.findall(r"^bucket: (.*); 0 restarts", chaos.stdout, re.MULTILINE))
         text = f"Processes were killed and frozen for {CHAOS_SECONDS} s: {counts}.\n\n```text\n{table}\n```"
         return Section("passed" if chaos.code == 0 else "FAILED", text)
