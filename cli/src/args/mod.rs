@@ -99,7 +99,8 @@ pub(crate) fn with_missing_dashes(words: &[String]) -> Option<String> {
 /// command runs. If the holder crashes, the lease expires, and another host can take the lock over.
 #[derive(Debug, Parser)]
 #[command(name = "leaselock", version, max_term_width = 100)]
-// Otherwise the usage would say `leaselock.exe`, unlike the examples, and `main` would not know it.
+// Otherwise the usage would say `leaselock.exe`, unlike the examples, and unlike the text that `main`
+// looks for in it.
 #[cfg_attr(windows, command(bin_name = "leaselock"))]
 #[command(after_help = EXAMPLES, after_long_help = OVERVIEW)]
 #[command(arg_required_else_help = true, propagate_version = true)]

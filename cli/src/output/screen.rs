@@ -5,7 +5,7 @@
 
 use std::io;
 
-/// Either number is 0 if the terminal does not know it.
+/// The size of a terminal, in characters. Either number is 0 if the terminal does not report it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Size {
     pub(crate) columns: u16,

@@ -1,7 +1,8 @@
 //! How long each kind of request takes that a lock sends.
 //!
 //! Requests go one after the other, on a connection that is already open. Each write is for another
-//! object than the one before, so that the limit of an object does not slow it down.
+//! object than the one before, because some stores take only one write a second to an object, and
+//! we would measure their throttling instead of their latency.
 
 use std::time::{Duration, Instant};
 
