@@ -213,7 +213,8 @@ fn is_this_host(name: &str) -> bool {
 /// Records have the host's full name, while ours is in capitals and has at most 15 characters.
 #[cfg(windows)]
 fn is_this_host(name: &str) -> bool {
-    host().is_some_and(|host| name.to_uppercase().starts_with(&host.to_uppercase()))
+    let short_name: String = name.chars().take(15).collect();
+    host().is_some_and(|host| host.to_uppercase() == short_name.to_uppercase())
 }
 
 #[cfg(unix)]

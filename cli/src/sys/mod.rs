@@ -3,7 +3,7 @@
 //! These modules know nothing of locks. Every process of the command uses them, including the
 //! watchdog, and the child between its fork and its exec.
 
-#[cfg_attr(windows, path = "owned_file_windows.rs")]
+pub(crate) mod debounce;
 pub(crate) mod owned_file;
 #[cfg(unix)]
 pub(crate) mod process;

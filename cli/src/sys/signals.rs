@@ -11,7 +11,6 @@
 use std::future::poll_fn;
 use std::io;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use futures::FutureExt;
 use nix::libc::{
@@ -22,8 +21,8 @@ use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::Pid;
 use tokio::signal::unix::{self, SignalKind, signal};
 
-use crate::clock::Timestamp;
 use crate::output::exit::{self, CliError};
+use crate::sys::debounce::Debounce;
 use crate::sys::process::{self, ChildStatus};
 
 /// The termination signals of all systems: common ones that come from outside and would kill us by
@@ -34,13 +33,6 @@ const TERMINATION: [i32; 10] =
 /// At a terminal, these stop a job. Elsewhere they are orders to servers such as gunicorn and
 /// Sidekiq.
 pub(crate) const JOB_CONTROL: [i32; 3] = [SIGTSTP, SIGTTIN, SIGTTOU];
-
-/// Signals within this time count as one request. One request often arrives several times:
-/// `timeout` signals its command and then its whole group, a service manager signals every process,
-/// and a program that is told to end often tells its children too. The value is a judgment: a
-/// shorter time lets more duplicates through, and a longer one ignores a user who really asks
-/// twice.
-pub(crate) const SIGNAL_DEBOUNCE: Duration = Duration::from_secs(1);
 
 /// The termination signals that only Linux has. By default they kill a process like the others, and
 /// containers use some of them to stop their first process.
@@ -93,8 +85,8 @@ pub(crate) struct Signals {
     forward_only: SignalSet,
     asked_to_end: bool,
     was_interrupted: bool,
-    /// When we last returned a termination signal.
-    last_termination: Option<Timestamp>,
+    /// Counts the termination signals that we return.
+    debounce: Debounce,
     /// Set in the supervisor, which then reaps its children.
     watchdog: Option<Pid>,
 }
@@ -123,7 +115,7 @@ impl Signals {
             forward_only: SignalSet::listen([SIGWINCH]),
             asked_to_end: false,
             was_interrupted: false,
-            last_termination: None,
+            debounce: Debounce::default(),
             watchdog: None,
         })
     }
@@ -157,7 +149,7 @@ impl Signals {
     /// No signal is lost if the future is dropped.
     pub(crate) async fn termination_signal(&mut self) -> i32 {
         let signal = poll_fn(|cx| self.poll_termination(cx)).await;
-        self.last_termination = Some(Timestamp::now());
+        self.debounce.count();
         signal
     }
 
@@ -172,12 +164,8 @@ impl Signals {
     pub(crate) async fn repeated_termination_signal(&mut self) -> i32 {
         loop {
             let signal = poll_fn(|cx| self.poll_termination(cx)).await;
-            let now = Timestamp::now();
-
-            // A duplicate does not restart the interval, or a user who keeps pressing ^C would
-            // never get through.
-            if self.last_termination.is_none_or(|last| last.plus(SIGNAL_DEBOUNCE).reached(now)) {
-                self.last_termination = Some(now);
+            if !self.debounce.is_duplicate() {
+                self.debounce.count();
                 return signal;
             }
         }
@@ -210,7 +198,7 @@ impl Signals {
             // as repeated, and would abort the release. The signals above end no wait, and so do
             // not count.
             let signal = ready!(self.poll_termination(cx));
-            self.last_termination = Some(Timestamp::now());
+            self.debounce.count();
             Poll::Ready(SignalEvent::Forward(signal))
         })
         .await

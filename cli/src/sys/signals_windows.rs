@@ -4,21 +4,15 @@
 //! catch them. Windows gives no such chance when the console is closed or the process is ended from
 //! outside. That is like `kill -9`, and the lease expires.
 
-use std::time::Duration;
-
 use tokio::signal::windows::{CtrlBreak, CtrlC, ctrl_break, ctrl_c};
 
-use crate::clock::Timestamp;
 use crate::output::exit::{self, CliError};
+use crate::sys::debounce::Debounce;
 
 /// The numbers that the C runtime of Windows has for Ctrl-C and Ctrl-Break. Our exit code is 128
 /// more, as on Unix.
 const SIGINT: i32 = 2;
 const SIGBREAK: i32 = 21;
-
-/// Signals within this time count as one request, because a program that is told to end often tells
-/// its children too. It is the same time as on Unix.
-const SIGNAL_DEBOUNCE: Duration = Duration::from_secs(1);
 
 /// Whether the sender of this signal certainly wants the whole job to end. Both say so.
 pub(crate) fn asks_to_end(_signal: i32) -> bool {
@@ -35,8 +29,9 @@ pub(crate) fn name(signal: i32) -> String {
 pub(crate) struct Signals {
     ctrl_c: CtrlC,
     ctrl_break: CtrlBreak,
-    /// When we last returned a signal.
-    last_termination: Option<Timestamp>,
+    asked_to_end: bool,
+    /// Counts the signals that we return.
+    debounce: Debounce,
 }
 
 impl Signals {
@@ -47,13 +42,14 @@ impl Signals {
         Ok(Self {
             ctrl_c: ctrl_c().map_err(failed)?,
             ctrl_break: ctrl_break().map_err(failed)?,
-            last_termination: None,
+            asked_to_end: false,
+            debounce: Debounce::default(),
         })
     }
 
-    /// Whether any signal has been returned so far.
+    /// Whether any signal has arrived so far.
     pub(crate) fn asked_to_end(&self) -> bool {
-        self.last_termination.is_some()
+        self.asked_to_end
     }
 
     /// Waits for a signal.
@@ -62,30 +58,31 @@ impl Signals {
     /// No signal is lost if the future is dropped.
     pub(crate) async fn termination_signal(&mut self) -> i32 {
         let signal = self.receive().await;
-        self.last_termination = Some(Timestamp::now());
+        self.debounce.count();
         signal
     }
 
     /// Waits for a signal by which the user gives up on a clean-up. The very first one counts, and
-    /// a later one only if [`SIGNAL_DEBOUNCE`] has passed since the last that we returned.
+    /// a later one only if `SIGNAL_DEBOUNCE` has passed since the last that we returned.
     ///
     /// # Cancel safety
     /// Only duplicates are lost if the future is dropped.
     pub(crate) async fn repeated_termination_signal(&mut self) -> i32 {
         loop {
             let signal = self.receive().await;
-            let now = Timestamp::now();
-            if self.last_termination.is_none_or(|last| last.plus(SIGNAL_DEBOUNCE).reached(now)) {
-                self.last_termination = Some(now);
+            if !self.debounce.is_duplicate() {
+                self.debounce.count();
                 return signal;
             }
         }
     }
 
     async fn receive(&mut self) -> i32 {
-        tokio::select! {
+        let signal = tokio::select! {
             _ = self.ctrl_c.recv() => SIGINT,
             _ = self.ctrl_break.recv() => SIGBREAK,
-        }
+        };
+        self.asked_to_end = true;
+        signal
     }
 }

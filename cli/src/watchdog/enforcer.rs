@@ -39,9 +39,10 @@ use nix::unistd::Pid;
 
 use crate::clock::{self, Timestamp};
 use crate::output::format;
+use crate::sys::debounce::SIGNAL_DEBOUNCE;
 use crate::sys::process::{self, ChildStatus};
 use crate::sys::procfs::{self, ProcessIdentity, ProcessInfo};
-use crate::sys::signals::{self, JOB_CONTROL, SIGNAL_DEBOUNCE};
+use crate::sys::signals::{self, JOB_CONTROL};
 use crate::sys::terminal::Terminal;
 use crate::watchdog::deadlines::{SignalDeadlines, StopPolicy};
 use crate::watchdog::process_tree::ProcessTree;

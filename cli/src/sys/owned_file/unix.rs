@@ -1,31 +1,18 @@
-//! Reads and writes files that other users of the host must not be able to tamper with.
-//!
-//! A configuration file chooses the store, and a handle file says which lock to release there.
-//! Whoever can write such a file can make us lock in the wrong place, so we check its owner and its
-//! mode before we believe it.
+//! Unix, where a file has an owner and a mode.
 
-use std::fmt::Display;
 use std::fs::{self, File, Metadata};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use nix::fcntl::OFlag;
 use nix::unistd::{Uid, geteuid};
 
+use super::OpenError;
+
 /// The bit of a mode that lets every user write. We allow the group to write, because it is often
 /// the user's own, or shares a project.
 const WRITABLE_BY_OTHERS: u32 = 0o002;
-
-#[derive(Debug)]
-pub(crate) enum OpenError {
-    /// There certainly is no such file.
-    Absent,
-    /// There may be one, so the caller must not carry on as if there were none.
-    Unreadable(io::Error),
-    /// Another user may have written the file. The text says how.
-    Untrusted(String),
-}
 
 /// Opens a file of this user for reading, with the checks of [`open`].
 pub(crate) fn open_own(path: &Path) -> Result<File, OpenError> {
@@ -95,18 +82,10 @@ fn check_owner(metadata: &Metadata, owners: &[Uid]) -> Result<(), OpenError> {
     }
 }
 
-/// Replaces a file by `text` and a newline, so that only its owner can read it.
-///
-/// We write to `temporary` and rename that, so a reader sees either the old text or the new one.
-/// `temporary` must be in the same directory, because a rename cannot cross file systems.
-pub(crate) fn replace(path: &Path, temporary: &Path, text: impl Display) -> io::Result<()> {
-    // An interrupted call may have left it behind, and every later call would then fail.
-    let _ = fs::remove_file(temporary);
-
-    // `create_new` also refuses a link, through which we would overwrite some other file.
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(temporary)?;
-    file.write_all(format!("{text}\n").as_bytes())?;
-    fs::rename(temporary, path)
+/// Creates a file that only its owner can read. It fails if `path` exists, even as a link, through
+/// which we would overwrite some other file.
+pub(super) fn create_private(path: &Path) -> io::Result<File> {
+    File::options().write(true).create_new(true).mode(0o600).open(path)
 }
 
 #[cfg(test)]
@@ -114,6 +93,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
+    use crate::sys::owned_file::replace;
 
     #[test]
     fn replaced_file_is_private_and_trusted() {

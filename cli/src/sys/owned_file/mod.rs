@@ -1,0 +1,44 @@
+//! Reads and writes files that other users of the host must not be able to tamper with.
+//!
+//! A configuration file chooses the store, and a handle file says which lock to release there.
+//! Whoever can write such a file can make us lock in the wrong place, so we check its owner and its
+//! mode before we believe it.
+
+#[cfg(unix)]
+mod unix;
+#[cfg(windows)]
+mod windows;
+
+use std::fmt::Display;
+use std::fs;
+use std::io::{self, Write};
+use std::path::Path;
+
+#[cfg(unix)]
+use self::unix as system;
+#[cfg(windows)]
+use self::windows as system;
+pub(crate) use system::{is_readable_by_others, open_own, open_own_or_roots};
+
+#[derive(Debug)]
+pub(crate) enum OpenError {
+    /// There certainly is no such file.
+    Absent,
+    /// There may be one, so the caller must not carry on as if there were none.
+    Unreadable(io::Error),
+    /// Another user may have written the file. The text says how.
+    Untrusted(String),
+}
+
+/// Replaces a file by `text` and a newline, so that only its owner can read it.
+///
+/// We write to `temporary` and rename that, so a reader sees either the old text or the new one.
+/// `temporary` must be in the same directory, because a rename cannot cross file systems.
+pub(crate) fn replace(path: &Path, temporary: &Path, text: impl Display) -> io::Result<()> {
+    // An interrupted call may have left it behind, and every later call would then fail.
+    let _ = fs::remove_file(temporary);
+
+    let mut file = system::create_private(temporary)?;
+    file.write_all(format!("{text}\n").as_bytes())?;
+    fs::rename(temporary, path)
+}
