@@ -6,7 +6,9 @@ use std::process::Command;
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::relay::Relay;
 
-use crate::support::{Running, Sandbox, assert_code, finish, leaselock, line_of, stderr, wait_for};
+use crate::support::{
+    Running, Sandbox, assert_code, finish, leaselock, line_of, stderr, wait_until,
+};
 
 /// Makes the authorities `old` and `new`, and a server's certificate from each.
 const AUTHORITIES: &str = "
@@ -45,7 +47,7 @@ fn job_trusts_an_authority_that_was_added_after_its_start() {
     let stranger = start("old-ca.pem", &["show", "x"]).output();
     assert!(stderr(&stranger).contains("is not trusted"), "{}", stderr(&stranger));
     let writes = proxy.requests("PUT");
-    wait_for("a renewal", || (proxy.requests("PUT") > writes).then_some(()));
+    wait_until("a renewal", || proxy.requests("PUT") > writes);
     fs::write(file("done"), "").unwrap();
     assert_code(&job.output(), 0);
 }

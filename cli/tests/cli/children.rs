@@ -6,7 +6,7 @@ use std::process::Stdio;
 use leaselock_test_support::timing::{BEYOND_STALL_ARG, SHORT_TTL_ARG};
 
 use crate::support::{
-    Sandbox, assert_code, finish, lives, pid_in, report, status, stderr, stdout, wait_for,
+    Sandbox, assert_code, finish, lives, pid_in, report, status, stderr, stdout, wait_until,
     without_configuration,
 };
 
@@ -123,7 +123,7 @@ fn watchdog_ends_and_the_status_file_is_deleted() {
     let output = sandbox.output(&["run", "a", "--", "sh", "-c", "echo $PPID > watchdog"]);
     assert_code(&output, 0);
     let watchdog = pid_in(&sandbox.file("watchdog"));
-    wait_for("the watchdog's end", || (!lives(watchdog)).then_some(()));
+    wait_until("the watchdog's end", || !lives(watchdog));
     let left: Vec<_> = fs::read_dir(sandbox.files())
         .unwrap()
         .map(|entry| entry.unwrap().path())

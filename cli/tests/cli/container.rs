@@ -12,7 +12,7 @@ use nix::unistd::Pid;
 
 use crate::support::{
     Running, Sandbox, assert_code, children_of, finish, line_of, lives, pid_in, report, stderr,
-    under, wait_for, watchdog_of,
+    under, wait_for, wait_until, watchdog_of,
 };
 
 /// Leaves twenty orphans that end at once, and waits until all are reaped.
@@ -95,9 +95,7 @@ fn waiting_subreaper_reaps_orphans() {
     let command = under(&sandbox, &["sh", "-c", start, "sh"], &waiting);
     let waiting = Running::start(&mut adopting(command));
     let watchdog = watchdog_of(waiting.pid());
-    wait_for("nobody but the watchdog", || {
-        (children_of(waiting.pid()) == [(watchdog, 'S')]).then_some(())
-    });
+    wait_until("nobody but the watchdog", || children_of(waiting.pid()) == [(watchdog, 'S')]);
     fs::write(sandbox.file("done"), "").unwrap();
     assert_code(&holder.output(), 0);
     assert_code(&waiting.output(), 5);
@@ -160,7 +158,7 @@ fn all_processes_die_with_the_first_process() {
     let children: Vec<_> = children_of(first).into_iter().map(|(pid, _)| pid).collect();
     kill(first, Signal::SIGKILL).unwrap();
     for pid in children {
-        wait_for("the end of all", || (!lives(pid)).then_some(()));
+        wait_until("the end of all", || !lives(pid));
     }
     run.output();
 }

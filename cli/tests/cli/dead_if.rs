@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use crate::support::{
     KINDS, Running, Sandbox, assert_code, line_of, lives, pid_in, stderr, stdout, wait_for,
+    wait_until,
 };
 
 /// Says `gone`, but never ends. Its child ignores TERM.
@@ -94,7 +95,7 @@ fn check_that_hangs_ends_with_a_signal_to_the_waiter() {
         let child = pid_in(&sandbox.file("child"));
         waiter.signal(signal);
         assert_eq!(waiter.output().status.code(), (signal == Signal::SIGTERM).then_some(143));
-        wait_for("the end of the check", || (!lives(child)).then_some(()));
+        wait_until("the end of the check", || !lives(child));
         assert_eq!(sandbox.state("x"), "held");
     }
 }
@@ -109,7 +110,7 @@ fn check_that_hangs_ends_with_the_wait() {
         fs::read_to_string(sandbox.file("child")).ok().filter(|text| text.ends_with('\n'))
     });
     let child = pid_in(&sandbox.file("child"));
-    wait_for("the end of the check", || (!lives(child)).then_some(()));
+    wait_until("the end of the check", || !lives(child));
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::support::{
     KINDS, Running, Sandbox, assert_code, boot, line_of, lives, pid_in, stderr, wait_for,
+    wait_until,
 };
 
 /// The first renewal comes within 6.6 s, and the second one after 10.8 s at the earliest.
@@ -26,9 +27,9 @@ fn assert_noticed(sandbox: &Sandbox, kind: &[&str], corrupt: impl FnOnce()) {
     corrupt();
     let corrupted_at = boot();
 
-    wait_for("the end of the job", || {
+    wait_until("the end of the job", || {
         assert!(boot() - corrupted_at < ONE_RENEWAL, "{kind:?}: the job still runs");
-        (!lives(job)).then_some(())
+        !lives(job)
     });
 }
 
@@ -91,7 +92,7 @@ fn quorum_notices_deleted_records() {
     let sandboxes = [Sandbox::new(), Sandbox::new(), Sandbox::new()];
     let stores: Vec<_> = sandboxes.iter().flat_map(|it| ["--store", &it.url]).collect();
     let run = start(&sandboxes[0], "run", &stores, JOB);
-    wait_for("all members", || sandboxes.iter().all(|it| it.state("a") == "held").then_some(()));
+    wait_until("all members", || sandboxes.iter().all(|it| it.state("a") == "held"));
 
     assert_noticed(&sandboxes[0], &stores, || {
         for sandbox in &sandboxes {

@@ -9,7 +9,7 @@ use nix::sys::signal::{Signal, kill};
 
 use crate::support::{
     Running, Sandbox, assert_code, line_of, lives, pid_in, report, stderr, stdout, wait_for,
-    watchdog_of,
+    wait_until, watchdog_of,
 };
 
 /// Records its term and its process number, and runs on.
@@ -103,7 +103,7 @@ fn broken_leader_stops_cmd_and_campaigns_again() {
         let put_out = ["break", "a", "--expect-token", &expected, "--reason", "stuck"];
         assert_code(&sandbox.output(&put_out), 0);
         let other = Running::start(&mut sandbox.leaselock(&["run", "a", "--", "sh", "-c", script]));
-        wait_for("the end of the first CMD", || (!lives(old)).then_some(()));
+        wait_until("the end of the first CMD", || !lives(old));
         // The other leader may come first, or the candidate that campaigns again.
         let between = || sandbox.file("between").exists();
         wait_for("another leader", || {
@@ -117,7 +117,7 @@ fn broken_leader_stops_cmd_and_campaigns_again() {
         assert_eq!(watchdog_of(candidate.pid()), watchdog);
         let new = leader(&sandbox, second);
         candidate.signal(Signal::SIGKILL);
-        wait_for("the end of the second CMD", || (!lives(new)).then_some(()));
+        wait_until("the end of the second CMD", || !lives(new));
         drop(candidate);
         assert_code(&other.output(), 0);
     }
@@ -155,7 +155,7 @@ fn frozen_leader_is_replaced_and_campaigns_again() {
     let first = term(&sandbox, 0);
     let old = leader(&sandbox, first);
     frozen.signal(Signal::SIGSTOP);
-    wait_for("the end of its CMD, by the watchdog", || (!lives(old)).then_some(()));
+    wait_until("the end of its CMD, by the watchdog", || !lives(old));
     let other = elect(&sandbox, &["--ttl", SHORT_TTL_ARG], LEAD);
     let second = term(&sandbox, 1);
     frozen.signal(Signal::SIGCONT);

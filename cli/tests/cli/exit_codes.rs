@@ -5,14 +5,14 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use crate::support::{
-    Running, Sandbox, assert_code, boot, finish, report, stderr, under, wait_for,
+    Running, Sandbox, assert_code, boot, finish, report, stderr, under, wait_until,
 };
 
 /// Holds `lock` until the test removes the file `held`.
 fn holder(sandbox: &Sandbox, lock: &str) -> Running {
     let script = "touch held; while [ -e held ]; do sleep 0.02; done";
     let running = Running::start(&mut sandbox.leaselock(&["run", lock, "--", "sh", "-c", script]));
-    wait_for("the holder", || sandbox.file("held").exists().then_some(()));
+    wait_until("the holder", || sandbox.file("held").exists());
     running
 }
 
@@ -59,7 +59,7 @@ fn wait_ends_after_the_release() {
     let run = ["run", "--json", "a", "--", "true"];
     let waiting = Running::start(&mut under(&sandbox, &starter, &run));
     let message = || fs::read_to_string(sandbox.file("message")).unwrap_or_default();
-    wait_for("a word", || message().contains("waiting: a is held by").then_some(()));
+    wait_until("a word", || message().contains("waiting: a is held by"));
     fs::remove_file(sandbox.file("held")).unwrap();
     assert_code(&waiting.output(), 0);
     let report: serde_json::Value =

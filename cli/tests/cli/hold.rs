@@ -15,7 +15,9 @@ use nix::unistd::Pid;
 use serde_json::{Value, json};
 
 use crate::schema::Schema;
-use crate::support::{PATIENCE, Sandbox, assert_code, is_stopped, line_of, stdout, wait_for};
+use crate::support::{
+    PATIENCE, Sandbox, assert_code, is_stopped, line_of, stdout, wait_for, wait_until,
+};
 
 const KINDS: [&[&str]; 5] = [&[], &["--fair"], &["--exclusive"], &["--limit", "1"], &["b"]];
 const ONCE: &[&str] = &["--once"];
@@ -95,7 +97,7 @@ fn assert_busy(sandbox: &Sandbox, kind: &[&str]) {
 
 fn await_waiters(sandbox: &Sandbox, count: usize) {
     let waiters = || sandbox.show("a")["waiters"].as_array().unwrap().len();
-    wait_for("the queue", || (waiters() == count).then_some(()));
+    wait_until("the queue", || waiters() == count);
 }
 
 #[test]
@@ -155,7 +157,7 @@ fn program_may_exit_right_after_release() {
     let sandbox = Sandbox::new();
     let mut hold = Hold::held(&sandbox, &[]);
     kill(hold.pid(), Signal::SIGSTOP).unwrap();
-    wait_for("the stop", || is_stopped(hold.pid()).then_some(()));
+    wait_until("the stop", || is_stopped(hold.pid()));
     hold.write("confirm\nconfirm\nrelease\n");
     (hold.input, hold.output) = (None, None);
     kill(hold.pid(), Signal::SIGCONT).unwrap();
@@ -255,7 +257,7 @@ fn broken_lease_is_freed_by_release() {
         let mut hold = Hold::held(&sandbox, kind);
         let members = if kind == quorum { &stores[..] } else { std::slice::from_ref(&sandbox) };
         for member in members {
-            wait_for("its record", || (member.state("a") == "held").then_some(()));
+            wait_until("its record", || member.state("a") == "held");
             assert_code(&member.output(&["break", "--force", "a"]), 0);
         }
         hold.write("confirm\n");
@@ -326,7 +328,7 @@ fn waiter_of_this_host_gets_no_hand_off_after_a_crash() {
     // It has waited, so it heads the queue of this host.
     second.expect("held");
     let mut third = start();
-    wait_for("the waiter", || line_of(&sandbox.file("log")).contains("waiting").then_some(()));
+    wait_until("the waiter", || line_of(&sandbox.file("log")).contains("waiting"));
     second.input = None;
     assert_eq!(third.expect("held")["previous"], "expired");
 }
@@ -336,7 +338,7 @@ fn pause_beyond_the_lease_is_a_loss() {
     let sandbox = Sandbox::new();
     let mut hold = Hold::held(&sandbox, &["--ttl", "4s"]);
     kill(hold.pid(), Signal::SIGSTOP).unwrap();
-    wait_for("the expiry", || (sandbox.state("a") == "expired").then_some(()));
+    wait_until("the expiry", || sandbox.state("a") == "expired");
     hold.write("confirm\n");
     kill(hold.pid(), Signal::SIGCONT).unwrap();
     hold.expect("lost");

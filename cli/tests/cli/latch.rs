@@ -6,7 +6,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use crate::support::{Running, Sandbox, assert_code, boot, stderr, stdout, wait_for};
+use crate::support::{Running, Sandbox, assert_code, boot, stderr, stdout, wait_until};
 
 fn arrive(sandbox: &Sandbox, member: &str) -> Output {
     sandbox.output(&["latch", "arrive", "merge", "--needed", "3", "--member", member, "--json"])
@@ -127,7 +127,7 @@ fn signal_ends_a_wait_but_the_arrival_stays() {
         command.env("LEASELOCK_STORE", &sandbox.url).current_dir(sandbox.files());
         let waiting = Running::start(&mut command);
         let arrived = || json(&sandbox.output(&["latch", "show", "b/0", "--json"]))["arrived"] == 1;
-        wait_for("the arrival", || arrived().then_some(()));
+        wait_until("the arrival", || arrived());
         waiting.signal(signal);
         assert_code(&waiting.output(), 128 + signal as i32);
         assert!(arrived());

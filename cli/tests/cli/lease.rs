@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::support::{
     HEART, Running, Sandbox, assert_code, boot, deadline, is_stopped, last_beat, line_of, lives,
-    pid_in, report, status, stderr, stdout, wait_for, watchdog_of,
+    pid_in, report, status, stderr, stdout, wait_for, wait_until, watchdog_of,
 };
 
 /// Runs [`HEART`] under the lock `a`. It ends with the lease, without a pause.
@@ -73,10 +73,10 @@ fn whole_group_ends_after_the_wrapper_is_killed() {
     let watchdog = watchdog_of(run.pid());
     let end = quiet_deadline(&sandbox);
     run.signal(Signal::SIGKILL);
-    wait_for("the child's end", || (!lives(child)).then_some(()));
-    wait_for("the grandchild's end", || (!lives(grandchild)).then_some(()));
+    wait_until("the child's end", || !lives(child));
+    wait_until("the grandchild's end", || !lives(grandchild));
     assert!(boot() < end, "dead {:?} after the lease's end", boot() - end);
-    wait_for("the watchdog's end", || (!lives(watchdog)).then_some(()));
+    wait_until("the watchdog's end", || !lives(watchdog));
     let status = std::path::PathBuf::from(line_of(&sandbox.file("status")));
     assert!(!status.parent().unwrap().exists(), "the watchdog deletes the status file");
     drop(run);
@@ -91,7 +91,7 @@ fn child_that_ignores_term_is_killed_in_time() {
     let child = pid_in(&sandbox.file("pid"));
     let end = quiet_deadline(&sandbox);
     run.signal(Signal::SIGKILL);
-    wait_for("the child's end", || (!lives(child)).then_some(()));
+    wait_until("the child's end", || !lives(child));
     assert!(boot() < end);
 }
 
@@ -104,7 +104,7 @@ fn cmd_of_a_frozen_wrapper_ends_within_the_lease() {
     let end = quiet_deadline(&sandbox);
     run.signal(Signal::SIGSTOP);
     assert!(boot() < end, "this machine is too slow for this test");
-    wait_for("the child's end", || (!lives(child)).then_some(()));
+    wait_until("the child's end", || !lives(child));
     assert!(boot() < end, "dead {:?} after the lease's end", boot() - end);
     let last = last_beat(&sandbox);
     assert!(enter(&sandbox) > last, "the next holder acquires while the wrapper is frozen");
@@ -124,7 +124,7 @@ fn frozen_cmd_is_killed_before_it_continues() {
         let watchdog = watchdog_of(wrapper);
         for pid in [wrapper, watchdog, child] {
             kill(pid, Signal::SIGSTOP).unwrap();
-            wait_for("the stop", || (pid == child || is_stopped(pid)).then_some(()));
+            wait_until("the stop", || pid == child || is_stopped(pid));
         }
         let entered = enter(&sandbox);
         // Read after the next holder, because a last write may have been in flight.
@@ -132,7 +132,7 @@ fn frozen_cmd_is_killed_before_it_continues() {
         assert!(entered > last);
         assert!(lives(child));
         kill(if wrapper_first { wrapper } else { watchdog }, Signal::SIGCONT).unwrap();
-        wait_for("the child's end", || (!lives(child)).then_some(()));
+        wait_until("the child's end", || !lives(child));
         assert_eq!(last_beat(&sandbox), last, "CMD was killed before it continued");
         // Continues the other process too.
         let _ = kill(watchdog, Signal::SIGCONT);

@@ -7,7 +7,7 @@ use nix::sys::signal::Signal;
 use rustix::fs::{FlockOperation, flock};
 
 use crate::support::{
-    KINDS, Running, Sandbox, assert_code, finish, line_of, report, stderr, under, wait_for,
+    KINDS, Running, Sandbox, assert_code, finish, line_of, report, stderr, under, wait_until,
 };
 
 const RUN: [&str; 3] = ["run", "--metrics", "m.prom"];
@@ -70,7 +70,7 @@ fn watchdog_counts_a_crash() {
     let run = start(&sandbox, &["a"], "echo >started; exec sleep 1000");
     line_of(&sandbox.file("started"));
     run.signal(Signal::SIGKILL);
-    wait_for("the count", || (counter(&sandbox, "lost", "a") == 1.0).then_some(()));
+    wait_until("the count", || counter(&sandbox, "lost", "a") == 1.0);
 }
 
 #[test]

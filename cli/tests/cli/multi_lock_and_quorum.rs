@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use crate::support::{
     Running, Sandbox, assert_code, deadline, finish, leaselock, line_of, lives, pid_in, report,
-    status, stderr, wait_for,
+    status, stderr, wait_for, wait_until,
 };
 
 /// No server listens there.
@@ -63,7 +63,7 @@ impl Site {
 
     #[track_caller]
     fn stays(&self) {
-        wait_for("CMD", || self.file("stay").exists().then_some(()));
+        wait_until("CMD", || self.file("stay").exists());
     }
 
     #[track_caller]
@@ -155,7 +155,7 @@ fn wait_names_the_busy_lock_and_a_signal_releases_the_others() {
     let other = site.run(&["--owner", "other", "b"], STAY);
     site.stays();
     let interrupted = site.run(&["b", "a"], "touch ran");
-    wait_for("the first to be taken", || site.is_held("a").then_some(()));
+    wait_until("the first to be taken", || site.is_held("a"));
     interrupted.signal(Signal::SIGTERM);
     let output = interrupted.output();
     assert_code(&output, 143);
@@ -256,7 +256,7 @@ impl Sites {
 
     fn stay(&self, stores: &[String], arguments: &[&str]) -> Running {
         let running = self.start(stores, arguments, &["sh", "-c", STAY]);
-        wait_for("CMD", || self.file("stay").exists().then_some(()));
+        wait_until("CMD", || self.file("stay").exists());
         running
     }
 
@@ -393,7 +393,7 @@ fn lease_survives_a_break_at_one_store_but_not_at_two() {
     // The holder has noticed it by its next renewals.
     let renewals = || sites.show(0)["holders"][0]["renewals"].as_u64();
     let before = renewals();
-    wait_for("renewals", || (renewals() >= before.map(|before| before + 2)).then_some(()));
+    wait_until("renewals", || renewals() >= before.map(|before| before + 2));
     assert!(lives(worker));
     assert_eq!(sites.show(1)["holders"][0]["broken"], true);
     assert_code(&put_out(0), 0);

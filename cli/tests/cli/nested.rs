@@ -7,7 +7,7 @@ use nix::sys::signal::{Signal, kill};
 
 use crate::support::{
     HEART, Running, Sandbox, assert_code, children_of, finish, line_of, lives, pid_in, stderr,
-    wait_for, watchdog_of,
+    wait_for, wait_until, watchdog_of,
 };
 
 const LEASELOCK: &str = env!("CARGO_BIN_EXE_leaselock");
@@ -137,7 +137,7 @@ fn inner_lease_ends_with_the_outer_one() {
     let pid = pid_in(&sandbox.file("pid"));
     assert_code(&run.output(), 120);
     assert!(!lives(pid));
-    wait_for("the inner lock", || (sandbox.state("inner") == "free").then_some(()));
+    wait_until("the inner lock", || sandbox.state("inner") == "free");
 }
 
 /// Like `killall -9 leaselock`.

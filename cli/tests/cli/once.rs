@@ -7,7 +7,7 @@ use leaselock_test_support::timing::BEYOND_STALL_ARG;
 use nix::sys::signal::Signal;
 
 use crate::support::{
-    Running, Sandbox, assert_code, line_of, lives, pid_in, report, stderr, stdout, wait_for,
+    Running, Sandbox, assert_code, line_of, lives, pid_in, report, stderr, stdout, wait_until,
 };
 
 /// Adds a line each time it runs.
@@ -136,7 +136,7 @@ fn another_process_takes_over_after_a_crash() {
     running.signal(Signal::SIGKILL);
     let second = run_once(&sandbox, &[], JOB);
     assert_ended(&second, "completed", 0);
-    wait_for("the child's end", || (!lives(child)).then_some(()));
+    wait_until("the child's end", || !lives(child));
     assert_eq!(runs(&sandbox), 2);
     assert_ended(&run_once(&sandbox, &[], JOB), "already_done", 0);
 }
@@ -145,9 +145,9 @@ fn another_process_takes_over_after_a_crash() {
 fn command_runs_again_after_its_retention() {
     let sandbox = Sandbox::new();
     assert_ended(&run_once(&sandbox, &["--retention", "1s"], JOB), "completed", 0);
-    wait_for("another run", || {
+    wait_until("another run", || {
         let output = run_once(&sandbox, &["--retention", "1h"], JOB);
-        (report(&output)["outcome"] == "completed").then_some(())
+        report(&output)["outcome"] == "completed"
     });
     assert_eq!(runs(&sandbox), 2);
     assert_ended(&run_once(&sandbox, &[], JOB), "already_done", 0);

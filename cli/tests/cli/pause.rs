@@ -8,7 +8,7 @@ use nix::sys::signal::{Signal, kill};
 
 use crate::support::{
     KINDS, Running, Sandbox, assert_code, boot, deadline, is_stopped, line_of, lives, pid_in,
-    report, status, stderr, wait_for, watchdog_of,
+    report, status, stderr, wait_for, wait_until, watchdog_of,
 };
 
 /// Waits for a line in the pipe `go`, without any child. A daemon belongs to it.
@@ -37,14 +37,14 @@ fn wait_for_pause(sandbox: &Sandbox) {
     let path = line_of(&sandbox.file("status"));
     wait_for("the lease's end", || (boot() > deadline(&status(path.as_ref())?)).then_some(()));
     for name in ["pid", "daemon"] {
-        wait_for("the pause", || is_stopped(pid_in(&sandbox.file(name))).then_some(()));
+        wait_until("the pause", || is_stopped(pid_in(&sandbox.file(name))));
     }
     let _ = fs::remove_file(sandbox.file("ran"));
 }
 
 fn assert_completes(sandbox: &Sandbox, run: Running) {
     line_of(&sandbox.file("ran"));
-    wait_for("the daemon", || (!is_stopped(pid_in(&sandbox.file("daemon")))).then_some(()));
+    wait_until("the daemon", || !is_stopped(pid_in(&sandbox.file("daemon"))));
     fs::write(sandbox.file("go"), "\n").unwrap();
     let output = run.output();
     assert_code(&output, 0);
@@ -92,7 +92,7 @@ fn job_never_continues_after_another_holder() {
         run.signal(Signal::SIGCONT);
         if kind.contains(&"--shards") {
             // A worker joins again, with a new CMD.
-            wait_for("the end of CMD", || (!lives(cmd)).then_some(()));
+            wait_until("the end of CMD", || !lives(cmd));
             return assert!(!sandbox.file("ran").exists());
         }
         assert_never_continues(sandbox, run);
@@ -121,7 +121,7 @@ fn job_keeps_its_token_over_a_sleep_and_an_outage() {
     let all = [run.pid(), watchdog_of(run.pid()), all[0], all[1]];
     for pid in all {
         kill(pid, Signal::SIGSTOP).unwrap();
-        wait_for("the stop", || is_stopped(pid).then_some(()));
+        wait_until("the stop", || is_stopped(pid));
     }
     let outage = sandbox.outage();
     wait_for_pause(&sandbox);

@@ -6,7 +6,7 @@ use leaselock_test_support::timing::SHORT_TTL_ARG;
 use nix::sys::signal::Signal;
 
 use crate::screen::{Terminal, hold};
-use crate::support::{Sandbox, assert_code, line_of, lives, pid_in, wait_for};
+use crate::support::{Sandbox, assert_code, line_of, lives, pid_in, wait_for, wait_until};
 
 const LEASELOCK: &str = env!("CARGO_BIN_EXE_leaselock");
 
@@ -53,7 +53,7 @@ fn is_told_once(words: [&str; 2], code: i32) {
     assert_code(&sandbox.output(&["run", "-qn", "a", "--", "true"]), 75);
     terminal.press("C-\\");
     let child = pid_in(&sandbox.file("pid"));
-    wait_for("its end", || (!lives(child)).then_some(()));
+    wait_until("its end", || !lives(child));
     assert_ended(&terminal, &sandbox, code);
     assert_eq!(fs::read_to_string(sandbox.file("log")).unwrap(), "int\nquit\n");
     assert_eq!(sandbox.state("a"), "free");
@@ -148,9 +148,7 @@ fn control_z_stops_both_and_fg_continues_both() {
         assert_code(&sandbox.output(&["run", "-qn", "a", "--", "true"]), 75);
         terminal.type_in("fg");
         terminal.press("Enter");
-        wait_for("a beat", || {
-            (fs::metadata(sandbox.file("beats")).unwrap().len() > beats).then_some(())
-        });
+        wait_until("a beat", || fs::metadata(sandbox.file("beats")).unwrap().len() > beats);
     }
     // CMD has the terminal.
     terminal.type_in("typed");
@@ -190,7 +188,7 @@ fn background_cmd_gets_the_terminal_after_fg() {
     wait_for("the child's stop", || is_stopped(&sandbox));
     terminal.type_in("fg");
     terminal.press("Enter");
-    wait_for("it to go on", || is_stopped(&sandbox).is_none().then_some(()));
+    wait_until("it to go on", || is_stopped(&sandbox).is_none());
     terminal.type_in("typed");
     terminal.press("Enter");
     assert_eq!(line_of(&sandbox.file("line")), "typed");
@@ -210,8 +208,8 @@ fn closed_terminal_ends_cmd_and_releases_the_lock() {
         }
         drop(terminal);
         let child = pid_in(&sandbox.file("pid"));
-        wait_for("the child's end", || (!lives(child)).then_some(()));
-        wait_for("the release", || (sandbox.state("a") == "free").then_some(()));
+        wait_until("the child's end", || !lives(child));
+        wait_until("the release", || sandbox.state("a") == "free");
         assert_eq!(sandbox.show("a")["history"][0]["ended"], "released", "stopped: {stopped}");
     }
 }

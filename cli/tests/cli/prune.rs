@@ -15,7 +15,9 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use crate::schema::Schema;
-use crate::support::{Running, Sandbox, assert_code, finish, leaselock, stderr, stdout, wait_for};
+use crate::support::{
+    Running, Sandbox, assert_code, finish, leaselock, stderr, stdout, wait_until,
+};
 
 const AHEAD: Duration = Duration::from_secs(40 * 24 * 60 * 60);
 
@@ -203,7 +205,7 @@ fn log_shows_the_progress_and_an_interrupted_run_still_reports() {
     let log = store.sandbox.file("log");
     let pruning = Running::logging_to(&mut store.prune(&["a/"]), &log);
     let logged = || fs::read_to_string(&log).unwrap();
-    wait_for("the progress", || logged().contains("pruning: 1 deleted, 0 kept").then_some(()));
+    wait_until("the progress", || logged().contains("pruning: 1 deleted, 0 kept"));
 
     pruning.signal(Signal::SIGTERM);
 

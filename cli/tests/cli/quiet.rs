@@ -8,7 +8,7 @@ use leaselock_test_support::timing::{BEYOND_STALL_ARG, SHORT_TTL_ARG};
 use nix::sys::signal::{Signal, kill};
 
 use crate::support::{
-    KINDS, Running, Sandbox, assert_code, line_of, lives, pid_in, stderr, wait_for, watchdog_of,
+    KINDS, Running, Sandbox, assert_code, line_of, lives, pid_in, stderr, wait_until, watchdog_of,
 };
 
 const FOREVER: &str = "exec sleep 1000";
@@ -147,7 +147,7 @@ fn leader_names_each_loss() {
     let leader = Running::start(&mut sandbox.leaselock(&words));
     let job = pid_in(&sandbox.file("pid"));
     assert_code(&sandbox.output(&["break", "a", "--force", "--reason", "stuck"]), 0);
-    wait_for("the end of the first term", || (!lives(job)).then_some(()));
+    wait_until("the end of the first term", || !lives(job));
 
     let output = leader.output();
     assert_code(&output, 0);

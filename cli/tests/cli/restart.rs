@@ -9,7 +9,7 @@ use nix::unistd::getuid;
 
 use crate::support::{
     KINDS, Running, Sandbox, assert_code, finish, line_of, lives, pid_in, stderr, stdout, there_is,
-    under, wait_for, watchdog_of,
+    under, wait_until, watchdog_of,
 };
 
 const WORK: &str = "echo $$ > pid; exec sleep 600";
@@ -29,7 +29,7 @@ fn start(sandbox: &Sandbox, options: &[&str], script: &str) -> Running {
 fn crash(running: Running) {
     let watchdog = watchdog_of(running.pid());
     drop(running);
-    wait_for("the watchdog's end", || (!lives(watchdog)).then_some(()));
+    wait_until("the watchdog's end", || !lives(watchdog));
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn lock_waits_for_its_lease_without_a_witness() {
     let sandbox = Sandbox::new();
     start(&sandbox, &[], WORK).kill_with_watchdog();
     let cmd = pid_in(&sandbox.file("pid"));
-    wait_for("the end of CMD", || (!lives(cmd)).then_some(()));
+    wait_until("the end of CMD", || !lives(cmd));
     assert_code(&finish(&mut run(&sandbox, &["-n"], "")), 75);
 }
 
@@ -167,7 +167,7 @@ fn identity_replaces_a_run_without_processes() {
     let own = ["-n", "--identity", &identity];
     start(&sandbox, &own, WORK).kill_with_watchdog();
     let cmd = pid_in(&sandbox.file("pid"));
-    wait_for("the end of CMD", || (!lives(cmd)).then_some(()));
+    wait_until("the end of CMD", || !lives(cmd));
     assert_code(&finish(&mut run(&sandbox, &["-n", "--identity", "other"], "")), 75);
     assert_code(&finish(&mut run(&sandbox, &own, "")), 0);
 }

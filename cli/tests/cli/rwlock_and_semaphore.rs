@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::support::{
     Running, assert_code, finish, leaselock, line_of, lives, objects, pid_in, report, stderr,
-    stdout, wait_for,
+    stdout, wait_for, wait_until,
 };
 
 /// Records the current holders, enters, and stays until it may leave.
@@ -59,9 +59,9 @@ impl Hall {
     #[track_caller]
     fn line_up(&self, name: &str, options: &[&str], place: usize) -> Running {
         let waiting = self.start(name, options);
-        wait_for(&format!("{name} in the queue"), || {
+        wait_until(&format!("{name} in the queue"), || {
             let queue = self.queue();
-            (queue.len() == place && queue[place - 1] == name).then_some(())
+            queue.len() == place && queue[place - 1] == name
         });
         assert!(!self.is_inside(name));
         waiting
@@ -224,7 +224,7 @@ fn crowd_of_readers_enters_together_and_leaves_by_its_tickets(backend: Backend) 
     hall.enters("before");
     let names = ["r1", "r2", "r3", "r4", "r5", "r6"];
     let mut readers = hall.start_all(&names, &["--shared"]);
-    wait_for("all readers in the queue", || (hall.queue().len() == names.len()).then_some(()));
+    wait_until("all readers in the queue", || hall.queue().len() == names.len());
 
     hall.leaves("before", before);
     let tokens: BTreeSet<_> = names.iter().map(|name| hall.enters(name).0).collect();
@@ -337,7 +337,7 @@ fn waiter_for_a_plain_lock_deletes_its_ticket_before_it_exits() {
         assert_eq!(hall.queue(), ["first"], "{command} after a signal");
 
         // After a stall, the wait may be over before we have seen its ticket. We then try again.
-        wait_for("a wait that has timed out with a ticket", || {
+        wait_until("a wait that has timed out with a ticket", || {
             let impatient = start(&["--wait", "1s"]);
             let mut has_queued = false;
             while !has_queued && lives(impatient.pid()) {
@@ -345,7 +345,7 @@ fn waiter_for_a_plain_lock_deletes_its_ticket_before_it_exits() {
             }
             assert_code(&impatient.output(), 75);
             assert_eq!(hall.queue(), ["first"], "{command} after a timeout");
-            has_queued.then_some(())
+            has_queued
         });
     }
 

@@ -5,7 +5,7 @@ use std::fs;
 
 use serde_json::Value;
 
-use crate::support::{Running, Sandbox, assert_code, report, stdout, wait_for};
+use crate::support::{Running, Sandbox, assert_code, report, stdout, wait_until};
 
 /// The tables of the document: the fields of each object.
 pub(crate) struct Schema(BTreeMap<&'static str, BTreeMap<&'static str, Field>>);
@@ -128,11 +128,11 @@ fn holders_and_waiters_match_the_document() {
     let limited = ["run", "--limit", "1", "s", "--", "sh", "-c"];
     let mut holding = sandbox.leaselock(&limited);
     let _holder = Running::start(holding.arg("touch held; sleep 1000"));
-    wait_for("the holder", || sandbox.file("held").exists().then_some(()));
+    wait_until("the holder", || sandbox.file("held").exists());
     let _waiter = Running::start(sandbox.leaselock(&limited).arg("true"));
-    wait_for("the waiter", || {
+    wait_until("the waiter", || {
         let shown = sandbox.show("s");
-        (shown["waiters"].as_array().map(Vec::len) == Some(1)).then_some(())
+        shown["waiters"].as_array().map(Vec::len) == Some(1)
     });
     let shown = schema.prints("lock", &sandbox, &["show", "--json", "s"]);
     assert_eq!((&shown["limit"], &shown["kind"]), (&1.into(), &"semaphore".into()));

@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 
 use crate::support::{
     Running, Sandbox, assert_code, finish, is_stopped, line_of, lives, pid_in, report, stdout,
-    under, wait_for, watchdog_of,
+    under, wait_until, watchdog_of,
 };
 
 /// Starts a run whose CMD executes `script` and writes `ready`.
@@ -44,11 +44,11 @@ fn lock_is_held_until_cmd_has_handled_its_signals() {
     let run = running(&sandbox, script);
     let log = || std::fs::read_to_string(sandbox.file("log")).unwrap_or_default();
     run.signal(Signal::SIGUSR1);
-    wait_for("USR1", || log().contains("usr1").then_some(()));
+    wait_until("USR1", || log().contains("usr1"));
     run.signal(Signal::SIGUSR2);
-    wait_for("USR2", || log().contains("usr2").then_some(()));
+    wait_until("USR2", || log().contains("usr2"));
     run.signal(Signal::SIGTERM);
-    wait_for("TERM", || log().contains("term").then_some(()));
+    wait_until("TERM", || log().contains("term"));
     assert_code(&sandbox.output(&["run", "-n", "a", "--", "true"]), 75);
     std::fs::write(sandbox.file("end"), "").unwrap();
     assert_code(&run.output(), 3);
@@ -164,7 +164,7 @@ fn cont_reaches_a_cmd_that_has_stopped_itself_without_a_terminal() {
     let run = running(&sandbox, "trap 'echo $$ > cmd; kill -STOP $$; echo > continued' TSTP");
     run.signal(Signal::SIGTSTP);
     let cmd = pid_in(&sandbox.file("cmd"));
-    wait_for("a stop", || is_stopped(cmd).then_some(()));
+    wait_until("a stop", || is_stopped(cmd));
     run.signal(Signal::SIGCONT);
     line_of(&sandbox.file("continued"));
 }

@@ -210,10 +210,10 @@ impl Running {
     /// Like a power failure: no process frees the lease.
     pub(crate) fn kill_with_watchdog(&self) {
         self.signal(Signal::SIGSTOP);
-        wait_for("the stop", || is_stopped(self.pid()).then_some(()));
+        wait_until("the stop", || is_stopped(self.pid()));
         for pid in [watchdog_of(self.pid()), self.pid()] {
             kill(pid, Signal::SIGKILL).unwrap();
-            wait_for("its end", || (!lives(pid)).then_some(()));
+            wait_until("its end", || !lives(pid));
         }
     }
 
@@ -287,6 +287,12 @@ pub(crate) fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T 
         assert!(boot() < end, "waited in vain: {what}");
         thread::sleep(Duration::from_millis(5));
     }
+}
+
+/// Like [`wait_for`], for a condition without a result.
+#[track_caller]
+pub(crate) fn wait_until(what: &str, mut is_true: impl FnMut() -> bool) {
+    wait_for(what, || is_true().then_some(()));
 }
 
 /// Waits for a whole line in the file.

@@ -11,7 +11,7 @@ use nix::unistd::Pid;
 
 use crate::support::{
     PATIENCE, Running, Sandbox, assert_code, boot, deadline, finish, last_beat, line_of, lives,
-    pid_in, status, stderr, there_is, under, wait_for,
+    pid_in, status, stderr, there_is, under, wait_for, wait_until,
 };
 
 /// The end of a lease while a worker writes.
@@ -283,7 +283,7 @@ fn each_process_gets_one_term() {
             _ => fs::write(sandbox.file("done"), "").unwrap(),
         }
         let asked = || fs::read_to_string(sandbox.file("asked")).unwrap_or_default();
-        wait_for("both answers", || (asked().lines().count() >= 2).then_some(()));
+        wait_until("both answers", || asked().lines().count() >= 2);
         std::thread::sleep(Duration::from_millis(100));
         let asked = asked();
         let mut asked: Vec<_> = asked.lines().collect();

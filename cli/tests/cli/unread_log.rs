@@ -8,7 +8,7 @@ use nix::fcntl::{FcntlArg, fcntl};
 use nix::sys::signal::Signal;
 
 use crate::screen::{Terminal, hold};
-use crate::support::{Running, Sandbox, assert_code, finish, line_of, there_is, under, wait_for};
+use crate::support::{Running, Sandbox, assert_code, finish, line_of, there_is, under, wait_until};
 use crate::terminal::at_terminal;
 
 /// Ends after two renewals.
@@ -41,7 +41,7 @@ fn control_s_during_the_wait_does_not_keep_the_lock() {
         at_terminal(&sandbox, &["run", "--ttl", SHORT_TTL_ARG, "a", "--", "true"]);
     keyboard.write_all(b"\x13").unwrap();
     // A waiter sets the waiter hint after its first message.
-    wait_for("a long wait", || sandbox.record("a").text().contains("wanted_since").then_some(()));
+    wait_until("a long wait", || sandbox.record("a").text().contains("wanted_since"));
     holder.signal(Signal::SIGTERM);
     assert_code(&run.output(), 0);
 }

@@ -8,7 +8,7 @@ use nix::sys::signal::{Signal, kill};
 
 use crate::screen::{Terminal, hold};
 use crate::support::{
-    Running, Sandbox, assert_code, line_of, lives, pid_in, stderr, stdout, wait_for,
+    Running, Sandbox, assert_code, line_of, lives, pid_in, stderr, stdout, wait_for, wait_until,
 };
 use crate::terminal::at_terminal;
 
@@ -40,8 +40,8 @@ fn spinner_disappears_after_the_wait() {
             screen.lines().find(|line| line.contains(SITUATION)).unwrap().to_owned()
         };
         let first = line();
-        wait_for("another line", || (line() != first).then_some(()));
-        wait_for("what is left", || line().contains("left unless renewed").then_some(()));
+        wait_until("another line", || line() != first);
+        wait_until("what is left", || line().contains("left unless renewed"));
         // There is no colour in any case.
         let screen = stdout(&terminal.tmux(&["capture-pane", "-p", "-e"]));
         assert!(!screen.contains("\u{1b}[3"), "{screen:?}");
@@ -75,7 +75,7 @@ fn control_c_clears_the_spinner() {
     terminal.wait_to_see(SITUATION);
     terminal.press("C-c");
     let waiting = pid_in(&sandbox.file("pid"));
-    wait_for("its end", || (!lives(waiting)).then_some(()));
+    wait_until("its end", || !lives(waiting));
     // The shell has dropped the rest of the line.
     terminal.type_in("echo code $?; stty -a > after; echo > ended");
     terminal.press("Enter");
@@ -119,7 +119,7 @@ fn closed_terminal_ends_the_wait() {
     terminal.wait_to_see(SITUATION);
     drop(terminal);
     let waiting = pid_in(&sandbox.file("pid"));
-    wait_for("its end", || (!lives(waiting)).then_some(()));
+    wait_until("its end", || !lives(waiting));
     end(holder);
     // Otherwise its ticket would block the lock for three times as long.
     assert_code(&sandbox.output(&["run", "-w", "10s", "--fair", "a", "--", "true"]), 0);
@@ -166,9 +166,9 @@ fn wait_without_a_terminal_prints_a_line_a_minute() {
     let mut command = sandbox.leaselock(&["run", "--ttl", "1h", "a", "--", "true"]);
     command.env("LEASELOCK_TEST_CLOCK", "0 59000000").stderr(Stdio::from(messages));
     let mut waiting = command.spawn().unwrap();
-    wait_for("three lines", || {
+    wait_until("three lines", || {
         let messages = std::fs::read_to_string(sandbox.file("messages")).unwrap();
-        (messages.lines().filter(|line| line.contains(SITUATION)).count() >= 3).then_some(())
+        messages.lines().filter(|line| line.contains(SITUATION)).count() >= 3
     });
     assert!(crate::support::boot() - begun >= std::time::Duration::from_secs(2));
     kill(nix::unistd::Pid::from_raw(waiting.id().cast_signed()), Signal::SIGTERM).unwrap();

@@ -10,7 +10,7 @@ use nix::sys::signal::{Signal, kill};
 
 use crate::support::{
     Running, Sandbox, assert_code, finish, line_of, lives, pid_in, stderr, stdout, there_is, under,
-    wait_for, watchdog_of,
+    wait_until, watchdog_of,
 };
 
 const ENDLESS: &str = "echo > ready; while :; do sleep 0.02; done";
@@ -48,7 +48,7 @@ fn two_quick_requests_to_end_count_as_one() {
     line_of(&sandbox.file("ready"));
     run.signal(Signal::SIGTERM);
     let child = pid_in(&sandbox.file("pid"));
-    wait_for("the child's end", || (!lives(child)).then_some(()));
+    wait_until("the child's end", || !lives(child));
     run.signal(Signal::SIGCONT);
     let output = run.output();
     assert_code(&output, 3);
@@ -65,7 +65,7 @@ fn two_quick_signals_end_a_wait_and_delete_its_ticket() {
     let waiting = ["run", "--fair", "a", "--", "true"];
     let waiting = Running::start(&mut under(&sandbox, &USUAL, &waiting));
     let waiters = || sandbox.show("a")["waiters"].as_array().unwrap().len();
-    wait_for("a ticket", || (waiters() == 1).then_some(()));
+    wait_until("a ticket", || waiters() == 1);
     waiting.signal(Signal::SIGSTOP);
     waiting.signal(Signal::SIGINT);
     waiting.signal(Signal::SIGTERM);
