@@ -33,12 +33,12 @@ stage=$packages/stage
 binary=target/$target/release/leaselock
 
 install_tools() {
-    local folder=$PWD/target/packaging-tools tools=(maturin==1.16.0)
-    [[ $host != *-linux-gnu ]] || tools+=(cargo-zigbuild==0.24.0 ziglang==0.17.1)
+    local folder=$PWD/target/packaging-tools tools=(maturin)
+    [[ $host != *-linux-gnu ]] || tools+=(cargo-zigbuild ziglang)
     python3 -m venv "$folder"
     local programs=$folder/bin
     [[ $host != *-windows-* ]] || programs=$folder/Scripts
-    "$programs/pip" install -q --disable-pip-version-check "${tools[@]}"
+    "$programs/pip" install -q --disable-pip-version-check -c packaging/constraints.txt "${tools[@]}"
     PATH=$programs:$PATH
 }
 

@@ -4,7 +4,8 @@ set -euo pipefail
 
 packages=$(cd "$1" && pwd)
 empty=$(mktemp -d)
-trap 'rm -rf "$empty"' EXIT
+# Windows does not delete the current directory of a process.
+trap 'cd /; rm -rf "$empty"' EXIT
 cd "$empty"
 
 # Runs a command without the configuration and the store of this user.
@@ -29,8 +30,10 @@ for package in "$packages"/*.deb; do
     [[ -e $package ]] || continue
     mkdir -p debian/var/lib/dpkg/{info,updates}
     touch debian/var/lib/dpkg/status
-    # --force-depends: the empty directory has no other packages.
-    dpkg --root=debian --force-not-root --force-depends --log=/dev/null -i "$package" >/dev/null 2>&1
+    # The empty directory has none of the package's dependencies. And dpkg looks for programs of /sbin, which this
+    # package does not need, and which only root has in PATH.
+    dpkg --root=debian --force-not-root,depends,bad-path --log=/dev/null -i "$package" >dpkg.log 2>&1 ||
+        { cat dpkg.log >&2; exit 1; }
     check_run debian/usr/bin/leaselock
     echo "works: the Debian package"
 done

@@ -11,7 +11,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
 python3 -m venv "$work/tools"
-"$work/tools/bin/pip" install -q --disable-pip-version-check maturin==1.16.0
+"$work/tools/bin/pip" install -q --disable-pip-version-check -c packaging/constraints.txt maturin
 "$work/tools/bin/maturin" sdist --manifest-path python/Cargo.toml --out "$work"
 
 cd "$work"
