@@ -24,7 +24,6 @@ jobs:
       id-token: write
     env:
       LEASELOCK_TEST_BUCKET: ${{ vars.BUCKET_URL }}
-      # Warnings are errors, and each new clippy has new ones.
       RUSTUP_TOOLCHAIN: 1.95.0
     steps:
       - uses: actions/checkout@v5
@@ -32,7 +31,7 @@ jobs:
           persist-credentials: false
       - name: Check that the environment is set up
         run: verify/bucket/run.py announce
-      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
 
       - if: inputs.cloud == 'aws'
         uses: aws-actions/configure-aws-credentials@v5

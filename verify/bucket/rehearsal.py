@@ -34,7 +34,8 @@ NEIGHBOURS = {"prod/x.lock", "prod/.leaselock/checked-1", "prod2", f"prod/leasel
 
 
 def main():
-    scenarios = [refusals, secrets_in_errors, minio, azurite, seaweedfs, distant_gcs, counted_refusals, failure, ctrl_c]
+    scenarios = [refusals, secrets_in_errors, leftovers, failure, ctrl_c]
+    scenarios += [minio, azurite, seaweedfs, distant_gcs, counted_refusals]
     by_name = {scenario.__name__: scenario for scenario in scenarios}
     for name in sys.argv[2:] or by_name:
         print(f"-- {name}", flush=True)
@@ -70,13 +71,23 @@ def secrets_in_errors():
     assert run.without_secrets(error, known) == expected
 
 
+def leftovers():
+    """A program ends and leaves a process in another process group, as chaos does when it is killed."""
+    program = run.Program(["bash", "-c", "set -m; sleep 300 & echo $!"], os.environ)
+    while program.is_running():
+        time.sleep(0.05)
+
+    with contextlib.suppress(psutil.NoSuchProcess):
+        psutil.Process(int(program.output([]).stdout)).wait(timeout=30)
+
+
 def minio():
-    """The credentials are in a profile, as those of many users are."""
-    with new_bucket(emulator("MINIO"), NO_DELAY) as bucket, tempfile.NamedTemporaryFile("w") as file:
+    """The credentials are in a profile, as those of many users are, and its file has a relative path."""
+    with new_bucket(emulator("MINIO"), NO_DELAY) as bucket, tempfile.NamedTemporaryFile("w", dir=ROOT / "target") as file:
         file.write("[rehearsal]\n")
         file.writelines(f"{name} = {value}\n" for name, value in bucket.options.items() if "access_key" in name)
         file.flush()
-        login = {"AWS_SHARED_CREDENTIALS_FILE": file.name, "AWS_PROFILE": "rehearsal"}
+        login = {"AWS_SHARED_CREDENTIALS_FILE": os.path.relpath(file.name, ROOT), "AWS_PROFILE": "rehearsal"}
         assert_passes(start(bucket.url_without_keys(), login), bucket)
 
 
@@ -183,8 +194,10 @@ def assert_passes(test, bucket):
 
 
 def assert_limit(report, writes_per_second, refused_writes_count):
-    # A stall of this host lowers the measured rates, so the upper end of the range may be below the limit.
-    assert float(re.search(r"take\?\*\* Between ([\d.]+) and", report)[1]) <= writes_per_second
+    low, high = map(float, re.search(r"take\?\*\* Between ([\d.]+) and (\d+\.\d)", report).groups())
+    # A stall of this host lowers the measured rates, so the upper end of the range may be below the limit. And a
+    # short stage can hide a rate just above the limit, so that only the next one, at twice the rate, shows it.
+    assert 0 < low <= writes_per_second and high <= 4.5 * writes_per_second, (low, high)
     assert f"count against the limit?** {refused_writes_count}" in report
 
 

@@ -129,6 +129,10 @@ class Run:
 
         # The user's own settings of leaselock could name another store, or change what the tests assume.
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith("LEASELOCK_")}
+        # Chaos runs its commands in a temporary folder, where a relative path would not lead to the credentials.
+        for name, value in os.environ.items():
+            if name.startswith(("AWS_", "AZURE_", "GOOGLE_", "SSL_")) and is_path_variable(name, value):
+                self.environment[name] = os.path.abspath(value)
         # Arguments would show the URL's secrets to every user of the host.
         self.environment.update(LEASELOCK_TEST_BUCKET=self.url, LEASELOCK_STORE=self.url, LEASELOCK_CONFIG="")
 
@@ -142,6 +146,8 @@ class Run:
         self.is_interrupted = True
 
     def connect(self):
+        # If this run ends early, the report of another store could be taken for its own.
+        REPORT.unlink(missing_ok=True)
         try:
             listing = self.call([PROGRAMS / "leaselock", "ls"])
         except Interrupted:
@@ -238,11 +244,17 @@ class Run:
     def run_chaos(self):
         options = ["--store", "bucket", "--seconds", str(CHAOS_SECONDS), "--command", PROGRAMS / "leaselock"]
         chaos = self.call([PROGRAMS / "leaselock-chaos", *options])
-        # The violations quote the logs of commands, so the report has only the table and the line of counts.
-        table = chaos.stdout.partition("\n\n")[0]
+        # The output begins with two paragraphs: the table and its legend.
+        table = "\n\n".join(chaos.stdout.split("\n\n")[:2])
         # The line ends with the restarts of the store, of which a real bucket has none.
         counts = "".join(re.findall(r"^bucket: (.*); 0 restarts", chaos.stdout, re.MULTILINE))
         text = f"Processes were killed and frozen for {CHAOS_SECONDS} s: {counts}.\n\n```text\n{table}\n```"
+        # The violations quote the logs of commands, which may name the bucket. So we only count them, except for
+        # those that say that the run was too quiet to test anything.
+        for missing in re.findall(r"^VIOLATION bucket: proves nothing: (no [a-z ]+)$", chaos.stdout, re.MULTILINE):
+            text += f"\n\nThe run proves nothing, because it had {missing}."
+        if violations := len(re.findall(r"^VIOLATION (?!bucket: proves nothing)", chaos.stdout, re.MULTILINE)):
+            text += f"\n\nViolations of a guarantee: {violations}. The messages before the report describe them."
         return Section("passed" if chaos.code == 0 else "FAILED", text)
 
     def clean(self):
@@ -303,14 +315,25 @@ class Program:
         )
 
     def is_running(self):
-        return self.process.poll() is None
+        if self.process.returncode is None and self.process.poll() is not None:
+            self.kill_leftovers()
+        return self.process.returncode is None
+
+    def kill_leftovers(self):
+        """If chaos crashes or is killed, its contenders live on in process groups of their own, and would write after
+        the cleanup. They are still in its session, whose id no other process can get while one of them lives."""
+        for entry in Path("/proc").glob("[0-9]*"):
+            with contextlib.suppress(ProcessLookupError):
+                if os.getsid(int(entry.name)) == self.process.pid:
+                    os.kill(int(entry.name), signal.SIGKILL)
 
     def stop(self):
         for number in (signal.SIGTERM, signal.SIGKILL):
             if self.is_running():
                 os.killpg(self.process.pid, number)
-                with contextlib.suppress(subprocess.TimeoutExpired):
-                    self.process.wait(TERM_PATIENCE)
+            deadline = time.monotonic() + TERM_PATIENCE
+            while self.is_running() and time.monotonic() < deadline:
+                time.sleep(0.05)
 
     def output(self, known_secrets):
         def read(file):
@@ -319,6 +342,12 @@ class Program:
                 return without_secrets(file.read().decode(errors="replace"), known_secrets)
 
         return Output(self.process.returncode, read(self.stdout), read(self.stderr))
+
+
+def is_path_variable(name, value):
+    """The name counts too, because a profile or an account may happen to be called like a file."""
+    endings = ("_FILE", "_PATH", "_DIR", "_BUNDLE", "_CREDENTIALS", "_SERVICE_ACCOUNT")
+    return name.endswith(endings) and os.path.exists(value)
 
 
 def secrets_in(url, environment):

@@ -71,10 +71,12 @@ pub(crate) async fn measure(prefix: &TestPrefix) -> Result<String> {
 
     text += &format!(
         "{} Beside {refused_rate:.0} writes a second with an outdated version, {} of the writer's \
-         {} slow writes were throttled.",
+         {} slow writes were throttled ({} of them by a collision), and {} failed otherwise.",
         answer(&contested, refused_rate, limit),
         contested.throttled,
-        contested.answered(),
+        contested.answered() + contested.failed,
+        contested.collided,
+        contested.failed,
     );
     Ok(text)
 }
@@ -87,6 +89,8 @@ struct Stage {
     time: Duration,
     accepted: u32,
     throttled: u32,
+    /// How many of the throttled writes have met another write, instead of a limit on the rate.
+    collided: u32,
     failed: u32,
 }
 
@@ -128,7 +132,10 @@ impl Writer<'_> {
                     self.version = version;
                     stage.accepted += 1;
                 }
-                Err(error) if is_throttling(&error) => stage.throttled += 1,
+                Err(error) if is_throttling(&error) => {
+                    stage.throttled += 1;
+                    stage.collided += u32::from(is_collision(&error));
+                }
                 Err(error) => {
                     stage.failed += 1;
                     last_error = error.to_string();
@@ -187,12 +194,17 @@ fn ticks(rate: f64) -> Interval {
     ticks
 }
 
-/// Whether the store has turned a write away because of other writes. S3 answers 409 to conditional
-/// writes that meet. `object_store` has the status only in its text.
+/// Whether the store has turned a write away because of other writes. `object_store` has the status
+/// only in its text.
 fn is_throttling(error: &Error) -> bool {
     let text = error.to_string();
-    let statuses = ["429 Too Many Requests", "503 Service Unavailable", "409 Conflict"];
-    statuses.iter().any(|status| text.contains(status))
+    let statuses = ["429 Too Many Requests", "503 Service Unavailable"];
+    statuses.iter().any(|status| text.contains(status)) || is_collision(error)
+}
+
+/// S3 answers 409 to conditional writes that are in flight together, at any rate.
+fn is_collision(error: &Error) -> bool {
+    error.to_string().contains("409 Conflict")
 }
 
 fn table(stages: &[Stage]) -> String {
@@ -223,12 +235,13 @@ fn describe_limit(stages: &[Stage]) -> String {
 
 /// Whether refused writes count. `limit` is the first stage that was throttled.
 fn answer(contested: &Stage, refused_rate: f64, limit: Option<&Stage>) -> &'static str {
-    let throttled_share = f64::from(contested.throttled) / f64::from(contested.answered());
-    if throttled_share >= 0.5 {
+    let limited = contested.throttled - contested.collided;
+    if limited * 2 >= contested.answered() {
         return "Yes.";
     }
     match limit {
-        _ if throttled_share > 0.25 => "Unclear.",
+        // Something has hindered the writer, but it need not have been the limit.
+        _ if contested.is_throttled() || contested.failed > 1 => "Unclear.",
         None => "Unknown, because no limit was reached.",
         // Rivals that stay within the limit prove nothing.
         Some(limit) if refused_rate < limit.sent_rate() => "Unknown: the rivals were too slow.",
@@ -258,7 +271,16 @@ mod tests {
         assert_eq!(answer(&stage(12, 0), 16.0, Some(&limit)), "No.");
         assert!(answer(&stage(12, 0), 1.0, Some(&limit)).starts_with("Unknown"));
         assert!(answer(&stage(12, 0), 128.0, None).starts_with("Unknown"));
-        assert_eq!(answer(&stage(8, 4), 16.0, Some(&limit)), "Unclear.");
         assert_eq!(answer(&stage(1, 11), 128.0, None), "Yes.");
+    }
+
+    #[test]
+    fn other_troubles_of_the_writer_leave_the_answer_unclear() {
+        let limit = stage(6, 4);
+        let timeouts = Stage { failed: 6, ..stage(6, 0) };
+        let collisions = Stage { collided: 11, ..stage(1, 11) };
+        for contested in [stage(9, 3), timeouts, collisions] {
+            assert_eq!(answer(&contested, 16.0, Some(&limit)), "Unclear.", "{contested:?}");
+        }
     }
 }
