@@ -58,7 +58,7 @@ list_steps() {
 
 # --- selecting steps ---------------------------------------------------------
 
-# The suite that runs. It is empty if the command line names single steps.
+# The suite that runs. It is empty if the command line names only steps.
 suite=
 selected_steps=()
 
@@ -163,6 +163,8 @@ main() { # the arguments of ./test
         return
     elif contains "$first" "${suite_names[@]}"; then
         select_suite "$first"
+        # Further arguments pick steps, so that a long suite can be run in parts.
+        (($# < 2)) || select_steps "${@:2}"
     else
         select_steps "$@"
     fi

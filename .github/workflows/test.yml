@@ -31,8 +31,8 @@ jobs:
       - run: sudo apt-get update && sudo apt-get install -y strace tmux
       - run: ./test
 
-  # ./test and the scripts of the emulators need Linux. Without CI=true, a test that needs an emulator is skipped
-  # instead of failing.
+  # ./test and the scripts of the emulators need Linux. GitHub sets CI=true, under which a test fails if its emulator
+  # is missing. These jobs set it to false, so that such tests are skipped.
   library:
     strategy:
       fail-fast: false
