@@ -127,7 +127,7 @@ fn signal_ends_a_wait_but_the_arrival_stays() {
         command.env("LEASELOCK_STORE", &sandbox.url).current_dir(sandbox.files());
         let waiting = Running::start(&mut command);
         let arrived = || json(&sandbox.output(&["latch", "show", "b/0", "--json"]))["arrived"] == 1;
-        wait_until("the arrival", || arrived());
+        wait_until("the arrival", arrived);
         waiting.signal(signal);
         assert_code(&waiting.output(), 128 + signal as i32);
         assert!(arrived());

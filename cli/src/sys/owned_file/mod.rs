@@ -4,6 +4,7 @@
 //! Whoever can write such a file can make us lock in the wrong place, so we check its owner and its
 //! mode before we believe it.
 
+mod error;
 #[cfg(unix)]
 mod unix;
 #[cfg(windows)]
@@ -18,17 +19,8 @@ use std::path::Path;
 use self::unix as system;
 #[cfg(windows)]
 use self::windows as system;
+pub(crate) use error::OpenError;
 pub(crate) use system::{is_readable_by_others, open_own, open_own_or_roots};
-
-#[derive(Debug)]
-pub(crate) enum OpenError {
-    /// There certainly is no such file.
-    Absent,
-    /// There may be one, so the caller must not carry on as if there were none.
-    Unreadable(io::Error),
-    /// Another user may have written the file. The text says how.
-    Untrusted(String),
-}
 
 /// Replaces a file by `text` and a newline, so that only its owner can read it.
 ///

@@ -8,7 +8,7 @@ use std::path::Path;
 use nix::fcntl::OFlag;
 use nix::unistd::{Uid, geteuid};
 
-use super::OpenError;
+use super::error::OpenError;
 
 /// The bit of a mode that lets every user write. We allow the group to write, because it is often
 /// the user's own, or shares a project.

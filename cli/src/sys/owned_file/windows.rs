@@ -6,7 +6,7 @@ use std::fs::{File, Metadata};
 use std::io;
 use std::path::Path;
 
-use super::OpenError;
+use super::error::OpenError;
 
 /// Opens a file for reading, whoever owns it.
 pub(crate) fn open_own(path: &Path) -> Result<File, OpenError> {
