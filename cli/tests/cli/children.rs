@@ -32,7 +32,7 @@ fn status_file_is_private_current_and_removed() {
     let script = "echo $LEASELOCK_STATUS_FILE > path
         cp $LEASELOCK_STATUS_FILE first; stat -c %a $LEASELOCK_STATUS_FILE > mode
         deadline() { grep -o 'boot_deadline[^,}]*' $1; }
-        while [ \"$(deadline first)\" = \"$(deadline $LEASELOCK_STATUS_FILE)\" ]; do sleep 0.02; done
+        while [ \"$(deadline first)\" = \"$(deadline $LEASELOCK_STATUS_FILE)\" ]; do sleep 0.1; done
         cp $LEASELOCK_STATUS_FILE second";
     let output = sandbox.output(&["run", "--ttl", SHORT_TTL_ARG, "a", "--", "sh", "-c", script]);
     assert_code(&output, 0);
@@ -93,7 +93,7 @@ fn signals_that_nohup_ignores_stay_ignored() {
 #[test]
 fn background_processes_end_before_the_release() {
     let sandbox = Sandbox::new();
-    let script = "(trap '' TERM; while :; do sleep 0.02; done) & echo $! > stubborn
+    let script = "(trap '' TERM; while :; do sleep 0.1; done) & echo $! > stubborn
         sleep 1000 & echo $! > meek
         exit 5";
     let output = sandbox.output(&["run", "--kill-grace", "200ms", "a", "--", "sh", "-c", script]);

@@ -300,7 +300,7 @@ fn conflicting_option_wins_over_a_configured_wait() {
 fn on_lost_can_be_configured() {
     let home = Home::new();
     let script =
-        "trap ': >termed; exit' TERM; rm -r ../locks/etl.lock#; while :; do sleep 0.02; done";
+        "trap ': >termed; exit' TERM; rm -r ../locks/etl.lock#; while :; do sleep 0.1; done";
     for (on_lost, is_asked) in [("kill", false), ("term", true)] {
         // The grace is the time that a busy host has for the trap.
         let times = "ttl = '9s'\nkill-grace = '3s'";

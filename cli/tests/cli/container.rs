@@ -85,7 +85,7 @@ fn subreaper_reaps_orphans_and_keeps_the_exit_code() {
 #[test]
 fn waiting_subreaper_reaps_orphans() {
     let sandbox = Sandbox::new();
-    let script = "echo > held; while ! [ -e done ]; do sleep 0.02; done";
+    let script = "echo > held; while ! [ -e done ]; do sleep 0.1; done";
     let holder = ["run", "a", "--", "sh", "-c", script];
     let holder = Running::start(&mut sandbox.leaselock(&holder));
     line_of(&sandbox.file("held"));
@@ -119,7 +119,7 @@ fn dead_watchdog_ends_only_the_processes_of_cmd() {
 #[test]
 fn subreaper_ends_background_processes() {
     let sandbox = Sandbox::new();
-    let script = "(trap '' TERM; while :; do sleep 0.02; done) & echo $! > pid; exit 5";
+    let script = "(trap '' TERM; while :; do sleep 0.1; done) & echo $! > pid; exit 5";
     let run = ["run", "--kill-grace", "200ms", "a", "--", "sh", "-c", script];
     let output = finish(&mut adopting(sandbox.leaselock(&run)));
     assert_code(&output, 5);
@@ -131,7 +131,7 @@ fn subreaper_ends_background_processes() {
 fn first_process_handles_term_while_it_holds_and_waits() {
     let Some(starter) = first_process() else { return };
     let sandbox = Sandbox::new();
-    let script = "trap 'echo > end; exit 3' TERM; echo > ready; while :; do sleep 0.02; done";
+    let script = "trap 'echo > end; exit 3' TERM; echo > ready; while :; do sleep 0.1; done";
     let holder = ["run", "a", "--", "sh", "-c", script];
     let holder = Running::start(&mut under(&sandbox, starter, &holder));
     line_of(&sandbox.file("ready"));
@@ -150,7 +150,7 @@ fn first_process_handles_term_while_it_holds_and_waits() {
 fn all_processes_die_with_the_first_process() {
     let Some(starter) = first_process() else { return };
     let sandbox = Sandbox::new();
-    let script = "setsid sh -c 'trap \"\" TERM HUP; echo > ready; while :; do sleep 0.02; done'";
+    let script = "setsid sh -c 'trap \"\" TERM HUP; echo > ready; while :; do sleep 0.1; done'";
     let run = ["run", "a", "--", "sh", "-c", script];
     let run = Running::start(&mut under(&sandbox, starter, &run));
     line_of(&sandbox.file("ready"));

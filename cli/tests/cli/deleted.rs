@@ -76,7 +76,7 @@ fn run_notices_a_record_that_another_one_has_replaced() {
 #[test]
 fn holder_from_a_queue_notices_a_deleted_record() {
     let sandbox = Sandbox::new();
-    let first = start(&sandbox, "run", &[], "echo > held; until [ -e go ]; do sleep 0.02; done");
+    let first = start(&sandbox, "run", &[], "echo > held; until [ -e go ]; do sleep 0.1; done");
     line_of(&sandbox.file("held"));
     let second = start(&sandbox, "run", &["--fair"], JOB);
     wait_for("a ticket", || (sandbox.show("a")["waiters"].as_array()?.len() == 1).then_some(()));

@@ -14,7 +14,7 @@ use crate::support::{
 
 /// Records its term and its process number, and runs on.
 const LEAD: &str = "echo $$ > pid.$LEASELOCK_TERM; echo $LEASELOCK_TERM >> terms
-while :; do sleep 0.02; done";
+while :; do sleep 0.1; done";
 
 fn elect(sandbox: &Sandbox, options: &[&str], script: &str) -> Running {
     let mut arguments = vec!["elect", "--json"];
@@ -98,7 +98,7 @@ fn broken_leader_stops_cmd_and_campaigns_again() {
         let watchdog = watchdog_of(candidate.pid());
         let old = leader(&sandbox, first);
         // Another leader comes in between, so the candidate has to wait.
-        let script = "echo > between; while ! [ -e go ]; do sleep 0.02; done";
+        let script = "echo > between; while ! [ -e go ]; do sleep 0.1; done";
         let expected = first.to_string();
         let put_out = ["break", "a", "--expect-token", &expected, "--reason", "stuck"];
         assert_code(&sandbox.output(&put_out), 0);
@@ -128,7 +128,7 @@ fn loss_is_reported_and_a_later_exit_code_returned() {
     let sandbox = Sandbox::new();
     let script =
         "echo $LEASELOCK_TERM >> terms; echo $LEASELOCK_STATUS_FILE > status.$LEASELOCK_TERM
-        [ $(wc -l < terms) = 2 ] && exit 5; while :; do sleep 0.02; done";
+        [ $(wc -l < terms) = 2 ] && exit 5; while :; do sleep 0.1; done";
     let candidate = elect(&sandbox, &["--ttl", SHORT_TTL_ARG], script);
     let first = term(&sandbox, 0);
     assert_code(&sandbox.output(&["break", "a", "--force", "--reason", "stuck"]), 0);

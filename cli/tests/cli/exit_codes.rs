@@ -10,7 +10,7 @@ use crate::support::{
 
 /// Holds `lock` until the test removes the file `held`.
 fn holder(sandbox: &Sandbox, lock: &str) -> Running {
-    let script = "touch held; while [ -e held ]; do sleep 0.02; done";
+    let script = "touch held; while [ -e held ]; do sleep 0.1; done";
     let running = Running::start(&mut sandbox.leaselock(&["run", lock, "--", "sh", "-c", script]));
     wait_until("the holder", || sandbox.file("held").exists());
     running

@@ -17,7 +17,7 @@ const SWITCH: &str = "LEASELOCK_HOST_HANDOFF";
 
 /// Starts a run that writes its token into the file `name`, and works until the file `name.done` exists.
 fn start(command: &mut Command, name: &str) -> Running {
-    let work = "echo $LEASELOCK_TOKEN > $0; until [ -e $0.done ]; do sleep 0.01; done";
+    let work = "echo $LEASELOCK_TOKEN > $0; until [ -e $0.done ]; do sleep 0.1; done";
     let options = ["run", "--no-check", "--ttl", "1h", "--owner", "job"];
     Running::start(command.args(options).args(["x", "--", "sh", "-c", work, name]))
 }

@@ -67,7 +67,7 @@ fn renewal_extends_the_lease() {
 #[test]
 fn whole_group_ends_after_the_wrapper_is_killed() {
     let sandbox = Sandbox::new();
-    let stubborn = "sh -c 'trap \"\" TERM; while :; do sleep 0.02; done' & echo $! > grandchild";
+    let stubborn = "sh -c 'trap \"\" TERM; while :; do sleep 0.1; done' & echo $! > grandchild";
     let run = beating(&sandbox, &["--ttl", SHORT_TTL_ARG], stubborn);
     let (child, grandchild) = (pid_in(&sandbox.file("pid")), pid_in(&sandbox.file("grandchild")));
     let watchdog = watchdog_of(run.pid());

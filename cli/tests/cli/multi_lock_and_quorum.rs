@@ -21,7 +21,7 @@ const UNREACHABLE: &str = "?aws_endpoint=http://127.0.0.1:1&aws_allow_http=true&
 
 /// Records its process number and status file, and runs until the file `stay` is removed.
 const STAY: &str = "echo $$ > pid; echo $LEASELOCK_STATUS_FILE > status; touch stay
-while [ -e stay ]; do sleep 0.02; done";
+while [ -e stay ]; do sleep 0.1; done";
 
 /// A store of any kind, and the directory of CMD.
 struct Site {

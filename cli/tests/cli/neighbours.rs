@@ -29,8 +29,7 @@ fn environment_says_how_the_last_hold_ended() {
 fn cmd_ends_politely_when_another_process_waits() {
     let sandbox = Sandbox::new();
     for kind in [&["--ttl", SHORT_TTL_ARG][..], &["--ttl", SHORT_TTL_ARG, "--fair"]] {
-        let script =
-            "trap 'echo polite; exit 3' TERM; echo > started; while :; do sleep 0.05; done";
+        let script = "trap 'echo polite; exit 3' TERM; echo > started; while :; do sleep 0.1; done";
         let mut arguments = vec!["run", "--yield-after", "100ms"];
         arguments.extend(kind);
         arguments.extend(["a", "--", "sh", "-c", script]);
@@ -55,7 +54,7 @@ fn cmd_starts_again_when_its_shards_change() {
         // The last line of each file has the current shards.
         let script = format!(
             "echo $LEASELOCK_SHARDS $(echo \"$LEASELOCK_TOKENS\" | wc -l) >> of-{number}
-             trap exit TERM; while :; do sleep 0.05; done"
+             trap exit TERM; while :; do sleep 0.1; done"
         );
         let arguments =
             ["run", "--ttl", SHORT_TTL_ARG, "--shards", "4", "a", "--", "sh", "-c", &script];

@@ -111,7 +111,7 @@ fn lost_outer_lease_does_not_block() {
 fn reader_does_not_wait_behind_a_writer_that_waits_for_it() {
     let sandbox = Sandbox::new();
     let script = format!(
-        "echo > ready; while ! [ -e go ]; do sleep 0.02; done
+        "echo > ready; while ! [ -e go ]; do sleep 0.1; done
         {LEASELOCK} run --shared x -- touch ran"
     );
     let outer = ["run", "--shared", "x", "--", "sh", "-c", &script];
@@ -129,7 +129,7 @@ fn reader_does_not_wait_behind_a_writer_that_waits_for_it() {
 #[test]
 fn inner_lease_ends_with_the_outer_one() {
     let sandbox = Sandbox::new();
-    let worker = "trap '' TERM; echo $$ > pid; while :; do sleep 0.02; done";
+    let worker = "trap '' TERM; echo $$ > pid; while :; do sleep 0.1; done";
     let outer = ["run", "--max-hold", BEYOND_STALL_ARG, "outer", "--"];
     let inner = [LEASELOCK, "run", "--ttl", "1h", "--kill-grace", "10m", "inner", "--"];
     let arguments: Vec<_> = outer.into_iter().chain(inner).chain(["sh", "-c", worker]).collect();

@@ -102,7 +102,7 @@ fn one_of_several_commands_runs() {
 #[test]
 fn running_key_counts_as_busy() {
     let sandbox = Sandbox::new();
-    let script = format!("{JOB}; while [ ! -e go ]; do sleep 0.02; done");
+    let script = format!("{JOB}; while [ ! -e go ]; do sleep 0.1; done");
     let running = once(&sandbox, &[], &script);
     line_of(&sandbox.file("runs"));
     let busy = run_once(&sandbox, &["-n"], JOB);
@@ -119,7 +119,7 @@ fn running_key_counts_as_busy() {
 fn lost_run_is_stopped_and_not_recorded() {
     let sandbox = Sandbox::new();
     // Its exit code is 0 only because it was printed to end.
-    let script = format!("trap 'exit 0' TERM; {JOB}; while :; do sleep 0.02; done");
+    let script = format!("trap 'exit 0' TERM; {JOB}; while :; do sleep 0.1; done");
     let lost = run_once(&sandbox, &["--max-hold", BEYOND_STALL_ARG], &script);
     assert_ended(&lost, "lost", 120);
     assert_ended(&run_once(&sandbox, &[], JOB), "completed", 0);
@@ -129,7 +129,7 @@ fn lost_run_is_stopped_and_not_recorded() {
 #[test]
 fn another_process_takes_over_after_a_crash() {
     let sandbox = Sandbox::new();
-    let script = format!("echo $$ > pid; {JOB}; while :; do sleep 0.02; done");
+    let script = format!("echo $$ > pid; {JOB}; while :; do sleep 0.1; done");
     let running = once(&sandbox, &[], &script);
     let child = pid_in(&sandbox.file("pid"));
     line_of(&sandbox.file("runs"));
@@ -191,7 +191,7 @@ fn success_can_be_shown_and_forgotten() {
 
 /// Starts a job that succeeds when the file `go` appears, and waits until it runs. Its lease outlasts the test.
 fn hanging(sandbox: &Sandbox) -> Running {
-    let script = format!("{JOB}; until [ -e go ]; do sleep 0.02; done");
+    let script = format!("{JOB}; until [ -e go ]; do sleep 0.1; done");
     let words = ["run", "--once", "--json", "--ttl", "1h", "a", "--", "/bin/sh", "-c", &script];
     let running = Running::start(&mut sandbox.leaselock(&words));
     line_of(&sandbox.file("runs"));
@@ -254,7 +254,7 @@ fn job_that_succeeds_before_it_hears_of_its_loss_is_done() {
 fn job_that_succeeds_after_its_lease_has_ended_is_done() {
     let sandbox = Sandbox::new();
     let script =
-        format!("{JOB}; until grep -q lost \"$LEASELOCK_STATUS_FILE\"; do sleep 0.05; done");
+        format!("{JOB}; until grep -q lost \"$LEASELOCK_STATUS_FILE\"; do sleep 0.1; done");
     let options = ["--on-lost", "warn", "--max-hold", BEYOND_STALL_ARG];
     assert_ended(&run_once(&sandbox, &options, &script), "overrun", 121);
     assert_ended(&run_once(&sandbox, &[], JOB), "already_done", 0);

@@ -40,7 +40,7 @@ fn assert_ended(terminal: &Terminal<'_>, sandbox: &Sandbox, code: i32) {
 
 /// Records INT and QUIT, and ends after QUIT.
 const NOTES: &str = "trap 'echo int >> log' INT; trap 'echo quit >> log; exit 3' QUIT
-    echo $$ > pid; echo > ready; while :; do sleep 0.02; done";
+    echo $$ > pid; echo > ready; while :; do sleep 0.1; done";
 
 /// The second line shows that the first signal came only once.
 fn is_told_once(words: [&str; 2], code: i32) {

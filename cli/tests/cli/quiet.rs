@@ -88,7 +88,7 @@ fn outage_is_named() {
 #[test]
 fn loss_that_only_the_release_finds_is_named() {
     let sandbox = Sandbox::new();
-    let run = start(&sandbox, &["--ttl", "1h"], "until [ -e go ]; do sleep 0.02; done");
+    let run = start(&sandbox, &["--ttl", "1h"], "until [ -e go ]; do sleep 0.1; done");
     sandbox.record("a").remove();
     fs::write(sandbox.file("go"), "").unwrap();
 
@@ -100,7 +100,7 @@ fn loss_that_only_the_release_finds_is_named() {
 #[test]
 fn loss_that_stops_nothing_is_named_once() {
     let sandbox = Sandbox::new();
-    let script = "until grep -q lost \"$LEASELOCK_STATUS_FILE\"; do sleep 0.05; done";
+    let script = "until grep -q lost \"$LEASELOCK_STATUS_FILE\"; do sleep 0.1; done";
     let options = ["--on-lost", "warn", "--max-hold", BEYOND_STALL_ARG];
 
     let output = start(&sandbox, &options, script).output();

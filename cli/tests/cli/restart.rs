@@ -74,7 +74,7 @@ fn crash_after_a_handoff_frees_the_lock() {
 #[test]
 fn lock_is_busy_until_the_last_process_has_ended() {
     let sandbox = Sandbox::new();
-    let daemon = "trap 'echo > asked' TERM; echo $$ > pid; until [ -e done ]; do sleep 0.02; done";
+    let daemon = "trap 'echo > asked' TERM; echo $$ > pid; until [ -e done ]; do sleep 0.1; done";
     fs::write(sandbox.file("daemon"), daemon).unwrap();
     let script = "(setsid env -i sh daemon >/dev/null 2>&1 &); exec sleep 600";
     let running = start(&sandbox, &["--kill-grace", "1m"], script);
@@ -143,7 +143,7 @@ fn lock_waits_for_its_lease_without_a_witness() {
 fn crash_frees_neither_a_minimum_hold_nor_work_that_goes_on() {
     for options in [["--min-hold", "1h"], ["--on-lost", "warn"]] {
         let sandbox = Sandbox::new();
-        crash(start(&sandbox, &options, "echo $$ > pid; while [ -e pid ]; do sleep 0.02; done"));
+        crash(start(&sandbox, &options, "echo $$ > pid; while [ -e pid ]; do sleep 0.1; done"));
         assert_code(&finish(&mut run(&sandbox, &["-n"], "")), 75);
     }
 }
@@ -179,8 +179,7 @@ fn identity_waits_for_the_processes_of_the_former_run() {
         let identity = identity("awaited");
         let own = ["--kill-grace", "1m", "--identity", &identity];
         let at_once = || finish(&mut run(&sandbox, &[&own[..], &["-n"]].concat(), ""));
-        let stubborn =
-            "trap '' TERM; echo $$ > pid; while [ -e pid ]; do sleep 0.02; done; : > end";
+        let stubborn = "trap '' TERM; echo $$ > pid; while [ -e pid ]; do sleep 0.1; done; : > end";
         let former = start(&sandbox, &own, stubborn);
         assert_code(&at_once(), 75);
         if both {

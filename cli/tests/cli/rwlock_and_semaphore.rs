@@ -19,7 +19,7 @@ use crate::support::{
 /// Records the current holders, enters, and stays until it may leave.
 const STAY: &str = "echo $$ > pid.$1; ls in.* > seen.$1 2>/dev/null
 echo $LEASELOCK_TOKEN ${LEASELOCK_PERMITS-none} > new.$1; mv new.$1 in.$1
-while ! [ -e go.$1 ]; do sleep 0.02; done; rm in.$1";
+while ! [ -e go.$1 ]; do sleep 0.1; done; rm in.$1";
 
 /// A store, and the common directory of all contenders.
 struct Hall {

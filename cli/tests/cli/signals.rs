@@ -11,7 +11,7 @@ use crate::support::{
 
 /// Starts a run whose CMD executes `script` and writes `ready`.
 fn running(sandbox: &Sandbox, script: &str) -> Running {
-    let script = format!("{script}\necho > ready; while :; do sleep 0.02; done");
+    let script = format!("{script}\necho > ready; while :; do sleep 0.1; done");
     // Background jobs and `nohup` ignore some signals, and the command would keep that. At a terminal, INT would
     // count as typed.
     let mut command = Command::new("setsid");
@@ -40,7 +40,7 @@ fn signals_reach_cmd_and_its_exit_code_is_returned() {
 fn lock_is_held_until_cmd_has_handled_its_signals() {
     let sandbox = Sandbox::new();
     let script = "trap 'echo usr1 >> log' USR1; trap 'echo usr2 >> log' USR2
-        trap 'echo term >> log; until [ -e end ]; do sleep 0.02; done; echo end >> log; exit 3' TERM";
+        trap 'echo term >> log; until [ -e end ]; do sleep 0.1; done; echo end >> log; exit 3' TERM";
     let run = running(&sandbox, script);
     let log = || std::fs::read_to_string(sandbox.file("log")).unwrap_or_default();
     run.signal(Signal::SIGUSR1);
@@ -59,8 +59,8 @@ fn lock_is_held_until_cmd_has_handled_its_signals() {
 fn term_reaches_the_child_of_a_shell_that_waits() {
     let sandbox = Sandbox::new();
     let script = "sh -c 'trap \"echo > grandchild; exit\" TERM; echo > inner
-        while :; do sleep 0.02; done' &
-        while ! [ -e inner ]; do sleep 0.02; done
+        while :; do sleep 0.1; done' &
+        while ! [ -e inner ]; do sleep 0.1; done
         trap 'wait; exit 4' TERM";
     let run = running(&sandbox, script);
     run.signal(Signal::SIGTERM);

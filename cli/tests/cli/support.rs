@@ -359,9 +359,12 @@ fn stat(pid: Pid) -> Option<(char, Pid)> {
 }
 
 /// Writes the boot clock to `beat` all the time.
+///
+/// Each `sleep` and `mv` is a new process. With shorter pauses, such loops of the tests' scripts
+/// took a tenth of the processor time of all tests.
 pub(crate) const HEART: &str = "\
 echo $$ > pid; echo $LEASELOCK_STATUS_FILE > status
-while :; do cut -d' ' -f1 /proc/uptime > beat.new; mv beat.new beat; sleep 0.02; done";
+while :; do read now _ < /proc/uptime; echo $now > beat.new; mv beat.new beat; sleep 0.05; done";
 
 /// The last time that [`HEART`] wrote. `/proc/uptime` includes suspend, and has hundredths of a second.
 pub(crate) fn last_beat(sandbox: &Sandbox) -> Duration {

@@ -28,7 +28,7 @@ pub(crate) fn at_terminal(sandbox: &Sandbox, arguments: &[&str]) -> (Running, Fi
 fn cmd_gets_the_terminal_and_its_keys() {
     let sandbox = Sandbox::new();
     let script = "ps -o pgid=,tpgid= -p $$ > groups; read line; echo $line > line; echo > ready
-        while :; do sleep 0.02; done";
+        while :; do sleep 0.1; done";
     let (run, mut keyboard) = at_terminal(&sandbox, &["run", "a", "--", "sh", "-c", script]);
     let groups = line_of(&sandbox.file("groups"));
     let groups: Vec<_> = groups.split_whitespace().collect();

@@ -33,7 +33,7 @@ const WORKER: &str = "\
 exec >/dev/null 2>&1
 trap '' TERM INT HUP
 echo $$ > worker.pid
-while :; do cut -d' ' -f1 /proc/uptime > beat.new; mv beat.new beat; sleep 0.02; done";
+while :; do read now _ < /proc/uptime; echo $now > beat.new; mv beat.new beat; sleep 0.05; done";
 
 /// Combines each way to start the worker with each end of the lease.
 macro_rules! with_every_end {
@@ -89,7 +89,7 @@ fn ends(program: &str, start: &str, end: End) {
     let _worker = Worker(sandbox.files());
     let script = format!(
         "echo $LEASELOCK_STATUS_FILE > status\n{start}
-        while ! [ -e done ]; do sleep 0.02; done; exit 5"
+        while ! [ -e done ]; do sleep 0.1; done; exit 5"
     );
     let mut command = sandbox.leaselock(&[
         "run",
@@ -156,7 +156,7 @@ fn chain_of_short_processes_is_stopped() {
         let sandbox = Sandbox::new();
         let hydra = "cut -d' ' -f1 /proc/uptime > beat.$$; mv beat.$$ beat\nsetsid sh hydra &";
         fs::write(sandbox.file("hydra"), hydra).unwrap();
-        let script = "sh hydra >/dev/null 2>&1 & while ! [ -e done ]; do sleep 0.02; done; exit 5";
+        let script = "sh hydra >/dev/null 2>&1 & while ! [ -e done ]; do sleep 0.1; done; exit 5";
         let arguments = ["run", "--ttl", SHORT_TTL_ARG, "a", "--", "sh", "-c", script];
         let run = Running::start(&mut sandbox.leaselock(&arguments));
         line_of(&sandbox.file("beat"));
@@ -179,7 +179,7 @@ fn chain_of_short_processes_is_stopped() {
 #[test]
 fn unstoppable_processes_cause_a_warning() {
     let sandbox = Sandbox::new();
-    let docker = "#!/bin/sh\nwhile ! [ -e done ]; do sleep 0.02; done";
+    let docker = "#!/bin/sh\nwhile ! [ -e done ]; do sleep 0.1; done";
     fs::write(sandbox.file("docker"), docker).unwrap();
     fs::set_permissions(sandbox.file("docker"), PermissionsExt::from_mode(0o755)).unwrap();
     assert_warning(
@@ -194,7 +194,7 @@ fn unstoppable_processes_cause_a_warning() {
     // Root without the right to signal other users.
     let starter = ["setpriv", "--bounding-set=-kill", "--inh-caps=-kill"];
     let other =
-        "setpriv --reuid=65534 --clear-groups sh -c 'while ! [ -e done ]; do sleep 0.02; done'";
+        "setpriv --reuid=65534 --clear-groups sh -c 'while ! [ -e done ]; do sleep 0.1; done'";
     fs::set_permissions(sandbox.files(), PermissionsExt::from_mode(0o755)).unwrap();
     assert_warning(&sandbox, &starter, other, "runs as another user");
 }
@@ -230,12 +230,12 @@ fn pipeline_may_end_after_its_shell() {
 #[test]
 fn orphans_of_other_processes_survive() {
     let sandbox = Sandbox::new();
-    let worker = "echo $$ > worker.pid; until [ -e done ]; do sleep 0.02; done";
+    let worker = "echo $$ > worker.pid; until [ -e done ]; do sleep 0.1; done";
     fs::write(sandbox.file("worker"), worker).unwrap();
     let _worker = Worker(sandbox.files());
-    let start = "(sh worker & until [ -e go ]; do sleep 0.02; done) >/dev/null 2>&1 & exec \"$@\"";
-    let script = "until [ -s worker.pid ]; do sleep 0.02; done; touch go
-        until [ \"$(cut -d' ' -f4 /proc/$(cat worker.pid)/stat)\" = $(ps -o ppid= -p $PPID) ]; do sleep 0.02; done";
+    let start = "(sh worker & until [ -e go ]; do sleep 0.1; done) >/dev/null 2>&1 & exec \"$@\"";
+    let script = "until [ -s worker.pid ]; do sleep 0.1; done; touch go
+        until [ \"$(cut -d' ' -f4 /proc/$(cat worker.pid)/stat)\" = $(ps -o ppid= -p $PPID) ]; do sleep 0.1; done";
     let run = ["run", "a", "--", "sh", "-c", script];
     let output = finish(&mut under(&sandbox, &["sh", "-c", start, "sh"], &run));
     assert_code(&output, 0);
@@ -254,7 +254,7 @@ fn old_proc_in_a_namespace_harms_no_other_process() {
         return;
     }
     let mut bystander = std::process::Command::new("sleep").arg("1000").spawn().unwrap();
-    let script = "(trap '' TERM; while :; do sleep 0.02; done) >/dev/null 2>&1 & exit 5";
+    let script = "(trap '' TERM; while :; do sleep 0.1; done) >/dev/null 2>&1 & exit 5";
     let run = ["run", "--kill-grace", "200ms", "a", "--", "sh", "-c", script];
     assert_code(&finish(&mut under(&sandbox, &starter, &run)), 5);
     assert!(bystander.try_wait().unwrap().is_none());
@@ -266,10 +266,10 @@ fn old_proc_in_a_namespace_harms_no_other_process() {
 fn each_process_gets_one_term() {
     for end in [End::KilledWrapper, End::FrozenWrapper, End::Break, End::Itself] {
         let sandbox = Sandbox::new();
-        let polite = "trap 'echo $1 >> asked; exit' TERM; echo > $1; while :; do sleep 0.02; done";
+        let polite = "trap 'echo $1 >> asked; exit' TERM; echo > $1; while :; do sleep 0.1; done";
         fs::write(sandbox.file("polite"), polite).unwrap();
         let script = "sh polite near & setsid sh polite far &
-            while ! [ -e done ]; do sleep 0.02; done; exit 5";
+            while ! [ -e done ]; do sleep 0.1; done; exit 5";
         // The grace outlasts a stall, and so does the time between a renewal and TERM.
         let options = ["run", "--ttl=18s", "--kill-grace", BEYOND_STALL_ARG, "--max-pause=0s"];
         let arguments = [&options[..], &["a", "--", "sh", "-c", script]].concat();

@@ -14,7 +14,7 @@ use crate::terminal::at_terminal;
 /// Ends after two renewals.
 const RENEWED: &str = "for i in 1 2; do
     last=$(cat $LEASELOCK_STATUS_FILE)
-    while [ \"$last\" = \"$(cat $LEASELOCK_STATUS_FILE)\" ]; do sleep 0.02; done
+    while [ \"$last\" = \"$(cat $LEASELOCK_STATUS_FILE)\" ]; do sleep 0.1; done
 done; echo > renewed";
 
 #[test]

@@ -13,7 +13,7 @@ use crate::support::{
     wait_until, watchdog_of,
 };
 
-const ENDLESS: &str = "echo > ready; while :; do sleep 0.02; done";
+const ENDLESS: &str = "echo > ready; while :; do sleep 0.1; done";
 
 /// Restores the usual signals: a test may run with ignored ones, or at a terminal.
 const USUAL: [&str; 3] = ["setsid", "env", "--default-signal=INT,QUIT,HUP,TERM"];
@@ -84,8 +84,8 @@ fn two_quick_signals_end_a_wait_and_delete_its_ticket() {
 fn cmd_cleans_up_under_the_lock_after_term_to_all_processes() {
     let sandbox = Sandbox::new();
     let script = format!(
-        "sh -c 'echo $$ > grandchild; while :; do sleep 0.02; done' & echo $$ > pid
-        trap 'echo > printed; while ! [ -e done ]; do sleep 0.02; done; exit 3' TERM; {ENDLESS}"
+        "sh -c 'echo $$ > grandchild; while :; do sleep 0.1; done' & echo $$ > pid
+        trap 'echo > printed; while ! [ -e done ]; do sleep 0.1; done; exit 3' TERM; {ENDLESS}"
     );
     let run =
         Running::start(&mut under(&sandbox, &USUAL, &["run", "a", "--", "sh", "-c", &script]));
@@ -107,7 +107,7 @@ fn cmd_cleans_up_under_the_lock_after_term_to_all_processes() {
 #[test]
 fn nohup_survives_the_terminal() {
     let sandbox = Sandbox::new();
-    let script = "echo > ready; while ! [ -e done ]; do sleep 0.02; done";
+    let script = "echo > ready; while ! [ -e done ]; do sleep 0.1; done";
     let run = ["run", "a", "--", "sh", "-c", script];
     let run = Running::start(&mut under(&sandbox, &["nohup"], &run));
     line_of(&sandbox.file("ready"));
