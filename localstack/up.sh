@@ -61,7 +61,7 @@ install_python() {
   echo "localstack: installing ${python_packages[*]}"
   rm -rf "$venv"
   python3 -m venv "$venv"
-  "$venv/bin/python" -m pip install --quiet --disable-pip-version-check "${python_packages[@]}"
+  "$venv/bin/python" -m pip install --quiet --disable-pip-version-check --no-compile "${python_packages[@]}"
   echo "$venv ${python_packages[*]}" >"$venv/.stamp"
 }
 

@@ -2,10 +2,11 @@
 # Tests the package. LEASELOCK_EXTENSION is the native part (default: a new build), and LEASELOCK_COMMAND the command.
 # Uses the stores in the variables of localstack/env.sh.
 #
-#   python/check.sh [--install]                tests the package, and the recipes of docs/DATA.md for small tools
+#   python/check.sh [--install]                tests the package
 #   python/check.sh [--install] RECIPE…        tests only these recipes, each in an environment of its own
 #
-# --install only installs the tools.
+# --install only installs the tools. LEASELOCK_TESTS=long adds every store to every test, a second type checker, the
+# slow examples, and the recipes of docs/DATA.md for small tools.
 set -euo pipefail
 cd "$(dirname "$0")"
 
@@ -13,6 +14,7 @@ only=
 [[ ${1-} != --install ]] || { only=$1; shift; }
 target=${CARGO_TARGET_DIR:-$(cd .. && pwd)/target}
 tools=$target/python-tools
+is_long() { [[ ${LEASELOCK_TESTS-} == long ]]; }
 small="Delta DuckDB Zarr polars pyarrow"
 
 install() { # FOLDER PACKAGE…
@@ -21,7 +23,7 @@ install() { # FOLDER PACKAGE…
         rm -rf "$folder"
         python3 -m venv "$folder"
         # shellcheck disable=SC2086
-        "$folder/bin/pip" install -q --disable-pip-version-check $pinned
+        "$folder/bin/pip" install -q --disable-pip-version-check --no-compile $pinned
         echo "$pinned" >"$folder/pinned"
     fi
 }
@@ -74,16 +76,22 @@ fresh=$folder/fresh/bin/python
     "$fresh" -m mypy --strict -p leaselock
     "$fresh" -m mypy --strict --ignore-missing-imports tests/typed.py examples
     "$fresh" -m mypy.stubtest leaselock --allowlist tests/types-only.txt
-    "$fresh" -m pyright --pythonpath "$fresh" tests/typed.py examples | tail -1
+    if is_long; then
+        "$fresh" -m pyright --pythonpath "$fresh" tests/typed.py examples | tail -1
+    fi
 } &
 types=$!
+pytest=("$fresh" -m pytest -q -p no:cacheprovider)
+# What differs between the stores is in Rust, and has its tests there. So one directory and one bucket are enough for
+# most tests of Python.
+is_long || pytest+=(-k 'test_lock.py or test_open.py or test_credentials.py or not (azurite or gcs)')
 # Tests that fork need a process without the threads of pytest-xdist.
-"$fresh" -m pytest -q -p no:cacheprovider -n 5 --ignore=tests/test_process.py tests &
+"${pytest[@]}" -n 6 --dist worksteal --ignore=tests/test_process.py tests &
 others=$!
 failed=
-"$fresh" -m pytest -q -p no:cacheprovider tests/test_process.py || failed=1
+"${pytest[@]}" tests/test_process.py || failed=1
 if "$fresh" -c 'import test.lock_tests' 2>/dev/null; then
-    "$fresh" -m pytest -q -p no:cacheprovider tests/cpython_locks.py || failed=1
+    "${pytest[@]}" tests/cpython_locks.py || failed=1
 else
     echo "NOT CHECKED: CPython's tests of locks, because this Python lacks its test suite (Debian: libpython3.N-testsuite)"
 fi
@@ -92,11 +100,13 @@ wait "$others" || failed=1
 wait "$types" || failed=1
 [[ -z $failed ]]
 "$fresh" examples/append_parquet.py
-"$fresh" examples/lost_rows.py --rows 3
-# This example takes 40 s, and needs an idle machine.
-[[ ${LEASELOCK_TESTS-} != long ]] || "$fresh" examples/shards.py
-# shellcheck disable=SC2086
-"$fresh" tests/recipes.py docs $small
+if is_long; then
+    "$fresh" examples/lost_rows.py --rows 3
+    # This example takes 40 s, and needs an idle machine.
+    "$fresh" examples/shards.py
+    # shellcheck disable=SC2086
+    "$fresh" tests/recipes.py docs $small
+fi
 "$fresh" - <<'CHECK'
 import doctest, sys, leaselock.testing
 results = [doctest.testmod(module) for module in (leaselock, leaselock.testing)]

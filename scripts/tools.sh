@@ -28,7 +28,8 @@ from_pypi() { # folder packages…
     if ! is_installed "$folder" "$@"; then
         echo "installing $*"
         python3 -m venv --clear "$folder"
-        "$folder/bin/pip" install -q --disable-pip-version-check "$@"
+        # Python compiles a module when it is imported, and most modules never are.
+        "$folder/bin/pip" install -q --disable-pip-version-check --no-compile "$@"
         mark_installed "$folder" "$@"
     fi
     PATH=$folder/bin:$PATH

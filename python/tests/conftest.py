@@ -51,6 +51,11 @@ logging.getLogger("leaselock")
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
+def pytest_collection_modifyitems(items):
+    """The tests of the payment service wait for most of a minute. If they came last, the others would be done."""
+    items.sort(key=lambda item: item.path.name != "test_payment_service.py")
+
+
 @pytest.fixture
 def tmp_path(tmp_path):
     """A temporary directory that contains `locks`."""
