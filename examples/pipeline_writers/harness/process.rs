@@ -1,7 +1,6 @@
 //! The process of one writer.
 
 use std::io::{BufRead, stdin};
-use std::num::NonZeroI32;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -79,6 +78,8 @@ fn listen(source: Source) -> oneshot::Receiver<()> {
 fn end_with(parent: i32) -> Result<(), Error> {
     #[cfg(target_os = "linux")]
     {
+        use std::num::NonZeroI32;
+
         use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 
         set_parent_process_death_signal(Some(Signal::KILL))?;
