@@ -11,21 +11,21 @@ use crate::clock::Timestamp;
 /// twice.
 pub(crate) const SIGNAL_DEBOUNCE: Duration = Duration::from_secs(1);
 
-/// Remembers when the last termination signal that counted has arrived.
+/// The time after a termination signal in which a further one is a duplicate.
 #[derive(Debug, Default)]
 pub(super) struct Debounce {
-    last_counted: Option<Timestamp>,
+    started: Option<Timestamp>,
 }
 
 impl Debounce {
-    /// Counts a signal that arrives now.
-    pub(super) fn count(&mut self) {
-        self.last_counted = Some(Timestamp::now());
+    /// Begins that time anew.
+    pub(super) fn restart(&mut self) {
+        self.started = Some(Timestamp::now());
     }
 
-    /// Whether a signal that arrives now belongs to the last one that was counted. The caller must
-    /// not count a duplicate, or a user who keeps pressing ^C would never get through.
+    /// Whether a signal that arrives now is a duplicate. The caller must not restart the time for
+    /// one, or a user who keeps pressing ^C would never get through.
     pub(super) fn is_duplicate(&self) -> bool {
-        self.last_counted.is_some_and(|last| !last.plus(SIGNAL_DEBOUNCE).reached(Timestamp::now()))
+        self.started.is_some_and(|start| !start.plus(SIGNAL_DEBOUNCE).reached(Timestamp::now()))
     }
 }

@@ -85,7 +85,7 @@ pub(crate) struct Signals {
     forward_only: SignalSet,
     asked_to_end: bool,
     was_interrupted: bool,
-    /// Counts the termination signals that we return.
+    /// Restarts with each termination signal that we return.
     debounce: Debounce,
     /// Set in the supervisor, which then reaps its children.
     watchdog: Option<Pid>,
@@ -149,7 +149,7 @@ impl Signals {
     /// No signal is lost if the future is dropped.
     pub(crate) async fn termination_signal(&mut self) -> i32 {
         let signal = poll_fn(|cx| self.poll_termination(cx)).await;
-        self.debounce.count();
+        self.debounce.restart();
         signal
     }
 
@@ -165,7 +165,7 @@ impl Signals {
         loop {
             let signal = poll_fn(|cx| self.poll_termination(cx)).await;
             if !self.debounce.is_duplicate() {
-                self.debounce.count();
+                self.debounce.restart();
                 return signal;
             }
         }
@@ -198,7 +198,7 @@ impl Signals {
             // as repeated, and would abort the release. The signals above end no wait, and so do
             // not count.
             let signal = ready!(self.poll_termination(cx));
-            self.debounce.count();
+            self.debounce.restart();
             Poll::Ready(SignalEvent::Forward(signal))
         })
         .await

@@ -30,7 +30,7 @@ pub(crate) struct Signals {
     ctrl_c: CtrlC,
     ctrl_break: CtrlBreak,
     asked_to_end: bool,
-    /// Counts the signals that we return.
+    /// Restarts with each signal that we return.
     debounce: Debounce,
 }
 
@@ -58,7 +58,7 @@ impl Signals {
     /// No signal is lost if the future is dropped.
     pub(crate) async fn termination_signal(&mut self) -> i32 {
         let signal = self.receive().await;
-        self.debounce.count();
+        self.debounce.restart();
         signal
     }
 
@@ -71,7 +71,7 @@ impl Signals {
         loop {
             let signal = self.receive().await;
             if !self.debounce.is_duplicate() {
-                self.debounce.count();
+                self.debounce.restart();
                 return signal;
             }
         }

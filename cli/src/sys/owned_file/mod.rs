@@ -22,7 +22,7 @@ use self::windows as system;
 pub(crate) use error::OpenError;
 pub(crate) use system::{is_readable_by_others, open_own, open_own_or_roots};
 
-/// Replaces a file by `text` and a newline, so that only its owner can read it.
+/// Replaces a file by `text` and a newline. On Unix, only its owner can then read it.
 ///
 /// We write to `temporary` and rename that, so a reader sees either the old text or the new one.
 /// `temporary` must be in the same directory, because a rename cannot cross file systems.
@@ -30,7 +30,7 @@ pub(crate) fn replace(path: &Path, temporary: &Path, text: impl Display) -> io::
     // An interrupted call may have left it behind, and every later call would then fail.
     let _ = fs::remove_file(temporary);
 
-    let mut file = system::create_private(temporary)?;
-    file.write_all(format!("{text}\n").as_bytes())?;
+    // The file is closed before the rename, which a share of Windows might otherwise refuse.
+    system::create_private(temporary)?.write_all(format!("{text}\n").as_bytes())?;
     fs::rename(temporary, path)
 }
