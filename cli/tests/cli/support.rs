@@ -360,8 +360,8 @@ fn stat(pid: Pid) -> Option<(char, Pid)> {
 
 /// Writes the boot clock to `beat` all the time.
 ///
-/// Each `sleep` and `mv` is a new process. With shorter pauses, such loops of the tests' scripts
-/// took a tenth of the processor time of all tests.
+/// The pause is no shorter because each `sleep` and `mv` is a new process. For the same reason, the
+/// scripts of the tests usually poll only ten times a second.
 pub(crate) const HEART: &str = "\
 echo $$ > pid; echo $LEASELOCK_STATUS_FILE > status
 while :; do read now _ < /proc/uptime; echo $now > beat.new; mv beat.new beat; sleep 0.05; done";

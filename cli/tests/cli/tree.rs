@@ -135,7 +135,7 @@ fn ends(program: &str, start: &str, end: End) {
         }
     };
     // Enough time for several writes.
-    std::thread::sleep(Duration::from_millis(200));
+    std::thread::sleep(Duration::from_millis(500));
     let last = last_beat(&sandbox);
     assert!(last <= over, "{:?} after the lease's end", last - over);
 }

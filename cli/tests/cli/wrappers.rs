@@ -13,7 +13,9 @@ use crate::support::{
     wait_until, watchdog_of,
 };
 
-const ENDLESS: &str = "echo > ready; while :; do sleep 0.1; done";
+/// A trap runs only after the current `sleep`, and some tests need it within the second in which a signal is a
+/// duplicate. So the pauses are shorter than elsewhere.
+const ENDLESS: &str = "echo > ready; while :; do sleep 0.02; done";
 
 /// Restores the usual signals: a test may run with ignored ones, or at a terminal.
 const USUAL: [&str; 3] = ["setsid", "env", "--default-signal=INT,QUIT,HUP,TERM"];
