@@ -78,7 +78,12 @@ def leftovers():
         time.sleep(0.05)
 
     with contextlib.suppress(psutil.NoSuchProcess):
-        psutil.Process(int(program.output([]).stdout)).wait(timeout=30)
+        leftover = psutil.Process(int(program.output([]).stdout))
+        deadline = time.monotonic() + 30
+        # In a container, nobody may ever reap it.
+        while leftover.status() != psutil.STATUS_ZOMBIE:
+            assert time.monotonic() < deadline, "the process has survived"
+            time.sleep(0.05)
 
 
 def minio():

@@ -249,12 +249,12 @@ class Run:
         # The line ends with the restarts of the store, of which a real bucket has none.
         counts = "".join(re.findall(r"^bucket: (.*); 0 restarts", chaos.stdout, re.MULTILINE))
         text = f"Processes were killed and frozen for {CHAOS_SECONDS} s: {counts}.\n\n```text\n{table}\n```"
-        # The violations quote the logs of commands, which may name the bucket. So we only count them, except for
-        # those that say that the run was too quiet to test anything.
+        # The violations quote the logs of commands, which may name the bucket. So we only mention them, except
+        # for those that say that the run was too quiet to test anything.
         for missing in re.findall(r"^VIOLATION bucket: proves nothing: (no [a-z ]+)$", chaos.stdout, re.MULTILINE):
             text += f"\n\nThe run proves nothing, because it had {missing}."
-        if violations := len(re.findall(r"^VIOLATION (?!bucket: proves nothing)", chaos.stdout, re.MULTILINE)):
-            text += f"\n\nViolations of a guarantee: {violations}. The messages before the report describe them."
+        if re.search(r"^VIOLATION (?!bucket: proves nothing)", chaos.stdout, re.MULTILINE):
+            text += "\n\nA guarantee was violated. The messages before the report say which."
         return Section("passed" if chaos.code == 0 else "FAILED", text)
 
     def clean(self):
