@@ -5,8 +5,8 @@
 #   python/check.sh [--install]                tests the package
 #   python/check.sh [--install] RECIPE…        tests only these recipes, each in an environment of its own
 #
-# --install only installs the tools. LEASELOCK_TESTS=long adds every store to every test, a second type checker, the
-# slow examples, and the recipes of docs/DATA.md for small tools.
+# --install only installs the tools. LEASELOCK_TESTS=long adds more tests on Azure and Google, a second type checker,
+# the slow examples, and the recipes of docs/DATA.md for small tools.
 set -euo pipefail
 cd "$(dirname "$0")"
 
@@ -83,7 +83,7 @@ fresh=$folder/fresh/bin/python
 types=$!
 pytest=("$fresh" -m pytest -q -p no:cacheprovider)
 # What differs between the stores is in Rust, and has its tests there. So one directory and one bucket are enough for
-# most tests of Python.
+# most tests of Python. These three files have the plain use of each store, its options, and its logins.
 is_long || pytest+=(-k 'test_lock.py or test_open.py or test_credentials.py or not (azurite or gcs)')
 # Tests that fork need a process without the threads of pytest-xdist.
 "${pytest[@]}" -n 6 --dist worksteal --ignore=tests/test_process.py tests &

@@ -161,10 +161,11 @@ main() { # the arguments of ./test
     if [[ $first == --list ]]; then
         list_steps
         return
-    elif contains "$first" "${suite_names[@]}"; then
+    elif [[ $first == long ]] && (($# > 1)); then
+        suite=long
+        select_steps "${@:2}"
+    elif contains "$first" "${suite_names[@]}" && (($# < 2)); then
         select_suite "$first"
-        # Further arguments pick steps, so that a long suite can be run in parts.
-        (($# < 2)) || select_steps "${@:2}"
     else
         select_steps "$@"
     fi

@@ -52,7 +52,7 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def pytest_collection_modifyitems(items):
-    """The tests of the payment service wait for most of a minute. If they came last, the others would be done."""
+    """Starts the tests of the payment service first, so that the others run during their minute of waiting."""
     items.sort(key=lambda item: item.path.name != "test_payment_service.py")
 
 
