@@ -64,6 +64,9 @@ pub(in crate::machine) struct Queue {
     progress: Option<(FencingToken, BootTime)>,
     /// Tickets that we know to have ended, but that a listing may still show.
     ended: BTreeSet<HolderId>,
+    /// Tickets that we have tried to remove because they looked expired, and that still do. Unlike
+    /// an end, this can turn out to be wrong: the waiter was only slow, or the store's clock was set.
+    suspected: BTreeSet<HolderId>,
     /// Tickets of dead waiters, which we remove once the record has no entry under them.
     dead: Vec<Ticket>,
     /// Set while a release waits for a listing.
@@ -215,6 +218,15 @@ impl Queue {
         let shown = tickets.extract_if(.., |listed| ended.contains(&listed.ticket.id));
         self.ended = shown.map(|listed| listed.ticket.id).collect();
 
+        // A suspected ticket is left out so that not every write tries to remove it again. But once
+        // it has been renewed it has to wait like any other, or we would never admit it (hazard H33).
+        let suspected = std::mem::take(&mut self.suspected);
+        let is_still_suspected = |listed: &mut ListedTicket| {
+            suspected.contains(&listed.ticket.id) && listed.looks_expired()
+        };
+        let shown = tickets.extract_if(.., is_still_suspected);
+        self.suspected = shown.map(|listed| listed.ticket.id).collect();
+
         let mut listing = Listing::new(tickets, request.seen_token);
         if let Some(record) = snapshot.record() {
             listing.compare_with(record);
@@ -275,6 +287,11 @@ impl Queue {
     /// Notes that the ticket `id` has ended, so that nobody waits behind it or admits it.
     pub(in crate::machine) fn on_ticket_ended(&mut self, id: HolderId) {
         self.ended.insert(id);
+        self.forget_listed(id);
+    }
+
+    /// Takes the ticket `id` out of the latest listing.
+    fn forget_listed(&mut self, id: HolderId) {
         if let Some(listed) = &mut self.listed {
             listed.listing.forget(id);
         }
@@ -294,6 +311,7 @@ impl Queue {
     pub(in crate::machine) fn on_idle(&mut self) {
         self.listed = None;
         self.ended.clear();
+        self.suspected.clear();
         self.dead = Vec::new();
         self.release_wait = None;
     }
@@ -355,13 +373,20 @@ impl Queue {
         let expired: Vec<_> =
             expired.into_iter().take(MAX_REMOVALS).map(|listed| listed.ticket.clone()).collect();
         for ticket in expired {
-            self.on_dead_ticket(ticket);
+            self.suspected.insert(ticket.id);
+            self.forget_listed(ticket.id);
+            self.plan_removal(ticket);
         }
     }
 
     /// Notes that the waiter or holder with this ticket has died, so that its object can go.
     pub(in crate::machine) fn on_dead_ticket(&mut self, ticket: Ticket) {
         self.on_ticket_ended(ticket.id);
+        self.plan_removal(ticket);
+    }
+
+    /// The driver reads the ticket first, and leaves it alone if it turns out to be alive.
+    fn plan_removal(&mut self, ticket: Ticket) {
         if !self.dead.contains(&ticket) {
             self.dead.push(ticket);
         }
@@ -445,6 +470,30 @@ mod tests {
 
         list(&mut queue, &[writer(2)], &mut outbox);
         assert!(queue.ended.is_empty());
+    }
+
+    #[test]
+    fn ticket_that_only_looked_expired_waits_again_once_it_is_renewed() {
+        let mut queue = Queue::default();
+        let mut outbox = Outbox::default();
+        let snapshot = snapshot_of(free());
+        // Returns how many tickets a write admits, and whether it has dead ones removed.
+        let mut write_after_listing = |age| {
+            queue.list(&snapshot, TTL, &mut outbox);
+            outbox.pop_background_action().expect("lists");
+            let ticket = ListedTicket { ticket: writer(1), age: Some(age) };
+            queue.on_listed(vec![ticket], &snapshot, START.boot);
+
+            let mut record = free();
+            queue.admit(&mut record, None, &Context::new(START, &mut TestEnv::new()));
+            queue.remove_dead(&snapshot, TTL, &mut outbox);
+            (record.holders.len(), outbox.pop_background_action().is_some())
+        };
+
+        let expired = writer(1).ttl * 2;
+        assert_eq!(write_after_listing(expired), (0, true));
+        assert_eq!(write_after_listing(expired), (0, false), "one attempt to remove it is enough");
+        assert_eq!(write_after_listing(Duration::ZERO), (1, false));
     }
 
     #[test]
