@@ -356,13 +356,17 @@ async fn missing_record_that_minio_lists_is_not_created_again() {
 
 async fn takeover_without_store_dates_is_only_slower(proxied: &ProxiedStore) {
     for header in ["date", "last-modified"] {
-        proxied.proxy.plan(move |_| Fault::StripResponseHeader(header));
+        // The holder gets all headers. On a slow host it may have to read its record, which the clients
+        // for Azure and Google cannot do without `Last-Modified`.
+        proxied.proxy.plan(|_| Fault::Pass);
         let name = format!("without-{header}");
         let store = proxied.open().await;
         let lock = store.lock(&name).ttl(EXPIRING_TTL).auto_renew(false);
         let crashed = lock.acquire().await.expect("acquires");
         let token = crashed.token();
         std::mem::forget(crashed);
+
+        proxied.proxy.plan(move |_| Fault::StripResponseHeader(header));
         let newcomer = proxied.open().await.lock(&name);
         match newcomer.try_acquire().await {
             Err(error) if error.kind() == ErrorKind::Busy => {}

@@ -87,12 +87,16 @@ impl Contest<'_> {
         if passed > LONGEST {
             return true;
         }
-        let disturbed = match self.trouble {
-            Trouble::None | Trouble::Storm => usize::MAX,
-            Trouble::Killer | Trouble::Freezer => self.hits.load(Ordering::Relaxed),
+        let had_trouble = match self.trouble {
+            Trouble::None | Trouble::Storm => true,
+            // A wrapper that is frozen just as its increment ends may still succeed, so hits alone
+            // are no proof.
+            Trouble::Killer | Trouble::Freezer => {
+                self.hits.load(Ordering::Relaxed) >= 2 && self.disturbed.load(Ordering::Relaxed) > 0
+            }
         };
         let increments = self.succeeded.lock().unwrap().len();
-        passed > SHORTEST && disturbed >= 2 && increments >= 2 * LOOPS
+        passed > SHORTEST && had_trouble && increments >= 2 * LOOPS
     }
 
     fn run(&self) {
