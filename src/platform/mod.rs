@@ -7,6 +7,11 @@
 //! - Wake-ups and hand-offs between processes rely on Linux's pipes and file locks. They only save
 //!   time and requests, so elsewhere waiters poll. `driver/mod.rs` leaves them out on Windows.
 
+#![cfg_attr(
+    not(any(feature = "aws-base", feature = "gcp-base")),
+    allow(dead_code, reason = "a part is only for the logins of these clouds")
+)]
+
 #[cfg(unix)]
 mod unix;
 #[cfg(windows)]

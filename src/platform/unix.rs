@@ -1,7 +1,5 @@
 //! Linux, macOS and other Unix systems.
 
-#![cfg_attr(not(feature = "__http"), allow(dead_code, reason = "a part is only for the clouds"))]
-
 use std::ffi::OsString;
 use std::fs::Metadata;
 use std::io;
