@@ -26,7 +26,7 @@ pub struct HolderId(Uuid);
 
 impl HolderId {
     /// An id that sorts after all others.
-    pub(crate) const LAST: Self = Self(Uuid::max());
+    pub(crate) const LAST: Self = Self(Uuid::from_u128(u128::MAX));
 
     /// An id from these random bits. Six of them are replaced to make it a UUID of version 4.
     pub const fn from_random(bits: u128) -> Self {
