@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use leaselock::clock::{BootTime, Clock, ClockReading};
-use leaselock::{ErrorKind, LockGuard, ReleaseOutcome, Session, Store};
+use leaselock::{ErrorKind, LockGuard, ReleaseOutcome, Session};
 use leaselock_test_support::clock::ManualClock;
 use leaselock_test_support::counting::{CountingStore, FailKind};
 
@@ -126,7 +126,7 @@ async fn open_times_out_on_a_hanging_credentials_file() {
     let pipe = directory.path().join("key.json");
     rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RUSR).expect("is made");
     let clock = ManualClock::new();
-    let opening = Store::builder("gs://bucket")
+    let opening = leaselock::Store::builder("gs://bucket")
         .option("google_service_account", pipe.to_str().expect("is text"))
         .clock(Arc::new(clock.clone()))
         .open();
