@@ -33,7 +33,8 @@ fn ls_filters_by_state_and_holder() {
         [("a", "crew one", "30s"), ("b", "crew two", SHORT_TTL_ARG), ("c", "bob", SHORT_TTL_ARG)]
     {
         let mut command = sandbox.leaselock(&["run", "--owner", owner, "--ttl", ttl, lock, "--"]);
-        let script = format!("echo > ready-{lock}; sleep 1000");
+        // Only the first process dies with a killed watchdog, so without `exec` a `sleep` would stay.
+        let script = format!("echo > ready-{lock}; exec sleep 1000");
         holders.push(Running::start(command.args(["sh", "-c", &script])));
         line_of(&sandbox.file(&format!("ready-{lock}")));
     }
