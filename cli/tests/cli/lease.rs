@@ -7,13 +7,13 @@ use nix::sys::signal::{Signal, kill};
 use serde_json::Value;
 
 use crate::support::{
-    HEART, Running, Sandbox, assert_code, boot, deadline, is_stopped, last_beat, line_of, lives,
+    Running, Sandbox, assert_code, boot, deadline, heart, is_stopped, last_beat, line_of, lives,
     pid_in, report, status, stderr, stdout, wait_for, wait_until, watchdog_of,
 };
 
-/// Runs [`HEART`] under the lock `a`. It ends with the lease, without a pause.
+/// Runs [`heart`] under the lock `a`. It ends with the lease, without a pause.
 fn beating(sandbox: &Sandbox, options: &[&str], before: &str) -> Running {
-    let script = format!("{before}\n{HEART}");
+    let script = format!("{before}\n{}", heart());
     let mut arguments = vec!["run", "--json", "--max-pause", "0s"];
     arguments.extend(options);
     arguments.extend(["a", "--", "sh", "-c", &script]);

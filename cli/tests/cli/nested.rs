@@ -6,7 +6,7 @@ use leaselock_test_support::timing::{BEYOND_STALL_ARG, SHORT_TTL_ARG};
 use nix::sys::signal::{Signal, kill};
 
 use crate::support::{
-    HEART, Running, Sandbox, assert_code, children_of, finish, line_of, lives, pid_in, stderr,
+    Running, Sandbox, assert_code, children_of, finish, heart, line_of, lives, pid_in, stderr,
     wait_for, wait_until, watchdog_of,
 };
 
@@ -144,7 +144,7 @@ fn inner_lease_ends_with_the_outer_one() {
 #[test]
 fn inner_command_ends_with_the_outer_lease_after_all_wrappers_died() {
     let sandbox = Sandbox::new();
-    let worker = format!("trap '' TERM; {HEART}");
+    let worker = format!("trap '' TERM; {}", heart());
     let outer = ["run", "--ttl", SHORT_TTL_ARG, "outer", "--"];
     let inner =
         [LEASELOCK, "run", "--ttl", "1h", "inner", "--", "setsid", "-w", "sh", "-c", &worker];

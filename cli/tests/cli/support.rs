@@ -292,7 +292,7 @@ pub(crate) fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T 
 /// Like [`wait_for`], for a condition without a result.
 #[track_caller]
 pub(crate) fn wait_until(what: &str, mut is_true: impl FnMut() -> bool) {
-    wait_for(what, || is_true().then_some(()));
+    wait_for(what, || if is_true() { Some(()) } else { None });
 }
 
 /// Waits for a whole line in the file.
@@ -362,11 +362,15 @@ fn stat(pid: Pid) -> Option<(char, Pid)> {
 ///
 /// The pause is no shorter because each `sleep` and `mv` is a new process. For the same reason, the
 /// scripts of the tests usually poll only ten times a second.
-pub(crate) const HEART: &str = "\
-echo $$ > pid; echo $LEASELOCK_STATUS_FILE > status
+pub(crate) const BEATS: &str = "\
 while :; do read now _ < /proc/uptime; echo $now > beat.new; mv beat.new beat; sleep 0.05; done";
 
-/// The last time that [`HEART`] wrote. `/proc/uptime` includes suspend, and has hundredths of a second.
+/// A script that notes its pid and the path of its status file, and then runs [`BEATS`].
+pub(crate) fn heart() -> String {
+    format!("echo $$ > pid; echo $LEASELOCK_STATUS_FILE > status\n{BEATS}")
+}
+
+/// The last time that [`BEATS`] wrote. `/proc/uptime` includes suspend, and has hundredths of a second.
 pub(crate) fn last_beat(sandbox: &Sandbox) -> Duration {
     Duration::from_secs_f64(line_of(&sandbox.file("beat")).parse().unwrap())
 }

@@ -10,8 +10,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::support::{
-    PATIENCE, Running, Sandbox, assert_code, boot, deadline, finish, last_beat, line_of, lives,
-    pid_in, status, stderr, there_is, under, wait_for, wait_until,
+    BEATS, PATIENCE, Running, Sandbox, assert_code, boot, deadline, finish, last_beat, line_of,
+    lives, pid_in, status, stderr, there_is, under, wait_for, wait_until,
 };
 
 /// The end of a lease while a worker writes.
@@ -28,12 +28,11 @@ enum End {
 /// The workers ignore TERM, so the default grace would only make the tests slower.
 const SHORT_GRACE: &str = "--kill-grace=300ms";
 
-/// Writes the boot clock to `beat` until KILL.
-const WORKER: &str = "\
+/// Comes before [`BEATS`] in a worker that only KILL can end.
+const WORKER_SETUP: &str = "\
 exec >/dev/null 2>&1
 trap '' TERM INT HUP
-echo $$ > worker.pid
-while :; do read now _ < /proc/uptime; echo $now > beat.new; mv beat.new beat; sleep 0.05; done";
+echo $$ > worker.pid";
 
 /// Combines each way to start the worker with each end of the lease.
 macro_rules! with_every_end {
@@ -85,7 +84,7 @@ fn ends(program: &str, start: &str, end: End) {
         return;
     }
     let sandbox = Sandbox::new();
-    fs::write(sandbox.file("worker"), WORKER).unwrap();
+    fs::write(sandbox.file("worker"), format!("{WORKER_SETUP}\n{BEATS}")).unwrap();
     let _worker = Worker(sandbox.files());
     let script = format!(
         "echo $LEASELOCK_STATUS_FILE > status\n{start}
