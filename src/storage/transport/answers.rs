@@ -103,18 +103,21 @@ pub(super) fn recognise(error: &(dyn StdError + 'static)) -> Option<&'static Kno
     let text = ErrorText::of(error);
     let asks_for_retry = matches!(text.status(), Some(408 | 429 | 500 | 502..=504));
 
+    // Each of these searches the whole text, which is too slow to repeat for every row of the table.
+    let response = text.response();
+    let code = text.code();
     KNOWN_ANSWERS
         .iter()
         .filter(|known| known.outlook == Outlook::Passes || !asks_for_retry)
-        .find(|known| known.signs.iter().any(|(_, sign)| sign.is_in(&text)))
+        .find(|known| known.signs.iter().any(|(_, sign)| sign.matches(response, code)))
 }
 
 impl Sign {
-    fn is_in(&self, text: &ErrorText) -> bool {
+    fn matches(&self, response: &str, code: Option<&str>) -> bool {
         match self {
-            Self::Phrase(phrase) => text.response().contains(phrase),
+            Self::Phrase(phrase) => response.contains(phrase),
             Self::Codes(patterns) => {
-                let Some(code) = text.code() else { return false };
+                let Some(code) = code else { return false };
                 patterns.iter().any(|pattern| match pattern.strip_suffix('*') {
                     Some(beginning) => code.starts_with(beginning),
                     None => code == *pattern,
