@@ -20,6 +20,17 @@ pub(crate) fn build(processes: &ProcessTracker, directory: &Path) -> io::Result<
     command.args(["--message-format", "json-render-diagnostics"]);
     command.current_dir(env!("CARGO_MANIFEST_DIR"));
     command.stdin(Stdio::null()).stdout(Stdio::piped());
+
+    // The cargo that started us has described our package in these variables, and the build script
+    // of ring 0.17.14 asks to run again when they change. If we passed them on, ring and all that
+    // depends on it would be rebuilt now, and once more by the next build without them.
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            command.env_remove(&name);
+        }
+    }
+
     let output = processes.run(&mut command)?;
     if !output.status.success() {
         return Err(io::Error::other(format!("the command cannot be built: {}", output.status)));
