@@ -113,7 +113,7 @@ pub(super) async fn close(lock: &RecordHandle, ticket: &Ticket, deletes: bool) -
 }
 
 /// Ends those `tickets` of other processes that have expired, and deletes them. If any of that
-/// fails, a later listing shows the ticket again.
+/// fails, the ticket stays for the next process that finds it in a listing.
 pub(crate) async fn remove_dead(lock: &RecordHandle, tickets: &[Ticket], timeout: Duration) {
     join_all(tickets.iter().map(|ticket| remove_if_dead(lock, ticket, timeout))).await;
 }

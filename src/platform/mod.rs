@@ -9,7 +9,7 @@
 
 #![cfg_attr(
     not(any(feature = "aws-base", feature = "gcp-base")),
-    allow(dead_code, reason = "a part is only for the logins of these clouds")
+    allow(dead_code, reason = "only the logins of AWS and Google use all of this module")
 )]
 
 #[cfg(unix)]

@@ -90,7 +90,7 @@ impl Contest<'_> {
         let had_trouble = match self.trouble {
             Trouble::None | Trouble::Storm => true,
             // A wrapper that is frozen just as its increment ends may still succeed, so hits alone
-            // are no proof.
+            // do not show that any run was disturbed.
             Trouble::Killer | Trouble::Freezer => {
                 self.hits.load(Ordering::Relaxed) >= 2 && self.disturbed.load(Ordering::Relaxed) > 0
             }

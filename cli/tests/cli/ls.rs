@@ -33,7 +33,7 @@ fn ls_filters_by_state_and_holder() {
         [("a", "crew one", "30s"), ("b", "crew two", SHORT_TTL_ARG), ("c", "bob", SHORT_TTL_ARG)]
     {
         let mut command = sandbox.leaselock(&["run", "--owner", owner, "--ttl", ttl, lock, "--"]);
-        // Only the first process dies with a killed watchdog, so without `exec` a `sleep` would stay.
+        // A killed watchdog takes only its own child with it, so without `exec` a `sleep` would stay.
         let script = format!("echo > ready-{lock}; exec sleep 1000");
         holders.push(Running::start(command.args(["sh", "-c", &script])));
         line_of(&sandbox.file(&format!("ready-{lock}")));

@@ -64,10 +64,11 @@ pub(in crate::machine) struct Queue {
     progress: Option<(FencingToken, BootTime)>,
     /// Tickets that we know to have ended, but that a listing may still show.
     ended: BTreeSet<HolderId>,
-    /// Tickets that we have tried to remove because they looked expired, and that still do. Unlike
-    /// an end, this can turn out to be wrong: the waiter was only slow, or the store's clock was set.
+    /// Tickets that look expired, and that we have already tried to remove. Their waiters may be
+    /// alive all the same, if a renewal was slow or the store's clock was set forward.
     suspected: BTreeSet<HolderId>,
-    /// Tickets of dead waiters, which we remove once the record has no entry under them.
+    /// Tickets whose waiters are dead or seem to be. We try to remove each once the record has no
+    /// entry under it.
     dead: Vec<Ticket>,
     /// Set while a release waits for a listing.
     release_wait: Option<ReleaseWait>,
@@ -385,7 +386,8 @@ impl Queue {
         self.plan_removal(ticket);
     }
 
-    /// The driver reads the ticket first, and leaves it alone if it turns out to be alive.
+    /// Notes `ticket` for [`Self::remove_dead`]. A mere suspicion is enough, because the driver
+    /// reads the ticket first, and leaves it alone if it turns out to be alive.
     fn plan_removal(&mut self, ticket: Ticket) {
         if !self.dead.contains(&ticket) {
             self.dead.push(ticket);

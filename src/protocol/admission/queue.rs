@@ -102,7 +102,7 @@ impl Listing {
         &self.waiting[..self.waiting.partition_point(|listed| listed.ticket.place() < place)]
     }
 
-    /// Leaves out the ticket `id`, which we know to have ended.
+    /// Leaves out the ticket `id`, which has ended or looks expired.
     pub fn forget(&mut self, id: HolderId) {
         self.waiting.retain(|listed| listed.ticket.id != id);
         self.others.retain(|listed| listed.ticket.id != id);
