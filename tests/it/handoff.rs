@@ -659,7 +659,7 @@ async fn leader_with_a_ticket_hands_off_as_well() {
 }
 
 #[tokio::test]
-async fn lost_session_ends_the_lease_under_it() {
+async fn guard_from_the_queue_reports_its_loss_without_other_waiters() {
     // The writes of sessions fail as well.
     let objects = CountingStore::in_memory().ignoring(".leaselock/time");
     let world = World { clock: ManualClock::new(), objects };

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use leaselock::once::Start;
 use leaselock::{Break, ErrorKind, LockGuard};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually_async};
@@ -108,6 +109,31 @@ async fn waiter_without_a_ticket_sets_the_waiter_hint_with_one_write() {
     clock.passing(guard.release()).await.expect("releases");
     let next = clock.passing(waits).await.expect("no panic").expect("free");
     assert_eq!(next.wanted_since(), None);
+}
+
+/// A waiting caller marks the record as wanted. `once` has no queue whose listing would correct that
+/// mark, so the caller has to clear it when its own run starts.
+#[tokio::test]
+async fn run_of_once_is_not_wanted_because_of_its_own_wait() {
+    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+    let start = async || {
+        let store = clock.process(objects.as_store()).open().await.expect("opens");
+        match store.once("x").start().await.expect("starts") {
+            Start::Run(run) => run,
+            Start::Done(done) => panic!("has run before: {done:?}"),
+        }
+    };
+    let first = start().await;
+    let first_fails = async {
+        first.guard().wanted().await;
+        first.fail("gives up").await.expect("releases");
+    };
+
+    let (second, ()) = clock.passing(futures::future::join(start(), first_fails)).await;
+
+    // A guard learns of waiters from the record that it has last written or read.
+    clock.passing(second.guard().renew()).await.expect("renews");
+    assert_eq!(second.guard().wanted_since(), None);
 }
 
 /// The history has 16 places, and holds that no work has used must not push the last real one out.

@@ -126,6 +126,27 @@ async fn watch_of_a_lock_reports_the_loss_of_its_session() {
     assert!(matches!(phase, leaselock::LeasePhase::Lost(_)), "{phase:?}");
 }
 
+/// Contenders may take the locks of a deleted session at once, so its guards must not wait for their
+/// deadline. The test ends before that deadline, at which a guard would end by itself.
+#[tokio::test]
+async fn guard_is_lost_with_its_session_before_the_deadline() {
+    let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
+    let store = clock.process(objects.as_store()).open().await.expect("opens");
+    let session = store.session().open().await.expect("opens");
+    let guard = session.lock("x").acquire().await.expect("acquires");
+    let key = format!(".leaselock/sessions/{}.session", session.id());
+    objects.delete(&key.into()).await.expect("deletes");
+    assert!(guard.is_held(), "it cannot know yet");
+    let lost = tokio::spawn(guard.lost());
+
+    // This is long enough for one renewal, which finds the session deleted.
+    clock.pass(guard.remaining() / 2).await;
+
+    assert!(lost.is_finished(), "without a call on the guard");
+    assert!(!guard.is_held());
+    assert_eq!(lost.await.expect("no panic"), session.lost().await);
+}
+
 #[tokio::test]
 async fn failed_release_under_a_session_is_retried() {
     let objects = CountingStore::in_memory().ignoring(".session");

@@ -369,7 +369,7 @@ pub(crate) const ALL: &[Mutant] = &[
     tested(
         "session-loss-unreported",
         "a guard does not report the loss of its session",
-        "handoff::lost_session_ends_the_lease_under_it",
+        "regressions::guard_is_lost_with_its_session_before_the_deadline",
         &[edit(
             "src/lease/state/lease_state.rs",
             "LeasePhase::Lost(reason) => Some(reason.clone()),",
@@ -705,6 +705,12 @@ pub(crate) const ALL: &[Mutant] = &[
     library(
         "wanted-forever",
         "a waiter of the last holder counts as one of the next holder",
+        &[edit("src/protocol/admission/queue.rs", "    record.wanted_since = None;\n", "")],
+    ),
+    tested(
+        "wanted-by-itself",
+        "a run of `once` mistakes its own earlier wait for another waiter",
+        "holder_knowledge::run_of_once_is_not_wanted_because_of_its_own_wait",
         &[edit(
             "src/record/document.rs",
             "self.wanted_since = None;",
