@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use leaselock::once::Start;
 use leaselock::{Break, ErrorKind, LockGuard};
 use leaselock_test_support::busy::BusyResult;
 use leaselock_test_support::clock::{ManualClock, eventually_async};
@@ -118,10 +117,7 @@ async fn run_of_once_is_not_wanted_because_of_its_own_wait() {
     let (clock, objects) = (ManualClock::new(), CountingStore::in_memory());
     let start = async || {
         let store = clock.process(objects.as_store()).open().await.expect("opens");
-        match store.once("x").start().await.expect("starts") {
-            Start::Run(run) => run,
-            Start::Done(done) => panic!("has run before: {done:?}"),
-        }
+        crate::once::start_run(&store.once("x")).await
     };
     let first = start().await;
     let first_fails = async {

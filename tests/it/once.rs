@@ -58,7 +58,7 @@ async fn run_work(once: &Once, number: u32) -> Outcome<Receipt, Infallible> {
     once.run(async |_| Ok(receipt(number))).await.expect("runs")
 }
 
-async fn start_run(once: &Once) -> Run {
+pub(crate) async fn start_run(once: &Once) -> Run {
     match once.start().await.expect("starts") {
         Start::Run(run) => run,
         other => panic!("has run before: {other:?}"),
