@@ -16,9 +16,9 @@ use crate::sys::signals::Signals;
 /// Runs one subcommand of `latch`. `arrive` counts a member and returns without waiting, while
 /// `wait` waits for the latch to open without counting as a member.
 pub(crate) async fn latch(global: &GlobalArgs, command: &LatchCommand) -> Result<u8, CliError> {
-    let store = open::open(global).await?;
     match command {
         LatchCommand::Arrive { name, needed, member, json } => {
+            let store = open::open(global).await?;
             let info = store.latch(name, *needed).arrive(member).await?;
             print_progress(global, &info, *json)?;
             // If we have opened the latch, this waits for the deletion of its arrival objects.
@@ -26,9 +26,12 @@ pub(crate) async fn latch(global: &GlobalArgs, command: &LatchCommand) -> Result
             Ok(0)
         }
         LatchCommand::Wait { name, needed, wait, json } => {
-            wait_for(global, &store, *json, store.latch(name, *needed).wait_timeout(*wait)).await
+            let waiting =
+                async |store: &Store| store.latch(name, *needed).wait_timeout(*wait).await;
+            wait_for(global, *json, waiting).await
         }
         LatchCommand::Show { name, json } => {
+            let store = open::open(global).await?;
             // `inspect` ignores the number of members.
             let info = store.latch(name, 1).inspect().await?;
             stdout::print(&if *json { info.to_json() } else { lines(&info).join("\n") })?;
@@ -41,28 +44,32 @@ pub(crate) async fn latch(global: &GlobalArgs, command: &LatchCommand) -> Result
 /// the arrival, but a signal can interrupt either step.
 pub(crate) async fn barrier(global: &GlobalArgs, command: &BarrierCommand) -> Result<u8, CliError> {
     let BarrierCommand::Wait { name, parties, member, round, wait, json } = command;
-    let store = open::open(global).await?;
-    let latch = store.barrier(name, *parties).round(*round);
-    let waiting = async {
+    let waiting = async |store: &Store| {
+        let latch = store.barrier(name, *parties).round(*round);
         latch.arrive(member).await?;
         latch.wait_timeout(*wait).await
     };
-    wait_for(global, &store, *json, waiting).await
+    wait_for(global, *json, waiting).await
 }
 
-/// Awaits `waiting` or a termination signal, prints how many have arrived, and returns the exit
-/// code. Neither a signal nor a timeout takes our arrival back.
+/// Opens the store, awaits `waiting` or a termination signal, prints how many have arrived, and
+/// returns the exit code. Neither a signal nor a timeout takes our arrival back.
 async fn wait_for(
     global: &GlobalArgs,
-    store: &Store,
     json: bool,
-    waiting: impl Future<Output = leaselock::Result<LatchInfo>>,
+    waiting: impl AsyncFnOnce(&Store) -> leaselock::Result<LatchInfo>,
 ) -> Result<u8, CliError> {
+    // We listen before the store starts its threads, in which an early signal could be lost.
     let mut signals = Signals::listen()?;
+    let store = tokio::select! {
+        biased;
+        signal = signals.termination_signal() => return Ok(exit::for_signal(signal)),
+        store = open::open(global) => store?,
+    };
     let waited = tokio::select! {
         biased;
         signal = signals.termination_signal() => return Ok(exit::for_signal(signal)),
-        waited = waiting => waited,
+        waited = waiting(&store) => waited,
     };
 
     match waited {

@@ -93,8 +93,10 @@ pub(crate) struct Signals {
 
 impl Signals {
     /// Installs the handlers, for the rest of this process's life. A termination signal then no
-    /// longer kills us, and has an effect only when the caller waits for it. Call this before other
-    /// threads exist, because it unblocks all signals, and they inherit the mask.
+    /// longer kills us, and has an effect only when the caller waits for it.
+    ///
+    /// Call this before other threads exist, because it changes the signal mask of this thread
+    /// alone. Another thread could lose a signal that arrives during the call.
     pub(crate) fn listen() -> Result<Self, CliError> {
         Self::install_handlers().map_err(|error| {
             CliError::new(exit::INTERNAL, format!("cannot handle signals: {error}"))
@@ -104,11 +106,14 @@ impl Signals {
     /// Fails if CHLD or CONT cannot be caught. Any other signal is skipped if it cannot be caught,
     /// or if our parent has made us ignore it.
     fn install_handlers() -> io::Result<Self> {
-        // We inherit the mask of our parent, and would never receive a signal that it has blocked.
-        SigSet::empty().thread_set_mask()?;
+        // Tokio installs each handler in the kernel before it records whom to notify (through
+        // signal-hook-registry 1.4.8, in `register_unchecked_impl`). A signal in between would
+        // neither kill us nor reach us, and we would go on waiting for the lock. While the signal
+        // is blocked, the kernel keeps it for us.
+        SigSet::all().thread_set_mask()?;
 
         let termination = TERMINATION.into_iter().chain(linux_termination_signals());
-        Ok(Self {
+        let signals = Self {
             termination: SignalSet::listen(termination),
             sigchld: signal(SignalKind::child())?,
             sigcont: signal(SignalKind::from_raw(Signal::SIGCONT as i32))?,
@@ -117,7 +122,12 @@ impl Signals {
             was_interrupted: false,
             debounce: Debounce::default(),
             watchdog: None,
-        })
+        };
+
+        // This also unblocks the signals that our parent had blocked, which we would otherwise
+        // never receive.
+        SigSet::empty().thread_set_mask()?;
+        Ok(signals)
     }
 
     /// From now on, waiting for a signal also reaps our children and continues a stopped watchdog.

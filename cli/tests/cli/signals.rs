@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 
 use crate::support::{
     Running, Sandbox, assert_code, finish, is_stopped, line_of, lives, pid_in, report, stdout,
-    under, wait_until, watchdog_of,
+    there_is, under, wait_until, watchdog_of,
 };
 
 /// Starts a run whose CMD executes `script` and writes `ready`.
@@ -91,6 +91,56 @@ fn signals_end_a_wait_and_the_lock_stays_available() {
         assert_code(&sandbox.output(&["run", "-n", "a", "--", "true"]), 0);
         assert!(!sandbox.file("ran").exists());
     }
+}
+
+/// Tokio installs the kernel's handler a moment before it can pass the signal on. A TERM in between
+/// would vanish, and the command would go on waiting. strace sends one at exactly that moment.
+#[test]
+fn term_ends_a_wait_even_if_it_arrives_while_its_handler_is_installed() {
+    if !there_is("strace") {
+        return;
+    }
+    let sandbox = Sandbox::new();
+    assert_code(&sandbox.output(&["acquire", "--ttl=1h", "a"]), 0);
+
+    for line in [
+        "run --metrics=metrics.prom a -- true",
+        "elect a -- true",
+        "hold --metrics=metrics.prom a",
+        "acquire --metrics=metrics.prom --ttl=1h a",
+        "latch wait closed --needed=2",
+        "barrier wait closed --parties=2 --round=0 --member=m",
+    ] {
+        let arguments: Vec<_> = line.split(' ').collect();
+
+        // A first run shows which call installs the handler. Its store is invalid, so that it ends.
+        let tracing = ["strace", "-o", "calls", "-e", "trace=rt_sigaction"];
+        finish(under(&sandbox, &tracing, &arguments).env("LEASELOCK_STORE", "invalid://"));
+        let number = calls_before_term_handler(&sandbox).len() + 1;
+
+        let inject = format!("inject=rt_sigaction:signal=TERM:when={number}");
+        // With `-D`, the command is our own child, so that a failing test can kill it.
+        let injecting = ["strace", "-D", "-o", "calls", "-e", &inject];
+        // `hold` would give up if its input were closed.
+        let (input, _kept_open) = std::io::pipe().unwrap();
+        let output = finish(under(&sandbox, &injecting, &arguments).stdin(input));
+        assert_eq!(output.status.code(), Some(143), "{line}: {output:?}");
+
+        // strace signals the main thread, but a signal from `kill` could vanish in any other.
+        let calls = calls_before_term_handler(&sandbox);
+        let has_started_a_thread = calls.iter().any(|call| call.contains("CLONE_THREAD"));
+        assert!(!has_started_a_thread, "{line} starts a thread before it handles signals");
+    }
+}
+
+/// The system calls in strace's file `calls`, up to the one that installs the handler of TERM.
+#[track_caller]
+fn calls_before_term_handler(sandbox: &Sandbox) -> Vec<String> {
+    let trace = std::fs::read_to_string(sandbox.file("calls")).unwrap();
+    let Some((before, _)) = trace.split_once("rt_sigaction(SIGTERM, {") else {
+        panic!("no handler of TERM was installed:\n{trace}");
+    };
+    before.lines().map(str::to_owned).collect()
 }
 
 /// Counts each TERM, and notes whether its child was still there.

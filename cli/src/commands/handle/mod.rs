@@ -30,11 +30,12 @@ mod file;
 
 /// Waits for the lock, passes its handle to the caller, and leaves the lease in the record.
 pub(crate) async fn acquire(global: &GlobalArgs, args: &AcquireArgs) -> Result<u8, CliError> {
+    // We listen before the metrics start their thread, in which an early signal could be lost.
+    let mut signals = Signals::listen()?;
     metrics::start(global, &args.lock);
 
     // We check the path first, so that we do not wait for a lock that we would have to give back.
     let handle_file = args.handle.as_deref().map(TempHandleFile::prepare).transpose()?;
-    let mut signals = Signals::listen()?;
     let store = tokio::select! {
         biased;
         signal = signals.termination_signal() => return Ok(exit::for_signal(signal)),

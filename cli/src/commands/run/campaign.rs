@@ -93,8 +93,10 @@ pub(super) async fn run(
     identity_lock: Option<&IdentityLock>,
     summary: &mut Summary,
 ) -> Result<u8, CliError> {
+    // We listen before the metrics start their thread, in which an early signal could be lost.
     let mut signals = Signals::listen()?;
     signals.reap_children(watchdog.pid());
+    metrics::start(job.global, &job.name);
 
     // Opening a store can take long, so it can be interrupted, and counts as waiting.
     let started = Timestamp::now();

@@ -111,7 +111,6 @@ fn run_supervisor(
     watchdog: &WatchdogHandle,
     identity_lock: Option<&IdentityLock>,
 ) -> u8 {
-    metrics::start(job.global, &job.name);
     let mut summary = Summary::default();
     let result = block_on(campaign::run(job, watchdog, identity_lock, &mut summary));
 
