@@ -41,6 +41,8 @@ CONFORMANCE_TESTS_AT_ONCE = 4
 # to end its own processes.
 TIME_LIMIT = 600
 TERM_PATIENCE = 70
+# The signals that end the test early.
+INTERRUPTIONS = (signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGHUP)
 
 # The conformance tests that cannot pass on every store that is fit, and why.
 SKIPPED_TESTS = {
@@ -136,7 +138,7 @@ class Run:
         # Arguments would show the URL's secrets to every user of the host.
         self.environment.update(LEASELOCK_TEST_BUCKET=self.url, LEASELOCK_STORE=self.url, LEASELOCK_CONFIG="")
 
-        for number in (signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGHUP):
+        for number in INTERRUPTIONS:
             # Under nohup, a hangup is to be ignored.
             if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:
                 signal.signal(number, self.on_signal)
@@ -258,6 +260,11 @@ class Run:
         return Section("passed" if chaos.code == 0 else "FAILED", text)
 
     def clean(self):
+        # A new program is in our process group for a moment, before it has its own session. A second Ctrl-C could kill
+        # it then, unless it has inherited that these signals are ignored.
+        for number in INTERRUPTIONS:
+            signal.signal(number, signal.SIG_IGN)
+
         say("-- Cleanup")
         cleanup = self.call([PROGRAMS / "leaselock-bucket", "clean"], is_interruptible=False)
         if cleanup.code != 0:
