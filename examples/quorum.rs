@@ -63,6 +63,11 @@ struct Shared {
 }
 
 async fn run(stores: &Stores, time: Duration) -> Result<Vec<String>> {
+    // The first use of a store checks that it can hold locks, which takes some seconds. On a busy machine
+    // that could use up the whole first phase below, so we get it done before we start to count.
+    if !all_take_part(stores).await? {
+        return Ok(vec!["not all stores take part at the start".into()]);
+    }
     let (checker, shared) = (ExclusionChecker::recording(), Arc::new(Shared::default()));
     let mut workers = Vec::new();
     for number in 0..WORKERS {
