@@ -51,6 +51,25 @@ shares() {
     rm -r "$work/mount-b/locks/gone.lock#"
     "$leaselock" -q --store "file://$work/mount-a/locks" show gone >/dev/null ||
         fail "two sshfs mounts: an object that is gone cannot be read as absent"
+
+    read_from_both_mounts
+}
+
+# Readers on two hosts disturb each other when they refresh their listings. If one of them then takes a record for
+# deleted, a holder loses its lock for no reason.
+read_from_both_mounts() {
+    local loops=() mount
+    for mount in a a b b; do
+        for _ in {1..50}; do
+            "$leaselock" -q --store "file://$work/mount-$mount/locks" show --json counter
+        done >>"$work/reads" &
+        loops+=($!)
+    done
+    wait "${loops[@]}" || true
+    local found
+    found=$(grep -c '"state": "free"' "$work/reads" || true)
+    [[ $found == 200 ]] || fail "two sshfs mounts: only $found of 200 simultaneous reads have found the record"
+    echo "two sshfs mounts: all 200 simultaneous reads have found the record"
 }
 
 # Runs one loop for each directory. The counter is on the local disk, so only the lock prevents lost increments.

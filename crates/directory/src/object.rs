@@ -26,7 +26,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::fs::{Dir, DirEntry, OFlags};
+use rustix::fs::{AtFlags, CWD, Dir, DirEntry, OFlags, Timespec, Timestamps, UTIME_NOW, utimensat};
 use rustix::io::Errno;
 
 use crate::file_system::FileSystem;
@@ -181,10 +181,20 @@ impl DirectoryObject<'_> {
     fn refresh_listing(&self) -> bool {
         let name = self.path.join("look");
         if matches!(found(fs::create_dir(&name)), Ok(None)) {
-            return false;
+            // This alone proves nothing. sshfs 3.7.3 also reports "not found" for a directory that it has
+            // created, if another host removes it at once, and readers on other hosts do just that.
+            return self.exists_on_server();
         }
         let _ = fs::remove_dir(&name);
         true
+    }
+
+    /// Asks the server whether the object's directory exists, by setting its times, which no cache can answer.
+    /// Any error but "not found" counts as yes, so that a holder never loses its lock over a doubt.
+    fn exists_on_server(&self) -> bool {
+        let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
+        let times = Timestamps { last_access: now, last_modification: now };
+        utimensat(CWD, &self.path, &times, AtFlags::empty()) != Err(Errno::NOENT)
     }
 
     /// How many equal listings without a reference show that there is none.
