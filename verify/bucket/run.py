@@ -6,7 +6,8 @@
     run TESTS   runs all parts, deletes their objects and prints the report; TESTS is the program of tests/it
 
 Each part is another program, whose output we filter, because a store's errors can quote a key or a signed URL. The
-report never quotes an error. Exits with 1 if a part fails or objects are left, and with 130 after an interruption.
+report never quotes an error. Exits with 1 if a part fails or objects are left, and with 130 if a signal has cut the
+parts short. Once the cleanup has begun, signals are ignored, and the run ends with its report.
 """
 
 import contextlib
@@ -38,7 +39,7 @@ CROWD_SIZE = 16
 CHAOS_SECONDS = 75
 CONFORMANCE_TESTS_AT_ONCE = 4
 # The seconds after which a program counts as hung, and those that it has to end after SIGTERM. Chaos needs up to 65
-# to end its own processes.
+# to end its own processes. The cleanup ignores SIGTERM, so if it hangs, only the SIGKILL after both times ends it.
 TIME_LIMIT = 600
 TERM_PATIENCE = 70
 # The signals that end the test early.
@@ -144,7 +145,7 @@ class Run:
                 signal.signal(number, self.on_signal)
 
     def on_signal(self, _number, _frame):
-        # An exception from here could come between the start of a program and its bookkeeping, or in the cleanup.
+        # An exception from here could come between the start of a program and its bookkeeping.
         self.is_interrupted = True
 
     def connect(self):
@@ -260,8 +261,9 @@ class Run:
         return Section("passed" if chaos.code == 0 else "FAILED", text)
 
     def clean(self):
-        # A new program is in our process group for a moment, before it has its own session. A second Ctrl-C could kill
-        # it then, unless it has inherited that these signals are ignored.
+        # A new program is in our process group for a moment, before it has its own session. A Ctrl-C could kill the
+        # cleanup then, unless it has inherited that these signals are ignored. We go on ignoring them ourselves,
+        # because only the report is left to do.
         for number in INTERRUPTIONS:
             signal.signal(number, signal.SIG_IGN)
 
@@ -306,7 +308,7 @@ class Run:
 
 
 class Program:
-    """A program in a session of its own, so that Ctrl-C reaches only us, and cannot end the cleanup."""
+    """A program in a session of its own, so that Ctrl-C reaches only us, and we decide when it stops."""
 
     def __init__(self, command, environment):
         self.deadline = time.monotonic() + TIME_LIMIT
