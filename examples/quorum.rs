@@ -5,7 +5,7 @@
 //! one gets SIGKILL and restarts (see `localstack/README.md`).
 //!
 //! Fails if two workers hold the lock at once, if an increment is lost, if a token does not rise, if the work
-//! stops without the failed store, or if that store does not take part again.
+//! stops without the failed store, or if a store does not take part, either at the start or after its return.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
