@@ -191,17 +191,34 @@ async fn show_holder(stores: &[Store], request: &AcquireRequest) -> Infallible {
     // Most acquisitions are quick. They should print nothing, and cost no additional read.
     pause(DELAY).await;
 
+    // A check can begin at any time of the wait. It follows the first read, which may be slow, and
+    // a short wait puts it off until the lock is free. If we looked only once, the user might sit
+    // through the check without being told of it.
+    tokio::select! {
+        biased;
+        () = wait_for_start_of_check(stores) => {}
+        never = show_waiting(request, started) => match never {},
+    }
+
     // During a check we wait for the store and not for a holder. Afterwards the acquisition gets
     // the same time to succeed silently. Otherwise we would print "waiting" for a lock that is
     // free.
-    if stores.iter().any(Store::is_being_checked) {
-        format::print_status(
-            "checking that the store can hold locks: some seconds, only this once",
-        );
-        wait_for_checks(stores).await;
+    format::print_status("checking that the store can hold locks: some seconds, only this once");
+    wait_for_checks(stores).await;
+    pause(DELAY).await;
+    show_waiting(request, started).await
+}
+
+/// Waits until some store is being checked, which in most runs never happens. We poll slowly,
+/// because a wait can last for days. A check that we miss was too quick to need a message.
+async fn wait_for_start_of_check(stores: &[Store]) {
+    while !stores.iter().any(Store::is_being_checked) {
         pause(DELAY).await;
     }
+}
 
+/// Says who holds the lock, in a spinner or in lines of a log, until the future is dropped.
+async fn show_waiting(request: &AcquireRequest, started: Timestamp) -> Infallible {
     // The user can move us between foreground and background, so we decide again each time. A
     // spinner needs a terminal in whose foreground we are. Anywhere else its frames would fill a
     // log or overwrite the shell's prompt.

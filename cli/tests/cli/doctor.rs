@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
+use std::time::Duration;
 
 use leaselock_test_support::emulators::{Backend, TestUrl, require};
 use leaselock_test_support::proxy::Fault;
@@ -119,7 +120,7 @@ fn quorum_finishes_the_checks_of_a_majority_and_of_a_minority() {
         for _ in 0..buckets {
             let Some((proxy, url)) = emulator().map(|url| url.proxied()) else { return };
             // The check outlasts the wait for one request, and the job.
-            proxy.on_all_puts(Fault::DelayBefore(std::time::Duration::from_millis(300)));
+            proxy.on_all_puts(Fault::DelayBefore(Duration::from_millis(300)));
             stores.push(format!("--store={url}"));
             proxies.push(proxy);
         }
@@ -137,8 +138,18 @@ fn quorum_finishes_the_checks_of_a_majority_and_of_a_minority() {
 fn only_the_first_run_says_that_it_checks_the_store() {
     let Some(url) = Backend::Ministack.fresh_url() else { return };
     let ((proxy, url), sandbox) = (url.proxied(), Sandbox::new());
-    let slowly = Fault::DelayBefore(std::time::Duration::from_millis(60));
-    proxy.on_all_puts(slowly);
+    proxy.plan(|request| {
+        if request.is_put() {
+            // A quick check is not worth a message.
+            Fault::DelayBefore(Duration::from_millis(60))
+        } else if request.path.ends_with("/x.lock") {
+            // The check begins after the first read, and so after the command has begun to report
+            // on its wait. On a cloud, the credentials and the connection can take that long.
+            Fault::DelayBefore(Duration::from_secs(1))
+        } else {
+            Fault::Pass
+        }
+    });
     for is_first in [true, false] {
         let output = sandbox.output(&["--store", &url, "run", "x", "--", "true"]);
         assert_code(&output, 0);
