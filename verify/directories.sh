@@ -53,10 +53,12 @@ shares() {
         fail "two sshfs mounts: an object that is gone cannot be read as absent"
 
     read_from_both_mounts
+    read_a_record_that_returns
 }
 
 # Readers on two hosts disturb each other when they refresh their listings. If one of them then takes a record for
-# deleted, a holder loses its lock for no reason.
+# deleted, a holder loses its lock for no reason. A store that believed every "not found" of sshfs failed 8 of these
+# 200 reads. They read the lock that `count` has left, which is "free" if it is found and "absent" if not.
 read_from_both_mounts() {
     local loops=() mount
     for mount in a a b b; do
@@ -70,6 +72,41 @@ read_from_both_mounts() {
     found=$(grep -c '"state": "free"' "$work/reads" || true)
     [[ $found == 200 ]] || fail "two sshfs mounts: only $found of 200 simultaneous reads have found the record"
     echo "two sshfs mounts: all 200 simultaneous reads have found the record"
+}
+
+# A reader has the listing of a deleted record in its cache, and another host creates the record again. The reader must
+# see that, even if a third one disturbs its refresh. We play both other hosts on the server, which is much faster.
+read_a_record_that_returns() {
+    python3 - "$leaselock" "$work" <<'END' || fail "two sshfs mounts: a record that has returned still looks deleted"
+import contextlib, json, subprocess, sys, threading
+from pathlib import Path
+
+leaselock, work = sys.argv[1:]
+record = Path(work, "real/locks/counter.lock#")
+[alive] = record.glob("now.*")
+deleted = alive.with_stem("gone")
+
+def refresh_without_pause():
+    while True:
+        with contextlib.suppress(OSError):
+            (record / "look").mkdir()
+        with contextlib.suppress(OSError):
+            (record / "look").rmdir()
+
+def state():
+    show = [leaselock, "-q", "--store", f"file://{work}/mount-a/locks", "show", "--json", "counter"]
+    return json.loads(subprocess.check_output(show))["state"]
+
+threading.Thread(target=refresh_without_pause, daemon=True).start()
+states = []
+for _ in range(30):
+    alive.rename(deleted)
+    state()
+    deleted.rename(alive)
+    states.append(state())
+print(f"two sshfs mounts: {states.count('free')} of {len(states)} reads have found a record that has returned")
+sys.exit(set(states) != {"free"})
+END
 }
 
 # Runs one loop for each directory. The counter is on the local disk, so only the lock prevents lost increments.

@@ -180,18 +180,21 @@ impl DirectoryObject<'_> {
     /// A user without write permission sees changes late. If a process is killed here, the next one tidies up.
     fn refresh_listing(&self) -> bool {
         let name = self.path.join("look");
-        if matches!(found(fs::create_dir(&name)), Ok(None)) {
-            // This alone proves nothing. sshfs 3.7.3 also reports "not found" for a directory that it has
-            // created, if another host removes it at once, and readers on other hosts do just that.
-            return self.exists_on_server();
-        }
-        let _ = fs::remove_dir(&name);
-        true
+        let created = fs::create_dir(&name).is_ok();
+        let removed = fs::remove_dir(&name).is_ok();
+
+        // Only a call that succeeds clears the cache. Both can fail although the object exists, because readers on
+        // other hosts create and remove `look` too. sshfs 3.7.3 even answers "not found" to a mkdir if one of them
+        // removes `look` right afterwards. So the errors tell us nothing, and we ask in another way.
+        created || removed || self.touch_finds_directory()
     }
 
-    /// Asks the server whether the object's directory exists, by setting its times, which no cache can answer.
+    /// Sets the times of the object's directory, which no cache can answer, and returns whether the server has it.
     /// Any error but "not found" counts as yes, so that a holder never loses its lock over a doubt.
-    fn exists_on_server(&self) -> bool {
+    ///
+    /// A success clears the cache as well. But only the owner of a directory may set its times through sshfs, which
+    /// is why we try `look` first.
+    fn touch_finds_directory(&self) -> bool {
         let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
         let times = Timestamps { last_access: now, last_modification: now };
         utimensat(CWD, &self.path, &times, AtFlags::empty()) != Err(Errno::NOENT)
