@@ -39,7 +39,7 @@ CROWD_SIZE = 16
 CHAOS_SECONDS = 75
 CONFORMANCE_TESTS_AT_ONCE = 4
 # The seconds after which a program counts as hung, and those that it has to end after SIGTERM. Chaos needs up to 65
-# to end its own processes. The cleanup ignores SIGTERM, so if it hangs, only the SIGKILL after both times ends it.
+# to end its own processes. The cleanup ignores SIGTERM (see `clean`). If it hangs, it gets SIGKILL after their sum.
 TIME_LIMIT = 600
 TERM_PATIENCE = 70
 # The signals that end the test early.
