@@ -57,8 +57,8 @@ shares() {
 }
 
 # Readers on two hosts disturb each other when they refresh their listings. If one of them then takes a record for
-# deleted, a holder loses its lock for no reason. A store that believed every "not found" of sshfs failed 8 of these
-# 200 reads. They read the lock that `count` has left, which is "free" if it is found and "absent" if not.
+# deleted, a holder loses its lock for no reason. When our code believed every "not found" of sshfs, 8 of these 200
+# reads failed. We read the lock that `count` has left, which is "free" if it is found and "absent" if not.
 read_from_both_mounts() {
     local loops=() mount
     for mount in a a b b; do
@@ -77,14 +77,14 @@ read_from_both_mounts() {
 # A reader has the listing of a deleted record in its cache, and another host creates the record again. The reader must
 # see that, even if a third one disturbs its refresh. We play both other hosts on the server, which is much faster.
 read_a_record_that_returns() {
-    python3 - "$leaselock" "$work" <<'END' || fail "two sshfs mounts: a record that has returned still looks deleted"
+    python3 - "$leaselock" "$work" <<'END' || fail "two sshfs mounts: not every read has found the record that has returned"
 import contextlib, json, subprocess, sys, threading
 from pathlib import Path
 
 leaselock, work = sys.argv[1:]
 record = Path(work, "real/locks/counter.lock#")
 [alive] = record.glob("now.*")
-deleted = alive.with_stem("gone")
+deleted = alive.with_stem("gone")  # A deletion renames now.TAG to gone.TAG.
 
 def refresh_without_pause():
     while True:
@@ -101,7 +101,7 @@ threading.Thread(target=refresh_without_pause, daemon=True).start()
 states = []
 for _ in range(30):
     alive.rename(deleted)
-    state()
+    state()  # This fills the cache with the listing of the deleted record.
     deleted.rename(alive)
     states.append(state())
 print(f"two sshfs mounts: {states.count('free')} of {len(states)} reads have found a record that has returned")

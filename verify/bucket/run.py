@@ -39,7 +39,8 @@ CROWD_SIZE = 16
 CHAOS_SECONDS = 75
 CONFORMANCE_TESTS_AT_ONCE = 4
 # The seconds after which a program counts as hung, and those that it has to end after SIGTERM. Chaos needs up to 65
-# to end its own processes. The cleanup ignores SIGTERM (see `clean`). If it hangs, it gets SIGKILL after their sum.
+# to end its own processes. The cleanup ignores SIGTERM (see `clean`), so a hung one is killed after
+# TIME_LIMIT + TERM_PATIENCE.
 TIME_LIMIT = 600
 TERM_PATIENCE = 70
 # The signals that end the test early.

@@ -191,9 +191,9 @@ async fn show_holder(stores: &[Store], request: &AcquireRequest) -> Infallible {
     // Most acquisitions are quick. They should print nothing, and cost no additional read.
     pause(DELAY).await;
 
-    // A check can begin at any time of the wait. It follows the first read, which may be slow, and
-    // a short wait puts it off until the lock is free. If we looked only once, the user might sit
-    // through the check without being told of it.
+    // We show the holder until a check begins, which can be late. The check follows the first read,
+    // which may be slow, and with a short `--wait` it begins only once the lock is free. If we
+    // looked only once, the user might sit through the check without being told of it.
     tokio::select! {
         biased;
         () = wait_for_start_of_check(stores) => {}

@@ -140,7 +140,7 @@ fn only_the_first_run_says_that_it_checks_the_store() {
     let ((proxy, url), sandbox) = (url.proxied(), Sandbox::new());
     proxy.plan(|request| {
         if request.is_put() {
-            // A quick check is not worth a message.
+            // This slows the check down, because a quick one prints nothing.
             Fault::DelayBefore(Duration::from_millis(60))
         } else if request.path.ends_with("/x.lock") {
             // The check begins after the first read, and so after the command has begun to report

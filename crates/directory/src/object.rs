@@ -174,10 +174,11 @@ impl DirectoryObject<'_> {
         ))
     }
 
-    /// Makes the cache of sshfs forget the listing, by changing the directory. Returns false if the server has no such
-    /// directory, which the cache would list until it expires.
+    /// Makes the cache of sshfs forget the listing, by creating and removing a subdirectory named `look`. Returns
+    /// false if the server does not have the object's directory, which the cache would list until it expires.
     ///
-    /// A user without write permission sees changes late. If a process is killed here, the next one tidies up.
+    /// A user without write permission sees changes late. So may one who does not own the directory, while other hosts
+    /// read it too. If a process is killed here, the next one tidies up.
     fn refresh_listing(&self) -> bool {
         let name = self.path.join("look");
         let created = fs::create_dir(&name).is_ok();
@@ -193,7 +194,7 @@ impl DirectoryObject<'_> {
     /// Any error but "not found" counts as yes, so that a holder never loses its lock over a doubt.
     ///
     /// A success clears the cache as well. But only the owner of a directory may set its times through sshfs, which
-    /// is why we try `look` first.
+    /// is why this is only the fallback.
     fn touch_finds_directory(&self) -> bool {
         let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
         let times = Timestamps { last_access: now, last_modification: now };
