@@ -11,13 +11,14 @@ use futures::future::join_all;
 use leaselock::once::{Outcome, Start};
 use leaselock::{ErrorKind, LossReason, ReleaseOutcome, Store, StoreBuilder};
 use leaselock_test_support::busy::BusyResult;
+use leaselock_test_support::clock::eventually;
 use leaselock_test_support::counting::CountingStore;
 use leaselock_test_support::emulators::Backend;
 use leaselock_test_support::exclusion::ExclusionChecker;
 use leaselock_test_support::on_every_http_store;
 use leaselock_test_support::proxy::{Fault, FaultProxy};
 use leaselock_test_support::test_store::TestStore;
-use leaselock_test_support::timing::{EXPIRING_TTL, PATIENT_TTL, SHORT_TTL};
+use leaselock_test_support::timing::{EXPIRING_TTL, FAST_RENEWAL, PATIENT_TTL, SHORT_TTL};
 use object_store::path::Path;
 
 const TTL: Duration = PATIENT_TTL;
@@ -246,19 +247,21 @@ async fn read_without_an_etag_is_repeated(proxied: &ProxiedStore) {
     assert!(waiter.await.expect("no panic").acquired().is_some());
 }
 
+/// The outage ends as soon as a renewal has failed. One of a fixed length would use up the time that the
+/// lease needs to survive a stall. `renewal.rs` tests on a manual clock how long an outage may be.
 async fn lease_survives_a_shorter_outage(proxied: &ProxiedStore) {
     let store = proxied.open().await;
-    let guard = store.lock("x").ttl(SHORT_TTL).acquire().await.expect("acquires");
-    let renewals = guard.watch().status().renewals;
+    let guard = store.lock("x").renew_every(FAST_RENEWAL).acquire().await.expect("acquires");
+    let watch = guard.watch();
+
     proxied.proxy.refuse(true);
-    pause(SHORT_TTL / 2).await;
+    eventually("a renewal has failed", || watch.status().last_error.is_some()).await;
     assert!(guard.is_held());
+    let renewals = watch.status().renewals;
+
     proxied.proxy.refuse(false);
-    let mut watch = guard.watch();
-    while watch.status().renewals <= renewals {
-        let status = tokio::time::timeout(LONG, watch.changed()).await.expect("renews");
-        assert!(guard.is_held(), "{status:?}");
-    }
+    eventually("a renewal has succeeded", || watch.status().renewals > renewals).await;
+    assert!(guard.is_held(), "{:?}", watch.status());
     assert_eq!(guard.release().await.expect("releases"), ReleaseOutcome::Released);
 }
 
