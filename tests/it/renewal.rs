@@ -248,6 +248,45 @@ async fn renewals_are_a_third_of_the_ttl_apart() {
     assert!(apart.iter().all(|apart| range.contains(apart)), "{apart:?}");
 }
 
+/// Whether a lease with the default settings survives an `outage` in which requests fail at once. The
+/// outage begins just before the first renewal, which is the worst moment.
+async fn lease_survives(outage: Duration, seed: u64) -> bool {
+    let world = World::new();
+    let store = world.builder().seed(seed).open().await.expect("opens");
+    let guard = store.lock("x").acquire().await.expect("acquires");
+    let watch = guard.watch();
+
+    world.objects.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
+    world.objects.fail_gets(true);
+    while watch.status().last_error.is_none() {
+        world.pass(SECOND / 10).await;
+    }
+    world.pass(outage).await;
+    world.objects.fail_next_puts(0, FailKind::BeforeGeneric);
+    world.objects.fail_gets(false);
+
+    world.pass(TTL).await;
+    guard.is_held()
+}
+
+/// These are the figures of "How long the store may be down" in docs/GUARANTEES.md.
+#[tokio::test]
+async fn outage_must_end_one_backoff_before_the_lease() {
+    // The manual clock moves in steps, which make a renewal and its retry a little late.
+    let steps = SECOND / 2;
+    for seed in 0..10 {
+        assert!(lease_survives(SECOND * 14 - steps, seed).await, "seed {seed}");
+    }
+
+    // The lease is still valid when this outage ends, but the next attempt may come too late.
+    for seed in 0..100 {
+        if !lease_survives(SECOND * 16 - steps, seed).await {
+            return;
+        }
+    }
+    panic!("no lease was lost, so the documents could promise a longer outage");
+}
+
 /// A renewal is applied and its answer is lost. The next renewal finds the change in the record.
 #[tokio::test]
 async fn renewal_with_a_lost_answer_is_recognised_by_the_next() {
