@@ -247,8 +247,9 @@ async fn read_without_an_etag_is_repeated(proxied: &ProxiedStore) {
     assert!(waiter.await.expect("no panic").acquired().is_some());
 }
 
-/// The outage ends as soon as a renewal has failed. One of a fixed length would use up the time that the
-/// lease needs to survive a stall. `renewal.rs` tests on a manual clock how long an outage may be.
+/// The outage is shorter than the lease: it ends as soon as a renewal has failed. An outage of a fixed
+/// length would use up the time that the lease needs to survive a stall. `renewal.rs` tests on a manual
+/// clock how long an outage may be.
 async fn lease_survives_a_shorter_outage(proxied: &ProxiedStore) {
     let store = proxied.open().await;
     let guard = store.lock("x").renew_every(FAST_RENEWAL).acquire().await.expect("acquires");

@@ -249,7 +249,7 @@ async fn renewals_are_a_third_of_the_ttl_apart() {
 }
 
 /// Whether a lease with the default settings survives an `outage` in which requests fail at once. The
-/// outage begins just before the first renewal, which is the worst moment.
+/// outage is counted from the first failed renewal, because that is the worst moment for it to begin.
 async fn lease_survives(outage: Duration, seed: u64) -> bool {
     let world = World::new();
     let store = world.builder().seed(seed).open().await.expect("opens");
@@ -259,6 +259,7 @@ async fn lease_survives(outage: Duration, seed: u64) -> bool {
     world.objects.fail_next_puts(u64::MAX, FailKind::BeforeGeneric);
     world.objects.fail_gets(true);
     while watch.status().last_error.is_none() {
+        assert!(guard.is_held(), "no renewal was tried");
         world.pass(SECOND / 10).await;
     }
     world.pass(outage).await;
@@ -269,18 +270,18 @@ async fn lease_survives(outage: Duration, seed: u64) -> bool {
     guard.is_held()
 }
 
-/// These are the figures of "How long the store may be down" in docs/GUARANTEES.md.
+/// "How long the store may be down" in docs/GUARANTEES.md promises 14 s, although the lease has 16 s left.
 #[tokio::test]
-async fn outage_must_end_one_backoff_before_the_lease() {
+async fn backoff_shortens_the_outage_that_a_lease_survives() {
     // The manual clock moves in steps, which make a renewal and its retry a little late.
-    let steps = SECOND / 2;
+    let slack = SECOND / 2;
     for seed in 0..10 {
-        assert!(lease_survives(SECOND * 14 - steps, seed).await, "seed {seed}");
+        assert!(lease_survives(SECOND * 14 - slack, seed).await, "seed {seed}");
     }
 
     // The lease is still valid when this outage ends, but the next attempt may come too late.
     for seed in 0..100 {
-        if !lease_survives(SECOND * 16 - steps, seed).await {
+        if !lease_survives(SECOND * 16 - slack, seed).await {
             return;
         }
     }

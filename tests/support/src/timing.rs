@@ -7,8 +7,8 @@
 //! - A request times out after a sixth of the TTL. Acquisitions that wait, automatic renewals and
 //!   releases try again, but a call such as `renew` or `try_acquire` soon gives up.
 //! - A holder renews after up to 0.37 TTL, and trusts its lease for 0.9 TTL. The command `run`
-//!   begins to stop its job earlier, after 0.68 TTL. An outage that the test causes comes out of
-//!   the same time, and so does the backoff of up to 2 s after it.
+//!   begins to stop its job earlier, after 0.68 TTL. If the test causes an outage, the stall must
+//!   fit in together with that outage and with the backoff of up to 2 s after it.
 //!
 //! The default TTL of 30 s satisfies both, so choose the first of these that fits:
 //!
