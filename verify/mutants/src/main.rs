@@ -141,6 +141,7 @@ impl LibraryCopy {
         verdict.map_err(|error| format!("{}: {error}", mutant.name).into())
     }
 
+    /// Unlike `cargo sim`, this does not seed tokio, because no run here has to be repeated.
     fn simulate(&self, seeds: &str, options: &[&str]) -> Result<Option<String>> {
         let output = self
             .cargo("run")

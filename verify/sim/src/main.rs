@@ -65,6 +65,12 @@ const STANDARD: u64 = 5000;
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    if !cfg!(tokio_unstable) {
+        eprintln!(
+            "warning: this build cannot seed tokio, so a rare seed may not repeat. \
+             Use `cargo sim`. If you set RUSTFLAGS, add `--cfg tokio_unstable` to it."
+        );
+    }
     // A panic is a violation, and is reported as one.
     std::panic::set_hook(Box::new(|_| {}));
     match arguments.seed {

@@ -46,7 +46,8 @@ impl Process {
         };
         let idle = Arc::<Idle>::default();
         let hook = Arc::clone(&idle);
-        let runtime = Builder::new_current_thread()
+        let tokio_seed = number(plan.seed, &[29, process as u64, incarnation.into()]);
+        let runtime = seeded_runtime(tokio_seed)
             .on_thread_park(move || {
                 hook.parked.store(true, Ordering::Relaxed);
                 hook.waker.wake();
@@ -143,6 +144,24 @@ impl Process {
             if self.idle.parked.load(Ordering::Relaxed) { Poll::Ready(()) } else { Poll::Pending }
         }));
     }
+}
+
+/// A builder for a runtime whose own random choices follow from `seed`.
+///
+/// Tokio (1.54) puts each task that waits at a `watch` channel into one of eight lists, at random,
+/// and wakes the lists in turn. A shutdown wakes several tasks that way, and their order changed
+/// the rest of the run in a few of 100,000 seeds.
+#[cfg(tokio_unstable)]
+fn seeded_runtime(seed: u64) -> Builder {
+    let mut builder = Builder::new_current_thread();
+    builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));
+    builder
+}
+
+/// This build of tokio takes no seed. Nearly all runs repeat anyway, and `main` prints a warning.
+#[cfg(not(tokio_unstable))]
+fn seeded_runtime(_seed: u64) -> Builder {
+    Builder::new_current_thread()
 }
 
 impl Drop for Process {

@@ -67,8 +67,9 @@ impl std::fmt::Display for Timeline {
     }
 }
 
-/// Event log of a run. The digest treats the events of one instant as a set, because tokio wakes
-/// the tasks of a channel in any order. A shutdown of the library does that, for example.
+/// Event log of a run. The digest treats the events of one instant as a set, because a tokio
+/// without a seed wakes the tasks of a channel in any order. A shutdown of the library does that,
+/// for example.
 #[derive(Debug)]
 pub(crate) struct Trace {
     digest: DefaultHasher,

@@ -76,8 +76,8 @@ impl World {
         receiver
     }
 
-    /// Sends the requests of one step, in the order of their keys. Tokio runs the tasks that one
-    /// channel wakes in any order.
+    /// Sends the requests of one step, in the order of their keys. A tokio without a seed runs the
+    /// tasks that one channel wakes in any order.
     pub(crate) fn dispatch(&mut self) {
         let mut outbox = std::mem::take(&mut self.outbox);
         outbox.sort_by(|a, b| a.operation.key().cmp(b.operation.key()));
