@@ -174,6 +174,9 @@ main() { # the arguments of ./test
     export LEASELOCK_TESTS=
     [[ $suite != long ]] || LEASELOCK_TESTS=long
     export RUST_BACKTRACE="${RUST_BACKTRACE:-0}"
+    # Many container images set this. We install Python packages without compiling them, so each of the
+    # hundreds of processes that the tests start would compile all that it imports again.
+    unset PYTHONDONTWRITEBYTECODE
 
     local system_packages
     mapfile -t system_packages < <(
