@@ -79,6 +79,22 @@ install_prometheus() {
     )
 }
 
+# Puts a `wine` first in PATH that runs without address randomisation, as do all of its children.
+# Otherwise Linux now and then places the heap of Debian's Wine 8.0 at an address that Windows
+# reserves, and that process fails to start. Its parent then sees "[WinError 1359] Internal error".
+fix_wine_addresses() {
+    # The system call filter of a container may forbid this.
+    if ! setarch --addr-no-randomize true; then
+        echo "warning: address randomisation stays on, so Wine may now and then fail to start a process"
+        return
+    fi
+    local folder=$PWD/target/wine-wrapper
+    mkdir -p "$folder"
+    printf '#!/usr/bin/env bash\nexec setarch --addr-no-randomize %q "$@"\n' "$(command -v wine)" >"$folder/wine"
+    chmod +x "$folder/wine"
+    PATH=$folder:$PATH
+}
+
 # Starts Wine with a Windows of its own in target/wine, and stops it when the caller exits. A step
 # therefore calls this in a subshell.
 start_wine() {
@@ -86,6 +102,7 @@ start_wine() {
     # desktop's menu.
     export WINEPREFIX=$PWD/target/wine WINEDEBUG=-all WINEDLLOVERRIDES='mscoree,mshtml,winemenubuilder.exe='
     mkdir -p "$WINEPREFIX"
+    fix_wine_addresses
     trap 'wineserver --kill || true' EXIT
     # Otherwise the first program of each test would start the server and Wine's services. They would
     # inherit its pipes, and keep them open after its end.
